@@ -19,6 +19,7 @@ from dengine._model import compat as _compat
 from dengine.version import VERSION
 
 if TYPE_CHECKING:
+    from dengine._connect import connect, connect_async
     from dengine._core.base.interfaces import Change, Entry, Event
     from dengine._machines.base import Machine, command, query
     from dengine._model.outcomes import Outcome
@@ -38,14 +39,19 @@ if TYPE_CHECKING:
     from dengine._recipes.locks import Lock
     from dengine._recipes.mirrors import AsyncMirror, Mirror
     from dengine._recipes.transact import AsyncTransaction, Transaction
+    from dengine.cache import AsyncCache, Cache
     from dengine.client import Client
     from dengine.client._async import AsyncClient
     from dengine.engine import Engine, Leadership
     from dengine.errors import Refused
     from dengine.store import Store
     from dengine.store import open_store as open
+    from dengine.typed._async import AsyncTyped, AsyncTypedTransaction, AsyncTypedWatch
+    from dengine.typed._base import TypedEvent
+    from dengine.typed._sync import Typed, TypedTransaction, TypedWatch
 else:
     _EXPORTS = {
+        "_connect": ("connect", "connect_async"),
         "_core.base.interfaces": ("Change", "Entry", "Event"),
         "_machines.base": ("Machine", "command", "query"),
         "_recipes.interfaces": ("AsyncBatch", "AsyncRangeIterator", "AsyncWatch", "Batch",
@@ -58,11 +64,15 @@ else:
         "_recipes.locks": ("Lock",),
         "_recipes.mirrors": ("AsyncMirror", "Mirror"),
         "_recipes.transact": ("AsyncTransaction", "Transaction"),
+        "cache": ("AsyncCache", "Cache"),
         "client": ("Client",),
         "client._async": ("AsyncClient",),
         "engine": ("Engine", "Leadership"),
         "errors": ("Refused",),
         "store": ("Store", "open"),
+        "typed._async": ("AsyncTyped", "AsyncTypedTransaction", "AsyncTypedWatch"),
+        "typed._base": ("TypedEvent",),
+        "typed._sync": ("Typed", "TypedTransaction", "TypedWatch"),
     }
     _MODULE_OF = {name: module for module, names in _EXPORTS.items() for name in names}
     # Submodules that are available as attributes after a plain `import dengine`.
@@ -87,8 +97,10 @@ else:
 _compat.alias_pickled_modules()
 
 __version__ = VERSION
-__all__ = ["AsyncBatch", "AsyncClient", "AsyncLease", "AsyncLock", "AsyncMirror",
-           "AsyncRangeIterator", "AsyncTransaction", "AsyncWatch", "Batch", "Change", "Client",
-           "Consistency", "Engine", "Entry", "Event", "Item", "Leadership", "Lease", "Lock",
-           "Machine", "MachineProxy", "Mirror", "Outcome", "Page", "RangeIterator", "Refused",
-           "Store", "Transaction", "Watch", "command", "errors", "open", "query"]
+__all__ = ["AsyncBatch", "AsyncCache", "AsyncClient", "AsyncLease", "AsyncLock", "AsyncMirror",
+           "AsyncRangeIterator", "AsyncTransaction", "AsyncTyped", "AsyncTypedTransaction",
+           "AsyncTypedWatch", "AsyncWatch", "Batch", "Cache", "Change", "Client", "Consistency",
+           "Engine", "Entry", "Event", "Item", "Leadership", "Lease", "Lock", "Machine",
+           "MachineProxy", "Mirror", "Outcome", "Page", "RangeIterator", "Refused", "Store",
+           "Transaction", "Typed", "TypedEvent", "TypedTransaction", "TypedWatch", "Watch",
+           "command", "connect", "connect_async", "errors", "open", "query"]

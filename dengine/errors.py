@@ -5,6 +5,7 @@
     ├── RequestError          the request was rejected; nothing was changed
     │   ├── ArgumentError     an argument is out of range (also a ValueError)
     │   │   └── RevisionError    a revision is out of range (also an OverflowError)
+    │   ├── DecodeError       a stored value does not fit its type (also a ValueError)
     │   ├── TooLargeError     a key or value exceeds its size limit
     │   │   └── BatchFullError   the batch is full; commit it and start another
     │   ├── NoSpaceError      the disk is full; free some space, no restart is needed
@@ -61,6 +62,10 @@ class ArgumentError(RequestError, ValueError):
 
 class RevisionError(ArgumentError, OverflowError):
     """A revision is out of range."""
+
+
+class DecodeError(RequestError, ValueError):
+    """A stored value does not fit the type with which it was read. The message names the key."""
 
 
 class TooLargeError(RequestError):

@@ -22,6 +22,7 @@ nav:
       - Guides:
           - python.md
           - processes.md
+          - values.md
           - ranges.md
           - transactions.md
           - leases.md
@@ -29,6 +30,7 @@ nav:
           - locks.md
           - machines.md
           - frameworks.md
+          - backends.md
           - pytest.md
           - http.md
       - Operations:

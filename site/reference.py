@@ -50,7 +50,7 @@ PUBLIC_TYPES = {
     r"\b(Async)?Items\[": r"\1RangeIterator[",
     r"\bPair\b": "tuple[bytes, bytes]",
 }
-CONSTRUCTED = {"Client", "AsyncClient"}     # instances of the other classes come from methods
+CONSTRUCTED = {"Client", "AsyncClient", "Cache", "AsyncCache"}  # the others come from methods
 MAIN = ("open", "Store", "Engine", "Client", "AsyncClient")
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef

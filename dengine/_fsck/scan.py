@@ -57,7 +57,7 @@ def list_files(found: Verification) -> tuple[list[str], list[str]]:
             found.report(Severity.FINE, name, "an old `meta` replaced by a rejoin; ignored")
         elif name == "meta.new":
             found.report(Severity.FINE, name, "an incomplete `meta`; ignored")
-        elif name != ADMIN_TOKEN_FILE:
+        elif name not in (ADMIN_TOKEN_FILE, "clock"):
             found.report(Severity.FINE, name, "not a dengine file; ignored")
     for where, names in inside.items():
         for name in names:

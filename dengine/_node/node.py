@@ -18,6 +18,7 @@ from dengine._core.node.peer import Peer
 from dengine._node import ports, resolver
 from dengine._node.datadir import Directory, SnapshotRequest, setup_of, upgrade_warning
 from dengine._node.diagnostics import Diagnostics, opening
+from dengine._node.downtime import start_clock
 from dengine._node.transport import dial, listen
 from dengine._security.tls import hosts_in, identity_of, is_for, is_of_node
 from dengine._system import logs
@@ -137,6 +138,10 @@ class Node:
         # Wait for the replay, or committed data would briefly appear to be missing.
         while not status.has_replayed(self.driver):  # noqa: ASYNC110 - each pass applies entries
             await asyncio.sleep(0)
+        is_expiring = start_clock(self.driver, self.directory.path,
+                                  self.config.cluster.count_downtime)
+        while is_expiring():  # noqa: ASYNC110 - the ticks of the timer delete the keys
+            await asyncio.sleep(0.001)
 
     async def _listen(self) -> None:
         sockets = self._raft_port or await ports.hold(ports.raft_port(self.config))

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Collection, Coroutine
 from types import TracebackType
 from typing import Any, Protocol, Self
 
+from dengine._model.arguments import Duration
 from dengine._model.types import public
 from dengine._recipes.leases import (
     ALREADY_USED,
@@ -54,7 +55,7 @@ class AsyncLease(BaseLease):
     renewed in time, the block is cancelled and LeaseLostError is raised instead of CancelledError.
     """
 
-    def __init__(self, backend: AsyncBackend, ttl: float, timeout: float | None) -> None:
+    def __init__(self, backend: AsyncBackend, ttl: Duration, timeout: float | None) -> None:
         super().__init__(ttl)
         self._backend, self._timeout = backend, timeout
         self._cancelled = False  # this lease has cancelled the block

@@ -8,6 +8,7 @@ from contextlib import aclosing, suppress
 from types import TracebackType
 from typing import Any, Protocol, Self, TypeVar
 
+from dengine._model.arguments import Duration
 from dengine._model.types import Bytes, public
 from dengine._recipes.async_leases import AsyncLease
 from dengine._recipes.interfaces import AsyncWatch
@@ -29,7 +30,7 @@ T = TypeVar("T")
 class AsyncBackend(Protocol):
     """What a lock needs from an Engine or AsyncClient."""
 
-    def lease(self, ttl: float = 10) -> AsyncLease: ...
+    def lease(self, ttl: Duration = 10) -> AsyncLease: ...
     def put(self, key: Bytes, value: Bytes, *, if_revision: int | None = None,
             lease: Any = None) -> Awaitable[int]: ...
     def delete(self, key: Bytes) -> Awaitable[bool]: ...
@@ -53,7 +54,7 @@ class AsyncLock(BaseLock):
     _statement = "async with"
     _lease: AsyncLease
 
-    def __init__(self, backend: AsyncBackend, name: Bytes, ttl: float,
+    def __init__(self, backend: AsyncBackend, name: Bytes, ttl: Duration,
                  timeout: float | None) -> None:
         super().__init__(backend, name, ttl, timeout)
         self._in_use = False

@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterable
 from types import TracebackType
 from typing import Any, Protocol, Self
 
-from dengine._model.arguments import check_ttl
+from dengine._model.arguments import Duration, check_ttl
 from dengine._model.types import public
 from dengine.errors import (
     ClosedError,
@@ -55,7 +55,7 @@ class BaseLease:
     counts from the time of sending, and trusts only part of the TTL. A lost lease stays lost.
     """
 
-    def __init__(self, ttl: float) -> None:
+    def __init__(self, ttl: Duration) -> None:
         self.ttl: float = check_ttl(ttl)
         """The time to live, in seconds."""
         self._sent = 0.0  # when the last confirmed renewal was sent
@@ -234,7 +234,7 @@ class Lease(BaseLease):
     including leaving the block.
     """
 
-    def __init__(self, backend: Backend, ttl: float, timeout: float | None) -> None:
+    def __init__(self, backend: Backend, ttl: Duration, timeout: float | None) -> None:
         super().__init__(ttl)
         self._backend, self._timeout = backend, timeout
 

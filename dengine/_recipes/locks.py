@@ -22,7 +22,7 @@ from inspect import Parameter, isasyncgenfunction, iscoroutine, iscoroutinefunct
 from types import TracebackType
 from typing import Any, NamedTuple, Protocol, Self, TypeVar, cast
 
-from dengine._model.arguments import as_bytes, check_fence
+from dengine._model.arguments import Duration, as_bytes, check_fence
 from dengine._model.outcomes import OUTCOMES, Operations, Outcome, fence_error
 from dengine._model.types import Bytes, public
 from dengine._recipes.blocking import resolve, run_blocking
@@ -62,7 +62,7 @@ class QueuePosition(NamedTuple):
 class Backend(Protocol):
     """What a lock needs from a Store or Client."""
 
-    def lease(self, ttl: float = 10) -> Lease: ...
+    def lease(self, ttl: Duration = 10) -> Lease: ...
     def put(self, key: Bytes, value: Bytes, *, if_revision: int | None = None,
             lease: Any = None) -> int: ...
     def delete(self, key: Bytes) -> bool: ...
@@ -144,7 +144,7 @@ def queued(name: object, token: int, event: Any) -> Iterator[None]:
 class BaseLock(ABC):
     """The locking protocol. Its coroutines suspend only in AsyncLock; see blocking.py."""
 
-    def __init__(self, backend: Any, name: Bytes, ttl: float, timeout: float | None) -> None:
+    def __init__(self, backend: Any, name: Bytes, ttl: Duration, timeout: float | None) -> None:
         self._backend, self._name, self._timeout = backend, Name(name), timeout
         self._lease = backend.lease(ttl)
         self._retry_unavailable = False  # keep waiting while the cluster is unavailable
@@ -294,7 +294,7 @@ class Lock(BaseLock):
     _statement = "with"
     _lease: Lease
 
-    def __init__(self, backend: Backend, name: Bytes, ttl: float, timeout: float | None) -> None:
+    def __init__(self, backend: Backend, name: Bytes, ttl: Duration, timeout: float | None) -> None:
         super().__init__(backend, name, ttl, timeout)
         self._in_use = threading.Lock()
 

@@ -16,7 +16,7 @@ from contextlib import AsyncExitStack, ExitStack
 from contextvars import ContextVar
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
-from dengine._model.arguments import as_bytes, is_empty_range
+from dengine._model.arguments import Duration, as_bytes, is_empty_range
 from dengine._model.types import Bytes, public
 from dengine.errors import ConflictError, RequestError, UnavailableError
 
@@ -107,7 +107,8 @@ class BaseTransaction:
     def __init__(self) -> None:
         self._record = Record()
 
-    def put(self, key: Bytes, value: Bytes, *, ttl: float | None = None, lease: Any = None) -> None:
+    def put(self, key: Bytes, value: Bytes, *, ttl: Duration | None = None,
+            lease: Any = None) -> None:
         """Set a key when the transaction commits. `ttl` and `lease` are as in `Store.put`."""
         self._record.writes[as_bytes(key)] = {"put": {
             "key": as_bytes(key), "value": as_bytes(value),

@@ -20,6 +20,8 @@ from dengine._local.ranges import Range
 from dengine._local.watches import EngineWatch
 from dengine._model.arguments import CONSISTENCIES
 from dengine._model.types import MAX_PAGE_ITEMS, PAGE_BYTES
+from dengine._recipes import many
+from dengine._recipes.blocking import run_blocking
 from dengine._recipes.transact import RevisionGoneError
 from dengine.errors import Error, RequestError
 
@@ -126,6 +128,20 @@ class Calls:
 
     def do_item(self, call: Call, key: bytes) -> Any:
         return leases.item(self.engine, key, consistency=call.consistency, timeout=call.timeout)
+
+    def do_get_many(self, call: Call, keys: list[bytes]) -> Any:
+        return self.read_once(call, partial(many.from_pin, keys=keys))
+
+    def do_scan(self, call: Call, of: list[Any]) -> Any:
+        return self.read_once(call, lambda pin: run_blocking(Range(*of).page(pin)))
+
+    def read_once(self, call: Call, read: Callable[[Pin], Any]) -> Any:
+        """Read from the current revision. Use a task only if the read must wait."""
+        async def later() -> Any:
+            return read(await pinned)
+
+        pinned: Any = self.engine.pin(consistency=call.consistency, timeout=call.timeout)
+        return read(pinned.result()) if pinned.done() else later()
 
     async def do_pin(self, call: Call, id: int) -> tuple[int, int]:
         pin = await self.engine.pin(consistency=call.consistency, timeout=call.timeout)

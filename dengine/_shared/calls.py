@@ -5,12 +5,14 @@ Each returns its result or, for an Engine, an awaitable of it.
 from __future__ import annotations
 
 import importlib
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls.store import as_bytes
-from dengine._model.types import item_of
+from dengine._local.ranges import range_of
+from dengine._model.arguments import check_keys
+from dengine._model.types import MAX_PAGE_ITEMS, Page, item_of
 from dengine._recipes.interfaces import MachineProxy
 from dengine._recipes.locks import QueuePosition
 from dengine._shared.attachment import Attachment
@@ -52,6 +54,16 @@ class NodeCalls(SharedCalls):
              timeout: float | None = None) -> Any:
         return self._call("item", as_bytes(key), convert=item_of, consistency=consistency,
                           timeout=timeout)
+
+    def get_many(self, keys: Iterable[Any], *, timeout: float | None = None) -> Any:
+        return self._call("get_many", check_keys(keys), timeout=timeout)
+
+    def scan(self, prefix: Any = b"", start: Any = b"", *, end: Any = None,
+             limit: int | None = None, reverse: bool = False, consistency: str | None = None,
+             timeout: float | None = None) -> Any:
+        return self._call("scan", range_of(prefix, start, end, limit, reverse, MAX_PAGE_ITEMS),
+                          convert=lambda page: Page([*map(tuple, page[0])], *page[1:]),
+                          consistency=consistency, timeout=timeout)
 
     def _renew(self, ids: Collection[int], timeout: float) -> Any:
         return self._call("renew", list(ids), timeout=timeout)

@@ -81,6 +81,9 @@ class Cluster(Section, frozen=True, kw_only=True):
         "ms", 0, HOUR_MS, "Time to wait at startup for another process to release the data "
         "directory, as when a reloading server starts a new worker before the old one exits")
     ] = 10_000
+    count_downtime: Annotated[bool, _text(
+        "Let TTLs and leases keep running, by the wall clock, while a single-node cluster is "
+        "stopped", range="`true`, `false`")] = False
 
     def __post_init__(self) -> None:
         own = [m.address for m in self.initial_cluster if m.id == self.node_id]
@@ -471,6 +474,8 @@ RULES = (
          lambda members, _: all(0 < split_address(m.address)[1] < 65536 for m in members)),
     Rule(MEMBERS, "contain a node with role 1", "", "list the voters of the cluster",
          lambda members, config: config.cluster.join or any(m.role == FOLLOWER for m in members)),
+    Rule("cluster.count_downtime", "be false in a cluster of several nodes", "", "remove this key",
+         lambda counts, config: not (counts and config.cluster.peers)),
     Rule(LISTEN, "use a port from 1 to 65535", "", "correct the port",
          lambda listen, _: 0 < split_address(listen)[1] < 65536),
     Rule(LISTEN, "not be the address of", "cluster.peers",

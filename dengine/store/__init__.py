@@ -31,6 +31,7 @@ from dengine._local.watches import StoreWatch
 from dengine._model.arguments import check_watch
 from dengine._model.types import Item, item_of, public
 from dengine._node.datadir import Directory, SnapshotRequest, setup_of, upgrade_warning
+from dengine._node.downtime import start_clock
 from dengine._recipes.interfaces import Batch, MachineProxy, Watch
 from dengine._recipes.leases import Renewer
 from dengine._recipes.locks import QueuePosition
@@ -100,6 +101,10 @@ class Store(LocalStore, BaseStore):
             self = super().__new__(cls)
             self._ticker = None
             LocalStore.__init__(self, driver)
+            is_expiring = start_clock(driver, directory.path, settings.cluster.count_downtime)
+            while is_expiring():
+                self.tick()
+                time.sleep(0.001)
             if runner is not None:
                 runner.begin(self)
         except BaseException:
@@ -255,7 +260,8 @@ def open_store(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *
                strategy: configuration.Strategy | None = None, flush_policy: object = None,
                lock_timeout: float | None = None, mmap: configuration.Mmap = "Auto",
                machines: Mapping[str, Machine | type[Machine] | str] | None = None,
-               shared: bool = False, cache_bytes: int | None = None) -> Store:
+               shared: bool = False, cache_bytes: int | None = None,
+               count_downtime: bool = False) -> Store:
     """Open the single-node store in `directory`, creating it if necessary.
 
     With `strategy="DiskFirst"`, the default, a write returns once it is on disk. With "MemFirst" it
@@ -264,7 +270,8 @@ def open_store(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *
 
     `lock_timeout` is how many seconds to wait if another process has the directory open (10 by
     default). `mmap` is "Auto", "Always" or "Never", like the setting log.mmap. `machines` maps
-    names to state machines that are persisted with the store; see `Store.machine`.
+    names to state machines that are persisted with the store; see `Store.machine`. With
+    `count_downtime`, TTLs keep running by the wall clock while the store is closed.
 
     With `shared=True`, any number of processes can have the store open. It survives `fork` and can
     be pickled. The first of them starts a helper process that runs the store, and the options that
@@ -275,7 +282,8 @@ def open_store(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *
     """
     path = user_path(directory, "store")
     settings = configuration.single(path, strategy="DiskFirst" if strategy is None else strategy,
-                                    flush_policy=flush_policy, overrides={"log.mmap": mmap})
+                                    flush_policy=flush_policy, overrides={
+                                        "log.mmap": mmap, "cluster.count_downtime": count_downtime})
     if lock_timeout is None:
         lock_timeout = settings.cluster.lock_timeout_ms / 1000
     if shared:

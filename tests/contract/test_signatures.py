@@ -23,7 +23,8 @@ SIGNATURES = {
     "delete_range": "prefix start end limit *timeout",
     "txn": "compare then otherwise *fence *timeout",
     "transact": "function *fence *timeout", "lease": "ttl *timeout",
-    "machine": "name kind",
+    "machine": "name kind", "get_many": "keys *timeout", "touch": "key ttl *timeout",
+    "typed": "prefix kind *codec", "once": "name function kind *codec *ttl",
     "lock": "name ttl timeout", "lead": "name main *ttl",
     "watch": "key *prefix *start *end *since *previous *timeout", "mirror": "prefix *on_change",
 }

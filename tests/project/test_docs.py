@@ -27,7 +27,7 @@ DOCS = ROOT / "docs"
 README = ROOT / "README.md"
 RUNNABLE = [README, *(DOCS / f"{name}.md" for name in (
     "frameworks", "http", "leases", "locks", "machines", "processes", "proxies", "pytest",
-    "python", "ranges", "transactions", "tutorial", "watches"))]
+    "python", "ranges", "transactions", "tutorial", "watches", "backends", "values"))]
 PAGES = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md")])
 HTTP_PORTS, HEALTH_PORTS = (8081, 8082, 8083), (10001, 10002, 10003)
 PORTS = (*HTTP_PORTS, *HEALTH_PORTS, 9081, 9082, 9083, 8080, 8090)

@@ -26,12 +26,13 @@ LAYERS = """
     _model _system
     _core config
     _fsck _machines _recipes _security
-    _local _node
+    _local _node cache typed
     _shared
     _server client
     engine store
+    _connect
     __init__ deploy
-    cli
+    cli contrib
     __main__
 """
 HEIGHT = {name: height for height, line in enumerate(LAYERS.strip().splitlines())

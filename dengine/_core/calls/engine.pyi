@@ -8,6 +8,7 @@ from dengine._core.calls.writes import Write
 from dengine._core.node.driver import Driver
 from dengine._core.store.batch import Changes, _Bytes
 from dengine._core.store.kv import Pin
+from dengine._model.arguments import Duration
 
 T = TypeVar("T")
 Consistency = Literal["linearizable", "lease", "eventual"]
@@ -38,7 +39,7 @@ class EngineBase:
         value: _Bytes,
         *,
         if_revision: int | None = None,
-        ttl: float | None = None,
+        ttl: Duration | None = None,
         lease: Any = None,
         fence: Any = None,
         timeout: float | None = None,

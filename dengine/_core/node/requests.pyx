@@ -196,6 +196,8 @@ cdef class Requests:
                                 or core.machine.leases.count != 0 or self.renewals.count != 0)
         cdef bint overdue = core.machine.overdue
         core.machine.overdue = False
+        clock.continuous &= core.alone
+        can_expire |= clock.continuous          # or new idempotency results would get an old time
         if not can_expire and core.machine.applied >= self.stamped:
             clock.stop()
             return 0

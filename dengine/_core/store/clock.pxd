@@ -13,6 +13,7 @@ cdef enum:
 @cython.final
 cdef class Clock:
     cdef uint64_t now_ms                    # replicated: from the latest applied entry with a time
+    cdef bint continuous                    # single node only: `stop` has no effect
     # leader only
     cdef uint64_t since_us                  # local clock at `since_ms`; 0 while not counting
     cdef uint64_t since_ms

@@ -22,4 +22,5 @@ cdef class Clock:
         return now_us - self.ticked_us >= TICK_US
 
     cdef void stop(self) noexcept:
-        self.since_us = 0
+        if not self.continuous:
+            self.since_us = 0

@@ -33,7 +33,7 @@ from dengine._core.base.fields cimport Reader, Writer, put_bytes, take_bytes
 from dengine._core.base.interfaces cimport (LEVEL2_COMMAND, LEVEL2_VALUE, MAX_KEY, MAX_VALUE,
                                             likely, unlikely)
 from dengine._core.store.tokens cimport SWAP
-from dengine._core.store.txn_codec cimport TIMED
+from dengine._core.store.txn_codec cimport TIMED, TOUCHES
 
 cdef enum:
     MAX_CHANGES = 10000         # per batch, which is applied within one step (up to 20 ms)
@@ -120,6 +120,8 @@ cdef inline uint8_t level_of(const Command *c, size_t n) noexcept nogil:
     if unlikely(c.keyed) and c.in_session:
         return 3
     if unlikely(c.op == TOKEN) and c.compare == SWAP:
+        return 3
+    if unlikely(c.op == TXN) and c.changes.at[0] & TOUCHES:
         return 3
     return 2 if BATCH < c.op <= UPGRADE else 1
 

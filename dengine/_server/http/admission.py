@@ -47,7 +47,7 @@ REQUIRED = {
     "/admin/status": ANY_TOKEN, "/limits": ANY_TOKEN, "/admin/snapshot": Permission.BACKUP,
 }  # fmt: skip
 BARRIER_S = 1.0  # timeout of the read that refreshes the token records
-WRITES = ("put", "delete", "delete_range", "add")  # transaction operations; the others are reads
+WRITES = ("put", "delete", "delete_range", "add", "touch")  # other transaction operations read
 
 
 class Admission:

@@ -41,7 +41,7 @@ BOUNDS = ("prefix", "start", "end", "limit")
 DEPTH = 7                       # JSON nesting down to a comparison in a nested transaction
 # The name of the single field in each of these operations' results.
 FIELDS = {"put": "revision", "delete": "deleted", "delete_range": "deleted", "count": "count",
-          "add": "value"}
+          "add": "value", "touch": "touched"}
 
 
 class Transactions:

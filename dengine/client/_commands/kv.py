@@ -9,11 +9,13 @@ from urllib.parse import quote
 
 from dengine import errors
 from dengine._model.arguments import (
+    Duration,
     as_bytes,
     check_consistency,
     check_fence,
     check_key,
     check_revision,
+    seconds,
 )
 from dengine._model.outcomes import conflict, fence_error
 from dengine._model.types import Bytes, Consistency
@@ -104,7 +106,7 @@ def _read(key: Bytes, consistency: Consistency | None,
 
 
 # ------------------------------------------------------------------------------------- writes
-def put(key: Bytes, value: Bytes, if_revision: int | None, ttl: float | None = None,
+def put(key: Bytes, value: Bytes, if_revision: int | None, ttl: Duration | None = None,
         lease: Any = None, fence: Any = None) -> Request[int]:
     if if_revision is None and ttl is None and lease is None and fence is None:
         body = value if type(value) is bytes else as_bytes(value)
@@ -112,7 +114,7 @@ def put(key: Bytes, value: Bytes, if_revision: int | None, ttl: float | None = N
                        body, _revision)
     params = _fenced(fence)
     if ttl is not None:
-        params["ttl"] = ttl
+        params["ttl"] = seconds(ttl)
     if lease is not None:
         params["lease"] = getattr(lease, "id", lease)
     return _write("PUT", key, as_bytes(value), if_revision, _revision, params)

@@ -12,7 +12,7 @@ from reprlib import repr as shortened
 from typing import Any, cast
 from urllib.parse import quote
 
-from dengine._model.arguments import as_bytes, check_delete_limit, check_fence
+from dengine._model.arguments import Duration, as_bytes, check_delete_limit, check_fence, seconds
 from dengine._model.outcomes import Operations, Outcome, conflict, fence_error
 from dengine._model.types import Bytes
 from dengine._recipes.locks import WAITERS
@@ -50,7 +50,7 @@ def request(compare: Operations, then: Operations | Sequence[str], otherwise: Op
                    body.encode(), result)
 
 
-def add(key: Bytes, n: int, ttl: float | None) -> Request[int]:
+def add(key: Bytes, n: int, ttl: Duration | None) -> Request[int]:
     """Build a single-operation transaction. Even a deduplicated retry returns the new number."""
     inner = request((), [{"add": {"key": key, "n": n, "ttl": ttl}}], ())
     return Request(inner.method, inner.path, inner.headers, inner.body,
@@ -82,7 +82,7 @@ def to_json(x: Any) -> Any:
             else:
                 found[name] = to_json(getattr(value, "id", value) if name == "lease" else value)
         return found
-    return [to_json(each) for each in x] if isinstance(x, (list, tuple)) else x
+    return [to_json(each) for each in x] if isinstance(x, (list, tuple)) else seconds(x)
 
 
 def field(name: str, value: bytes) -> dict[str, str]:
