@@ -37,6 +37,7 @@ def connect(url: Url) -> Store | Client:
     """Return a shared store for a path or `file:` URL, or a Client for an `http(s):` URL.
 
         dengine.connect("./data")
+        dengine.connect("n1.toml")
         dengine.connect("file:///var/lib/app?strategy=MemFirst&count_downtime=true")
         dengine.connect("http://a:8081,b:8081,c:8081?timeout=10")
 
@@ -63,9 +64,14 @@ def connect_async(url: Url) -> Engine | AsyncClient:
     from dengine._shared.attachment import Attachment
     from dengine._shared.options import STRATEGY, options_of, required
     from dengine.config import single
+    from dengine.engine import Engine
     from dengine.engine._shared import NOT_STARTED, SharedEngine
 
-    # The same settings as for `connect`. Engine.open has other defaults, and also takes files.
+    if directory.endswith(".toml") and not os.path.isdir(directory):
+        return Engine.open(directory, shared=True, overrides={
+            STRATEGY: options.get("strategy"),
+            "cluster.count_downtime": options.get("count_downtime") or None})
+    # The same settings as for `connect`. Engine.open has other defaults.
     settings = single(directory, strategy=options.get("strategy", "DiskFirst"),
                       overrides={"cluster.count_downtime": options.get("count_downtime", False)})
     shared = options_of(settings, True, None)

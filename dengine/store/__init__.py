@@ -284,14 +284,13 @@ def open_store(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *
     """
     path = user_path(directory, "store")
     is_member = shared and path.endswith(".toml") and not os.path.isdir(path)
+    given = {"log.mmap": None if mmap == "Auto" else mmap,
+             "cluster.count_downtime": count_downtime or None}
     if is_member:
-        settings = configuration.load(path, {STRATEGY: strategy, FLUSH: flush_policy,
-                                             "log.mmap": None if mmap == "Auto" else mmap})
+        settings = configuration.load(path, {STRATEGY: strategy, FLUSH: flush_policy, **given})
     else:
-        settings = configuration.single(path, flush_policy=flush_policy,
-                                        strategy="DiskFirst" if strategy is None else strategy,
-                                        overrides={
-                                        "log.mmap": mmap, "cluster.count_downtime": count_downtime})
+        settings = configuration.single(path, flush_policy=flush_policy, overrides=given,
+                                        strategy="DiskFirst" if strategy is None else strategy)
     if lock_timeout is None:
         lock_timeout = settings.cluster.lock_timeout_ms / 1000
     if shared:

@@ -6,6 +6,7 @@ import pytest
 
 import dengine
 from dengine._connect import parse
+from tests.support.cluster import Cluster
 
 
 @pytest.mark.parametrize(("url", "expected"), [
@@ -51,3 +52,15 @@ def test_blocking_and_async_handles_share_a_directory(tmp_path):
         store.typed()["n"] = 1
         assert asyncio.run(read()) == 1
     assert (tmp_path / "clock").exists()
+
+
+def test_a_configuration_file_names_its_node(tmp_path):
+    async def read():
+        async with dengine.connect_async(node.config) as engine:
+            return await engine.get("k")
+
+    node = Cluster(tmp_path, 1).nodes[1]
+    with dengine.connect(node.config) as store:
+        store["k"] = "v"
+    assert asyncio.run(read()) == b"v"
+    assert (node.data / "meta").exists()
