@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 import os
+import resource
 import socket
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
@@ -26,8 +28,12 @@ if TYPE_CHECKING:
     from dengine._node.node import Node
     from dengine._shared.options import Options
 
+log = logging.getLogger("dengine.shared")
+
 GREETING_S = 10.0  # for a new connection to say what it is
 PROGRESS_S = 0.25  # between reports to idle watches that the store has advanced
+SPARE_FILES = 64  # descriptors that attached processes leave for the log, snapshots and peers
+WARNING_S = 60.0  # between warnings about the open file limit
 
 
 class SharedServer(ServerState):
@@ -43,6 +49,7 @@ class SharedServer(ServerState):
         super().__init__(node, engine, runner, on_last_close)
         self.http = http
         self.closed = False
+        self._next_warning = 0.0
         self._table = NodeTable(node.driver)
         self._listener: asyncio.Server | None = None
         description = json.dumps({
@@ -62,8 +69,12 @@ class SharedServer(ServerState):
 
     def attach(self, transport: asyncio.Transport, handle_id: bytes) -> None:
         """Complete the handshake on a connection."""
+        fd = transport.get_extra_info("socket").fileno()
+        if not self._has_room(fd):  # the process will retry
+            transport.abort()
+            return
         try:
-            with socket.socket(fileno=os.dup(transport.get_extra_info("socket").fileno())) as own:
+            with socket.socket(fileno=os.dup(fd)) as own:
                 sent = socket.send_fds(own, [self._welcome], [self._table.fd])
         except OSError:  # the process has gone, or descriptors have run out; it will retry
             transport.abort()
@@ -73,6 +84,17 @@ class SharedServer(ServerState):
         connection.calls = Calls(self, connection, handle)
         transport.set_protocol(connection)  # type: ignore[arg-type]
         transport.write(self._welcome[sent:])
+
+    def _has_room(self, fd: int) -> bool:
+        """Return whether a connection may keep `fd`, the lowest descriptor that was free."""
+        limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        if limit == resource.RLIM_INFINITY or fd < limit - min(SPARE_FILES, limit // 4):
+            return True
+        if (now := self.node.loop.time()) >= self._next_warning:
+            self._next_warning = now + WARNING_S
+            log.warning("the open file limit is %d: refusing new connections to the socket; close "
+                        "some watches or raise the limit (ulimit -n, LimitNOFILE=)", limit)
+        return False
 
     def _report_progress(self) -> None:
         self._timer = self.node.loop.call_later(PROGRESS_S, self._report_progress)

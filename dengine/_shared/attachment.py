@@ -195,7 +195,8 @@ class Attachment(Pool):
 
     def _timeout_error(self, timeout: float) -> UnavailableError:
         why = ("`dengine serve` ran it; check that it is running" if self.is_served else
-               "it may be paused or still starting; see node.log in that directory")
+               "it may be paused, still starting or at its open file limit; see node.log in that "
+               "directory")
         return UnavailableError(f"the process that runs {printable(self.directory)} did not "
                                 f"respond within {timeout:.1f} s: {why}")
 

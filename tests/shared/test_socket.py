@@ -1,15 +1,17 @@
 """What other processes send to DIR/socket, or fail to read from it, does the node no harm."""
+import os
 import random
+import resource
 import socket
 import struct
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 import pytest
 
 import dengine
 from dengine._core.calls import writes
-from dengine._shared.handshake import GREETING, MAGIC, PROTOCOL
+from dengine._shared.handshake import GREETING, MAGIC, PROTOCOL, greet
 from dengine.errors import CompactedError, StorageError
 from tests.shared.processes import WAIT_S, memory_mib, node_pid
 from tests.shared.wire import CALL, READ, REQUEST, WRITE, Wire, add, call, frame, read_in_txn
@@ -110,3 +112,18 @@ def test_watch_that_is_not_read_holds_up_nobody(path):
         with pytest.raises(CompactedError):
             revisions.extend(event.revision for event in watch)
         assert revisions == [*range(1, len(revisions) + 1)]
+
+
+def test_connections_leave_descriptors_for_the_log_and_snapshots(path):
+    with dengine.open(path, shared=True, strategy="MemFirst") as store, ExitStack() as stack:
+        resource.prlimit(node_pid(path), resource.RLIMIT_NOFILE, (64, 64))
+        while welcome := greet(str(path), bytes(16), lambda: None):
+            os.close(welcome.table)
+            stack.callback(os.close, welcome.fd)
+        for _ in range(6):  # needs new log segments
+            store["k"] = bytes(8 * MIB)
+        assert os.path.exists(store.snapshot())
+        stack.close()
+        with store.watch("k"):
+            pass
+    assert (path / "node.log").read_text().count("the open file limit is 64") == 1
