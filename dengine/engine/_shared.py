@@ -89,6 +89,11 @@ class SharedEngine(NodeCalls, calls.EngineCalls, BaseEngine):
     def status(self) -> dict[str, Any]:
         return dict(self._call("status", blocking=True))
 
+    async def wait_leader(self, timeout: float | None = None) -> int:  # noqa: ASYNC109
+        if timeout is not None and timeout <= 0 and (role := await to_thread(self._role))[0]:
+            return int(role[0])  # the round trip does not count as waiting for a leader
+        return await super().wait_leader(timeout)
+
     async def members(self) -> list[dict[str, object]]:
         return list((await self._call("overview"))["members"])
 

@@ -302,3 +302,14 @@ def test_largest_value(store, path):
     assert store["k"] == store.item("k").value == value
     assert store.txn(then=[{"get": {"key": "k"}}]).results == [value]
     assert list(store.values()) == [value, value]
+
+
+def test_wait_leader_without_waiting(path):
+    async def main():
+        async with engine_on(path) as engine:
+            await engine.put("k", "v")
+            assert await engine.wait_leader(0) == 1
+        with pytest.raises(ClosedError):
+            await engine.wait_leader(0)
+
+    run(main())
