@@ -89,8 +89,11 @@ class SharedMachine(MachineProxy):
     def __init__(self, calls: SharedCalls, name: str, kind: type[Machine] | None) -> None:
         from dengine._machines.base import methods_of
 
-        self._calls, self._name = calls, name
+        self._calls, self._name, self._kind = calls, name, kind
         self._methods: dict[str, Method[Any, Any]] = {} if kind is None else methods_of(kind)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return SharedMachine, (self._calls, self._name, self._kind)
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
         if name.startswith("__"):

@@ -17,6 +17,7 @@ from dengine.errors import (
     TooLargeError,
     UnavailableError,
 )
+from tests.shared.ledger import Ledger
 from tests.shared.processes import (
     WAIT_S,
     engine_on,
@@ -313,3 +314,9 @@ def test_wait_leader_without_waiting(path):
             await engine.wait_leader(0)
 
     run(main())
+
+
+def test_machine_proxy_can_be_pickled(path):
+    with dengine.open(path, shared=True, machines={"ledger": Ledger}) as store:
+        ledger = store.machine("ledger", Ledger)
+        assert pickle.loads(pickle.dumps(ledger)).pay(5) == ledger.total() == 5
