@@ -17,6 +17,7 @@ from dengine.errors import (
     TooLargeError,
     UnavailableError,
 )
+from tests.shared.ledger import Ledger
 from tests.shared.processes import (
     WAIT_S,
     engine_on,
@@ -302,3 +303,20 @@ def test_largest_value(store, path):
     assert store["k"] == store.item("k").value == value
     assert store.txn(then=[{"get": {"key": "k"}}]).results == [value]
     assert list(store.values()) == [value, value]
+
+
+def test_wait_leader_without_waiting(path):
+    async def main():
+        async with engine_on(path) as engine:
+            await engine.put("k", "v")
+            assert await engine.wait_leader(0) == 1
+        with pytest.raises(ClosedError):
+            await engine.wait_leader(0)
+
+    run(main())
+
+
+def test_machine_proxy_can_be_pickled(path):
+    with dengine.open(path, shared=True, machines={"ledger": Ledger}) as store:
+        ledger = store.machine("ledger", Ledger)
+        assert pickle.loads(pickle.dumps(ledger)).pay(5) == ledger.total() == 5
