@@ -11,6 +11,7 @@ from click.testing import CliRunner
 from dengine import Engine
 from dengine._core.calls import history
 from dengine._core.store.scan import Part
+from dengine._server.etcd.ranges import Bounds, View
 from dengine.cli import root
 from dengine.errors import CompactedError
 from tests.support.engines import run
@@ -35,15 +36,13 @@ def test_every_past_state_can_be_rebuilt_from_the_newest(tmp_path: Path) -> None
                 pin = await engine.pin()
                 if pin.revision > before:
                     states.append({row[0]: row for row in pin.scan(part=Part.ROWS)})
-            now = states[-1]
             for revision, state in enumerate(states):
                 for low, high in ((b"", None), (b"b", b"c")):
-                    changed = history.rows_at(engine, revision, low, high)
-                    rebuilt = {key: row for key, row in (now | changed).items() if row is not None}
-                    assert {key: row for key, row in rebuilt.items()
-                            if low <= key and (high is None or key < high)} == {
-                        key: row for key, row in state.items()
-                        if low <= key and (high is None or key < high)}
+                    view = View(pin, Bounds(low, high))
+                    await view.rewind(engine, revision, None)
+                    expected = [row for key, row in state.items()
+                                if low <= key and (high is None or key < high)]
+                    assert (list(view.rows(2)), view.count()) == (expected, len(expected))
 
     run(main())
 
@@ -76,9 +75,10 @@ def test_revisions_older_than_the_history_are_rejected(tmp_path: Path) -> None:
                 await engine.put("k", str(i))
             oldest = history.position(engine)[3]
             assert 0 < oldest < 500
-            assert history.rows_at(engine, oldest, b"", None)[b"k"][1] == str(oldest - 1).encode()
+            (row,) = history.Rewind(engine, oldest, 500, b"", None, None).replaced()
+            assert row[1] == str(oldest - 1).encode()
             with pytest.raises(CompactedError) as caught:
-                history.rows_at(engine, oldest - 1, b"", None)
+                history.Rewind(engine, oldest - 1, 500, b"", None, None).replaced()
             assert caught.value.revision == oldest
 
     run(main())

@@ -1,6 +1,7 @@
 import asyncio
 
 from dengine._core.calls.engine import EngineBase
+from dengine._core.store.scan import Scan
 
 # key, value, mod_revision, create_revision, version, lease
 Row = tuple[bytes, bytes, int, int, int, int]
@@ -17,10 +18,34 @@ def compact(
 def position(engine: EngineBase) -> tuple[int, int, int, int]:
     """Return (revision, term, last compacted revision + 1 or 0, oldest readable revision)."""
 
-def rows_at(
-    engine: EngineBase, revision: int, low: bytes, high: bytes | None
-) -> dict[bytes, Row | None]:
-    """Return the row at `revision` of each key in [low, high) that has changed since.
+def trim(engine: EngineBase, revision: int, keep_bytes: int) -> None:
+    """Drop changes up to `revision` from this node's history, but keep `keep_bytes` of it."""
 
-    The row is None if the key did not exist then. Raises CompactedError.
+class Rewind:
+    """Reads the keys in [low, high) at `revision`, given a store that is pinned at `newest`.
+
+    Only the first `limit` rows are wanted; None means all. Each call does a bounded amount of work.
     """
+
+    def __init__(
+        self,
+        engine: EngineBase,
+        revision: int,
+        newest: int,
+        low: bytes,
+        high: bytes | None,
+        limit: int | None,
+    ) -> None: ...
+    @property
+    def ended(self) -> bool:
+        """Whether `replaced` has passed over all later changes."""
+    @property
+    def added(self) -> int:
+        """By how many keys those changes grew the range."""
+    def replaced(self) -> list[Row]:
+        """Return the rows that the next changes replaced or deleted, in key order.
+
+        Raises CompactedError.
+        """
+    def unchanged(self, scan: Scan[Row], limit: int, max_bytes: int) -> list[Row]:
+        """Like `scan.take`, but skip newer rows. The list may be empty before the scan ends."""

@@ -2,15 +2,36 @@
 
 A past state is reconstructed from the current items and this node's history (store/history).
 """
-from cpython.bytes cimport PyBytes_FromStringAndSize
-from libc.stdint cimport uint64_t
+cimport cython
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
+from libc.stdint cimport SIZE_MAX, int64_t, uint64_t, uintptr_t
+from libc.stdlib cimport free, malloc, qsort
+from libc.string cimport memcmp
 
+from dengine._core.base.interfaces cimport Item
 from dengine._core.calls.engine cimport EngineBase
 from dengine._core.calls.machines cimport NumberCall
 from dengine._core.store.command cimport COMPACT, encode_compact
 from dengine._core.store.history cimport Edit, History, Position, row_before
+from dengine._core.store.scan cimport Scan, row_of
 
 from dengine.errors import CompactedError
+
+cdef extern from "Python.h":
+    int PyGC_Disable()
+    int PyGC_Enable()
+
+cdef extern from *:
+    """
+    #define prefetch_address(at) __builtin_prefetch((const void *)(at))
+    """
+    void prefetch "prefetch_address"(uintptr_t address) noexcept nogil
+
+cdef enum:
+    STEP = 4096                 # changes or keys that one call passes over: about a millisecond
+    STEP_BYTES = 4 << 20        # old values that one call copies
+    MAX_PAGE = 16384            # rows; for more, tracking the lowest keys costs more than it saves
+    PREFETCH_EDITS = 8
 
 
 def compact(EngineBase engine not None, uint64_t revision, *, timeout=None):
@@ -28,23 +49,114 @@ def position(EngineBase engine not None) -> tuple[int, int, int, int]:
             engine.core.machine.history.base)
 
 
-def rows_at(EngineBase engine not None, uint64_t revision, bytes low not None, bytes high) -> dict:
-    """Return the row at `revision` (or None) of each key in [low, high) that has changed since."""
-    cdef History history
-    cdef const Edit *e
-    cdef Position at
-    cdef dict found = {}
+def trim(EngineBase engine not None, uint64_t revision, size_t keep_bytes):
+    """Drop changes up to `revision` from this node's history, but keep `keep_bytes` of it."""
     engine.check()
-    history = engine.core.machine.history
-    if revision < history.base:
-        raise CompactedError(f"revision {revision} has been compacted; the oldest available "
-                             f"revision is {history.base}", history.base)
-    history.seek(revision, &at)
-    e = history.read(&at)
-    while e != NULL:
-        key = PyBytes_FromStringAndSize(e.data, e.key_size)
-        if low <= key and (high is None or key < high) and key not in found:
-            found[key] = row_before(e)
-        at.offset += e.size
-        e = history.read(&at)
-    return found
+    (<object>engine.core.machine.history).trim(revision, keep_bytes)
+
+
+@cython.final
+cdef class Rewind:
+    """Reads the keys in [low, high) at an earlier revision, a bounded amount of work at a time.
+
+    A row of that revision is either unchanged in the pinned store, or is the previous state in
+    exactly one later Edit: the one whose previous item is not newer than that revision.
+    """
+
+    cdef EngineBase engine
+    cdef uint64_t revision
+    cdef uint64_t newest        # revision of the pinned store
+    cdef bytes low
+    cdef bytes high             # None: unbounded
+    cdef list first             # the lowest `limit` keys found so far
+    cdef bytes last             # the highest of them once there are that many, else None
+    cdef size_t limit
+    cdef Position at
+    cdef readonly bint ended
+    cdef readonly int64_t added
+
+    def __cinit__(self, EngineBase engine not None, uint64_t revision, uint64_t newest,
+                  bytes low not None, bytes high, limit):
+        self.engine = engine
+        self.revision, self.newest = revision, newest
+        self.low, self.high = low, high
+        self.first = []
+        self.limit = SIZE_MAX if limit is None else limit
+
+    def replaced(self):
+        cdef const Edit **edits = <const Edit **>malloc(STEP * sizeof(Edit *))
+        cdef size_t i, n
+        cdef bint gc_was_enabled = PyGC_Disable()   # a finalizer could let the history change
+        try:
+            if edits == NULL:
+                raise MemoryError
+            n = self.collect(edits)
+            qsort(edits, n, sizeof(Edit *), by_key)
+            rows = [row_before(edits[i]) for i in range(min(n, self.limit))]
+            if rows and self.limit <= MAX_PAGE:
+                self.first = sorted(self.first + [row[0] for row in rows])[:self.limit]
+                if <size_t>len(self.first) == self.limit:
+                    self.last = self.first[self.limit - 1]
+            return rows
+        finally:
+            free(edits)
+            if gc_was_enabled:
+                PyGC_Enable()
+
+    def unchanged(self, Scan scan not None, size_t limit, size_t max_bytes):
+        cdef list rows = []
+        cdef const Item *item
+        cdef size_t size = 0
+        for _ in range(STEP):
+            item = scan.step()
+            if item == NULL:
+                break
+            if item.mod_revision <= self.revision:
+                rows.append(row_of(item))
+                size += item.key_size + item.value_size
+                if <size_t>len(rows) >= limit or size >= max_bytes:
+                    break
+        return rows
+
+    cdef size_t collect(self, const Edit **edits) except? 0:
+        """Pass over the next changes. Store those that replaced a wanted row, and count them."""
+        cdef History history
+        cdef const Edit *e
+        cdef size_t n = 0, size = 0
+        self.engine.check()
+        history = self.engine.core.machine.history
+        if self.revision < history.base:
+            raise CompactedError(f"revision {self.revision} has been compacted; the oldest "
+                                 f"available revision is {history.base}", history.base)
+        if not history.has(&self.at):
+            history.seek(self.revision, &self.at)
+        for _ in range(STEP):
+            e = history.read(&self.at)
+            self.ended = e == NULL or e.revision > self.newest
+            if self.ended or size > STEP_BYTES:
+                break
+            self.at.offset += e.size
+            prefetch(<uintptr_t>e + PREFETCH_EDITS * e.size)    # neighbours often have equal sizes
+            if compare(e, self.low) < 0 or self.high is not None and compare(e, self.high) >= 0:
+                continue
+            self.added += (e.value_size >= 0) - (e.before_size >= 0)
+            if (e.before_size >= 0 and e.mod_revision <= self.revision and self.limit
+                    and (self.last is None or compare(e, self.last) < 0)):
+                edits[n] = e
+                n += 1
+                size += e.before_size
+        return n
+
+
+cdef inline int compare(const Edit *e, bytes key) noexcept:
+    return compare_keys(e, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
+
+
+cdef int by_key(const void *one, const void *other) noexcept nogil:
+    cdef const Edit *e = (<const Edit **>other)[0]
+    return compare_keys((<const Edit **>one)[0], e.data, e.key_size)
+
+
+cdef inline int compare_keys(const Edit *e, const char *key, size_t size) noexcept nogil:
+    cdef int order = memcmp(e.data, key, min(size, <size_t>e.key_size))
+    return order if order != 0 else (e.key_size > size) - (e.key_size < size)

@@ -41,6 +41,17 @@ cdef class History:
         self.at = self.end = NULL
         self.base = self.last = revision
 
+    def trim(self, uint64_t revision, size_t keep_bytes):
+        """Evict the chunks that end at or before `revision`, while `keep_bytes` remain."""
+        cdef Chunk *oldest
+        while self.first + 1 < self.next:
+            oldest = self.chunk[self.first % MAX_CHUNKS]
+            if (oldest.last > revision
+                    or self.bytes - <size_t>(self.end - self.at) - oldest.size < keep_bytes):
+                break
+            evict(self, oldest)
+            free(oldest)
+
     cdef void add(self, uint64_t revision, const Item *before, const char *key, uint32_t key_size,
                   const char *value, int32_t value_size, uint64_t lease) noexcept:
         cdef size_t old_bytes = key_size + (before.value_size if before != NULL else 0)
@@ -92,11 +103,7 @@ cdef class History:
             oldest = self.chunk[self.first % MAX_CHUNKS]
             if oldest.last == revision:             # never evict part of the current revision
                 break
-            self.report(oldest)
-            self.first += 1
-            self.bytes -= oldest.size
-            self.extra -= oldest.extra
-            self.base = oldest.last
+            evict(self, oldest)
             if oldest.size == size and unused == NULL:
                 unused = oldest
             else:
@@ -161,6 +168,9 @@ cdef class History:
 
     cdef void seek(self, uint64_t revision, Position *to) noexcept:
         cdef const Edit *e
+        if revision >= self.last:
+            self.seek_end(to)
+            return
         to.chunk = self.first
         to.offset = 0
         while to.chunk + 1 < self.next and self.chunk[to.chunk % MAX_CHUNKS].last <= revision:
@@ -177,6 +187,15 @@ cdef class History:
         if self.first < self.next:
             to.chunk -= 1
             to.offset = self.at - self.chunk[to.chunk % MAX_CHUNKS].data
+
+
+cdef void evict(History self, const Chunk *oldest) noexcept:
+    """Remove the oldest chunk from the history. The caller frees or reuses it."""
+    self.report(oldest)
+    self.first += 1
+    self.bytes -= oldest.size
+    self.extra -= oldest.extra
+    self.base = oldest.last
 
 
 # ---------------------------------------------------------------------------------------- as rows

@@ -3,14 +3,16 @@ from __future__ import annotations
 
 import asyncio
 import heapq
+import sys
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain, islice
+from itertools import islice
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dengine._core.calls import history
 from dengine._core.store.scan import Part
 from dengine._server.etcd.errors import compacted, future_revision, no_key
+from dengine._server.etcd.pacing import pace
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
@@ -74,36 +76,44 @@ async def read_range(engine: EngineBase, request: Any) -> dict[str, Any]:
     """Handle a RangeRequest. The header carries the revision of the state that was read."""
     span = bounds(request.key, request.range_end)
     pin = await engine.pin(consistency="eventual" if request.serializable else "linearizable")
-    return {"header": {"revision": pin.revision + 1}, **await select(engine, pin, span, request)}
+    header = {"revision": pin.revision + 1}
+    if request.range_end or request.revision > 0 or request.count_only or has_filters(request):
+        return {"header": header, **await select(engine, pin, span, request)}
+    row = next(pin.scan(b"", *span, part=Part.ROWS), None)      # the common case: one current key
+    return {"header": header} if row is None else {
+        "header": header, "kvs": [key_value(row, value=not request.keys_only)], "count": 1}
 
 
 async def select(engine: EngineBase, pin: Pin, span: Bounds, request: Any) -> dict[str, Any]:
     """Return the fields of a RangeResponse. `kvs` reads the values lazily."""
-    changed: dict[bytes, Row | None] = {}       # old rows of keys changed since that revision
+    limit = 0 if request.count_only else rows_needed(request)
+    view = View(pin, span)
+    await pace()
     if request.revision > 0:
         check_revision(engine, request.revision, pin.revision)
     if 0 < request.revision <= pin.revision:
-        changed = history.rows_at(engine, request.revision - 1, span.low, span.high)
+        await view.rewind(engine, request.revision - 1, limit)
     if span.empty:
         return {}
-    if len(changed) > BATCH or (len(pin) > THREADED_COUNT and request.range_end):
-        count = await asyncio.to_thread(count_range, pin, span, changed)
+    if len(pin) > THREADED_COUNT and request.range_end:
+        count = await asyncio.to_thread(view.count)
     else:
-        count = count_range(pin, span, changed)
+        count = view.count()
     if request.count_only:
         return {"count": count}
     if not (has_filters(request) or request.sort_target != KEY or request.sort_order == DESCEND):
-        in_order = chain.from_iterable(batches(pin, span, changed, rows_needed(request)))
-        return range_fields(request, in_order, count, count)
-    runs = []                                   # sorted runs, without values where possible
-    for rows in batches(pin, span, changed, rows_needed(request)):
-        runs.append([row if request.sort_target == VALUE else (row[0], b"", *row[2:])
-                     for row in filter_and_sort(request, rows)])
+        return range_fields(request, view.rows(min(BATCH, limit or BATCH)), count, count)
+    runs = []                                   # sorted runs, without the values that `pin` has
+    for rows in view.batches(limit):
+        runs.append([row if request.sort_target == VALUE or not view.is_current(row)
+                     else (row[0], None, *row[2:]) for row in filter_and_sort(request, rows)])
         await asyncio.sleep(0)
+        await pace()
     merged: Iterable[Any] = heapq.merge(*runs, key=SORT_KEYS[request.sort_target],
                                         reverse=request.sort_order == DESCEND)
     if not request.keys_only:
-        merged = (changed.get(row[0]) or (*(pin.entry(row[0]) or ()), *row[3:]) for row in merged)
+        merged = (row if row[1] is not None else (*(pin.entry(row[0]) or ()), *row[3:])
+                  for row in merged)
     return range_fields(request, merged, sum(map(len, runs)), count)
 
 
@@ -115,27 +125,65 @@ def check_revision(engine: EngineBase, revision: int, newest: int) -> None:
         raise compacted()
 
 
-def count_range(pin: Pin, span: Bounds, changed: dict[bytes, Row | None]) -> int:
-    return pin.scan(b"", span.low, span.high, part=Part.KEYS).count() + sum(
-        (row is not None) - (pin.entry(key) is not None) for key, row in changed.items())
+class View:
+    """A range of a pinned store, as it is or, after `rewind`, as it was."""
 
+    def __init__(self, pin: Pin, span: Bounds) -> None:
+        self.pin = pin
+        self.span = span
+        self.past: history.Rewind | None = None
+        self.replaced: list[list[Row]] = []     # sorted runs of the rows that have changed since
 
-def batches(pin: Pin, span: Bounds, changed: dict[bytes, Row | None],
-            limit: int | None) -> Iterator[list[Row]]:
-    """Yield the first `limit` rows in key order, with changed rows restored to their old state."""
-    scan = pin.scan(b"", span.low, span.high, part=Part.ROWS)
-    old = sorted((row for row in changed.values() if row is not None), reverse=True)
-    left = len(pin) + len(old) if limit is None else limit
-    while left > 0 and (old or not scan.ended):
-        rows = scan.take(min(BATCH, left), BATCH_BYTES)
-        if changed:
+    async def rewind(self, engine: EngineBase, revision: int, limit: int | None) -> None:
+        """Go back to `revision`, for the first `limit` rows and the count."""
+        self.past = history.Rewind(engine, revision, self.pin.revision, *self.span, limit)
+        while True:
+            if rows := self.past.replaced():
+                self.replaced.append(rows)
+            if self.past.ended:
+                return
+            await asyncio.sleep(0)
+            await pace()
+
+    def count(self) -> int:
+        now = self.pin.scan(b"", *self.span, part=Part.KEYS).count()
+        return now if self.past is None else now - self.past.added
+
+    def is_current(self, row: Row) -> bool:
+        """Return whether the pinned store has this row."""
+        if not self.replaced:
+            return True
+        entry = self.pin.entry(row[0])
+        return entry is not None and entry[2] == row[2]
+
+    def batches(self, limit: int | None) -> Iterator[list[Row]]:
+        """Yield the first `limit` rows in key order."""
+        batch, size = [], 0
+        for row in islice(self.rows(BATCH), limit):
+            batch.append(row)
+            size += len(row[1])
+            if len(batch) == BATCH or size >= BATCH_BYTES:
+                yield batch
+                batch, size = [], 0
+        yield batch
+
+    def rows(self, at_once: int) -> Iterator[Row]:
+        """Yield the rows in key order."""
+        scan = self.pin.scan(b"", *self.span, part=Part.ROWS)
+        replaced = heapq.merge(*self.replaced)
+        old = next(replaced, None)
+        while not scan.ended:
+            rows = (scan.take(at_once, BATCH_BYTES) if self.past is None
+                    else self.past.unchanged(scan, at_once, BATCH_BYTES))
+            for row in rows:
+                while old and old < row:
+                    yield old
+                    old = next(replaced, None)
+                yield row
             bound = scan.bound()
-            rows = [row for row in rows if row[0] not in changed]
-            while old and (bound is None or old[-1][0] < bound):
-                rows.append(old.pop())
-            rows.sort()
-        yield rows[:left]
-        left -= len(rows)
+            while old and (bound is None or old[0] < bound):
+                yield old
+                old = next(replaced, None)
 
 
 def has_filters(request: Any) -> bool:
@@ -147,7 +195,7 @@ def rows_needed(request: Any) -> int | None:
     """Return how many leading rows the response needs, apart from the count; None means all."""
     if request.limit <= 0 or request.sort_order or has_filters(request):
         return None
-    return int(request.limit) + 1
+    return min(int(request.limit) + 1, sys.maxsize)
 
 
 def filter_and_sort(request: Any, rows: list[Row]) -> list[Row]:
