@@ -21,6 +21,7 @@ import shutil
 import subprocess
 import sys
 import sysconfig
+import tempfile
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from functools import cache
 from pathlib import Path
@@ -69,6 +70,7 @@ COLD = set("""
 """.split())  # noqa: SIM905
 # Cython's support code is compiled once, into this module, instead of into every module.
 RUNTIME = "dengine._core.base.cython_runtime"
+HTTP2 = Path("dengine/_core/http/http2.pyx")    # optional: it needs the headers of libnghttp2
 if FLAVOUR not in COMPILE:
     sys.exit(f"DENGINE_BUILD = {FLAVOUR!r}: unknown; use one of {', '.join(COMPILE)}")
 TESTS = {"0": "", "1": "*/*"}.get(chosen := os.environ.get("DENGINE_TESTS", "0"), chosen).split()
@@ -116,8 +118,27 @@ def named(folder: str, names: list[str]) -> list[Path]:
     return sorted({path for name in names for path in Path(folder).glob(f"{name}.pyx")})
 
 
+def compiler() -> list[str]:
+    return shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc")
+
+
+@cache
+def has_nghttp2() -> bool:
+    """Return whether a program can be linked with libnghttp2, in a version that is new enough."""
+    program = ("#include <nghttp2/nghttp2.h>\n#if NGHTTP2_VERSION_NUM < 0x012100\n#error\n#endif\n"
+               "int main(void) { return !nghttp2_version(0); }\n")
+    flags = shlex.split(" ".join(os.environ.get(name, "")
+                                 for name in ("CPPFLAGS", "CFLAGS", "LDFLAGS")))
+    with tempfile.TemporaryDirectory() as directory:
+        return shutil.which(compiler()[0]) is not None and not subprocess.run(
+            [*compiler(), *flags, "-xc", "-", "-lnghttp2", "-o", f"{directory}/program"],
+            input=program, capture_output=True, text=True).returncode
+
+
 def extensions() -> list[Extension]:
     sources = named("dengine/_core", MODULES) + named("tests", TESTS)
+    if HTTP2 in sources and not has_nghttp2():
+        sources.remove(HTTP2)
     if sources:
         sources.append(Path(RUNTIME.replace(".", os.sep) + ".c"))       # Cython generates it
     return [
@@ -127,6 +148,7 @@ def extensions() -> list[Extension]:
             include_dirs=["dengine/_core/base", "dengine/_core/store"],
             extra_compile_args=WARNINGS + options(source),
             extra_link_args=["-pthread", *SANITIZE],
+            libraries=["nghttp2"] if source == HTTP2 else [],
             define_macros=MACROS,
             depends=[*map(str, Path("dengine/_core").glob("*/*.h")), "setup.py"],
         )
@@ -138,22 +160,22 @@ def extensions() -> list[Extension]:
 def require_compiler() -> None:
     """Exit at once with a clear message if this machine cannot compile extensions."""
     include = {sysconfig.get_path(name) for name in ("include", "platinclude")}
-    compiler = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc")
+    command = compiler()
     program = "#include <Python.h>\n#ifdef __aarch64__\n#include <asm/hwcap.h>\n#endif\n"
     if sys.platform != "linux":
         missing = f"dengine runs on Linux, and this is {sys.platform}"
-    elif shutil.which(compiler[0]) is None:
-        missing = f"there is no C compiler: {compiler[0]} was not found"
+    elif shutil.which(command[0]) is None:
+        missing = f"there is no C compiler: {command[0]} was not found"
     elif not any(Path(path, "Python.h").exists() for path in include):
         missing = f"the C headers of this Python ({sys.version.split()[0]}) are not installed"
     else:
         tried = subprocess.run(
-            [*compiler, *(f"-I{path}" for path in include), "-xc", "-", "-fsyntax-only"],
+            [*command, *(f"-I{path}" for path in include), "-xc", "-", "-fsyntax-only"],
             input=program, capture_output=True, text=True)
         if tried.returncode == 0:
             return
         why = next((line for line in tried.stderr.splitlines() if "error" in line), "")
-        missing = f"{compiler[0]} does not compile: {why or f'status {tried.returncode}'}"
+        missing = f"{command[0]} does not compile: {why or f'status {tried.returncode}'}"
     sys.exit(f"\ndengine cannot be built here, {missing}. Nothing was installed.\n{TO_INSTALL}\n")
 
 
@@ -170,6 +192,8 @@ class BuildInParallel(build_ext):
 
     def run(self) -> None:
         require_compiler()
+        if not has_nghttp2():
+            print("building without gRPC, because libnghttp2-dev is not installed", file=sys.stderr)
         if self.inplace:
             self.build_lib, self.build_temp = str(BUILD / "lib"), str(BUILD / "temp")
         self.drop_stale()
