@@ -10,6 +10,7 @@ import os
 import resource
 import signal
 import socket
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import uvloop
@@ -44,6 +45,7 @@ from dengine.errors import ConfigError, Error, LockedError, RemovedError
 if TYPE_CHECKING:
     from dengine._machines.async_runner import AsyncRunner
     from dengine._node.transport import Listener
+    from dengine._server.etcd.port import EtcdPort
     from dengine._server.http.tracing import Spans
 
 KEEPALIVE_S = 15            # idle time before the first TCP keep-alive probe, and between probes
@@ -190,7 +192,7 @@ class Service:
         engine.driver.requests.value_bytes = self.config.limits.value_bytes
         router = Routes(routes(engine, self.config, max_watches, self.runner), admission=admission)
         http = http_server(self.config, limit, router.find, engine.driver, guard, self.spans)
-        servers = [http]
+        servers: list[HttpServer | EtcdPort] = [http]
         health_port = HealthPort(self.node, self.config, http, engine, admission)
         for each in (application, *etcd):
             set_client_timeouts(each, self.config.http.idle_timeout_ms)
@@ -199,15 +201,15 @@ class Service:
             listeners.append(await listen(application, http, self.node.identity, backlog=BACKLOG))
             await health_port.listen(health)
             for each in etcd:
-                from dengine._server.etcd.gateway import Gateway  # rarely needed
+                from dengine._server.etcd import port  # rarely needed
 
-                gateway = Gateway(create_engine(self.node, self.config, ETCD_S), self.node,
-                                  self.config, max_watches, admission)
-                servers.append(http_server(self.config, limit, gateway.find, guard=guard))
-                servers[-1].translate = gateway.translate
+                servers.append(port.EtcdPort(
+                    create_engine(self.node, self.config, ETCD_S), self.node, self.config,
+                    partial(http_server, self.config, limit, guard=guard), limit, max_watches,
+                    admission, health_port.health.metrics.registry))
                 listeners.append(await listen(each, servers[-1], self.node.identity,
                                               backlog=BACKLOG))
-                logger.info("serving the etcd gateway on port %d", each.getsockname()[1])
+                logger.info("serving the etcd API on port %d", each.getsockname()[1])
             self.announce_ports(application, health)
             await wait_first(self.node.failed, self.stop)
             if not self.node.failed.done():

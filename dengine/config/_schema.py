@@ -17,6 +17,9 @@ from dengine._model.types import Consistency
 
 KIB, MIB = 1024, 1024 * 1024
 ETCD_BYTES = 3 * MIB // 2  # etcd's maximum request size
+HISTORY_BYTES = 16 * MIB
+# Kubernetes reads up to ten minutes back. This size holds about 30,000 updates of 4 KiB.
+ETCD_HISTORY_BYTES, ETCD_HISTORY_MS = 256 * MIB, 900_000
 HOUR_MS = 3_600_000
 IMMEDIATE_UNFLUSHED_MS = 200  # ten times the flush interval of the files in config/
 ADDRESS = r"^(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+):[0-9]{1,5}$"
@@ -295,24 +298,32 @@ class Watch(Section, frozen=True, kw_only=True):
 
     history_bytes: Annotated[int, _int(
         "bytes", 0, 1 << 40, "Size of the history of recent changes, including previous values. A "
-        "watcher that needs older changes must reread its keys. 0 disables watches")] = 16 * MIB
+        "watcher that needs older changes must reread its keys. 0 disables watches",
+        default="16 MiB; 256 MiB with `etcd.port`")] = -1
     max_connections: Annotated[int, _int(
-        "", 1, 65536, "Maximum number of HTTP watches. They do not count toward "
+        "", 1, 65536, "Maximum number of HTTP watches on each port. They do not count toward "
         "`http.max_connections`")] = 1024
 
 
 class Etcd(Section, frozen=True, kw_only=True):
-    """The etcd v3 JSON gateway, for existing etcd clients."""
+    """etcd's v3 API over gRPC and JSON, for existing etcd clients."""
 
     port: Annotated[int, _int(
-        "", 0, 65535, "Port of the gateway on `http.host`; etcd uses 2379. 0 disables the gateway")
+        "", 0, 65535, "Port of the etcd API on `http.host`; etcd uses 2379. 0 disables it")
     ] = 0
     client_urls: Annotated[tuple[str, ...], msgspec.Meta(
         max_length=14,
-        description="Gateway URLs of all nodes, in order of node ID. They are advertised to "
+        description="URLs of all nodes' etcd ports, in order of node ID. They are advertised to "
                     "clients, which use them for failover",
         extra={"default": "the host of each member's address, with this port",
                "range": "`http://host:port`"})] = ()
+    history_ms: Annotated[int, _int(
+        "ms", 0, 24 * HOUR_MS, "Age at which changes are dropped from the history, apart from its "
+        "newest 16 MiB. With 0, only `watch.history_bytes` limits it",
+        default="15 minutes; 0 if `watch.history_bytes` is set")] = -1
+    max_streams: Annotated[int, _int(
+        "", 2, 1 << 20, "Maximum number of gRPC calls in progress, and of gRPC watches. One "
+        "connection may use half of the calls")] = 32_768
 
 
 class Tls(Section, frozen=True, kw_only=True):
@@ -394,6 +405,12 @@ class Config(Section, frozen=True, kw_only=True):
             force_setattr(self, "limits", replace(self.limits, value_bytes=value))
         if not body:  # leave room for base64 in JSON bodies
             force_setattr(self, "http", replace(self.http, max_body_bytes=max(value, MIB) * 3 // 2))
+        if self.etcd.history_ms < 0:
+            age = ETCD_HISTORY_MS if self.watch.history_bytes < 0 else 0
+            force_setattr(self, "etcd", replace(self.etcd, history_ms=age))
+        if self.watch.history_bytes < 0:
+            size = ETCD_HISTORY_BYTES if self.etcd.port else HISTORY_BYTES
+            force_setattr(self, "watch", replace(self.watch, history_bytes=size))
 
 
 # -------------------------------------------------------------------------------- rules

@@ -2,6 +2,7 @@
 
     python -m tests.etcd.campaign --operations 100000 --evidence tests/evidence/etcd.json
     python -m tests.etcd.campaign --from 17 --operations 1 --shrink     minimize one seed
+    python -m tests.etcd.campaign --grpc                                gRPC instead of JSON
     python -m tests.etcd.campaign --itself                              etcd against etcd
 
 The requests are divided into runs. Each run has its own seed, starts with two empty stores and ends
@@ -19,7 +20,8 @@ from pathlib import Path
 
 from tests.chaos.ground import obey_signals
 from tests.etcd import watches
-from tests.etcd.compare import Comparison, Difference, comparing, shrink
+from tests.etcd.compare import Comparison, Difference, Side, comparing, shrink
+from tests.etcd.grpc_side import GrpcSide
 from tests.etcd.oracle import etcd, missing
 from tests.etcd.requests import Generator, Request
 from tests.etcd.tested import gateway
@@ -36,10 +38,11 @@ def run(seed: int, operations: int, comparison: Comparison) -> Difference | None
             or watches.compare(comparison, generator))
 
 
-def shortest(seed: int, tested: Start, difference: Difference) -> Sequence[Request]:
+def shortest(seed: int, tested: Start, side: type[Side],
+             difference: Difference) -> Sequence[Request]:
     """Return a minimal sequence of requests that still shows a difference."""
     def differs(requests: Sequence[Request]) -> bool:
-        with tested() as one, etcd() as other, comparing(one, other, seed) as comparison:
+        with tested() as one, etcd() as other, comparing(one, other, seed, side) as comparison:
             return comparison.run(requests) is not None
 
     sequence = Generator(seed).sequence(RUN_LENGTH)
@@ -54,6 +57,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--from", type=int, default=1, dest="first", help="the first seed")
     parser.add_argument("--evidence", type=Path, help="add the totals to this file")
     parser.add_argument("--shrink", action="store_true", help="minimize a failing sequence")
+    parser.add_argument("--grpc", action="store_true", help="use gRPC instead of JSON")
     parser.add_argument("--itself", action="store_true", help="compare etcd with another etcd")
     parser.add_argument("--port", type=int,
                         help="test a running gateway with an empty store (one run only)")
@@ -77,17 +81,17 @@ def start_of(args: argparse.Namespace) -> Start:
 def main() -> int:
     args = arguments()
     obey_signals()
-    tested = start_of(args)
+    tested, side = start_of(args), GrpcSide if args.grpc else Side
     done, seed, counts = 0, args.first, Counter[str]()
     while done < args.operations:
         started = time.monotonic()
-        with tested() as one, etcd() as other, comparing(one, other, seed) as comparison:
+        with tested() as one, etcd() as other, comparing(one, other, seed, side) as comparison:
             version = request(other, "GET", "/version").json["etcdserver"]
             difference = run(seed, RUN_LENGTH, comparison)
         if difference:
             print(difference)
             if args.shrink and difference.request.number <= RUN_LENGTH:
-                for part in shortest(seed, tested, difference):
+                for part in shortest(seed, tested, side, difference):
                     print(f"  {part.number}: {part.path} {part.message!r}")
             return 1
         operations = sum(n for name, n in comparison.counts.items() if "/" in name)

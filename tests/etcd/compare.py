@@ -181,9 +181,9 @@ class Comparison:
 
 
 @contextmanager
-def comparing(tested: int, oracle: int, seed: int) -> Iterator[Comparison]:
-    """Compare the gateways on these ports. Both stores must be empty."""
-    with closing(Side(tested)) as one, closing(Side(oracle)) as other:
+def comparing(tested: int, oracle: int, seed: int, side: type[Side] = Side) -> Iterator[Comparison]:
+    """Compare the servers on these ports. Both stores must be empty."""
+    with closing(side(tested)) as one, closing(side(oracle)) as other:
         yield Comparison(one, other, seed)
 
 

@@ -1,4 +1,4 @@
-"""Differential tests of the gateway against etcd, and tests of the comparison itself."""
+"""Differential tests against etcd over JSON and gRPC, and tests of the comparison itself."""
 import os
 from collections.abc import Callable, Iterator
 from contextlib import closing
@@ -8,6 +8,8 @@ import pytest
 
 from tests.etcd import watches
 from tests.etcd.compare import Comparison, Side, comparing, shrink
+from tests.etcd.grpc_client import needs_grpc
+from tests.etcd.grpc_side import GrpcSide
 from tests.etcd.oracle import etcd, missing
 from tests.etcd.requests import INVALID, Generator, Request
 from tests.etcd.tested import gateway
@@ -18,14 +20,15 @@ pytestmark = pytest.mark.skipif(
     bool(missing()) and os.environ.get("DENGINE_CI") != "1", reason=missing())
 
 
-@pytest.fixture(scope="module")
-def comparison() -> Iterator[Comparison]:
-    with gateway() as tested, etcd() as oracle, comparing(tested, oracle, SEED) as opened:
+@pytest.fixture(scope="module", params=[Side, pytest.param(GrpcSide, marks=needs_grpc)])
+def comparison(request: pytest.FixtureRequest) -> Iterator[Comparison]:
+    with (gateway() as tested, etcd() as oracle,
+          comparing(tested, oracle, SEED, request.param) as opened):
         yield opened
 
 
 @pytest.fixture(scope="module")
-def generator() -> Generator:
+def generator(comparison: Comparison) -> Generator:
     return Generator(SEED)
 
 

@@ -17,18 +17,19 @@ from typing import Any
 
 import pytest
 
-from dengine import Engine
+from dengine import Engine, config
 from dengine._core.calls import leases
 from dengine._server.etcd import gateway as gateways
+from dengine._server.etcd.cluster import Members
 from dengine._server.etcd.errors import EtcdError
+from dengine._server.etcd.json_encoding import decode_message
 from dengine._server.etcd.kv import check
-from dengine._server.etcd.messages import decode_message
 from dengine._server.http.handler import INLINE_BYTES, Request
 from dengine._server.service import set_client_timeouts
 from dengine.config._schema import Limits
 from tests.etcd.clients.gateways import Gateways
 from tests.etcd.harness import WITHIN_S, Stream, b64, call, locks_of
-from tests.support.cluster import eventually, request
+from tests.support.cluster import eventually, request, shipped_with
 from tests.support.engines import run
 
 
@@ -104,6 +105,53 @@ def test_long_range_is_streamed_from_one_revision(tmp_path: Path) -> None:
     run(main())
 
 
+@pytest.mark.parametrize("limit", [1, 700, 20_000])
+def test_pages_of_the_past_behind_many_changes(tmp_path: Path, limit: int) -> None:
+    async def main() -> None:
+        async with opened(tmp_path) as port:
+            rng, whole = random.Random(2), {"key": b64("p"), "range_end": b64("q")}
+            for turn in range(20):
+                if turn == 4:
+                    then = await port("kv/range", **whole)
+                async with port.engine.batch() as batch:
+                    for i in rng.sample(range(12_000), 1000):
+                        if rng.random() < 0.2:
+                            del batch[f"p{i:05}"]
+                        else:
+                            batch[f"{rng.choice('oppq')}{i:05}"] = str(turn)
+            for at in range(0, len(then["kvs"]), 700):
+                found = await port("kv/range", **whole | {"key": then["kvs"][at]["key"]},
+                                   revision=then["header"]["revision"], limit=limit)
+                assert found["kvs"] == then["kvs"][at:at + limit]
+                assert int(found["count"]) == len(then["kvs"]) - at
+
+    run(main())
+
+
+@pytest.mark.long
+def test_history_is_limited_by_age_beyond_its_first_16_mib(tmp_path: Path) -> None:
+    with Gateways(tmp_path, 1, settings={"etcd.history_ms": 200}) as cluster:
+        port, value = cluster.ports[1], b64("v" * (1 << 20))
+        watch = Stream(port, key=b64("quiet"))
+        revisions = [call(port, "kv/put", key=b64(f"k{i}"), value=value).json["header"]["revision"]
+                     for i in range(40)]
+        eventually("old changes are dropped",
+                   lambda: cluster.metrics(1)["history_bytes"] < 26 << 20, WITHIN_S)
+        assert call(port, "kv/range", key=b64("k0"), revision=revisions[0]).json["code"] == 11
+        assert call(port, "kv/range", key=b64("k0"), revision=revisions[-12]).status == 200
+        call(port, "kv/put", key=b64("quiet"))
+        assert watch.next()["events"]
+        watch.close()
+
+
+@pytest.mark.parametrize(("settings", "size", "age"), [
+    ({}, 16, 900_000), ({"etcd.port": 2379}, 256, 900_000),
+    ({"etcd.port": 2379, "watch.history_bytes": 64 << 20}, 64, 0)])
+def test_default_history(settings: dict[str, int], size: int, age: int) -> None:
+    loaded = config.loads(shipped_with(settings), "n1.toml")
+    assert (loaded.watch.history_bytes >> 20, loaded.etcd.history_ms) == (size, age)
+
+
 def test_header_has_the_revision_that_was_read(tmp_path: Path,
                                                monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
@@ -156,7 +204,7 @@ def test_keys_only_does_not_count_values_and_reads_skip_the_log(tmp_path: Path) 
                 assert len((await port("kv/txn", success=reads[:1] * 40))["responses"]) == 40
                 assert "too large" in (await port("kv/txn", success=reads[1:] * 40))["message"]
             assert port.engine.status()["last"] == last
-            assert int((await gateways.Members(SimpleNamespace(
+            assert int((await Members(SimpleNamespace(
                 status=port.engine.status, driver=port.engine.driver), SimpleNamespace(
                     tls=SimpleNamespace(certificate=""))).status(None))["dbSize"]) > 1 << 20
 

@@ -17,6 +17,7 @@ from http.client import HTTPConnection, HTTPException, HTTPResponse
 from typing import Any
 
 from tests.etcd.compare import Comparison, Difference, Response, Side
+from tests.etcd.grpc_side import GrpcSide, GrpcWatch
 from tests.etcd.oracle import HOST
 from tests.etcd.requests import (
     LEASES,
@@ -45,14 +46,10 @@ class Stream:
         self.side = side
         self.received: Received = defaultdict(list)
         self.last: dict[str, int] = {}          # the revision of each watch's last event
-        self.response: HTTPResponse | None = None
-        self.connection = HTTPConnection(HOST, side.connection.port, timeout=EVENT_S)
-        self.connection.request("POST", "/v3/watch", side.body(request))
+        self.source = (GrpcWatch if isinstance(side, GrpcSide) else JsonWatch)(side, request)
 
     def close(self) -> None:
-        if self.response:
-            self.response.close()
-        self.connection.close()
+        self.source.close()
 
     def until(self, last: Callable[[str, Message], bool]) -> None:
         """Read until an event satisfies `last`. Errors are recorded in `received`."""
@@ -66,15 +63,15 @@ class Stream:
 
     def drain(self) -> None:
         """Read any messages that are still in flight."""
-        if self.connection.sock and "trouble" not in self.received:
-            self.connection.sock.settimeout(LATE_S)
+        if self.source.socket and "trouble" not in self.received:
+            self.source.socket.settimeout(LATE_S)
             self.until(lambda watch, event: False)
             if self.received["trouble"] == [TIMED_OUT]:
                 del self.received["trouble"]
 
     def message(self) -> list[tuple[str, Message]]:
         """Read one message and return its (watch ID, event) pairs."""
-        result = json.loads(self.chunk())["result"]
+        result = self.source.next()
         watch, revision = result.get("watch_id", "0"), int(result["header"].get("revision", 0))
         events = result.pop("events", [])
         if not events:
@@ -92,7 +89,22 @@ class Stream:
             self.last[watch] = last
         return [(watch, event) for event in events]
 
-    def chunk(self) -> bytes:
+
+class JsonWatch:
+    """The messages of a watch stream over HTTP/1.1."""
+
+    def __init__(self, side: Side, request: Request) -> None:
+        self.response: HTTPResponse | None = None
+        self.connection = HTTPConnection(HOST, side.connection.port, timeout=EVENT_S)
+        self.connection.request("POST", "/v3/watch", side.body(request))
+        self.socket = self.connection.sock
+
+    def close(self) -> None:
+        if self.response:
+            self.response.close()
+        self.connection.close()
+
+    def next(self) -> Any:
         """Read one message. For long messages, etcd sends the newline as a separate chunk."""
         if self.response is None:
             self.response = self.connection.getresponse()
@@ -105,7 +117,7 @@ class Stream:
             self.response.fp.readline()
             if not size:
                 raise ValueError("the stream has ended")
-        return data
+        return json.loads(data)["result"]
 
 
 def end(number: int) -> Callable[[str, Message], bool]:

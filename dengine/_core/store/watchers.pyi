@@ -4,3 +4,5 @@ class Watchers:
     @property
     def count(self) -> int:
         """The number of open watches."""
+    def count_native(self) -> int:
+        """Return the number of open watchers, except for those of the etcd port."""

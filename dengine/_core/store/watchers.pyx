@@ -146,6 +146,11 @@ cdef class Watchers(EvictionListener):
         self.lengths = {}
         self.sorted_lengths = []
 
+    def count_native(self) -> int:
+        """Return the number of open watchers, except for those of the etcd port."""
+        cdef Filter filter
+        return sum([filter.watchers for filter in self.filters.values() if filter.detail != ALL])
+
     # ------------------------------------------------------------------------------ notification
     cdef size_t notify(self) except? 0:
         cdef list woken = []

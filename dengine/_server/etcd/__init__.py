@@ -1,5 +1,6 @@
-"""An implementation of the etcd v3 JSON gateway, for existing etcd clients.
+"""An implementation of etcd's v3 API, for existing etcd clients.
 
-Requests are translated to the node's own operations, and results to etcd's responses. Revisions are
-reported one higher than the node's, because an empty etcd store is at revision 1.
+`operations` translates requests to the node's own operations, and results to etcd's responses.
+`gateway` serves them as JSON and `grpc` as gRPC, on the same `port`. Revisions are reported one
+higher than the node's, because an empty etcd store is at revision 1.
 """

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.node import status
+from dengine._server.etcd.errors import UNIMPLEMENTED, EtcdError
 from dengine.config._schema import split_address
 from dengine.errors import Error, OverloadedError
 
@@ -14,12 +15,14 @@ if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
     from dengine.config import Config
 
-SERVER, CLUSTER = "3.5.0", "3.5.0"      # clients choose API paths by these x.y.z versions
+# Clients choose API paths by these versions. Kubernetes sends progress requests from 3.5.13 on.
+SERVER, CLUSTER = "3.5.13", "3.5.0"
+GET, NOSPACE = 0, 1                     # an alarm's action, and its type
 PROBE_S = 1.0                           # between quorum checks
 
 
 class Members:
-    """Handlers for the member list and node status."""
+    """The operations that describe the cluster and this node."""
 
     def __init__(self, node: Any, config: Config) -> None:
         self.node = node
@@ -51,6 +54,14 @@ class Members:
         return {"version": SERVER, "dbSize": size, "dbSizeInUse": size,
                 "leader": state["leader"], "raftIndex": state["commit"], "raftTerm": state["term"],
                 "raftAppliedIndex": state["applied"]}
+
+    async def alarms(self, request: Any) -> dict[str, Any]:
+        """List the alarms of this node."""
+        if request.action != GET:
+            raise EtcdError(UNIMPLEMENTED, "etcdserver: alarms cannot be changed; NOSPACE ends by "
+                            "itself once the disk has space")
+        alarm = {"memberID": self.config.cluster.node_id, "alarm": NOSPACE}
+        return {"alarms": [alarm] if self.node.status()["disk_full"] else []}
 
 
 class Quorum:

@@ -1,11 +1,8 @@
-"""etcd errors: a gRPC status code and a message. Clients match on some of the messages."""
+"""etcd errors: a gRPC status code and a message. Go clients recognize the exact text."""
 from __future__ import annotations
 
-from http import HTTPStatus
+import logging
 
-import msgspec
-
-from dengine._server.http.handler import Response
 from dengine.errors import (
     AccessError,
     CompactedError,
@@ -19,11 +16,15 @@ from dengine.errors import (
     UnavailableError,
 )
 
-UNKNOWN, INVALID, NOT_FOUND, DENIED, EXHAUSTED, PRECONDITION = 2, 3, 5, 7, 8, 9
+CANCELLED, UNKNOWN, INVALID, NOT_FOUND, DENIED, EXHAUSTED, PRECONDITION = 1, 2, 3, 5, 7, 8, 9
 OUT_OF_RANGE, UNIMPLEMENTED, INTERNAL, UNAVAILABLE, UNAUTHENTICATED = 11, 12, 13, 14, 16
-STATUS = {UNKNOWN: 500, INVALID: 400, NOT_FOUND: 404, DENIED: 403, EXHAUSTED: 429,
-          PRECONDITION: 400, OUT_OF_RANGE: 400, UNIMPLEMENTED: 501, INTERNAL: 500, UNAVAILABLE: 503,
-          UNAUTHENTICATED: 401}
+CODE_NAMES = {
+    0: "OK", CANCELLED: "Canceled", UNKNOWN: "Unknown", INVALID: "InvalidArgument",
+    NOT_FOUND: "NotFound", DENIED: "PermissionDenied", EXHAUSTED: "ResourceExhausted",
+    PRECONDITION: "FailedPrecondition", OUT_OF_RANGE: "OutOfRange", UNIMPLEMENTED: "Unimplemented",
+    INTERNAL: "Internal", UNAVAILABLE: "Unavailable", UNAUTHENTICATED: "Unauthenticated"}
+
+logger = logging.getLogger("dengine.http")
 
 
 class EtcdError(Exception):
@@ -35,33 +36,21 @@ class EtcdError(Exception):
         self.message = message
         self.detail = detail                    # information beyond etcd's fixed message
 
-    def response(self) -> Response:
-        return Response(self.body(), status=STATUS[self.code], code=f"etcd_{self.code}")
-
-    def body(self) -> bytes:
-        """Return the JSON body. Some client versions read `error` and others `message`."""
-        fields = {"error": self.message, "message": self.message, "code": self.code}
-        return msgspec.json.encode(fields | {"detail": self.detail} if self.detail else fields)
-
-    def in_stream(self) -> bytes:
-        """Return the error as a line of a streaming response that has already started."""
-        status = STATUS[self.code]
-        return msgspec.json.encode({"error": {
-            "grpc_code": self.code, "http_code": status, "message": self.message,
-            "http_status": HTTPStatus(status).phrase}}) + b"\n"
-
-
-def translate_problem(status: int, detail: str) -> tuple[int, bytes]:
-    """Return the etcd-style status and body for a request that the HTTP server rejects."""
-    code = {401: UNAUTHENTICATED, 403: DENIED, 408: UNAVAILABLE, 503: UNAVAILABLE}.get(
-        status, INVALID)
-    what = "request is too large: " if status == 413 else ""
-    message = f"etcdserver: {what}{detail[:1].lower()}{detail[1:]}"
-    return STATUS[code], EtcdError(code, message).body()
-
 
 def no_key() -> EtcdError:
     return EtcdError(INVALID, "etcdserver: key is not provided")
+
+
+def no_leader() -> EtcdError:
+    return EtcdError(UNAVAILABLE, "etcdserver: no leader")
+
+
+def too_large(detail: str) -> EtcdError:
+    return EtcdError(INVALID, "etcdserver: request is too large", detail)
+
+
+def too_many_requests() -> EtcdError:
+    return EtcdError(EXHAUSTED, "etcdserver: too many requests")
 
 
 def no_lease() -> EtcdError:
@@ -76,8 +65,14 @@ def future_revision() -> EtcdError:
     return EtcdError(OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision")
 
 
-def to_etcd_error(error: Error) -> EtcdError:
-    """Convert a dengine error to the corresponding etcd error."""
+def to_etcd_error(error: Exception) -> EtcdError:
+    """Return the etcd error for an exception. An unexpected one is logged."""
+    if isinstance(error, EtcdError):
+        return error
+    if not isinstance(error, Error):
+        logger.error("an etcd request failed", exc_info=error)
+        return EtcdError(INTERNAL, "etcdserver: internal error, see the node's log; the request "
+                         "may or may not have been applied")
     if isinstance(error, AccessError):
         return EtcdError(DENIED, "etcdserver: permission denied", str(error))
     if isinstance(error, LeaseLostError):
@@ -85,15 +80,15 @@ def to_etcd_error(error: Error) -> EtcdError:
     if isinstance(error, CompactedError):
         return compacted()
     if isinstance(error, TooLargeError):
-        return EtcdError(INVALID, f"etcdserver: request is too large: {error}")
+        return too_large(str(error))
     if isinstance(error, NoSpaceError):
         return EtcdError(EXHAUSTED, "etcdserver: mvcc: database space exceeded")
     if isinstance(error, OverloadedError):
-        return EtcdError(EXHAUSTED, "etcdserver: too many requests")
+        return too_many_requests()
     if isinstance(error, OutcomeUnknownError):
         return EtcdError(UNAVAILABLE, "etcdserver: request timed out")
     if isinstance(error, (NotProposedError, UnavailableError)):
-        return EtcdError(UNAVAILABLE, "etcdserver: no leader")
+        return no_leader()
     if error.outcome == "NOT_UPGRADED":
         return EtcdError(UNAVAILABLE, f"etcdserver: {error}")
     if error.outcome == "HAS_STOPPED" or not error.outcome:

@@ -1,4 +1,4 @@
-"""/v3/kv: reads, writes and transactions.
+"""The KV service: reads, writes and transactions.
 
 Everything except a plain put or range becomes a native transaction, which goes through the log
 unless it is read-only. `Plan` translates etcd operations to native ones and the results back. One
@@ -30,7 +30,8 @@ from dengine._server.etcd.errors import (
     to_etcd_error,
 )
 from dengine._server.etcd.leases import granted
-from dengine._server.etcd.messages import decode_message
+from dengine._server.etcd.messages import new
+from dengine._server.etcd.pacing import pace
 from dengine._server.etcd.ranges import (
     BATCH,
     VALUE,
@@ -65,7 +66,7 @@ NEVER = {"key": b"0", "version": {"<": 0}}
 
 
 class Keys:
-    """Handlers for /v3/kv."""
+    """The operations of the KV service."""
 
     def __init__(self, engine: EngineBase, limits: Limits) -> None:
         self.engine = engine
@@ -91,6 +92,7 @@ class Keys:
         operations = list(flatten(request))
         size = OPERATION_BYTES * sum(
             1 + (len(each.request_txn.compare) if each.request_txn else 0) for each in operations)
+        await pace()
         await offload(size, check, request)
         for _ in range(ATTEMPTS):
             plan = Plan(self.engine, self.limits, read_policy(request), single=single)
@@ -114,10 +116,7 @@ class Keys:
 
 
 def single_txn(kind: str, request: Any) -> Any:
-    operation, txn = decode_message("RequestOp", None), decode_message("TxnRequest", None)
-    setattr(operation, f"request_{kind}", request)
-    txn.success = [operation]
-    return txn
+    return new("TxnRequest", success=[new("RequestOp", **{f"request_{kind}": request})])
 
 
 def read_policy(txn: Any) -> Consistency | None:

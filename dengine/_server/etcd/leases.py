@@ -1,4 +1,4 @@
-"""/v3/lease: leases, with TTLs in whole seconds as in etcd."""
+"""The Lease service, with TTLs in whole seconds as in etcd."""
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
@@ -22,7 +22,7 @@ async def granted(engine: EngineBase, id: int) -> int | None:
 
 
 class Leases:
-    """Handlers for /v3/lease."""
+    """The operations of the Lease service."""
 
     def __init__(self, engine: EngineBase) -> None:
         self.engine = engine
@@ -68,4 +68,4 @@ class Leases:
                                         consistency="linearizable")
             ids += [id for id, *_ in found]
             if len(found) < PAGE:
-                return {"leases": [{"ID": id} for id in ids]}
+                return {"leases": ({"ID": id} for id in ids)}

@@ -1,5 +1,5 @@
-"""/v3/lock: etcd-style locks. Each contender creates a key under the lock's name, and the oldest
-key holds the lock. These are separate from `Store.lock`, whose locks have fencing tokens."""
+"""The Lock service. Each contender creates a key under the lock's name, and the oldest key holds
+the lock. These are separate from `Store.lock`, whose locks have fencing tokens."""
 from __future__ import annotations
 
 import asyncio
@@ -28,7 +28,7 @@ BATCH, BATCH_BYTES = 1000, 1 << 20      # keys or changes read without yielding
 
 
 class Locks:
-    """Handlers for /v3/lock."""
+    """The operations of the Lock service."""
 
     def __init__(self, engine: EngineBase, quorum: Quorum, limits: Limits) -> None:
         self.engine = engine
@@ -37,20 +37,27 @@ class Locks:
         self.queues: dict[bytes, Queue] = {}    # by prefix, while this node has waiters
 
     async def lock(self, request: Any) -> dict[str, Any]:
+        key, _, _ = await self.acquire(request, b"")
+        return {"key": key}
+
+    async def acquire(self, request: Any, value: bytes) -> tuple[bytes, int, int]:
+        """Queue under the request's name. Return the key, its create revision and its lease."""
         if not request.name:
             raise no_key()
         if request.lease < 0:
             raise no_lease()
         lease = request.lease or await leases.grant(self.engine, TTL_S * 1000)
         key = b"%b/%x" % (request.name, lease)
-        check_put(len(key), 0, self.limits.key_bytes, self.limits.value_bytes)
+        check_put(len(key), len(value), self.limits.key_bytes, self.limits.value_bytes)
         # An earlier request with the same lease may have created the key and hold the lock with it.
         remove = not request.lease
         try:
+            put = {"put": {"key": key, "value": value, "lease": lease}}
+            update = {"txn": {"compare": [{"key": key, "value": {"!=": value}}], "then": [put]}}
             created_key = await self.engine.commit(writes.txn(
-                [{"key": key, "version": 0}], [{"put": {"key": key, "value": "", "lease": lease}}]))
+                [{"key": key, "version": 0}], [put], [update] if value else []))
             remove |= created_key.succeeded
-            await self.wait_until_oldest(request.name + b"/", key)
+            created = await self.wait_until_oldest(request.name + b"/", key)
             remove = False
         except UnavailableError:
             # The client will retry on another node with the same lease. A delayed delete could then
@@ -60,7 +67,7 @@ class Locks:
         finally:
             if remove and self.engine.is_open:    # the client left, or the wait failed
                 self.engine.delete(key).add_done_callback(lambda done: done.exception())
-        return {"key": key}
+        return key, created, lease
 
     async def unlock(self, request: Any) -> dict[str, Any]:
         if not request.key:
@@ -68,8 +75,9 @@ class Locks:
         await self.engine.delete(request.key)
         return {}
 
-    async def wait_until_oldest(self, prefix: bytes, key: bytes) -> None:
-        """Wait until no older key exists. Raise EtcdError if the key is deleted with its lease."""
+    async def wait_until_oldest(self, prefix: bytes, key: bytes) -> int:
+        """Wait until no older key exists, and return the key's create revision. Raise EtcdError if
+        the key is deleted with its lease."""
         queue = self.queues.get(prefix)
         if queue is None or queue.task.done():
             queue = self.queues[prefix] = Queue(self.engine, prefix)
@@ -87,6 +95,7 @@ class Locks:
         row = next(pin.scan(b"", key, key + b"\0", part=Part.ROWS), None)
         if row is None or row[3] != created:
             raise no_lease()
+        return created
 
 
 class Queue:

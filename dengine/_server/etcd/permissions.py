@@ -1,4 +1,4 @@
-"""Authorization for the gateway: the permissions that each message needs, and on which keys.
+"""Authorization on the etcd port: the permissions that each message needs, and on which keys.
 
 Permissions are the same as on the other ports (see dengine/_server/http/admission.py). Watching
 needs the watch permission, which etcd does not distinguish from read.
@@ -20,7 +20,7 @@ from dengine._server.http.admission import (
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
 
-ANY_CALLER = ("MemberList", "Status")  # allowed for any known caller
+ANY_CALLER = ("MemberList", "Status", "Alarm")  # allowed for any known caller
 
 
 async def authorize_message(engine: EngineBase, caller: Caller, message: str, request: Any) -> None:
@@ -35,11 +35,18 @@ async def authorize_message(engine: EngineBase, caller: Caller, message: str, re
         authorize_delete(caller, request)
     elif message == "Txn":
         authorize_txn(caller, request)
-    elif message == "Lock":
+    elif message in ("Lock", "Campaign"):
         require(caller, Permission.WRITE, request.name + b"/")
         require_lease(caller, Permission.WRITE, request.lease)
     elif message == "Unlock":
         require_keys(caller, Permission.WRITE, [request.key])
+    elif message in ("Proclaim", "Resign"):
+        if request.leader is not None:          # otherwise validation rejects it
+            require_keys(caller, Permission.WRITE, [request.leader.key])
+            if message == "Proclaim":
+                require_lease(caller, Permission.WRITE, request.leader.lease)
+    elif message == "Leader":
+        require(caller, Permission.READ, request.name + b"/")
     elif message == "LeaseGrant":
         require_any(caller, Permission.WRITE)
     elif message == "LeaseKeepAlive":
@@ -86,8 +93,6 @@ def authorize_txn(caller: Caller, request: Any) -> None:
             authorize_txn(caller, each.request_txn)
 
 
-def authorize_watches(caller: Caller, requests: list[Any]) -> None:
-    for request in requests:
-        if request.create_request is not None:
-            authorize_range(caller, Permission.WATCH, request.create_request)
-
+def authorize_watch(caller: Caller, create: Any) -> None:
+    span = bounds(create.key or b"\0", create.range_end)
+    require(caller, Permission.WATCH, b"", span.low, span.high)

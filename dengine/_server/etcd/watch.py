@@ -1,48 +1,59 @@
-"""/v3/watch: a stream of changes, with one JSON document per chunk.
+"""The Watch service: a stream of requests that create and cancel watches, and one of responses.
 
-One request may create several watches, distinguished by ID. Each message carries the revision up to
-which its watch is complete, and clients resume from there after a disconnect. If the node loses
-quorum, the stream ends with an error so that they reconnect.
+Each response carries the revision up to which its watch is complete, and clients resume from there
+after a disconnect. Responses are produced as the client reads them, so a slow client costs only a
+position in the history. If the node loses quorum, the stream ends with an error.
 """
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Iterable
-from itertools import count
+from collections import OrderedDict
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator
+from functools import partial
+from itertools import count, islice
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls import history
 from dengine._core.calls.watch import TaskWatcher
-from dengine._server.etcd.errors import EtcdError, no_key, to_etcd_error
-from dengine._server.etcd.messages import encode_message
+from dengine._server.etcd.pacing import pace
+from dengine._server.etcd.permissions import authorize_watch
 from dengine._server.etcd.ranges import bounds, key_value
-from dengine.errors import ClosedError, CompactedError, Error
+from dengine.errors import AccessError, CompactedError
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
     from dengine._core.calls.history import Row
-    from dengine._server.etcd.cluster import Quorum
+    from dengine._core.http.access import Caller
+    from dengine._server.etcd.operations import Fields, Operations
 
 ALL = 2                     # TaskWatcher mode that reports the rows before and after
-BATCH = 1000            # revisions per message; a message also ends at this many events
-PROGRESS_S = 600.0          # idle time before a progress notification, if requested
-EMPTY = {"created": True, "canceled": True, "cancel_reason": "mvcc: watcher range is empty"}
-DUPLICATE_ID = {"created": True, "canceled": True,
-                "cancel_reason": "mvcc: duplicate watch ID provided on the WatchStream"}
+BATCH, BATCH_BYTES = 1000, 256 << 10    # a response ends with the revision that reaches either
+STEPS = 32                  # requests or watches that a stream handles without yielding to the loop
+PROGRESS_S = 5.0            # idle time before a progress notification, if requested
+EMPTY = "mvcc: watcher range is empty"
+DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
+DENIED = "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
+TOO_MANY = "etcdserver: too many watches"
+NO_WATCH = -1               # the ID in responses that belong to no watch, or to all
 PUT, DELETE = 0, 1          # event types, and the filters that exclude them
 
 
 class Watch:
-    """One watch and its position in the history."""
+    """One watch and its position in the history. It has no `watcher` once it has been compacted."""
 
     def __init__(self, engine: EngineBase, create: Any, number: int) -> None:
-        self.request, self.number = create, number
-        self.end: dict[str, Any] | None = None          # the cancellation message
+        self.number = number
+        self.first = create.start_revision              # may be a future revision
+        self.filters = frozenset(create.filters) if create.filters else ()
+        self.prev_kv, self.progress_notify = create.prev_kv, create.progress_notify
+        self.end: Fields | None = None                  # the cancellation to send
+        self.waiter: asyncio.Future[bool | None] | None = None
+        self.idle = True                                # no events since the last progress timer
         revision, _, compacted, base = history.position(engine)
         span = bounds(create.key or b"\0", create.range_end)
         since = revision if create.start_revision <= 0 else create.start_revision - 2
         self.sent = since = max(0, min(since, revision))
-        self.first = create.start_revision              # may be a future revision
+        self.compacted = compacted                      # its events have no previous state
         oldest = max(compacted, base + 2 if base else 0)
         self.watcher = None
         if 0 < create.start_revision < oldest:
@@ -50,52 +61,52 @@ class Watch:
         else:
             self.watcher = (TaskWatcher(engine, None, None, span.low, span.high, since, ALL)
                             if create.range_end else
-                            TaskWatcher(engine, create.key, None, None, None, since, ALL))
+                            TaskWatcher(engine, span.low, None, None, None, since, ALL))
 
-    def step(self) -> dict[str, Any] | asyncio.Future[bool | None] | None:
-        """Return the next message, a future to wait for, or None to be called again at once."""
-        if self.end is not None:
-            end, self.end = self.end, None
-            self.close()
-            return end
+    def step(self) -> Fields | None:
+        """Return the next response, if any. Afterwards `waiter` is set if it has caught up."""
         if self.watcher is None:
-            return asyncio.get_running_loop().create_future()       # never resolves
-        events: list[dict[str, Any]] = []
+            end, self.end = self.end, None
+            return end
+        if self.waiter is not None:
+            self.watcher.remove_waiter(self.waiter)
+            self.waiter = None
+        events: list[Fields] = []
+        size = 0
         try:
             for _ in range(BATCH):
-                found = self.watcher.step()
-                if found is None or isinstance(found, asyncio.Future):
+                found: Any = self.watcher.step()
+                if found is None:
+                    break
+                if isinstance(found, asyncio.Future):
+                    self.waiter, self.sent = found, self.complete
                     break
                 self.sent = found.revision
                 if found.revision + 1 >= self.first:
                     events += self.events(found.changes)
-                if len(events) >= BATCH:
-                    found = None
+                for key, before, after in found.changes:
+                    size += len(key) + len(before[1] if before else b"")
+                    size += len(after[1] if after else b"")
+                if len(events) >= BATCH or size >= BATCH_BYTES:
                     break
-            else:
-                found = None
         except CompactedError as error:
+            self.close()
             self.end = {"canceled": True, "compact_revision": error.revision + 2}
-            return {"events": events} if events else None
-        if events:
-            if isinstance(found, asyncio.Future):
-                self.watcher.remove_waiter(found)
-                self.sent = self.complete
-            return {"events": events}
-        return found
+        self.idle &= not events
+        return {"events": events} if events else None
 
-    def events(self, changes: Iterable[Any]) -> list[dict[str, Any]]:
+    def events(self, changes: Iterable[Any]) -> list[Fields]:
         """Convert (key, row before, row after) changes to etcd events."""
         found = []
         before: Row | None
         after: Row | None
         for key, before, after in changes:
             kind = PUT if after is not None else DELETE
-            if kind in self.request.filters:
+            if kind in self.filters:
                 continue
             kv = key_value(after) or {"key": key, "mod_revision": self.sent + 1}
-            event: dict[str, Any] = {"type": kind, "kv": kv}
-            if self.request.prev_kv and before is not None:
+            event: Fields = {"type": kind, "kv": kv}
+            if self.prev_kv and before is not None and self.sent + 1 > self.compacted:
                 event["prev_kv"] = key_value(before)
             found.append(event)
         return found
@@ -108,102 +119,164 @@ class Watch:
     def close(self) -> None:
         if self.watcher is not None:
             self.watcher.close()
-            self.watcher = None
+        self.watcher = self.waiter = self.end = None
 
 
 class Watches:
-    """Produces watch streams. `header` builds a message header for a revision."""
+    """The watches of one encoding, of which at most `limit` may be open."""
 
-    def __init__(self, engine: EngineBase, quorum: Quorum, header: Any) -> None:
-        self.engine = engine
-        self.quorum = quorum
-        self.header = header
+    def __init__(self, operations: Operations, limit: int) -> None:
+        self.operations = operations
+        self.limit = limit
+        self.count = 0
 
-    def begin(self, requests: list[Any]) -> AsyncGenerator[bytes, None]:
-        """Return the response stream for the requests in one body."""
-        if not any(each.create_request for each in requests):
-            return self.nothing()
-        return self.stream(requests)
 
-    async def nothing(self) -> AsyncGenerator[bytes, None]:
-        """Wait forever: a cancel or progress request without a watch gets no response."""
-        await asyncio.get_running_loop().create_future()
-        yield b""
+class WatchStream:
+    """One call. `receive` returns the next request, or None; call `wake` when there is another.
+    `room` waits until more responses may be produced."""
 
-    async def stream(self, requests: list[Any]) -> AsyncGenerator[bytes, None]:
-        watches: list[Watch] = []
-        used: set[int] = set()
-        unused = (number for number in count() if number not in used)
+    def __init__(self, shared: Watches, caller: Caller, receive: Callable[[], Any],
+                 room: Callable[[], Awaitable[None]] = pace) -> None:
+        self.shared = shared
+        self.engine = shared.operations.engine
+        self.caller = caller
+        self.receive = receive
+        self.room = room
+        self.watches: dict[int, Watch] = {}
+        self.numbers = count()
+        self.ready: OrderedDict[Watch, None] = OrderedDict()    # those that may have a response
+        self.wants_progress = False             # a progress request has not been answered
+        self.timer: asyncio.TimerHandle | None = None
+        self.timer_expired = False
+        self.woken = False                      # `wake` was called during this round of work
+        self.idle: asyncio.Future[None] | None = None
+
+    def wake(self, _: object = None) -> None:
+        self.woken = True
+        if self.idle is not None and not self.idle.done():
+            self.idle.set_result(None)
+
+    async def responses(self) -> AsyncGenerator[Fields, None]:
+        """Yield responses until the generator is closed. Raise UnavailableError without quorum."""
+        loop = asyncio.get_running_loop()
+        lost = loop.create_future()
+        lost.add_done_callback(self.wake)
         try:
-            for request in requests:
-                if (create := request.create_request) is not None:
-                    if not create.key and not create.range_end:
-                        raise no_key()
-                    if bounds(create.key or b"\0", create.range_end).empty:
-                        yield self.message(-1, None, EMPTY)
-                        continue
-                    if create.watch_id and create.watch_id in used:
-                        yield self.message(-1, None, DUPLICATE_ID)
-                        continue
-                    number = create.watch_id or next(unused)
-                    used.add(number)
-                    watches.append(Watch(self.engine, create, number))
-                    yield self.message(number, None, {"created": True})
-            waits: dict[asyncio.Future[bool | None], Watch] = {}
-            ready = watches
-            wants_progress = any(request.progress_request is not None for request in requests)
-            while True:
-                for watch in ready:
-                    async for piece in self.pending(watch, waits):
-                        yield piece
-                if wants_progress and watches:
-                    wants_progress = False
-                    yield self.message(-1, min(watch.complete for watch in watches), {})
-                ready = await self.next(waits)
-                if not ready:
-                    for watch in watches:
-                        if watch.request.progress_notify and watch.watcher is not None:
-                            yield self.message(watch.number, watch.complete, {})
-        except EtcdError as error:
-            yield error.in_stream()
-        except ClosedError:                     # the client will retry on another node
-            return
-        except Error as error:
-            yield to_etcd_error(error).in_stream()
+            with self.shared.operations.quorum.required(lost):
+                while not lost.done():
+                    self.woken = False
+                    requests = list(islice(iter(self.receive, None), STEPS))
+                    if any(each.create_request is not None for each in requests):
+                        # A watch without a start revision begins after every acknowledged write.
+                        await self.engine.pin(consistency="linearizable")
+                    await self.room()
+                    for response in self.work(requests):
+                        yield response
+                        del response            # or it would stay in memory until the next one
+                    if requests or self.ready or self.woken:
+                        await asyncio.sleep(0)
+                    else:
+                        self.idle = loop.create_future()
+                        await self.idle
+                lost.result()
         finally:
-            for watch in watches:
-                watch.close()
+            if not lost.cancel():
+                lost.exception()
+            if self.timer is not None:
+                self.timer.cancel()
+            for number in list(self.watches):
+                self.remove(number)
 
-    async def pending(self, watch: Watch, waits: dict[asyncio.Future[bool | None], Watch],
-                      ) -> AsyncGenerator[bytes, None]:
-        """Yield the watch's pending messages, then add its future to `waits`."""
-        while not isinstance(found := watch.step(), asyncio.Future):
-            if found is None:
-                await asyncio.sleep(0)
-            else:
-                yield self.message(watch.number, watch.sent, found)
-        waits[found] = watch
+    def work(self, requests: list[Any]) -> Iterator[Fields]:
+        """Yield the responses to these requests, and then some of those that are due."""
+        for request in requests:
+            if request.create_request is not None:
+                yield self.create(request.create_request)
+            elif request.cancel_request is not None:
+                if self.remove(number := request.cancel_request.watch_id):
+                    yield self.response(number, None, {"canceled": True})
+            elif request.progress_request is not None:
+                self.wants_progress = True
+        for _ in range(len(self.ready) if self.wants_progress else STEPS):
+            if not self.ready:
+                break
+            watch, _ = self.ready.popitem(last=False)
+            found = watch.step()
+            if watch.waiter is not None:
+                watch.waiter.add_done_callback(partial(self.on_change, watch))
+            elif watch.watcher is not None or watch.end is not None:
+                self.ready[watch] = None
+            if found is not None:
+                yield self.response(watch.number, watch.sent, found)
+                if watch.waiter is None:        # it is catching up, in large responses
+                    break
+        if self.wants_progress and not self.ready:
+            yield from self.progress()
+        if self.timer_expired:
+            yield from self.notifications()
 
-    async def next(self, waits: dict[asyncio.Future[bool | None], Watch]) -> list[Watch]:
-        """Wait for watches with new events and return them; none after PROGRESS_S of silence."""
-        if not waits:                           # no watch was created; wait for a disconnect
-            await asyncio.get_running_loop().create_future()
-        if len(waits) == 1:                     # fast path for the common case
-            (only, watch), = waits.items()
-            if not watch.request.progress_notify:
-                with self.quorum.required(only):
-                    await only
-                del waits[only]
-                return [watch]
-        lost = asyncio.get_running_loop().create_future()
-        with self.quorum.required(lost):
-            done, _ = await asyncio.wait([*waits, lost], timeout=PROGRESS_S,
-                                         return_when="FIRST_COMPLETED")
-        if lost.done():
-            lost.result()
-        return [waits.pop(each) for each in done]
+    def create(self, request: Any) -> Fields:
+        if reason := self.refusal(request):
+            return self.response(NO_WATCH, None,
+                                 {"created": True, "canceled": True, "cancel_reason": reason})
+        number = request.watch_id or next(each for each in self.numbers if each not in self.watches)
+        watch = self.watches[number] = Watch(self.engine, request, number)
+        self.shared.count += 1
+        self.ready[watch] = None
+        if request.progress_notify and self.timer is None:
+            self.timer = asyncio.get_running_loop().call_later(PROGRESS_S, self.on_timer)
+        return self.response(number, None, {"created": True})
 
-    def message(self, number: int, revision: int | None, fields: dict[str, Any]) -> bytes:
-        """Encode a WatchResponse that is complete up to `revision` (default: the store's)."""
-        response = {"header": self.header(revision), "watch_id": number, **fields}
-        return b'{"result":%b}\n' % encode_message("WatchResponse", response)
+    def refusal(self, request: Any) -> str:
+        """Return why the watch cannot be created, or ""."""
+        try:
+            authorize_watch(self.caller, request)
+        except AccessError:
+            return DENIED
+        if bounds(request.key or b"\0", request.range_end).empty:
+            return EMPTY
+        if request.watch_id and request.watch_id in self.watches:
+            return DUPLICATE_ID
+        return TOO_MANY if self.shared.count >= self.shared.limit else ""
+
+    def remove(self, number: int) -> bool:
+        watch = self.watches.pop(number, None)
+        if watch is not None:
+            watch.close()
+            self.ready.pop(watch, None)
+            self.shared.count -= 1
+        return watch is not None
+
+    def on_change(self, watch: Watch, _: object) -> None:
+        if watch.watcher is not None:
+            self.ready[watch] = None
+            self.wake()
+
+    def progress(self) -> Iterator[Fields]:
+        """Report the store's revision, once every watch has sent all its events up to there."""
+        revision = history.position(self.engine)[0]
+        watches = [watch for watch in self.watches.values() if watch.watcher is not None]
+        self.ready.update((watch, None) for watch in watches if watch.complete < revision)
+        if not self.ready:
+            self.wants_progress = False
+            # A client resumes after this revision, which must not precede the start of a watch.
+            if watches and all(watch.first <= revision + 2 for watch in watches):
+                yield self.response(NO_WATCH, revision, {})
+
+    def on_timer(self) -> None:
+        self.timer_expired = True
+        self.wake()
+
+    def notifications(self) -> Iterator[Fields]:
+        """Tell the idle watches that asked for it how far they are."""
+        self.timer_expired = False
+        self.timer = asyncio.get_running_loop().call_later(PROGRESS_S, self.on_timer)
+        for watch in [each for each in self.watches.values() if each.progress_notify]:
+            if watch.idle and watch.waiter is not None and watch.first <= watch.complete + 2:
+                yield self.response(watch.number, watch.complete, {})
+            watch.idle = True
+
+    def response(self, number: int, revision: int | None, fields: Fields) -> Fields:
+        """Return a response that is complete up to `revision` (default: the store's)."""
+        header = {} if revision is None else {"header": {"revision": revision + 1}}
+        return self.shared.operations.with_header({**header, "watch_id": number, **fields})

@@ -1,0 +1,397 @@
+"""gRPC connections and their calls: flow control, limits and timeouts.
+
+This module does not know the methods. It runs a handler as a task for each call, and cancels it
+when the client resets the stream or disconnects.
+
+Memory: a client may send only a small window beyond what its call has read. Requests and unsent
+responses are also limited in total, over all connections. A connection is not read while its client
+is not reading.
+"""
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter, deque
+from collections.abc import Callable, Coroutine, Iterator
+from string import punctuation
+from typing import TYPE_CHECKING, Any, cast
+from urllib.parse import quote
+
+from dengine._core.http.http2 import (
+    CompressedError,
+    OversizedError,
+    ProtocolError,
+    Session,
+    Stream,
+    Usage,
+)
+from dengine._server.etcd import errors
+from dengine._server.etcd.errors import EtcdError
+from dengine._server.etcd.pacing import is_late, pace
+from dengine._server.etcd.protobuf_encoding import PIECE_BYTES, decode
+
+if TYPE_CHECKING:
+    from dengine.config import Config
+
+SLICE = 16 << 10            # bytes of input processed at once
+WRITE_BYTES = 256 << 10     # bytes of output written at once
+SMALL = 4096                # bytes; requests and responses up to this size ignore the total limits
+MAX_UNSENT = 128 << 20      # bytes of other responses, above which large ones fail or wait
+IDLE_TIMEOUTS = 20          # a connection without calls is closed after this many idle timeouts
+SWEEP_S = 1.0               # between checks of the timeouts, unless they are shorter
+UNESCAPED = " " + punctuation.replace("%", "")      # in grpc-message
+STOPPED = EtcdError(errors.UNAVAILABLE, "etcdserver: server stopped")
+CANCELLED = EtcdError(errors.CANCELLED, "context canceled")
+
+logger = logging.getLogger("dengine.http")
+
+
+class Call:
+    """One call, as its handler sees it."""
+
+    __slots__ = ("caller", "connection", "endless", "held", "method", "on_change", "receiving",
+                 "sent", "server", "stalled", "stream", "task", "waiter")
+
+    def __init__(self, connection: Connection, stream: Stream) -> None:
+        self.connection = connection
+        self.server = connection.server
+        self.stream = stream
+        self.task: asyncio.Task[None] | None = None     # None once the call has a status
+        self.method = "unknown"                 # for metrics; set by the handler, as are these:
+        self.endless = False                    # it ends at once when the server stops
+        self.caller: Any = None
+        self.on_change: Callable[[], None] | None = None
+        self.waiter: asyncio.Future[None] | None = None
+        self.held = 0                           # bytes of the decoded request, in usage.received
+        self.receiving = 0                      # the sweep since which a request is incomplete
+        self.stalled = self.sent = 0            # sweeps for which `stream.sent` stayed at `sent`
+
+    def poll(self, message: str, *, required: bool = False) -> Any:
+        """Return the next request, or None. A `required` request must arrive in time."""
+        stream, usage = self.stream, self.server.usage
+        try:
+            data = stream.read(self.server.max_message_bytes)
+        except OversizedError:
+            raise errors.too_large("") from None
+        except CompressedError:
+            raise EtcdError(errors.UNIMPLEMENTED, "grpc: compression is not supported") from None
+        if data is None:
+            if required or stream.unread:
+                if stream.ended:
+                    raise EtcdError(errors.INTERNAL, "grpc: the request is incomplete")
+                self.receiving = self.receiving or self.server.sweeps
+            self.connection.mark()              # the window may have opened
+            return None
+        request, size = decode(message, data)
+        usage.received += size - self.held
+        self.held, self.receiving = size, 0
+        if size > SMALL and usage.received - size > self.server.max_received:
+            raise errors.too_many_requests()
+        return request
+
+    async def receive(self, message: str, *, required: bool = False) -> Any:
+        """Wait for the next request. Return None if the client has sent its last one."""
+        while True:
+            if is_late(self.server.loop):
+                await pace()
+            request = self.poll(message, required=required)
+            if request is not None or self.stream.ended:
+                return request
+            await self.changed()
+
+    async def send(self, pieces: Iterator[bytes]) -> None:
+        """Encode and send a response. It is built as a whole, because its length comes first."""
+        usage, parts, size = self.server.usage, [], 0
+        try:
+            for piece in pieces:
+                parts.append(piece)
+                size += len(piece)
+                usage.unsent += len(piece)
+                if size > SMALL and usage.unsent - size > MAX_UNSENT and not self.endless:
+                    raise EtcdError(errors.UNAVAILABLE, "etcdserver: too many responses are "
+                                    "waiting to be sent; a write may have been applied")
+                if len(piece) >= PIECE_BYTES:
+                    await asyncio.sleep(0)
+                    await pace()
+            self.stream.write(parts)
+        except OversizedError:
+            raise EtcdError(errors.EXHAUSTED, "grpc: the response exceeds 4 GiB") from None
+        finally:
+            usage.unsent -= size
+        parts.clear()
+        self.connection.mark()
+        while self.endless and self.stream.unsent > PIECE_BYTES:
+            await self.changed()
+
+    async def room(self) -> None:
+        """Wait until a stream may produce more responses."""
+        await pace()
+        while self.server.usage.unsent > MAX_UNSENT:
+            self.server.has_room.clear()
+            await self.server.has_room.wait()
+            await pace()
+
+    def start_stream(self) -> None:
+        """Mark the call as endless, and send the response headers, which some clients wait for."""
+        self.endless = True
+        self.stream.start()
+        self.connection.mark()
+
+    def changed(self) -> asyncio.Future[None]:
+        self.waiter = self.server.loop.create_future()
+        return self.waiter
+
+    def finish(self, error: EtcdError | None = None) -> None:
+        """Send the status. The handler must do this last."""
+        self.task = None
+        if error is None:
+            self.stream.finish()
+        else:
+            self.stream.finish(error.code, quote(error.message, UNESCAPED).encode())
+        self.server.counts[self.method, error.code if error else 0] += 1
+        self.connection.mark()
+
+    def abort(self, error: EtcdError) -> None:
+        """Cancel the handler, unless it has finished, and end the call with this error."""
+        if self.task is not None:
+            self.task.cancel()
+            self.finish(error)
+
+    def notify(self) -> None:
+        """Handle new input, or that all responses have been sent."""
+        if self.stream.unread > SMALL and self.server.usage.received > self.server.max_received:
+            self.abort(errors.too_many_requests())
+        if self.waiter is not None and not self.waiter.done():
+            self.waiter.set_result(None)
+        if self.on_change is not None:
+            self.on_change()
+
+    def close(self) -> None:
+        self.abort(CANCELLED)
+        self.server.usage.received -= self.held
+        self.held = 0
+        self.stream.call = self.on_change = None
+
+    def sweep(self) -> None:
+        stream, server = self.stream, self.server
+        if self.receiving and server.sweeps - self.receiving > server.request_sweeps:
+            self.abort(EtcdError(errors.UNAVAILABLE, "etcdserver: the request did not arrive in "
+                                 "time"))
+        self.stalled = self.stalled + 1 if stream.unsent and stream.sent == self.sent else 0
+        self.sent = stream.sent
+        if self.stalled == server.idle_sweeps + 1:
+            stream.reset()
+            self.connection.mark()
+
+
+class Connection(asyncio.Protocol):
+    """One client's HTTP/2 connection."""
+
+    def __init__(self, server: Server, transport: asyncio.BaseTransport) -> None:
+        self.server = server
+        self.transport = cast(asyncio.Transport, transport)
+        self.session = Session(server.usage, server.max_calls // 2, server.max_header_bytes)
+        self.calls: set[Call] = set()
+        self.certificate: tuple[str, ...] | None = None     # the client's names, once needed
+        self.input = memoryview(b"")            # received, but not yet processed
+        self.reading = True
+        self.paused = False                     # the client is not reading
+        self.dirty = False                      # in server.dirty
+        self.since = server.sweeps              # when it last had a call, or was last paused
+
+    def data_received(self, data: bytes) -> None:
+        if len(data) <= SLICE and not (self.input or self.paused or is_late(self.server.loop)):
+            self.feed(data)
+        else:
+            self.input = memoryview(bytes(self.input) + data)
+            self.set_reading(False)
+        self.mark()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self.input = memoryview(b"")
+        self.session.close()
+        self.dispatch()
+        self.server.forget(self)
+
+    def pause_writing(self) -> None:
+        self.paused, self.since = True, self.server.sweeps
+
+    def resume_writing(self) -> None:
+        self.paused = False
+        self.mark()
+
+    def mark(self) -> None:
+        """Have `flush` called soon."""
+        if not self.dirty:
+            self.dirty = True
+            self.server.schedule(self)
+
+    def flush(self) -> None:
+        """Process postponed input, and write the frames that are ready."""
+        self.dirty = False
+        while self.input and not self.paused:
+            data, self.input = bytes(self.input[:SLICE]), self.input[SLICE:]
+            self.feed(data)
+            if is_late(self.server.loop):
+                break
+        if self.transport.is_closing():
+            return
+        if not self.paused:
+            if output := self.session.output(WRITE_BYTES):
+                self.transport.write(output)
+                self.dispatch()
+            if len(output) >= WRITE_BYTES or self.input:
+                self.mark()
+            elif self.session.ended:
+                self.transport.close()
+                return
+        self.set_reading(not self.input and not self.paused)
+
+    def set_reading(self, reading: bool) -> None:
+        if reading != self.reading and not self.transport.is_closing():
+            self.reading = reading
+            (self.transport.resume_reading if reading else self.transport.pause_reading)()
+
+    def feed(self, data: bytes) -> None:
+        try:
+            self.session.receive(data)
+        except ProtocolError:
+            self.abort()
+        self.dispatch()
+
+    def abort(self) -> None:
+        self.input = memoryview(b"")
+        self.session.close()
+        self.transport.abort()
+
+    def dispatch(self) -> None:
+        """Start, wake or cancel the calls whose streams have changed."""
+        server = self.server
+        for stream in self.session.changes():
+            call = stream.call
+            if call is None and not stream.closed:
+                call = stream.call = Call(self, stream)
+                self.calls.add(call)
+                server.calls += 1
+                if server.drained is not None:
+                    call.finish(STOPPED)
+                elif server.calls > server.max_calls:
+                    call.finish(errors.too_many_requests())
+                else:
+                    call.task = server.loop.create_task(server.handler(call))
+            elif call is not None and stream.closed:
+                call.close()
+                self.calls.remove(call)
+                server.calls -= 1
+                if not self.paused:
+                    self.since = server.sweeps
+            elif call is not None:
+                call.notify()
+
+    def shut_down(self) -> None:
+        """End the endless calls, and close the connection once the others are complete."""
+        self.session.shut_down()
+        for call in self.calls:
+            if call.endless:
+                call.abort(STOPPED)
+        self.mark()
+
+    def sweep(self) -> None:
+        waited, timeout = self.server.sweeps - self.since, self.server.idle_sweeps
+        if waited > (timeout if self.paused else (IDLE_TIMEOUTS + 1) * timeout) and (
+                self.paused or not self.calls):
+            self.abort()
+        elif waited == IDLE_TIMEOUTS * timeout and not self.calls:
+            self.shut_down()
+        for call in self.calls:
+            call.sweep()
+
+
+class Server:
+    """The connections of one port, and the limits that they share."""
+
+    def __init__(self, handler: Callable[[Call], Coroutine[None, None, None]], config: Config,
+                 max_connections: int) -> None:
+        self.handler = handler
+        self.loop = asyncio.get_running_loop()
+        http = config.http
+        self.max_connections = max_connections
+        self.max_calls = config.etcd.max_streams
+        self.max_header_bytes = http.max_header_bytes
+        self.max_message_bytes = http.max_body_bytes
+        self.max_received = max(config.limits.waiting_bytes, 2 * http.max_body_bytes)
+        self.sweep_s = max(0.01, min(SWEEP_S, http.header_timeout_ms / 8000,
+                                     http.idle_timeout_ms / 8000))
+        self.request_sweeps = round(http.header_timeout_ms / 1000 / self.sweep_s) + 1
+        self.idle_sweeps = round(http.idle_timeout_ms / 1000 / self.sweep_s) + 1
+        self.sweeps = 1
+        self.timer: asyncio.TimerHandle | None = None
+        self.usage = Usage()
+        self.has_room = asyncio.Event()
+        self.open: set[Connection] = set()
+        self.dirty: deque[Connection] = deque()
+        self.flushing = False                   # a call of `flush` is scheduled
+        self.calls = 0
+        self.counts: Counter[tuple[str, int]] = Counter()       # by method and status code
+        self.drained: asyncio.Future[None] | None = None
+
+    def accept(self, transport: asyncio.BaseTransport) -> Connection | None:
+        """Return the protocol for a new connection, or None if there are too many."""
+        if len(self.open) >= self.max_connections or self.drained is not None:
+            return None
+        connection = Connection(self, transport)
+        self.open.add(connection)
+        if self.timer is None:
+            self.timer = self.loop.call_later(self.sweep_s, self.sweep)
+        return connection
+
+    def forget(self, connection: Connection) -> None:
+        self.open.discard(connection)
+        connection.mark()                       # its responses no longer take up room
+        if not self.open and self.drained is not None and not self.drained.done():
+            self.drained.set_result(None)
+
+    def schedule(self, connection: Connection) -> None:
+        self.dirty.append(connection)
+        if not self.flushing:
+            self.flushing = True
+            self.loop.call_soon(self.flush)
+
+    def flush(self) -> None:
+        """Flush the connections in turn, until the loop has other work to do."""
+        for turn in range(len(self.dirty)):
+            connection = self.dirty.popleft()
+            try:
+                connection.flush()
+            except Exception as error:
+                if not isinstance(error, (ProtocolError, RuntimeError)):    # or a closed transport
+                    logger.exception("internal error on a gRPC connection; closing it")
+                connection.abort()
+            if turn % 16 == 15 and is_late(self.loop):
+                break
+        self.flushing = bool(self.dirty)
+        if self.flushing:
+            self.loop.call_soon(self.flush)
+        if self.usage.unsent <= MAX_UNSENT:
+            self.has_room.set()
+
+    def sweep(self) -> None:
+        self.sweeps += 1
+        self.timer = self.loop.call_later(self.sweep_s, self.sweep) if self.open else None
+        for connection in list(self.open):
+            connection.sweep()
+
+    def drain(self) -> asyncio.Future[None]:
+        """Accept no more calls. The future resolves when all connections are closed."""
+        if self.drained is None:
+            self.drained = self.loop.create_future()
+            for connection in self.open:
+                connection.shut_down()
+            if not self.open:
+                self.drained.set_result(None)
+        return self.drained
+
+    def close(self) -> None:
+        self.drain()
+        for connection in list(self.open):
+            connection.abort()

@@ -1,0 +1,109 @@
+"""The Election service. An election is a lock whose key holds a value."""
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from operator import itemgetter
+from typing import TYPE_CHECKING, Any
+
+from dengine._core.calls.watch import TaskWatcher
+from dengine._core.store.scan import Part
+from dengine._server.etcd.errors import UNKNOWN, EtcdError
+from dengine._server.etcd.kv import BY_CREATE
+from dengine._server.etcd.locks import ROWS
+from dengine._server.etcd.messages import new
+from dengine._server.etcd.pacing import pace
+from dengine._server.etcd.ranges import BATCH, BATCH_BYTES, key_value
+
+if TYPE_CHECKING:
+    from dengine._core.calls.engine import EngineBase
+    from dengine._core.calls.history import Row
+    from dengine._server.etcd.kv import Keys
+    from dengine._server.etcd.locks import Locks
+
+
+class Elections:
+    """The operations of the Election service."""
+
+    def __init__(self, engine: EngineBase, keys: Keys, locks: Locks) -> None:
+        self.engine = engine
+        self.keys = keys
+        self.locks = locks
+
+    async def campaign(self, request: Any) -> dict[str, Any]:
+        key, created, lease = await self.locks.acquire(request, request.value)
+        return {"leader": {"name": request.name, "key": key, "rev": created + 1, "lease": lease}}
+
+    async def proclaim(self, request: Any) -> dict[str, Any]:
+        leader = leader_of(request)
+        put = new("PutRequest", key=leader.key, value=request.value, lease=leader.lease)
+        found = await self.if_leading(leader, request_put=put)
+        if not found["succeeded"]:
+            raise EtcdError(UNKNOWN, "election: not leader")
+        return {"header": found["header"]}
+
+    async def resign(self, request: Any) -> dict[str, Any]:
+        leader = leader_of(request)
+        delete = new("DeleteRangeRequest", key=leader.key)
+        return {"header": (await self.if_leading(leader, request_delete_range=delete))["header"]}
+
+    async def if_leading(self, leader: Any, **operation: Any) -> dict[str, Any]:
+        """Run the operation if the leader's key still exists."""
+        exists = new("Compare", key=leader.key, target=BY_CREATE, create_revision=leader.rev or -1)
+        return await self.keys.txn(new("TxnRequest", compare=[exists],
+                                       success=[new("RequestOp", **operation)]))
+
+    async def leader(self, request: Any) -> dict[str, Any]:
+        revision, row = await self.oldest(request.name + b"/")
+        if row is None:
+            raise EtcdError(UNKNOWN, "election: no leader")
+        return leader_response(revision, row)
+
+    async def observe(self, request: Any) -> AsyncGenerator[dict[str, Any], None]:
+        """Yield the leader, and then each new leader and each value that a leader proclaims."""
+        prefix = request.name + b"/"
+        while True:
+            revision, row = await self.oldest(prefix)
+            watcher = TaskWatcher(self.engine, row and row[0], None if row else prefix, None, None,
+                                  revision, ROWS)
+            try:
+                if row is None:
+                    await self.next_change(watcher)
+                while row is not None:
+                    yield leader_response(revision, row)
+                    revision, row = await self.next_change(watcher)
+            finally:
+                watcher.close()
+
+    async def next_change(self, watcher: TaskWatcher) -> tuple[int, Row | None]:
+        """Return the revision of the next change and the row after it."""
+        while True:
+            found: Any = watcher.step()
+            if isinstance(found, asyncio.Future):
+                with self.locks.quorum.required(found):
+                    await found
+                continue
+            await asyncio.sleep(0)
+            if found is not None:
+                return found.revision, found.changes[-1][2]
+
+    async def oldest(self, prefix: bytes) -> tuple[int, Row | None]:
+        """Return the store's revision, and the row under the prefix that was created first."""
+        pin = await self.engine.pin(consistency="linearizable")
+        scan = pin.scan(prefix, part=Part.ROWS)
+        first: list[Row] = []
+        while not scan.ended:
+            await pace()
+            first = [min(first + scan.take(BATCH, BATCH_BYTES), key=itemgetter(3))]
+            await asyncio.sleep(0)
+        return pin.revision, first[0] if first else None
+
+
+def leader_of(request: Any) -> Any:
+    if request.leader is None:
+        raise EtcdError(UNKNOWN, '"leader" field must be provided')
+    return request.leader
+
+
+def leader_response(revision: int, row: Row) -> dict[str, Any]:
+    return {"header": {"revision": revision + 1}, "kv": key_value(row)}

@@ -1,0 +1,158 @@
+"""etcd's gRPC API: routes calls to the operations, and authenticates them."""
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from dengine._core.calls import tokens
+from dengine._core.http.access import UNRESTRICTED, Caller
+from dengine._server.etcd import errors
+from dengine._server.etcd.connections import Call, Server
+from dengine._server.etcd.errors import EtcdError, to_etcd_error
+from dengine._server.etcd.operations import (
+    Fields,
+    Kind,
+    Method,
+    Operations,
+    invalid_token,
+    is_serializable,
+)
+from dengine._server.etcd.protobuf_encoding import pieces
+from dengine._server.etcd.watch import Watches, WatchStream
+from dengine._server.http.admission import names_of
+from dengine._server.http.handler import Request
+from dengine.errors import NotProposedError, UnavailableError
+
+if TYPE_CHECKING:
+    from dengine.config import Config
+
+MAX_BULK_CALLS = 256        # calls that may read many keys and run at once; the others wait
+BULK = frozenset(("Txn", "DeleteRange", "LeaseLeases", "LeaseTimeToLive"))
+TOKENS_S = 0.25             # between checks for changed tokens
+# What to use instead of the methods that are not implemented, by the start of their path.
+ALTERNATIVES = {
+    "/etcdserverpb.Auth/": "use `dengine token`",
+    "/etcdserverpb.Cluster/": "use `dengine member`",
+    "/etcdserverpb.Maintenance/Snapshot": "use `dengine backup`",
+    "/etcdserverpb.Maintenance/MoveLeader": "use `dengine transfer`",
+    "/etcdserverpb.Maintenance/Hash": "use `dengine check`",
+    "/etcdserverpb.Maintenance/Defragment": "dengine needs no defragmentation",
+}
+
+
+class Grpc:
+    """Handles the calls of the etcd port's gRPC connections."""
+
+    def __init__(self, operations: Operations, config: Config, max_connections: int) -> None:
+        self.operations = operations
+        self.methods = {method.grpc_path.encode(): method for method in operations.methods}
+        self.watches = Watches(operations, config.etcd.max_streams)
+        self.bulk = asyncio.Semaphore(MAX_BULK_CALLS)
+        self.server = Server(self.handle, config, max_connections)
+        if operations.admission is not None:
+            self.check_tokens(None)
+
+    async def handle(self, call: Call) -> None:
+        try:
+            method = self.methods.get(call.stream.path)
+            if method is None:
+                raise unimplemented(call.stream.path)
+            call.method = method.grpc_path
+            if method.kind is Kind.UNARY or method.kind is Kind.BLOCKING:
+                await self.unary(call, method)
+            else:
+                await self.streaming(call, method)
+        except Exception as error:
+            call.finish(to_etcd_error(error))
+        else:
+            call.finish()
+
+    async def unary(self, call: Call, method: Method) -> None:
+        name, caller = method.message, UNRESTRICTED
+        request = await call.receive(f"{name}Request", required=True)
+        if self.operations.admission is not None and method is not self.operations.login:
+            caller = await self.identify(call, stale=is_serializable(name, request))
+        call.endless = method.kind is Kind.BLOCKING
+        if name in BULK or (name == "Range" and request.range_end):
+            async with self.bulk:
+                found = await self.operations.call(method, request, caller)
+                await call.send(pieces(f"{name}Response", found))
+        else:
+            found = await self.operations.call(method, request, caller)
+            await call.send(pieces(f"{name}Response", found))
+
+    async def streaming(self, call: Call, method: Method) -> None:
+        name, caller = method.message, UNRESTRICTED
+        call.start_stream()
+        if self.operations.admission is not None:
+            caller = await self.identify(call, stale=False)
+        if method.kind is Kind.WATCH:
+            watches = WatchStream(self.watches, caller, partial(call.poll, "WatchRequest"),
+                                  call.room)
+            call.on_change = watches.wake
+            responses = watches.responses()
+        elif method.kind is Kind.OBSERVE:
+            request = await call.receive(f"{name}Request", required=True)
+            responses = await self.operations.observe(request, caller)
+        else:
+            responses = self.repeated(call, method, caller)
+        try:
+            async with aclosing(responses):
+                async for found in responses:
+                    await call.send(pieces(f"{name}Response", found))
+                    del found                   # or it would stay in memory until the next one
+        except (NotProposedError, UnavailableError):
+            if call.stream.requires_leader:
+                raise
+            # Go's client gives up on "no leader". With any other text, it resumes on another node.
+            raise EtcdError(errors.UNAVAILABLE, "etcdserver: the leader is unreachable") from None
+
+    async def repeated(self, call: Call, method: Method,
+                       caller: Caller) -> AsyncGenerator[Fields, None]:
+        while (request := await call.receive(f"{method.message}Request")) is not None:
+            yield await self.operations.call(method, request, caller)
+            await call.room()
+
+    # ---------------------------------------------------------------------------- authentication
+    async def identify(self, call: Call, *, stale: bool) -> Caller:
+        token = call.stream.authorization
+        headers = {} if token is None else {"authorization": token.decode("latin-1")}
+        request = Request("POST", "", "", headers, b"",
+                          current_caller=partial(self.current_caller, call))
+        caller = call.caller = await self.operations.identify(request, stale=stale)
+        return caller
+
+    def current_caller(self, call: Call) -> Caller:
+        assert self.operations.admission is not None
+        connection = call.connection
+        if connection.certificate is None:
+            connection.certificate = names_of(connection.transport)
+        return self.operations.admission.guard.authenticate(call.stream.authorization,
+                                                            connection.certificate)
+
+    def check_tokens(self, before: object) -> None:
+        """End the endless calls whose token was changed or revoked."""
+        if self.server.drained is not None:
+            return
+        records = tokens.records(self.operations.engine.driver)
+        self.server.loop.call_later(TOKENS_S, self.check_tokens, records)
+        if records is not before:
+            for connection in self.server.open:
+                for call in connection.calls:
+                    if call.endless and call.caller and (
+                            rights(call.caller) != rights(self.current_caller(call))):
+                        call.abort(invalid_token())
+
+
+def rights(caller: Caller) -> tuple[Any, ...]:
+    return caller.name, caller.permissions, caller.prefixes
+
+
+def unimplemented(path: bytes) -> EtcdError:
+    name = path[:100].decode("ascii", "replace")
+    advice = next((f"; {text}" for start, text in ALTERNATIVES.items() if name.startswith(start)),
+                  "")
+    return EtcdError(errors.UNIMPLEMENTED, f"etcdserver: {name} is not implemented{advice}")

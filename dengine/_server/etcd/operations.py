@@ -1,0 +1,169 @@
+"""The operations of etcd's API, and who may call them.
+
+An operation takes a decoded request and returns the fields of its response. It does not deal with
+JSON, Protocol Buffers or HTTP.
+"""
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import aclosing
+from enum import Enum, auto
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from dengine._core.calls import history
+from dengine._core.http.access import UNRESTRICTED, Caller
+from dengine._server.etcd.cluster import Members, Quorum
+from dengine._server.etcd.election import Elections
+from dengine._server.etcd.errors import (
+    INVALID,
+    PRECONDITION,
+    UNAUTHENTICATED,
+    EtcdError,
+    no_leader,
+)
+from dengine._server.etcd.kv import Keys, read_policy
+from dengine._server.etcd.leases import Leases
+from dengine._server.etcd.locks import Locks
+from dengine._server.etcd.permissions import authorize_message
+
+if TYPE_CHECKING:
+    from dengine._core.calls.engine import EngineBase
+    from dengine._server.http.admission import Admission
+    from dengine._server.http.handler import Request
+    from dengine.config import Config
+
+Fields = dict[str, Any]
+
+
+class Kind(Enum):
+    UNARY = auto()
+    BLOCKING = auto()           # unary, but may wait indefinitely
+    REPEATED = auto()           # a stream of requests, each with one response
+    OBSERVE = auto()            # one request and a stream of responses; see `Operations.observe`
+    WATCH = auto()              # a stream in each direction; see watch.py
+
+
+class Method(NamedTuple):
+    """One call of the API. `message` names its request and response, without those words."""
+
+    grpc_path: str
+    json_path: str
+    message: str
+    handler: Callable[[Any], Awaitable[Fields]] | None = None
+    kind: Kind = Kind.UNARY
+
+
+class Operations:
+    """The API of one node."""
+
+    def __init__(self, engine: EngineBase, node: Any, config: Config,
+                 admission: Admission | None = None) -> None:
+        self.engine = engine
+        self.admission = admission
+        self.cluster_id = int(node.status()["cluster_id"], 16)
+        self.member_id = config.cluster.node_id
+        self.quorum = Quorum(engine)
+        keys, leases = Keys(engine, config.limits), Leases(engine)
+        locks = Locks(engine, self.quorum, config.limits)
+        self.elections = elections = Elections(engine, keys, locks)
+        members = Members(node, config)
+        kv, lease, election = "/etcdserverpb.KV", "/etcdserverpb.Lease", "/v3electionpb.Election"
+        self.login = Method("/etcdserverpb.Auth/Authenticate", "auth/authenticate", "Authenticate",
+                            self.authenticate)
+        self.methods = [
+            Method(f"{kv}/Range", "kv/range", "Range", keys.range),
+            Method(f"{kv}/Put", "kv/put", "Put", keys.put),
+            Method(f"{kv}/DeleteRange", "kv/deleterange", "DeleteRange", keys.delete),
+            Method(f"{kv}/Txn", "kv/txn", "Txn", keys.txn),
+            Method(f"{kv}/Compact", "kv/compaction", "Compaction", keys.compact),
+            Method("/etcdserverpb.Watch/Watch", "watch", "Watch", kind=Kind.WATCH),
+            Method(f"{lease}/LeaseGrant", "lease/grant", "LeaseGrant", leases.grant),
+            Method(f"{lease}/LeaseRevoke", "lease/revoke", "LeaseRevoke", leases.revoke),
+            Method(f"{lease}/LeaseKeepAlive", "lease/keepalive", "LeaseKeepAlive",
+                   leases.keep_alive, Kind.REPEATED),
+            Method(f"{lease}/LeaseTimeToLive", "lease/timetolive", "LeaseTimeToLive",
+                   leases.time_to_live),
+            Method(f"{lease}/LeaseLeases", "lease/leases", "LeaseLeases", leases.all),
+            Method("/v3lockpb.Lock/Lock", "lock/lock", "Lock", locks.lock, Kind.BLOCKING),
+            Method("/v3lockpb.Lock/Unlock", "lock/unlock", "Unlock", locks.unlock),
+            Method(f"{election}/Campaign", "election/campaign", "Campaign", elections.campaign,
+                   Kind.BLOCKING),
+            Method(f"{election}/Proclaim", "election/proclaim", "Proclaim", elections.proclaim),
+            Method(f"{election}/Leader", "election/leader", "Leader", elections.leader),
+            Method(f"{election}/Observe", "election/observe", "Leader", kind=Kind.OBSERVE),
+            Method(f"{election}/Resign", "election/resign", "Resign", elections.resign),
+            Method("/etcdserverpb.Cluster/MemberList", "cluster/member/list", "MemberList",
+                   members.all),
+            Method("/etcdserverpb.Maintenance/Status", "maintenance/status", "Status",
+                   members.status),
+            Method("/etcdserverpb.Maintenance/Alarm", "maintenance/alarm", "Alarm", members.alarms),
+            self.login,
+        ]
+
+    async def call(self, method: Method, request: Any, caller: Caller) -> Fields:
+        """Return the response to a request of a UNARY, BLOCKING or REPEATED method."""
+        assert method.handler is not None
+        if caller is not UNRESTRICTED and method is not self.login:
+            await authorize_message(self.engine, caller, method.message, request)
+        return self.with_header(await method.handler(request))
+
+    async def observe(self, request: Any, caller: Caller) -> AsyncGenerator[Fields, None]:
+        """Check the caller's permission, and return the responses of the OBSERVE method."""
+        async def responses() -> AsyncGenerator[Fields, None]:
+            async with aclosing(self.elections.observe(request)) as leaders:
+                async for found in leaders:
+                    yield self.with_header(found)
+
+        await authorize_message(self.engine, caller, "Leader", request)
+        return responses()
+
+    def with_header(self, found: Fields) -> Fields:
+        """Complete the response's header. Its revision defaults to the store's current one."""
+        now, term, _, _ = history.position(self.engine)
+        revision = found["header"]["revision"] if "header" in found else now + 1
+        found["header"] = {"cluster_id": self.cluster_id, "member_id": self.member_id,
+                           "revision": revision, "raft_term": term}
+        return found
+
+    # ---------------------------------------------------------------------------- authentication
+    async def identify(self, request: Request, *, stale: bool) -> Caller:
+        """Return the caller, or raise EtcdError. For `stale`, see `Admission.identify`."""
+        if self.admission is None:
+            return UNRESTRICTED
+        caller = await self.admission.identify(request, stale=stale)
+        if caller is None:
+            raise no_leader()
+        if caller.name:
+            return caller
+        if "authorization" not in request.headers:
+            raise EtcdError(INVALID, "etcdserver: user name is empty")
+        raise invalid_token()
+
+    async def authenticate(self, request: Any) -> Fields:
+        """Return the token for a login. It is the same as on the other ports, and never expires."""
+        if self.admission is None:
+            raise authentication_is_off()
+        password = request.password
+        token = password if "." in password else f"{request.name}.{password}"
+        data = token.encode(errors="replace")
+        if not self.admission.guard.authenticate(data, ()).name:
+            await self.admission.confirm()      # the token may not have replicated here yet
+        if not self.admission.guard.authenticate(data, ()).name:
+            raise EtcdError(INVALID, "etcdserver: authentication failed, invalid user ID or "
+                            "password")
+        return {"token": token}
+
+
+def is_serializable(message: str, request: Any) -> bool:
+    """Return whether the request is a serializable read, which needs no leader."""
+    if message == "Txn":
+        return read_policy(request) == "eventual"
+    return message == "Range" and bool(request.serializable)
+
+
+def invalid_token() -> EtcdError:
+    return EtcdError(UNAUTHENTICATED, "etcdserver: invalid auth token")
+
+
+def authentication_is_off() -> EtcdError:
+    return EtcdError(PRECONDITION, "etcdserver: authentication is not enabled")

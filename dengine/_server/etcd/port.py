@@ -1,0 +1,142 @@
+"""The etcd port. Its connections start as HTTP/1.1 for the JSON gateway, and become gRPC if their
+first bytes are those of HTTP/2."""
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, cast
+
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.registry import Collector, CollectorRegistry
+
+from dengine._core.calls import history
+from dengine._server.etcd.errors import CODE_NAMES
+from dengine._server.etcd.gateway import Gateway, translate_problem
+from dengine._system.logs import LogRateLimiter, with_count
+from dengine.config._schema import HISTORY_BYTES
+
+if TYPE_CHECKING:
+    from dengine._core.calls.engine import EngineBase
+    from dengine._core.http.server import HttpServer
+    from dengine._server.etcd.connections import Server
+    from dengine._server.http.admission import Admission
+    from dengine.config import Config
+
+PREFACE = b"PRI "           # how HTTP/2 begins; no HTTP/1.1 request does
+SAMPLES = 16                # revisions noted per etcd.history_ms
+NO_GRPC = ("this installation of dengine has no gRPC; use a wheel, or install libnghttp2-dev and "
+           "then dengine again")
+TOO_MANY = "too many connections, or the node is stopping"
+
+logger = logging.getLogger("dengine.server")
+
+
+class EtcdPort(Collector):
+    """The port's protocol factory. `http_server` builds an HttpServer from a `find` function."""
+
+    def __init__(self, engine: EngineBase, node: Any, config: Config,
+                 http_server: Callable[[Any], HttpServer], max_connections: int, max_watches: int,
+                 admission: Admission | None, metrics: CollectorRegistry) -> None:
+        gateway = Gateway(engine, node, config, max_watches, admission)
+        self.engine = engine
+        self.http = http_server(gateway.find)
+        self.http.translate = translate_problem
+        self.grpc: Server | None = None
+        with suppress(ImportError):             # the optional module, or its library, is missing
+            from dengine._server.etcd.grpc import Grpc
+
+            self.grpc = Grpc(gateway.operations, config, max_connections).server
+        self.limiter = LogRateLimiter()
+        metrics.register(self)
+        if config.etcd.history_ms:
+            self.trim_history(deque(maxlen=SAMPLES + 1), config.etcd.history_ms / 1000 / SAMPLES)
+
+    def __call__(self) -> asyncio.Protocol:
+        return Undecided(self)
+
+    def drain(self) -> asyncio.Future[Any]:
+        return asyncio.gather(*(each.drain() for each in (self.http, self.grpc) if each))
+
+    def close(self) -> None:
+        for each in (self.http, self.grpc):
+            if each:
+                each.close()
+
+    def accept_grpc(self, transport: asyncio.Transport) -> asyncio.Protocol | None:
+        """Return the protocol for a gRPC connection, or refuse it and return None."""
+        if self.grpc is not None and (connection := self.grpc.accept(transport)):
+            return connection
+        why = NO_GRPC if self.grpc is None else TOO_MANY
+        if times := self.limiter.due(why):
+            logger.warning("%s", with_count(f"refused a gRPC client: {why}", times))
+        with suppress(RuntimeError):            # the HTTP server has already refused it
+            transport.write(refusal(why))
+        transport.close()
+        return None
+
+    def trim_history(self, revisions: deque[int], interval_s: float) -> None:
+        """Note the store's revision, and drop the changes up to the one of SAMPLES calls ago."""
+        if self.engine.is_open:
+            revisions.append(history.position(self.engine)[0])
+            if len(revisions) > SAMPLES:
+                history.trim(self.engine, revisions[0], HISTORY_BYTES)
+            asyncio.get_running_loop().call_later(interval_s, self.trim_history, revisions,
+                                                  interval_s)
+
+    def collect(self) -> Iterator[Metric]:
+        if self.grpc is None:
+            return
+        requests = CounterMetricFamily("dengine_grpc_requests", "gRPC calls completed.",
+                                       labels=["method", "code"])
+        for (method, code), count in self.grpc.counts.items():
+            requests.add_metric([method.rpartition("/")[2], CODE_NAMES[code]], count)
+        yield requests
+        yield GaugeMetricFamily("dengine_grpc_connections", "Open gRPC connections.",
+                                value=len(self.grpc.open))
+        yield GaugeMetricFamily("dengine_grpc_streams", "gRPC calls in progress.",
+                                value=self.grpc.calls)
+        yield GaugeMetricFamily("dengine_grpc_unsent_bytes", "Size of unsent gRPC responses.",
+                                value=self.grpc.usage.unsent)
+
+
+class Undecided(asyncio.Protocol):
+    """A connection before its first bytes. The HTTP server's limits and timeouts apply to it."""
+
+    transport: asyncio.Transport
+
+    def __init__(self, port: EtcdPort) -> None:
+        self.port = port
+        self.protocol: asyncio.Protocol = port.http()
+        self.start: bytes | None = b""          # None once the protocol is decided
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+        self.protocol.connection_made(transport)
+
+    def data_received(self, data: bytes) -> None:
+        if self.start is not None:
+            data = self.start = self.start + data
+            if len(data) < len(PREFACE) and PREFACE.startswith(data):
+                return
+            self.start = None
+            if data.startswith(PREFACE):
+                self.protocol.connection_lost(None)
+                self.protocol = self.port.accept_grpc(self.transport) or asyncio.Protocol()
+            self.transport.set_protocol(self.protocol)
+        self.protocol.data_received(data)
+
+    def eof_received(self) -> bool | None:
+        return self.protocol.eof_received()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self.protocol.connection_lost(error)
+
+
+def refusal(why: str) -> bytes:
+    """Return the two frames that refuse an HTTP/2 connection: SETTINGS, and GOAWAY with the code
+    REFUSED_STREAM and a reason, which clients show in their error."""
+    payload = bytes(7) + b"\7" + why.encode()
+    return b"\0\0\0\4" + bytes(5) + len(payload).to_bytes(3) + b"\7" + bytes(5) + payload
