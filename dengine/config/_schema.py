@@ -323,7 +323,7 @@ class Etcd(Section, frozen=True, kw_only=True):
         default="15 minutes; 0 if `watch.history_bytes` is set")] = -1
     max_streams: Annotated[int, _int(
         "", 2, 1 << 20, "Maximum number of gRPC calls in progress, and of gRPC watches. One "
-        "connection may use half of the calls")] = 32_768
+        "connection may use half of the calls")] = 20_000
 
 
 class Tls(Section, frozen=True, kw_only=True):

@@ -39,8 +39,9 @@ SMALL = 4096                # bytes; requests and responses up to this size igno
 MAX_UNSENT = 128 << 20      # bytes of other responses, above which large ones fail or wait
 IDLE_TIMEOUTS = 20          # a connection without calls is closed after this many idle timeouts
 SWEEP_S = 1.0               # between checks of the timeouts, unless they are shorter
+NO_INPUT = memoryview(b"")
 UNESCAPED = " " + punctuation.replace("%", "")      # in grpc-message
-STOPPED = EtcdError(errors.UNAVAILABLE, "etcdserver: server stopped")
+WAKES = 256                 # handlers cancelled, or told of room, per iteration of the loop
 CANCELLED = EtcdError(errors.CANCELLED, "context canceled")
 
 logger = logging.getLogger("dengine.http")
@@ -49,16 +50,17 @@ logger = logging.getLogger("dengine.http")
 class Call:
     """One call, as its handler sees it."""
 
-    __slots__ = ("caller", "connection", "endless", "held", "method", "on_change", "receiving",
-                 "sent", "server", "stalled", "stream", "task", "waiter")
+    __slots__ = ("caller", "connection", "endless", "finished", "held", "method", "on_change",
+                 "receiving", "sent", "server", "stalled", "stream", "task", "waiter")
 
     def __init__(self, connection: Connection, stream: Stream) -> None:
         self.connection = connection
         self.server = connection.server
         self.stream = stream
-        self.task: asyncio.Task[None] | None = None     # None once the call has a status
-        self.method = "unknown"                 # for metrics; set by the handler, as are these:
-        self.endless = False                    # it ends at once when the server stops
+        self.task: asyncio.Task[None] | None = None
+        self.finished = False
+        self.endless = False
+        self.method = "unknown"                 # for metrics; set by the handler, like the next two
         self.caller: Any = None
         self.on_change: Callable[[], None] | None = None
         self.waiter: asyncio.Future[None] | None = None
@@ -80,14 +82,19 @@ class Call:
                 if stream.ended:
                     raise EtcdError(errors.INTERNAL, "grpc: the request is incomplete")
                 self.receiving = self.receiving or self.server.sweeps
+            self.hold(0)
             self.connection.mark()              # the window may have opened
             return None
         request, size = decode(message, data)
-        usage.received += size - self.held
-        self.held, self.receiving = size, 0
+        self.hold(size)
+        self.receiving = 0
         if size > SMALL and usage.received - size > self.server.max_received:
             raise errors.too_many_requests()
         return request
+
+    def hold(self, size: int) -> None:
+        self.server.usage.received += size - self.held
+        self.held = size
 
     async def receive(self, message: str, *, required: bool = False) -> Any:
         """Wait for the next request. Return None if the client has sent its last one."""
@@ -110,7 +117,7 @@ class Call:
                 if size > SMALL and usage.unsent - size > MAX_UNSENT and not self.endless:
                     raise EtcdError(errors.UNAVAILABLE, "etcdserver: too many responses are "
                                     "waiting to be sent; a write may have been applied")
-                if len(piece) >= PIECE_BYTES:
+                if len(piece) >= PIECE_BYTES and not self.endless:
                     await asyncio.sleep(0)
                     await pace()
             self.stream.write(parts)
@@ -118,23 +125,23 @@ class Call:
             raise EtcdError(errors.EXHAUSTED, "grpc: the response exceeds 4 GiB") from None
         finally:
             usage.unsent -= size
-        parts.clear()
-        self.connection.mark()
-        while self.endless and self.stream.unsent > PIECE_BYTES:
-            await self.changed()
+            self.connection.mark()
 
     async def room(self) -> None:
         """Wait until a stream may produce more responses."""
+        while self.stream.unsent > PIECE_BYTES:
+            await self.changed()
         await pace()
         while self.server.usage.unsent > MAX_UNSENT:
-            self.server.has_room.clear()
-            await self.server.has_room.wait()
+            self.server.crowded.add(self)
+            await self.changed()
             await pace()
 
-    def start_stream(self) -> None:
-        """Mark the call as endless, and send the response headers, which some clients wait for."""
+    def mark_endless(self) -> None:
+        """Have the call end as soon as the server stops."""
+        if self.server.drained is not None:
+            raise stopped()
         self.endless = True
-        self.stream.start()
         self.connection.mark()
 
     def changed(self) -> asyncio.Future[None]:
@@ -142,8 +149,10 @@ class Call:
         return self.waiter
 
     def finish(self, error: EtcdError | None = None) -> None:
-        """Send the status. The handler must do this last."""
-        self.task = None
+        """Send the status, unless the call already has one. The handler must do this last."""
+        if self.finished:
+            return
+        self.finished, self.task = True, None
         if error is None:
             self.stream.finish()
         else:
@@ -154,7 +163,7 @@ class Call:
     def abort(self, error: EtcdError) -> None:
         """Cancel the handler, unless it has finished, and end the call with this error."""
         if self.task is not None:
-            self.task.cancel()
+            self.server.aborted.append(self.task)
             self.finish(error)
 
     def notify(self) -> None:
@@ -168,8 +177,8 @@ class Call:
 
     def close(self) -> None:
         self.abort(CANCELLED)
-        self.server.usage.received -= self.held
-        self.held = 0
+        self.hold(0)
+        self.server.crowded.discard(self)
         self.stream.call = self.on_change = None
 
     def sweep(self) -> None:
@@ -193,7 +202,7 @@ class Connection(asyncio.Protocol):
         self.session = Session(server.usage, server.max_calls // 2, server.max_header_bytes)
         self.calls: set[Call] = set()
         self.certificate: tuple[str, ...] | None = None     # the client's names, once needed
-        self.input = memoryview(b"")            # received, but not yet processed
+        self.input = NO_INPUT                   # received, but not yet processed
         self.reading = True
         self.paused = False                     # the client is not reading
         self.dirty = False                      # in server.dirty
@@ -208,7 +217,7 @@ class Connection(asyncio.Protocol):
         self.mark()
 
     def connection_lost(self, error: Exception | None) -> None:
-        self.input = memoryview(b"")
+        self.input = NO_INPUT
         self.session.close()
         self.dispatch()
         self.server.forget(self)
@@ -230,7 +239,7 @@ class Connection(asyncio.Protocol):
         """Process postponed input, and write the frames that are ready."""
         self.dirty = False
         while self.input and not self.paused:
-            data, self.input = bytes(self.input[:SLICE]), self.input[SLICE:]
+            data, self.input = bytes(self.input[:SLICE]), self.input[SLICE:] or NO_INPUT
             self.feed(data)
             if is_late(self.server.loop):
                 break
@@ -260,7 +269,7 @@ class Connection(asyncio.Protocol):
         self.dispatch()
 
     def abort(self) -> None:
-        self.input = memoryview(b"")
+        self.input = NO_INPUT
         self.session.close()
         self.transport.abort()
 
@@ -274,8 +283,8 @@ class Connection(asyncio.Protocol):
                 self.calls.add(call)
                 server.calls += 1
                 if server.drained is not None:
-                    call.finish(STOPPED)
-                elif server.calls > server.max_calls:
+                    call.finish(stopped())
+                elif server.calls + len(server.aborted) > server.max_calls:
                     call.finish(errors.too_many_requests())
                 else:
                     call.task = server.loop.create_task(server.handler(call))
@@ -293,7 +302,7 @@ class Connection(asyncio.Protocol):
         self.session.shut_down()
         for call in self.calls:
             if call.endless:
-                call.abort(STOPPED)
+                call.abort(stopped())
         self.mark()
 
     def sweep(self) -> None:
@@ -327,7 +336,8 @@ class Server:
         self.sweeps = 1
         self.timer: asyncio.TimerHandle | None = None
         self.usage = Usage()
-        self.has_room = asyncio.Event()
+        self.crowded: set[Call] = set()         # the calls that wait in `room`
+        self.aborted: deque[asyncio.Task[None]] = deque()       # handlers to be cancelled
         self.open: set[Connection] = set()
         self.dirty: deque[Connection] = deque()
         self.flushing = False                   # a call of `flush` is scheduled
@@ -369,11 +379,14 @@ class Server:
                 connection.abort()
             if turn % 16 == 15 and is_late(self.loop):
                 break
-        self.flushing = bool(self.dirty)
+        for _ in range(min(WAKES, len(self.aborted))):
+            self.aborted.popleft().cancel()
+        for _ in range(min(WAKES, len(self.crowded)) if self.usage.unsent <= MAX_UNSENT else 0):
+            self.crowded.pop().notify()
+        self.flushing = bool(self.dirty or self.aborted
+                             or (self.crowded and self.usage.unsent <= MAX_UNSENT))
         if self.flushing:
             self.loop.call_soon(self.flush)
-        if self.usage.unsent <= MAX_UNSENT:
-            self.has_room.set()
 
     def sweep(self) -> None:
         self.sweeps += 1
@@ -395,3 +408,7 @@ class Server:
         self.drain()
         for connection in list(self.open):
             connection.abort()
+
+
+def stopped() -> EtcdError:
+    return EtcdError(errors.UNAVAILABLE, "etcdserver: server stopped")

@@ -1,7 +1,6 @@
 """etcd's gRPC API: routes calls to the operations, and authenticates them."""
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from functools import partial
@@ -20,6 +19,7 @@ from dengine._server.etcd.operations import (
     invalid_token,
     is_serializable,
 )
+from dengine._server.etcd.pacing import Slots
 from dengine._server.etcd.protobuf_encoding import pieces
 from dengine._server.etcd.watch import Watches, WatchStream
 from dengine._server.http.admission import names_of
@@ -29,8 +29,8 @@ from dengine.errors import NotProposedError, UnavailableError
 if TYPE_CHECKING:
     from dengine.config import Config
 
-MAX_BULK_CALLS = 256        # calls that may read many keys and run at once; the others wait
-BULK = frozenset(("Txn", "DeleteRange", "LeaseLeases", "LeaseTimeToLive"))
+# How many calls that may read many keys run at once. Further ones wait, which bounds the memory.
+AT_ONCE = {"Range": 16, "Txn": 256, "DeleteRange": 256, "LeaseLeases": 4, "LeaseTimeToLive": 64}
 TOKENS_S = 0.25             # between checks for changed tokens
 # What to use instead of the methods that are not implemented, by the start of their path.
 ALTERNATIVES = {
@@ -50,7 +50,7 @@ class Grpc:
         self.operations = operations
         self.methods = {method.grpc_path.encode(): method for method in operations.methods}
         self.watches = Watches(operations, config.etcd.max_streams)
-        self.bulk = asyncio.Semaphore(MAX_BULK_CALLS)
+        self.slots = {name: Slots(count) for name, count in AT_ONCE.items()}
         self.server = Server(self.handle, config, max_connections)
         if operations.admission is not None:
             self.check_tokens(None)
@@ -75,9 +75,10 @@ class Grpc:
         request = await call.receive(f"{name}Request", required=True)
         if self.operations.admission is not None and method is not self.operations.login:
             caller = await self.identify(call, stale=is_serializable(name, request))
-        call.endless = method.kind is Kind.BLOCKING
-        if name in BULK or (name == "Range" and request.range_end):
-            async with self.bulk:
+        if method.kind is Kind.BLOCKING:
+            call.mark_endless()
+        if name in AT_ONCE and (name != "Range" or request.range_end):
+            async with self.slots[name]:
                 found = await self.operations.call(method, request, caller)
                 await call.send(pieces(f"{name}Response", found))
         else:
@@ -86,7 +87,8 @@ class Grpc:
 
     async def streaming(self, call: Call, method: Method) -> None:
         name, caller = method.message, UNRESTRICTED
-        call.start_stream()
+        call.mark_endless()
+        call.stream.start()                     # some clients wait for the headers
         if self.operations.admission is not None:
             caller = await self.identify(call, stale=False)
         if method.kind is Kind.WATCH:
@@ -104,6 +106,8 @@ class Grpc:
                 async for found in responses:
                     await call.send(pieces(f"{name}Response", found))
                     del found                   # or it would stay in memory until the next one
+                    if method.kind is not Kind.WATCH:
+                        await call.room()
         except (NotProposedError, UnavailableError):
             if call.stream.requires_leader:
                 raise
@@ -114,7 +118,6 @@ class Grpc:
                        caller: Caller) -> AsyncGenerator[Fields, None]:
         while (request := await call.receive(f"{method.message}Request")) is not None:
             yield await self.operations.call(method, request, caller)
-            await call.room()
 
     # ---------------------------------------------------------------------------- authentication
     async def identify(self, call: Call, *, stale: bool) -> Caller:

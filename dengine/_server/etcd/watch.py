@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls import history
 from dengine._core.calls.watch import TaskWatcher
-from dengine._server.etcd.pacing import pace
+from dengine._server.etcd.pacing import is_late, pace
 from dengine._server.etcd.permissions import authorize_watch
-from dengine._server.etcd.ranges import bounds, key_value
+from dengine._server.etcd.ranges import bounds, key_value, shortened
 from dengine.errors import AccessError, CompactedError
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 ALL = 2                     # TaskWatcher mode that reports the rows before and after
 BATCH, BATCH_BYTES = 1000, 256 << 10    # a response ends with the revision that reaches either
-STEPS = 32                  # requests or watches that a stream handles without yielding to the loop
+REQUESTS = 32               # requests that a stream handles without yielding to the loop
 PROGRESS_S = 5.0            # idle time before a progress notification, if requested
 EMPTY = "mvcc: watcher range is empty"
 DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
@@ -59,7 +59,8 @@ class Watch:
         if 0 < create.start_revision < oldest:
             self.end = {"canceled": True, "compact_revision": oldest}
         else:
-            self.watcher = (TaskWatcher(engine, None, None, span.low, span.high, since, ALL)
+            low, high = map(shortened, span)
+            self.watcher = (TaskWatcher(engine, None, None, low, high, since, ALL)
                             if create.range_end else
                             TaskWatcher(engine, span.low, None, None, None, since, ALL))
 
@@ -165,7 +166,7 @@ class WatchStream:
             with self.shared.operations.quorum.required(lost):
                 while not lost.done():
                     self.woken = False
-                    requests = list(islice(iter(self.receive, None), STEPS))
+                    requests = list(islice(iter(self.receive, None), REQUESTS))
                     if any(each.create_request is not None for each in requests):
                         # A watch without a start revision begins after every acknowledged write.
                         await self.engine.pin(consistency="linearizable")
@@ -178,14 +179,18 @@ class WatchStream:
                     else:
                         self.idle = loop.create_future()
                         await self.idle
+                await pace()
                 lost.result()
         finally:
             if not lost.cancel():
                 lost.exception()
             if self.timer is not None:
                 self.timer.cancel()
-            for number in list(self.watches):
-                self.remove(number)
+            self.shared.count -= len(self.watches)
+            while self.watches:
+                self.watches.popitem()[1].close()
+                if self.watches:
+                    await pace()
 
     def work(self, requests: list[Any]) -> Iterator[Fields]:
         """Yield the responses to these requests, and then some of those that are due."""
@@ -197,9 +202,8 @@ class WatchStream:
                     yield self.response(number, None, {"canceled": True})
             elif request.progress_request is not None:
                 self.wants_progress = True
-        for _ in range(len(self.ready) if self.wants_progress else STEPS):
-            if not self.ready:
-                break
+        loop = asyncio.get_running_loop()
+        for _ in range(len(self.ready)):
             watch, _ = self.ready.popitem(last=False)
             found = watch.step()
             if watch.waiter is not None:
@@ -208,8 +212,8 @@ class WatchStream:
                 self.ready[watch] = None
             if found is not None:
                 yield self.response(watch.number, watch.sent, found)
-                if watch.waiter is None:        # it is catching up, in large responses
-                    break
+            if watch.waiter is None or is_late(loop):       # it is catching up, or time is up
+                break
         if self.wants_progress and not self.ready:
             yield from self.progress()
         if self.timer_expired:

@@ -1,0 +1,54 @@
+"""Postponing work when an iteration of the loop takes too long."""
+import asyncio
+from collections import Counter
+
+import pytest
+import uvloop
+
+from dengine._server.etcd import pacing
+
+
+def test_burst_is_spread_over_iterations(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each task takes 10 ms on a fake clock. Cancelled ones must not hold up the others."""
+    now, iteration, done = 1.0, 0, Counter[int]()
+    monkeypatch.setattr(pacing, "monotonic", lambda: now)
+
+    async def work() -> None:
+        nonlocal now
+        await pacing.pace()
+        now += 0.01
+        done[iteration] += 1
+
+    async def main() -> None:
+        nonlocal iteration
+        tasks = [asyncio.create_task(work()) for _ in range(500)]
+        while tasks := [task for task in tasks if not task.done()]:
+            iteration += 1
+            assert iteration < 1000
+            if iteration > 1 and iteration % 3 == 0:
+                tasks[0].cancel()
+                tasks[-1].cancel()
+            await asyncio.sleep(0)
+
+    uvloop.run(main())
+    assert done.total() > 300
+    assert max(done.values()) <= 8
+
+
+def test_cancelled_waiters_do_not_keep_slots() -> None:
+    async def main() -> None:
+        slots, entered = pacing.Slots(1), []
+
+        async def enter(number: int) -> None:
+            async with slots:
+                entered.append(number)
+
+        async with slots:
+            tasks = [asyncio.create_task(enter(number)) for number in range(4)]
+            await asyncio.sleep(0)
+            tasks[0].cancel()                   # while it waits
+        tasks[1].cancel()                       # after it was given the slot
+        await asyncio.wait(tasks)
+        assert (entered, slots.free) == ([2, 3], 1)
+
+    uvloop.run(main())
