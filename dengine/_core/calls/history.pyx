@@ -31,7 +31,7 @@ cdef enum:
     STEP = 4096                 # changes or keys that one call passes over: about a millisecond
     STEP_BYTES = 4 << 20        # old values that one call copies
     MAX_PAGE = 16384            # rows; for more, tracking the lowest keys costs more than it saves
-    PREFETCH_EDITS = 8
+    PREFETCH_EDITS = 16
 
 
 def compact(EngineBase engine not None, uint64_t revision, *, timeout=None):
@@ -123,6 +123,8 @@ cdef class Rewind:
         cdef History history
         cdef const Edit *e
         cdef size_t n = 0, size = 0
+        cdef uintptr_t ahead
+        cdef bytes low = self.low, high = self.high, last = self.last
         self.engine.check()
         history = self.engine.core.machine.history
         if self.revision < history.base:
@@ -136,12 +138,14 @@ cdef class Rewind:
             if self.ended or size > STEP_BYTES:
                 break
             self.at.offset += e.size
-            prefetch(<uintptr_t>e + PREFETCH_EDITS * e.size)    # neighbours often have equal sizes
-            if compare(e, self.low) < 0 or self.high is not None and compare(e, self.high) >= 0:
+            ahead = <uintptr_t>e + PREFETCH_EDITS * e.size      # neighbours often have equal sizes
+            prefetch(ahead)
+            prefetch(ahead + sizeof(Edit))                      # its key
+            if compare(e, low) < 0 or high is not None and compare(e, high) >= 0:
                 continue
             self.added += (e.value_size >= 0) - (e.before_size >= 0)
             if (e.before_size >= 0 and e.mod_revision <= self.revision and self.limit
-                    and (self.last is None or compare(e, self.last) < 0)):
+                    and (last is None or compare(e, last) < 0)):
                 edits[n] = e
                 n += 1
                 size += e.before_size

@@ -63,6 +63,9 @@ class Session:
     def __init__(self, usage: Usage, max_streams: int, max_header_bytes: int) -> None: ...
     def __len__(self) -> int: ...
     @property
+    def is_quiet(self) -> bool:
+        """Whether it is waiting for input, and has nothing to send."""
+    @property
     def ended(self) -> bool:
         """Whether there is nothing left to send or receive, so that the socket can be closed."""
     def receive(self, data: bytes) -> None:

@@ -204,6 +204,11 @@ cdef class Session:
         return len(self.streams)
 
     @property
+    def is_quiet(self):
+        return (self.raw != NULL and ng.nghttp2_session_want_read(self.raw)
+                and not ng.nghttp2_session_want_write(self.raw))
+
+    @property
     def ended(self):
         return self.raw == NULL or not (ng.nghttp2_session_want_read(self.raw)
                                         or ng.nghttp2_session_want_write(self.raw))

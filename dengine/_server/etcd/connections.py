@@ -176,7 +176,8 @@ class Call:
             self.on_change()
 
     def close(self) -> None:
-        self.abort(CANCELLED)
+        if not self.finished:
+            self.abort(CANCELLED)
         self.hold(0)
         self.server.crowded.discard(self)
         self.stream.call = self.on_change = None
@@ -211,6 +212,8 @@ class Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if len(data) <= SLICE and not (self.input or self.paused or is_late(self.server.loop)):
             self.feed(data)
+            if self.session.is_quiet:
+                return
         else:
             self.input = memoryview(bytes(self.input) + data)
             self.set_reading(False)
@@ -254,7 +257,8 @@ class Connection(asyncio.Protocol):
             elif self.session.ended:
                 self.transport.close()
                 return
-        self.set_reading(not self.input and not self.paused)
+        if self.paused or not self.reading:
+            self.set_reading(not self.input and not self.paused)
 
     def set_reading(self, reading: bool) -> None:
         if reading != self.reading and not self.transport.is_closing():

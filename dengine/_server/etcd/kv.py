@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import heapq
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dengine._core.calls import history, writes
@@ -72,8 +72,8 @@ class Keys:
         self.engine = engine
         self.limits = limits
 
-    async def range(self, request: Any) -> dict[str, Any]:
-        return await read_range(self.engine, request)
+    def range(self, request: Any) -> Awaitable[dict[str, Any]]:
+        return read_range(self.engine, request)
 
     async def put(self, request: Any) -> dict[str, Any]:
         if request.prev_kv or request.ignore_value or request.ignore_lease or not request.key:

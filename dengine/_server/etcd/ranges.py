@@ -19,11 +19,12 @@ if TYPE_CHECKING:
     from dengine._core.calls.history import Row
     from dengine._core.store.kv import Pin
 
-THREADED_COUNT = 100_000            # keys; in a larger store, ranges are counted in a thread
+THREADED_COUNT = 1_000_000          # keys; in a larger store, ranges are counted in a thread
 BATCH, BATCH_BYTES = 1000, 1 << 20      # rows read without yielding to the loop
 MAX_KEY = 4096              # bytes
 KEY, VERSION, CREATE, MOD, VALUE = range(5)         # sort targets
 DESCEND = 2
+ROWS = Part.ROWS            # looking up a member of an enum is slow
 # Extracts each sort target from a row.
 SORT_KEYS: dict[int, Callable[[Any], Any]] = {
     KEY: itemgetter(0), VERSION: itemgetter(4), CREATE: itemgetter(3), MOD: itemgetter(2),
@@ -74,12 +75,14 @@ def key_value(row: Row | None, *, value: bool = True) -> dict[str, Any] | None:
 # ------------------------------------------------------------------------------------- one range
 async def read_range(engine: EngineBase, request: Any) -> dict[str, Any]:
     """Handle a RangeRequest. The header carries the revision of the state that was read."""
-    span = bounds(request.key, request.range_end)
+    if not (key := request.key):
+        raise no_key()
     pin = await engine.pin(consistency="eventual" if request.serializable else "linearizable")
     header = {"revision": pin.revision + 1}
     if request.range_end or request.revision > 0 or request.count_only or has_filters(request):
+        span = bounds(key, request.range_end)
         return {"header": header, **await select(engine, pin, span, request)}
-    row = next(pin.scan(b"", *span, part=Part.ROWS), None)      # the common case: one current key
+    row = next(pin.scan(b"", key, key + b"\0", part=ROWS), None)    # the common case: one key
     return {"header": header} if row is None else {
         "header": header, "kvs": [key_value(row, value=not request.keys_only)], "count": 1}
 
@@ -169,7 +172,7 @@ class View:
 
     def rows(self, at_once: int) -> Iterator[Row]:
         """Yield the rows in key order."""
-        scan = self.pin.scan(b"", *self.span, part=Part.ROWS)
+        scan = self.pin.scan(b"", *self.span, part=ROWS)
         replaced = heapq.merge(*self.replaced)
         old = next(replaced, None)
         while not scan.ended:
