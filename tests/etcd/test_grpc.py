@@ -102,16 +102,14 @@ def test_watch_is_cancelled_once(channel: Channel) -> None:
 
 def test_progress_follows_all_earlier_events(channel: Channel) -> None:
     """The watches are far behind when the request arrives, and writes continue meanwhile."""
-    first = channel("Put", key=b"progress").header.revision
-    for put in [channel.start("Put", key=b"progress", value=bytes(20_000)) for _ in range(100)]:
-        put.result()
+    puts = [channel.start("Put", key=b"progress", value=bytes(20_000)) for _ in range(100)]
+    written = sorted(put.result().header.revision for put in puts)
     newest = channel("Put", key=b"elsewhere").header.revision
     stream = channel.open("Watch")
     for _ in range(3):
-        stream.send(create_request={"key": b"progress", "start_revision": first})
+        stream.send(create_request={"key": b"progress", "start_revision": written[0]})
     stream.send(progress_request={})
     seen: dict[int, list[int]] = {0: [], 1: [], 2: []}
-    written = list(range(first, newest))
     while (response := stream.next()).watch_id != -1:
         seen[response.watch_id] += [event.kv.mod_revision for event in response.events]
         if len(written) < 110:
@@ -126,11 +124,12 @@ def test_progress_never_precedes_the_start_of_a_watch(channel: Channel) -> None:
     stream = watch(channel, key=b"future", start_revision=revision + 2)
     stream.send(progress_request={})
     stream.send(create_request={"key": b"barrier"})
-    assert stream.next().created
+    while not (response := stream.next()).created:
+        assert response.header.revision > revision
     written = [channel("Put", key=b"future").header.revision for _ in range(2)]
     while not (response := stream.next()).events:
-        assert response.header.revision >= revision + 1
-    assert [event.kv.mod_revision for event in response.events] == written[1:]
+        assert response.header.revision > revision
+    assert response.events[0].kv.mod_revision == min(r for r in written if r >= revision + 2)
 
 
 @pytest.mark.long

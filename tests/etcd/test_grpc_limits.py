@@ -184,8 +184,9 @@ def test_slow_watcher_is_not_buffered_and_misses_nothing(node: Gateways, channel
 def test_stalled_calls_and_connections_time_out(tmp_path: Path) -> None:
     settings = {"http.idle_timeout_ms": 1000, "http.header_timeout_ms": 1000}
     with Gateways(tmp_path, 1, settings=settings) as node, Channel(node.ports[1]) as channel:
-        channel("Put", key=b"k", value=bytes(MIB))
-        idle, unread = watch(channel, key=b"idle"), channel.start("Range", key=b"k")
+        idle = watch(channel, key=b"idle")
+        eventually("a large value", lambda: node.put(1, "k", "v" * MIB).status == 200, WITHIN_S)
+        unread = channel.start("Range", key=b"k")
         assert channel.open("Put").error() == (14, "etcdserver: the request did not arrive in time")
         while not unread.ended:
             channel.pump()
