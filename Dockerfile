@@ -7,7 +7,7 @@ ARG BASE=python:3.13-slim-bookworm
 
 FROM ${BASE} AS build
 ARG PACKAGE=.
-RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev
+RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev libnghttp2-dev
 WORKDIR /src
 COPY . .
 RUN python3 -m venv /opt/dengine \
@@ -15,6 +15,8 @@ RUN python3 -m venv /opt/dengine \
     && /opt/dengine/bin/pip uninstall --yes pip
 
 FROM ${BASE}
+RUN apt-get update && apt-get install --yes --no-install-recommends libnghttp2-14 \
+    && rm -rf /var/lib/apt/lists/*
 COPY --from=build /opt/dengine /opt/dengine
 COPY config/container.toml /etc/dengine/node.toml
 RUN groupadd --gid 10001 dengine \

@@ -233,13 +233,13 @@ def problems() -> str:
 def scrape(directory: Path) -> tuple[str, str]:
     """Return /openapi.json and /metrics of a temporary node. It uses TLS to have every metric."""
     with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(3)]
-        port, health, raft = (str(each.getsockname()[1]) for each in sockets)
+        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(4)]
+        port, health, raft, etcd = (str(each.getsockname()[1]) for each in sockets)
     command = [sys.executable, "-m", "dengine"]
     options: dict[str, Any] = {"cwd": directory, "stdout": subprocess.DEVNULL, "env": {
         name: value for name, value in os.environ.items() if not name.startswith("DENGINE")}}
     subprocess.run([*command, "init", "--nodes", "1", "--secure", "--port", port, "--health-port",
-                    health, "--raft-port", raft], check=True, **options)
+                    health, "--raft-port", raft, "--etcd-port", etcd], check=True, **options)
     ca = next(directory.rglob("ca.crt"))
     opener = build_opener(ProxyHandler({}),
                           HTTPSHandler(context=ssl.create_default_context(cafile=ca)))

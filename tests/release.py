@@ -22,7 +22,8 @@ SUMS = "SHA256SUMS"
 # The sdist holds all tracked files except NOT_PACKED, plus the files that setuptools generates.
 NOT_PACKED = re.compile(
     r"(\.ci|benchmarks|site)/|tests/(?!project/wheel_check\.py$)|\.git|Makefile$")
-GENERATED = re.compile(r"PKG-INFO$|setup\.cfg$|dengine\.egg-info/|dengine-[^/]+\.dist-info/")
+GENERATED = re.compile(r"PKG-INFO$|setup\.cfg$|dengine\.egg-info/|dengine-[^/]+\.dist-info/"
+                       r"|dengine\.libs/libnghttp2")
 # The Python and glibc (2.36) versions of the Debian release that tests/image uses.
 IMAGE_PYTHON, IMAGE_GLIBC = "cp311", 36
 IMAGE_TOOLS = ("debootstrap", "ip", "unshare")

@@ -40,21 +40,23 @@ T = TypeVar("T")
 
 
 async def listen(port: socket.socket, factory: Factory, identity: Identity | None = None, *,
-                 peers: bool = False, backlog: int = 1024) -> Listener | asyncio.Server:
-    """Listen on `port`. If `peers` is true, it serves other nodes, which need a certificate."""
+                 peers: bool = False, backlog: int = 1024,
+                 http2: bool = False) -> Listener | asyncio.Server:
+    """Listen on `port`. If `peers` is true, it serves other nodes, which need a certificate. With
+    `http2`, TLS also offers that protocol."""
     loop = asyncio.get_running_loop()
     if identity is None:
         return await loop.create_server(factory, sock=port, backlog=backlog)
-    return Listener(loop, port, factory, identity, peers, backlog)
+    return Listener(loop, port, factory, identity, peers, backlog, http2)
 
 
 class Listener:
     """Accepts connections on a TLS port."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, port: socket.socket, factory: Factory,
-                 identity: Identity, peers: bool, backlog: int) -> None:
+                 identity: Identity, peers: bool, backlog: int, http2: bool = False) -> None:
         self._loop, self._port, self._factory = loop, port, factory
-        self._identity, self._peers = identity, peers
+        self._identity, self._peers, self._http2 = identity, peers, http2
         self._limiter = LogRateLimiter()
         # Handshakes in progress, oldest first.
         self._handshakes: dict[asyncio.Task[None], socket.socket] = {}
@@ -151,7 +153,9 @@ class Listener:
         if connection.recv(1, socket.MSG_PEEK) not in (HELLO, b""):
             return None
         contexts = self._identity.contexts
-        return contexts.peers if self._peers else contexts.clients
+        if self._peers:
+            return contexts.peers
+        return contexts.http2 if self._http2 else contexts.clients
 
     def _refuse(self, connection: socket.socket, host: str) -> None:
         with suppress(OSError):

@@ -58,6 +58,7 @@ class Contexts(NamedTuple):
     """The contexts built from one version of the files."""
 
     clients: ssl.SSLContext  # for the client ports
+    http2: ssl.SSLContext  # for the etcd port, which also speaks HTTP/2
     peers: ssl.SSLContext  # for incoming peer connections
     outgoing: ssl.SSLContext  # for outgoing peer connections
     expires: dict[str, float]  # Unix time, by file
@@ -135,11 +136,8 @@ class Identity:
     def _build_contexts(self) -> Contexts:
         settings = self.settings
         peer = "peer_" if settings.peer_certificate else ""
-        clients = self._context(ssl.PROTOCOL_TLS_SERVER, "",
-                                "client_authority" if settings.client_authority else "authority")
-        if settings.client_certificates == "Optional":
-            clients.verify_mode = ssl.CERT_OPTIONAL
-        clients.set_alpn_protocols(["http/1.1"])
+        clients = self._client_context("http/1.1")
+        http2 = self._client_context("http/1.1", "h2")  # JSON clients that offer both get the first
         peers = self._context(ssl.PROTOCOL_TLS_SERVER, peer, "authority")
         outgoing = self._context(ssl.PROTOCOL_TLS_CLIENT, peer, "authority")
         found = {name: certificates_in(path, name) for name, path in self.files().items()
@@ -151,7 +149,15 @@ class Identity:
         for name, at in expiries(found).items():
             path = getattr(settings, name)
             expires[path] = min(at, expires.get(path, at))
-        return Contexts(clients, peers, outgoing, expires)
+        return Contexts(clients, http2, peers, outgoing, expires)
+
+    def _client_context(self, *protocols: str) -> ssl.SSLContext:
+        authority = "client_authority" if self.settings.client_authority else "authority"
+        context = self._context(ssl.PROTOCOL_TLS_SERVER, "", authority)
+        if self.settings.client_certificates == "Optional":
+            context.verify_mode = ssl.CERT_OPTIONAL
+        context.set_alpn_protocols(protocols)
+        return context
 
     def _context(self, side: ssl._SSLMethod, prefix: str, authority: str) -> ssl.SSLContext:
         """Build a context that presents the certificate and key whose settings start with `prefix`,

@@ -208,7 +208,7 @@ class Service:
                     partial(http_server, self.config, limit, guard=guard), limit, max_watches,
                     admission, health_port.health.metrics.registry))
                 listeners.append(await listen(each, servers[-1], self.node.identity,
-                                              backlog=BACKLOG))
+                                              backlog=BACKLOG, http2=True))
                 logger.info("serving the etcd API on port %d", each.getsockname()[1])
             self.announce_ports(application, health)
             await wait_first(self.node.failed, self.stop)

@@ -68,7 +68,7 @@ DESCRIPTIONS = {
               help="Port for health checks, metrics and admin requests.")
 @click.option("--raft-port", default=RAFT, show_default=True, help="Port for peer traffic.")
 @click.option("--etcd-port", default=0,
-              help="Port of the etcd JSON gateway; etcd clients expect 2379.  [default: disabled]")
+              help="Port of the etcd API; etcd clients expect 2379.  [default: disabled]")
 @click.option("--image", default=DEFAULT.image, show_default=True, help="Container image.")
 @click.option("--program", "binary", default="", metavar="PATH",
               help="Path of the dengine executable in the systemd unit.  [default: this "

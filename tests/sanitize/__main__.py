@@ -20,17 +20,19 @@ from tests.support.builds import ROOT, build
 TREE = ROOT / "build" / "sanitize"
 # Everything that parses external input, and all tests of _core that run in one process.
 ASAN_TESTS = ["tests/core", "tests/http", "tests/node/test_peer.py", "tests/store/test_store.py",
-              "tests/store/test_directory.py", "--numprocesses", "2", "--dist", "worksteal",
+              "tests/store/test_directory.py", "tests/store/test_history.py",
+              "tests/etcd/test_protobuf.py", "--numprocesses", "2", "--dist", "worksteal",
               "-k", "not bounded_fragmentation and not no_thrashing"]   # they would measure ASan
 ASAN_SHORT = [*(f"tests/core/test_{name}.py" for name in
                 ("codec", "frames", "meta", "recovery", "snapshot", "wire")),
               "tests/http/test_fuzz.py", "tests/http/test_vectors.py", "tests/node/test_peer.py",
+              "tests/etcd/test_protobuf.py",
               "-k", "not every_flipped and not every_truncation and not invents_an_entry"]
 # The short form instruments only these modules, which parse external input.
 DECODERS = """base/crc raft/wire raft/members disk/record disk/recovery disk/segments disk/jobs
     disk/hard_state store/command store/txn_codec store/machine_log store/tokens
     snapshot/file snapshot/items snapshot/metadata snapshot/leases node/peer node/inbound
-    http/request http/headers http/body http/server"""
+    http/request http/headers http/body http/server http/protobuf http/http2"""
 # Test modules to compile.
 MODULES = {"asan": "sanitize/* sim/* torture/*", "tsan": "sanitize/* sim/store"}
 RUNTIMES = {"asan": "libasan", "tsan": "libtsan"}

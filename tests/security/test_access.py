@@ -41,6 +41,10 @@ BODIES: dict[str, Any] = {
     "POST /v3/lease/revoke": {"ID": 1}, "POST /v3/lease/keepalive": {"ID": 1},
     "POST /v3/kv/lease/revoke": {"ID": 1}, "POST /v3/kv/lease/timetolive": {"ID": 1},
     "POST /v3/lease/timetolive": {"ID": 1}, "POST /v3/kv/compaction": {"revision": 1},
+    "POST /v3/election/leader": {"name": "YXBw"},       # app: its leader is app/a
+    "POST /v3/election/observe": {"name": "YXBw"},
+    "POST /v3/election/proclaim": {"leader": IN_BASE64},
+    "POST /v3/election/resign": {"leader": IN_BASE64},
     "POST /v3/watch": {"create_request": IN_BASE64},
     "POST /v3/kv/txn": {"success": [{"request_put": IN_BASE64}]},
 }
@@ -73,7 +77,7 @@ def status_of(node: SecuredNode, route: Route, token: str | None) -> int:
     """Send a request and return the status, without waiting for the body."""
     method, path = route.line.split(" ")
     body = BODIES.get(route.line, {} if method == "POST" and route.port == "etcd" else None)
-    if route.line == "POST /v3/lock/lock":          # use a lock that is not held
+    if route.line.endswith(("/lock/lock", "/election/campaign")):       # one that is not held
         body = {"name": b64encode(f"app/{next(COUNT)}".encode()).decode()}
     for name, value in PLACEHOLDERS.items():
         path = re.sub(rf"\b{name}\b", value, path)

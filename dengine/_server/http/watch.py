@@ -59,7 +59,8 @@ class WatchHandler:
         try:
             query = parse_query(request)
             authorize_watch(request.caller, query)
-            if self.engine.driver.core.watchers.count >= self.limit:
+            watchers = self.engine.driver.core.watchers
+            if watchers.count >= self.limit and watchers.count_native() >= self.limit:
                 return Problem.TOO_MANY_WATCHES
             if self.engine.driver.is_cut_off():
                 return Problem.NO_LEADER
