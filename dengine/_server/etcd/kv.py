@@ -1,4 +1,4 @@
-"""/v3/kv: reads, writes and transactions.
+"""The KV service: reads, writes and transactions.
 
 Everything except a plain put or range becomes a native transaction, which goes through the log
 unless it is read-only. `Plan` translates etcd operations to native ones and the results back. One
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import heapq
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dengine._core.calls import history, writes
@@ -30,7 +30,8 @@ from dengine._server.etcd.errors import (
     to_etcd_error,
 )
 from dengine._server.etcd.leases import granted
-from dengine._server.etcd.messages import decode_message
+from dengine._server.etcd.messages import new
+from dengine._server.etcd.pacing import pace
 from dengine._server.etcd.ranges import (
     BATCH,
     VALUE,
@@ -65,14 +66,14 @@ NEVER = {"key": b"0", "version": {"<": 0}}
 
 
 class Keys:
-    """Handlers for /v3/kv."""
+    """The operations of the KV service."""
 
     def __init__(self, engine: EngineBase, limits: Limits) -> None:
         self.engine = engine
         self.limits = limits
 
-    async def range(self, request: Any) -> dict[str, Any]:
-        return await read_range(self.engine, request)
+    def range(self, request: Any) -> Awaitable[dict[str, Any]]:
+        return read_range(self.engine, request)
 
     async def put(self, request: Any) -> dict[str, Any]:
         if request.prev_kv or request.ignore_value or request.ignore_lease or not request.key:
@@ -91,6 +92,7 @@ class Keys:
         operations = list(flatten(request))
         size = OPERATION_BYTES * sum(
             1 + (len(each.request_txn.compare) if each.request_txn else 0) for each in operations)
+        await pace()
         await offload(size, check, request)
         for _ in range(ATTEMPTS):
             plan = Plan(self.engine, self.limits, read_policy(request), single=single)
@@ -114,10 +116,7 @@ class Keys:
 
 
 def single_txn(kind: str, request: Any) -> Any:
-    operation, txn = decode_message("RequestOp", None), decode_message("TxnRequest", None)
-    setattr(operation, f"request_{kind}", request)
-    txn.success = [operation]
-    return txn
+    return new("TxnRequest", success=[new("RequestOp", **{f"request_{kind}": request})])
 
 
 def read_policy(txn: Any) -> Consistency | None:
