@@ -41,6 +41,7 @@ SLICE_S = 0.005                 # run commands this long before yielding to the 
 VERSIONS_TTL_S = 1.0            # how long the agreed command versions are cached
 ANNOUNCE_RETRY_S = 0.5
 TICK_S = 0.25                   # timer interval while an outcome is not final
+FIRST_ATTEMPT = b"\xff" * 8     # the end of a client session's fields; see shared/wire.pxd
 
 
 class AsyncRunner:
@@ -276,6 +277,8 @@ class AsyncRunner:
                                                  self.versions.unknown[key]), bool(idempotency))
         if not idempotency:
             return await propose(self.engine, self.results, payload)
+        if in_session and idempotency.endswith(FIRST_ATTEMPT):      # it need not rely on the cache
+            return await propose(self.engine, self.results, payload, timeout, idempotency)
         number = await propose_once(self.engine, payload, idempotency, timeout, in_session)
         try:
             await self.wait_settled(number)

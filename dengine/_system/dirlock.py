@@ -214,6 +214,8 @@ def unusable(path: str, error: OSError) -> StorageError:
         action = "write to" if os.path.lexists(error.filename or path) else "create"
         why = f"user {os.geteuid()} may not {action} {at}"
         fix = "make that user its owner (chown), or use another path"
+    elif error.errno == errno.EMFILE:
+        why, fix = "this process has too many open files", "raise its limit (ulimit -n)"
     elif error.errno == errno.EROFS:
         why, fix = f"{at} is on a read-only file system", "mount it writable, or use another path"
     elif error.errno in (errno.ENOSPC, errno.EDQUOT):

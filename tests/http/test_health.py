@@ -275,7 +275,7 @@ def test_routes() -> None:
 def configuration(port: int = 0) -> Any:
     return SimpleNamespace(
         cluster=SimpleNamespace(node_id=1, me=SimpleNamespace(role=1), initial_cluster=[],
-                                peers=[], lock_timeout_ms=0, name="test"),
+                                peers=[], lock_timeout_ms=0, name="test", db_root_dir=os.devnull),
         raft=SimpleNamespace(read_consistency=SimpleNamespace(default_consistency="eventual")),
         watch=SimpleNamespace(max_connections=10), machines={}, etcd=SimpleNamespace(port=0),
         access=SimpleNamespace(required=False, audit_file=""),

@@ -2,6 +2,10 @@
 import dengine
 
 
+class TooLong(dengine.Refused):
+    pass
+
+
 class Ledger(dengine.Machine):
     def __init__(self):
         self.sum = 0
@@ -20,3 +24,9 @@ class Ledger(dengine.Machine):
 
     def load(self, state: bytes) -> None:
         self.sum = int(state)
+
+    @dengine.command
+    def statement(self, size: int) -> bytes:
+        if size > 1 << 30:
+            raise TooLong("the statement is too long")
+        return bytes(size)

@@ -17,7 +17,7 @@ from dengine.errors import (
     TooLargeError,
     UnavailableError,
 )
-from tests.shared.ledger import Ledger
+from tests.shared.ledger import Ledger, TooLong
 from tests.shared.processes import (
     WAIT_S,
     engine_on,
@@ -320,3 +320,10 @@ def test_machine_proxy_can_be_pickled(path):
     with dengine.open(path, shared=True, machines={"ledger": Ledger}) as store:
         ledger = store.machine("ledger", Ledger)
         assert pickle.loads(pickle.dumps(ledger)).pay(5) == ledger.total() == 5
+
+
+def test_command_returns_a_result_that_is_too_large_to_keep_for_retries(path):
+    with dengine.open(path, shared=True, machines={"ledger": Ledger}) as store:
+        assert len(store.machine("ledger").statement(20 << 20)) == 20 << 20
+        with pytest.raises(TooLong):
+            store.machine("ledger").statement(1 << 40)

@@ -12,6 +12,7 @@ def propose(
     results: dict[int, asyncio.Future[Any]],
     payload: bytes,
     timeout: float | None = None,
+    session: bytes | None = None,
 ) -> asyncio.Future[Any]:
     """Propose a command, and store the returned future in `results` under the command's number.
 

@@ -44,12 +44,14 @@ cdef class NumberCall(AsyncCall):
 
 
 def propose(EngineBase engine not None, dict results not None, bytes payload not None,
-            timeout=None):
+            timeout=None, bytes session=None):
     """Propose a command, and store the returned future in `results` under the command's number."""
     cdef MachineCall call = MachineCall.__new__(MachineCall)
     call.op = MACHINE_COMMAND
     call.futures = results
     call.command = encode_machine_command(payload)
+    if session is not None:
+        call.command = encode_in_session(call.command, len(call.command), session)
     return engine.begin(call, timeout)
 
 
