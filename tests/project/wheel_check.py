@@ -1,6 +1,6 @@
 """Smoke test for an installed wheel. Run it outside the checkout; it prints OK on success.
 
-It covers a Store, an Engine, the command line, and a server with a client.
+It covers a Store, a shared one, an Engine, the command line, and a server with a client.
 """
 
 import asyncio
@@ -19,6 +19,9 @@ import dengine
 def store(directory: Path) -> None:
     with dengine.open(directory) as s:
         s[b"k"] = b"v"
+        assert s[b"k"] == b"v"
+    with dengine.open(directory, shared=True) as s:
+        assert s.typed("n/", int).get("missing") is None
         assert s[b"k"] == b"v"
 
 
