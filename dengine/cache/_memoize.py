@@ -37,6 +37,8 @@ def describe(value: Any) -> str:
         parts = sorted(map(describe, value))
     elif kind is dict:
         parts = sorted(f"{describe(key)}:{describe(each)}" for key, each in value.items())
+    elif isinstance(value, dict):  # order may matter, as in an OrderedDict
+        parts = [describe(item) for item in value.items()]
     elif fields := getattr(kind, "__dataclass_fields__", getattr(kind, "__struct_fields__", ())):
         parts = [describe(getattr(value, field)) for field in fields]
     else:

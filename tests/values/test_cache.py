@@ -1,6 +1,7 @@
 """The bound, eviction order, deadlines and memoization of Cache."""
 import random
 import time
+from collections import OrderedDict, defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from decimal import Decimal
@@ -148,6 +149,17 @@ def test_memoize_tells_similar_arguments_apart(store):
     assert [number(each) for each in arguments * 2] == [*range(len(arguments))] * 2
     with pytest.raises(errors.ArgumentError, match="pass key="):
         number(object())
+
+
+def test_memoize_tells_the_contents_of_dict_subclasses_apart(store):
+    @dengine.Cache(store).memoize()
+    def show(argument):
+        return repr(argument)
+
+    arguments = [defaultdict(list, pets=[Cat("a")]), defaultdict(list, pets=[Dog("a")]),
+                 OrderedDict(a=b"x"), OrderedDict(a="eA=="),
+                 OrderedDict(a=1, b=2), OrderedDict(b=2, a=1)]
+    assert [show(each) for each in arguments] == [repr(each) for each in arguments]
 
 
 def test_memoize_with_a_key_and_a_changed_result_type(store, caplog):
