@@ -59,11 +59,20 @@ class BaseCache:
         names, found = list(check_key_list(keys)), {}
         for start in range(0, len(names), MAX_KEYS):
             part = names[start:start + MAX_KEYS]
-            entries = await resolve(self._store.get_many(map(self._entries.key, part)))
+            entries = await self._read_many([self._entries.key(key) for key in part])
             for key, entry in zip(part, entries, strict=True):
                 if (value := value_of(key, entry, self._codec, MISSING)) is not MISSING:
                     found[key] = value
         return found
+
+    async def _read_many(self, names: list[str]) -> list[bytes | None]:
+        """Return the entries, in several reads if one request or its response is too large."""
+        try:
+            return list(await resolve(self._store.get_many(names)))
+        except TooLargeError:
+            if not (half := len(names) // 2):
+                raise
+        return await self._read_many(names[:half]) + await self._read_many(names[half:])
 
     async def _set(self, key: str, payload: bytes, ttl: Duration | None) -> None:
         name, deadline = self._entries.key(key), deadline_after(ttl)

@@ -126,6 +126,15 @@ def test_any_key_stays_inside_the_prefix(store):
     assert store.count("c/") == len(store)
 
 
+def test_get_many_returns_more_than_fits_in_one_response(store):
+    cache = dengine.Cache(store)
+    values = {key: key.encode() * (12 << 20) for key in "abc"}
+    for key, value in values.items():
+        cache.set(key, value)
+    is_complete = cache.get_many(["a", "missing", "b", "c"]) == values
+    assert is_complete  # keeps the values out of a failure's report
+
+
 @dataclass
 class Cat:
     name: str
