@@ -41,6 +41,10 @@ class DengineCache(Backend, BaseCache):
         return Cache(self.store, f"cachelib/{segment(self.key_prefix)}", max_bytes=self._max_bytes,
                      codec=Codec(self._dumps, lambda data: self.serializer.loads(data)))
 
+    def __getstate__(self) -> dict[str, Any]:
+        """Leave out the connection. A copy connects on first use."""
+        return {name: value for name, value in vars(self).items() if name != "_cache"}
+
     def _dumps(self, value: Any) -> bytes:
         if (data := self.serializer.dumps(value)) is None:
             raise ValueError("the serializer rejected it")

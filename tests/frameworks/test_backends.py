@@ -70,6 +70,12 @@ def test_an_oversized_value_leaves_no_stale_one(url):
         assert cache.get("k") is None
 
 
+def test_a_cachelib_cache_can_be_pickled_after_use(url):
+    cache = cachelib.DengineCache(url, key_prefix="a")
+    cache.set("k", 1)
+    assert pickle.loads(pickle.dumps(cache)).get("k") == 1
+
+
 def test_django_async_calls(url):
     cache = django.DengineCache(url, {})
 
