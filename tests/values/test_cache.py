@@ -1,6 +1,7 @@
 """The bound, eviction order, deadlines and memoization of Cache."""
 import random
 import time
+from collections import OrderedDict, defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from decimal import Decimal
@@ -125,6 +126,15 @@ def test_any_key_stays_inside_the_prefix(store):
     assert store.count("c/") == len(store)
 
 
+def test_get_many_returns_more_than_fits_in_one_response(store):
+    cache = dengine.Cache(store)
+    values = {key: key.encode() * (12 << 20) for key in "abc"}
+    for key, value in values.items():
+        cache.set(key, value)
+    is_complete = cache.get_many(["a", "missing", "b", "c"]) == values
+    assert is_complete  # keeps the values out of a failure's report
+
+
 @dataclass
 class Cat:
     name: str
@@ -148,6 +158,17 @@ def test_memoize_tells_similar_arguments_apart(store):
     assert [number(each) for each in arguments * 2] == [*range(len(arguments))] * 2
     with pytest.raises(errors.ArgumentError, match="pass key="):
         number(object())
+
+
+def test_memoize_tells_the_contents_of_dict_subclasses_apart(store):
+    @dengine.Cache(store).memoize()
+    def show(argument):
+        return repr(argument)
+
+    arguments = [defaultdict(list, pets=[Cat("a")]), defaultdict(list, pets=[Dog("a")]),
+                 OrderedDict(a=b"x"), OrderedDict(a="eA=="),
+                 OrderedDict(a=1, b=2), OrderedDict(b=2, a=1)]
+    assert [show(each) for each in arguments] == [repr(each) for each in arguments]
 
 
 def test_memoize_with_a_key_and_a_changed_result_type(store, caplog):
