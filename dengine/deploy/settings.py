@@ -65,7 +65,7 @@ def http(plan: Plan, me: Node, *, external: bool) -> str:
 
 
 def etcd(nodes: Sequence[Node], me: Node) -> str:
-    text = f"# The etcd v3 JSON gateway (no gRPC).\n[etcd]\nport = {me.etcd_port}\n"
+    text = f"# The etcd v3 API, over gRPC and JSON.\n[etcd]\nport = {me.etcd_port}\n"
     if any(node.etcd_port != me.etcd_port for node in nodes):  # otherwise the default is correct
         text += f"client_urls = [{', '.join(quoted(n.url_of(n.etcd_port)) for n in nodes)}]\n"
     return text

@@ -333,6 +333,7 @@ def test_etcd_ports(tmp_path: Path) -> None:
     run_init(tmp_path, "--etcd-port", 2379, "--hosts", "a,b,c", "--force")
     etcd = load(tmp_path / "n2.toml").etcd
     assert (etcd.port, etcd.client_urls) == (2379, ())
+    assert "over gRPC and JSON" in (tmp_path / "n2.toml").read_text()
     assert "it is also" in init(tmp_path, "--etcd-port", 8082).stderr
     assert "containers" in init(tmp_path, "--etcd-port", 2379, "--for", "compose").stderr
 
