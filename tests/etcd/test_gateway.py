@@ -55,6 +55,18 @@ def test_one_node_serves_transactions_on_both_ports(cluster: Gateways) -> None:
         assert call(cluster.ports[1], "kv/put", key=b64("both"), value=b64("etcd")).status == 200
 
 
+def test_lease_of_a_native_ttl_cannot_be_used_in_a_put(cluster: Gateways) -> None:
+    body = json.dumps({"key": "ttl", "value": "1", "ttl": 600}).encode()
+    assert request(cluster.nodes[1].http, "POST", "/kv", body).status == 200
+    port, key = cluster.ports[1], b64("ttl")
+    lease = call(port, "kv/range", key=key).json["kvs"][0]["lease"]
+    assert call(port, "kv/put", key=key, lease=lease).json["code"] == 5
+    assert call(port, "kv/put", key=key, ignore_lease=True).json["code"] == 5
+    assert call(port, "lease/keepalive", ID=lease).json["result"]["TTL"] == "600"
+    assert call(port, "lease/revoke", ID=lease).status == 200
+    assert "kvs" not in call(port, "kv/range", key=key).json
+
+
 def test_member_list_has_the_client_urls(cluster: Gateways) -> None:
     for port in cluster.ports.values():
         members = call(port, "cluster/member/list").json["members"]
