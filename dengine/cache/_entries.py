@@ -7,7 +7,8 @@
 A header is the wall-clock deadline and a random ID, so the index is in order of eviction. The index
 and the sum change together, and a write requires that the sum leaves room for it. So the bound
 holds for any number of processes, wherever one of them dies. The store's TTL frees an expired
-entry; its record in the index stays until eviction, which takes it first.
+entry; its record in the index stays until eviction, which takes it first. A record also stays if its
+entry is deleted on a full disk, where the sum cannot be written.
 
 The coroutines suspend only on an async store; see _recipes/blocking.py. They rely on no results of
 a transaction, which a deduplicated retry lacks.
@@ -23,7 +24,7 @@ from typing import Any
 from dengine._model.arguments import Duration, seconds
 from dengine._recipes.blocking import resolve
 from dengine._recipes.once import is_async
-from dengine.errors import ArgumentError, TooLargeError
+from dengine.errors import ArgumentError, NoSpaceError, TooLargeError
 
 HEADER = struct.Struct(">d8sc")  # deadline, ID, and a colon, which `has_header` needs
 HEADER_BYTES = HEADER.size
@@ -74,9 +75,16 @@ class Entries:
         entry: bytes | None = await self.store.get(key) if self.is_async else self.store.get(key)
         return entry
 
-    async def commit(self, compare: list[Operation], then: list[Operation]) -> bool:
-        outcome = self.store.txn(compare, then)
-        succeeded: bool = (await outcome if self.is_async else outcome).succeeded
+    async def commit(self, compare: list[Operation], then: list[Operation],
+                     if_full: list[Operation] | None = None) -> bool:
+        """Return whether the comparisons held. On a full disk, commit the deletes `if_full`."""
+        try:
+            outcome = self.store.txn(compare, then)
+            succeeded: bool = (await outcome if self.is_async else outcome).succeeded
+        except NoSpaceError:
+            if not if_full:
+                raise
+            return await self.commit(compare, if_full)
         return succeeded
 
     async def replace(self, key: str, old: bytes | None, payload: bytes, deadline: float) -> bool:
@@ -106,7 +114,7 @@ class Entries:
             room = b"%d" % (ZERO + self.max_bytes - growth + 1)
             compare += [{"key": self.used, "value": {">": b"5"}},  # at least ZERO
                         {"key": self.used, "value": {"<": room}}]
-        if await self.commit(compare, then):
+        if await self.commit(compare, then, [{"delete": {"key": key}}] if left <= 0 else None):
             return True
         if growth > 0:
             await self.make_room(growth)
@@ -149,14 +157,15 @@ class Entries:
     async def evict(self, records: list[tuple[bytes, bytes]]) -> None:
         """Remove records of the index and their entries, unless another process was faster."""
         then: list[Operation] = []
+        deletes: list[Operation] = []
         for name, record in records:
             size, _, key = record.partition(b" ")
+            deletes.append({"delete": {"key": key}})
             then += [
                 {"txn": {"compare": [{"key": name, "exists": True}], "then": [
                     {"delete": {"key": name}}, {"add": {"key": self.used, "n": -int(size)}}]}},
-                {"txn": {"compare": has_header(key, name[len(self.index):]),
-                         "then": [{"delete": {"key": key}}]}}]
-        await self.commit([], then)
+                {"txn": {"compare": has_header(key, name[len(self.index):]), "then": deletes[-1:]}}]
+        await self.commit([], then, deletes)
 
 
 def size_of(key: str, entry_bytes: int) -> int:

@@ -12,6 +12,7 @@ import dengine
 from dengine import errors
 from dengine.cache._entries import ZERO
 from tests.support.cluster import eventually
+from tests.support.volumes import needs_mounts, run_on_volume
 
 
 def listed_bytes(store):
@@ -53,6 +54,28 @@ def test_overwritten_and_expired_entries_evict_no_live_one(store):
         cache.set(str(i), bytes(1000), ttl=0.002)
         eventually("it expires", lambda i=i: str(i) not in cache, 10)
     assert cache.get("session") == "kept"
+
+
+@pytest.mark.long
+@needs_mounts
+def test_entries_can_be_deleted_on_a_full_disk(tmp_path):
+    output = run_on_volume(tmp_path, "tmpfs", 32, """import contextlib, os, sys, dengine
+from tests.support.cluster import eventually
+from tests.values.test_cache import listed_bytes
+def accepts(key, value):
+    with contextlib.suppress(dengine.errors.NoSpaceError):
+        cache.set(key, value)
+        return True
+with dengine.open(sys.argv[1] + "/s", shared=True) as store:
+    cache = dengine.Cache(store)
+    stored = next(i for i in range(1000) if not accepts(f"{i}", os.urandom(100_000)))
+    print(stored > 1, cache.delete("0"), "0" in cache, "1" in cache)
+    cache.clear()
+    print(list(store.keys("cache/k/")))
+    eventually("writes resume", lambda: accepts("1", "again"), 60)
+    cache.clear()
+    print(listed_bytes(store))""")
+    assert output.splitlines() == ["True True False True", "[]", "0"]
 
 
 def test_updates_in_a_full_cache_evict_nothing(store):
