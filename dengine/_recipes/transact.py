@@ -196,8 +196,8 @@ class Attempt(NamedTuple, Generic[T]):
     record: Record
 
     @property
-    def is_void(self) -> bool:
-        """Whether the run must be repeated because a read was interrupted."""
+    def is_interrupted(self) -> bool:
+        """Whether a restart of the node interrupted a read. That counts as a conflict."""
         return isinstance(self.error, RevisionGoneError)
 
     def needs_commit(self, one_revision: bool) -> bool:
@@ -271,7 +271,7 @@ def run(function: Callable[[Transaction], T], begin: Callable[[], tuple[Reader, 
     """Run `function` until it commits, and return its result.
 
     `begin` returns a reader and whether it reads from a single revision. `commit` returns whether
-    the comparisons held. Only a failed comparison causes a retry. Other errors propagate, because
+    the comparisons held. Only a conflict causes a retry. Other errors propagate, because
     retrying after an unknown outcome could apply the writes twice.
     """
     with ExitStack() as held:
@@ -279,9 +279,8 @@ def run(function: Callable[[Transaction], T], begin: Callable[[], tuple[Reader, 
             retries.ran_at = time.monotonic()
             reader, one_revision = begin()
             attempt = _attempt(function, Transaction(reader))
-            if attempt.is_void:
-                continue
-            if not attempt.needs_commit(one_revision) or commit(*attempt.txn()):
+            if not attempt.is_interrupted and (not attempt.needs_commit(one_revision)
+                                               or commit(*attempt.txn())):
                 return attempt.finish()
             if key_lock := retries.on_conflict(attempt.record, threading.Lock, None):
                 held.enter_context(key_lock.lock)
@@ -306,9 +305,8 @@ async def run_async(function: Callable[[AsyncTransaction], Awaitable[T]],
                 attempt = Attempt(await function(t), None, t._record)
             except Exception as error:
                 attempt = Attempt(None, error, t._record)
-            if attempt.is_void:
-                continue
-            if not attempt.needs_commit(one_revision) or await commit(*attempt.txn()):
+            if not attempt.is_interrupted and (not attempt.needs_commit(one_revision)
+                                               or await commit(*attempt.txn())):
                 return attempt.finish()
             if key_lock := retries.on_conflict(attempt.record, asyncio.Lock,
                                                asyncio.get_running_loop()):

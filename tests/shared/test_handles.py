@@ -12,6 +12,7 @@ import pytest
 import dengine
 from dengine.errors import (
     ClosedError,
+    ConflictError,
     LeaseLostError,
     OutcomeUnknownError,
     TooLargeError,
@@ -237,6 +238,8 @@ def test_revision_that_a_restarted_node_no_longer_has(store, path):
     assert (store.transact(read), runs) == (b"v", [b"v", b"changed"])
     with pytest.raises(UnavailableError, match="read again"):
         list(items)
+    with pytest.raises(ConflictError):  # no retry can help a function that uses the old iterator
+        store.transact(lambda _: list(items), timeout=0.1)
 
 
 def test_watches_and_locks_continue(store, path):
