@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dengine._core.inspect.reader import Reader
 from dengine._fsck.findings import SEGMENT_NAME, SNAPSHOT_NAME, Severity
 from dengine._fsck.verify import Verification
-from dengine._model.names import ADMIN_TOKEN_FILE
+from dengine._model.names import ADMIN_TOKEN_FILE, CLOCK_FILE, LOG_FILE, SOCKET_FILE, START_FILE
 from dengine._system.dirlock import flock_holder
 
 MAX_ATTEMPTS = 10  # a running node may compact files away during a scan
@@ -57,7 +57,8 @@ def list_files(found: Verification) -> tuple[list[str], list[str]]:
             found.report(Severity.FINE, name, "an old `meta` replaced by a rejoin; ignored")
         elif name == "meta.new":
             found.report(Severity.FINE, name, "an incomplete `meta`; ignored")
-        elif name not in (ADMIN_TOKEN_FILE, "clock", "socket", "start", "node.log", "node.log.1"):
+        elif name not in (ADMIN_TOKEN_FILE, CLOCK_FILE, SOCKET_FILE, START_FILE, LOG_FILE,
+                          f"{LOG_FILE}.1"):
             found.report(Severity.FINE, name, "not a dengine file; ignored")
     for where, names in inside.items():
         for name in names:

@@ -2,6 +2,9 @@
 
 ADMIN_TOKEN_FILE = "admin.token"  # the operator's access token, in the node's data directory
 SOCKET_FILE = "socket"  # in the data directory of a shared store or of `dengine serve`
+START_FILE = "start"  # locked while a process starts the node of a shared store
+LOG_FILE = "node.log"  # of that node
+CLOCK_FILE = "clock"  # for the setting cluster.count_downtime
 MSGPACK = "application/msgpack"
 
 # Path prefix -> route template. The paths in FIXED_ROUTES are their own templates.

@@ -5,6 +5,9 @@
     DIR/log/        segments, see _core/disk/segments.pxd
     DIR/snapshot/   see _core/snapshot/file.pxd
     DIR/socket      while the node is shared with other processes, see _server/shared.py
+    DIR/start       locked while a process starts a shared node, see _shared/launch.py
+    DIR/node.log    the log messages of that node, see _server/helper.py
+    DIR/clock       with the setting cluster.count_downtime, see downtime.py
 
 This module creates, locks and opens the directory, and runs the threads that write and load
 snapshots. The file formats belong to the core.

@@ -14,12 +14,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dengine._core.node import downtime
+from dengine._model.names import CLOCK_FILE
 from dengine._system.dirlock import sync_directory, unusable
 
 if TYPE_CHECKING:
     from dengine._core.node.driver import Driver
-
-CLOCK_FILE = "clock"
 
 
 def start_clock(driver: Driver, directory: str, count_downtime: bool) -> Callable[[], bool]:

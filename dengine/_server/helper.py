@@ -21,6 +21,7 @@ import uvloop
 
 from dengine import config as configuration
 from dengine._core.calls.engine import EngineBase
+from dengine._model.names import LOG_FILE
 from dengine._model.remote_errors import pack_error
 from dengine._node import ports
 from dengine._node.datadir import raise_file_limit
@@ -41,7 +42,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("dengine.shared")
 
-LOG_FILE = "node.log"
 LOG_BYTES = 1 << 20  # then it replaces node.log.1
 CHECK_S = 0.5
 IDLE_CHECKS = 4  # in a row without a user, after which the helper exits

@@ -17,6 +17,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 
+from dengine._model.names import START_FILE
 from dengine._model.remote_errors import unpack_error
 from dengine._shared.handshake import WAIT_S
 from dengine._shared.options import Options
@@ -25,7 +26,6 @@ from dengine.errors import ConfigError, StorageError
 
 HELPER = "dengine._server.helper"
 REPORT = b"\0report\0"
-START_FILE = "start"
 CLAIM_S = 2  # how long one process may take to start a helper before another one tries too
 _claims: set[tuple[str, int]] = set()  # of this process, whose threads lockf does not tell apart
 os.register_at_fork(after_in_child=_claims.clear)

@@ -9,6 +9,7 @@ import pytest
 
 import dengine
 from dengine import config
+from tests.cli import invoke
 from tests.support.cluster import ROOT
 
 HOUR_S = 3600
@@ -50,6 +51,17 @@ def test_only_downtime_between_two_counting_runs_counts(tmp_path, wait):
     for counts, hours in [(False, 10), (True, 10), (True, 9), (False, 9), (True, 9), (True, 8)]:
         wait(HOUR_S)
         assert remaining(tmp_path, counts) == hours
+
+
+@pytest.mark.parametrize("count_downtime", [False, True])
+@pytest.mark.parametrize("command", [["list"], ["status"], ["backup", "copy"]], ids=" ".join)
+def test_a_command_keeps_the_setting(tmp_path, wait, monkeypatch, command, count_downtime):
+    monkeypatch.chdir(tmp_path)
+    with dengine.open("store", count_downtime=count_downtime) as store:
+        store.put("k", "v", ttl=10 * HOUR_S)
+    assert invoke.dengine(*command, "--dir", "store").exit_code == 0
+    wait(2 * HOUR_S)
+    assert remaining("store", True) == (8 if count_downtime else 10)
 
 
 @pytest.mark.parametrize("content", [b"", b"12", b"1 2", b"\xff\0"])
