@@ -285,6 +285,20 @@ def test_root_leaves_a_store_to_its_user(public):
     assert {each.lstat().st_uid for each in public.rglob("*")} == {NOBODY}
 
 
+@needs_root
+def test_root_restarts_a_node_as_its_previous_user(public):
+    """That user chose its options, which may name modules to import."""
+    dengine.open(public).close()
+    for each in (public, *public.rglob("*")):
+        os.chown(each, NOBODY, NOBODY)
+    with dengine.open(public, shared=True) as store:
+        os.chown(public / "meta", 0, 0)  # so that the files do not tell whose store it is
+        (public / "meta").chmod(0o666)
+        kill(node_pid(public))
+        assert store.add("n") == 1
+        assert f"Uid:\t{NOBODY}\t{NOBODY}" in Path(f"/proc/{node_pid(public)}/status").read_text()
+
+
 @needs_mounts
 def test_read_only_directory(tmp_path):
     output = run_on_volume(tmp_path, "tmpfs", 32, """import subprocess, sys, dengine
