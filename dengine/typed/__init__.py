@@ -38,7 +38,7 @@ class ValueMethods:
              codec: CodecName = "json", ttl: Duration = 10) -> Any: ...
     def once(self, name: str, function: Callable[[], object], kind: Any = Any, *,
              codec: CodecName = "json", ttl: Duration = 10) -> Any:
-        """Run `function()` in one process of all, and return its result to every caller.
+        """Run `function()` in only one process, and return its result to every caller.
 
         The result stays at the key `name` until you delete it; `kind` and `codec` are as in
         `typed`. If the function raises, the next caller runs it. If its process dies, another takes
@@ -68,5 +68,5 @@ class AsyncValueMethods:
                    codec: CodecName = "json", ttl: Duration = 10) -> Any: ...
     async def once(self, name: str, function: Callable[[], Awaitable[object]], kind: Any = Any, *,
                    codec: CodecName = "json", ttl: Duration = 10) -> Any:
-        """Await `function()` in one process of all, and return its result. See `Store.once`."""
+        """Await `function()` in only one process, and return its result. See `Store.once`."""
         return await once(self, name, function, codec_of(codec, kind), ttl)

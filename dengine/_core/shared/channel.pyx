@@ -5,7 +5,7 @@ from libc.stdint cimport UINT32_MAX, uint64_t
 from dengine._core.calls.future cimport pending_future
 from dengine._core.shared.cache cimport now_us
 from dengine._core.shared.pool cimport encode_call
-from dengine._core.shared.request cimport NEVER
+from dengine._core.shared.request cimport GRACE_US, NEVER
 from dengine._core.shared.wire cimport ResponseHead
 
 from contextvars import Context
@@ -15,7 +15,6 @@ from dengine._core.shared.link import Disconnected
 from dengine.errors import Error, UnavailableError
 
 cdef enum:
-    GRACE_US = 200000           # after the deadline, for the node's own, more precise error
     WINDOW = 512                # requests
     SEND_BYTES = 256 << 10      # about what a socket takes at once
 

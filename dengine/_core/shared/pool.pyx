@@ -5,7 +5,7 @@ from posix.unistd cimport getpid
 
 from dengine._core.base.interfaces cimport LINEARIZABLE, OVERLOADED, unlikely
 from dengine._core.shared.cache cimport now_us
-from dengine._core.shared.request cimport NEVER
+from dengine._core.shared.request cimport GRACE_US, NEVER
 from dengine._core.shared.wire cimport CALL, RequestHead, ResponseHead, SessionFields
 
 import time
@@ -15,7 +15,6 @@ from dengine.errors import Error, UnavailableError
 
 cdef enum:
     MAX_IDLE = 64               # connections
-    GRACE_US = 200000           # after the deadline, for the node's own, more precise error
     RETRY_US = 5000000          # the least time for a retry, as this process may have been paused
 
 cdef double OVERLOADED_S = 0.005

@@ -6,6 +6,9 @@ from dengine._core.calls.future cimport PendingFuture
 from dengine._core.shared.cache cimport ReadCache
 from dengine._core.shared.wire cimport ResponseHead
 
+cdef enum:
+    GRACE_US = 200000           # after the deadline, for the node's own, more precise error
+
 cdef enum Result:               # what the caller gets
     VALUE                       # of a read, or `argument` if the key is missing
     ENTRY

@@ -1,6 +1,6 @@
 """The node's side of a connection from an attached process. See wire.pxd for the protocol.
 
-Reads and writes are served here, and calls are passed to dengine/_server/shared.py. A process that
+Reads and writes are served here, and calls are passed to _server/shared_calls.py. A process that
 stops reading its responses stops being served, and holds up no other.
 """
 cimport cython
