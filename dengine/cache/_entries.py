@@ -7,8 +7,8 @@
 A header is the wall-clock deadline and a random ID, so the index is in order of eviction. The index
 and the sum change together, and a write requires that the sum leaves room for it. So the bound
 holds for any number of processes, wherever one of them dies. The store's TTL frees an expired
-entry; its record in the index stays until eviction, which takes it first. A record also stays if its
-entry is deleted on a full disk, where the sum cannot be written.
+entry; its record in the index stays until eviction, which takes it first. A record also stays if
+its entry is deleted on a full disk, where the sum cannot be written.
 
 The coroutines suspend only on an async store; see _recipes/blocking.py. They rely on no results of
 a transaction, which a deduplicated retry lacks.
