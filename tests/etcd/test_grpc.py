@@ -1,10 +1,13 @@
 """The gRPC API, where the comparison with etcd does not reach: streams, elections and clusters."""
 from __future__ import annotations
 
+import json
 import re
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
@@ -163,6 +166,15 @@ def test_cancelled_lock_call_leaves_the_queue(channel: Channel) -> None:
     queued(2)
     channel("Unlock", key=held)
     assert staying.result().key != held
+
+
+def test_json_observer_waits_for_the_first_leader(cluster: Gateways, channel: Channel) -> None:
+    with closing(HTTPConnection("127.0.0.1", cluster.ports[1], timeout=WITHIN_S)) as connection:
+        connection.request("POST", "/v3/election/observe", json.dumps({"name": b64("empty")}))
+        with connection.getresponse() as response:
+            assert response.status == 200
+            channel("Campaign", name=b"empty", value=b"anna")
+            assert json.loads(response.readline())["result"]["kv"]["value"] == b64("anna")
 
 
 def test_election(cluster: Gateways, channel: Channel) -> None:

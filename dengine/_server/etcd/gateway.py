@@ -109,8 +109,9 @@ class Gateway:
                 return Response(await self.call_repeatedly(method, request, caller))
             message = await offload(len(request.body), read, f"{method.message}Request",
                                     request.body)
-            if method.kind is Kind.OBSERVE:
-                return stream("LeaderResponse", await self.operations.observe(message, caller))
+            if method.kind is Kind.OBSERVE:     # it has no message until there is a leader
+                return stream("LeaderResponse", await self.operations.observe(message, caller),
+                              head_first=True)
             found = await self.operations.call(method, message, caller)
             return Response(body_of(pieces(f"{method.message}Response", found)))
         except Exception as error:
@@ -191,7 +192,8 @@ def line(message: str, fields: Fields) -> bytes:
     return b'{"result":%b}\n' % encode_message(message, fields)
 
 
-def stream(message: str, responses: AsyncGenerator[Fields, None]) -> Response:
+def stream(message: str, responses: AsyncGenerator[Fields, None],
+           head_first: bool = False) -> Response:
     """Return an endless response with one JSON document per chunk."""
     async def lines() -> AsyncGenerator[bytes, None]:
         try:
@@ -207,7 +209,8 @@ def stream(message: str, responses: AsyncGenerator[Fields, None]) -> Response:
                 "grpc_code": failure.code, "http_code": status.value, "message": failure.message,
                 "http_status": status.phrase}}) + b"\n"
 
-    return Response(lines(), endless=True, headers={"X-Accel-Buffering": "no"})
+    return Response(lines(), endless=True, head_first=head_first,
+                    headers={"X-Accel-Buffering": "no"})
 
 
 def plain(text: str, status: int) -> Callable[[Request], Response]:

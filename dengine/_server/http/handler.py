@@ -85,6 +85,7 @@ class Response:
     headers: Mapping[str, str] = field(default_factory=dict)
     size: int | None = None         # length of a stream in bytes, if known
     endless: bool = False           # a stream that runs until the client leaves or the server stops
+    head_first: bool = False        # send a stream's headers at once, not with its first piece
 
 
 Handler = Callable[[Request], Response | Problem | Awaitable[Response | Problem]]

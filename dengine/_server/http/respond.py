@@ -59,6 +59,8 @@ async def stream(writer: ResponseWriter, response: Response,
     ends_by_close = response.size is None and writer.is_http10
     if ends_by_close:
         writer.reset_on_close(True)
+    if response.head_first:
+        writer.write(start)
     try:
         sent = await write_pieces(writer, start, pieces, chunked)
         if response.size not in (None, sent):
