@@ -158,7 +158,8 @@ def compare(comparison: Comparison, generator: Generator) -> Difference | None:
     comparison.counts["watches"] += sum(len(oracle.received) for _, oracle in pairs)
     comparison.counts["events"] += sum(len(t)
                                        for _, oracle in pairs for t in oracle.received.values())
-    return None
+    # Later sorted ranges must not see a thirteenth key; see requests.py.
+    return comparison.run([generator.request("kv/deleterange", {"key": END})])
 
 
 def first_difference(
