@@ -96,6 +96,18 @@ def test_watch_from_now_delivers_only_later_changes(db):
             assert next(watch).changes[0].value == str(n).encode()
 
 
+@pytest.mark.parametrize("sizes", [[1 << 20], [600_000, 600_000], [400_000] * 3])
+def test_watch_passes_large_changes_of_other_keys(db, sizes):
+    """The history is searched in steps of 1 MiB. A single change, with its old value, is larger."""
+    since = db.put("k", "before")
+    for size in sizes:
+        db.put("other", bytes(size))
+    db.delete("other")
+    revision = db.put("k", "after")
+    with db.watch("k", since=since, timeout=SOON_S) as watch:
+        assert next(watch).revision == revision
+
+
 def test_watch_can_be_polled(db):
     def poll():
         try:

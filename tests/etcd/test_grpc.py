@@ -103,6 +103,13 @@ def test_watch_is_cancelled_once(channel: Channel) -> None:
     assert (response.watch_id, response.created, response.canceled) == (7, True, False)
 
 
+def test_watch_passes_a_large_value_of_another_key(channel: Channel) -> None:
+    first = channel("Put", key=b"secret", value=bytes(1 << 20)).header.revision
+    revision = channel("Put", key=b"configmap").header.revision
+    stream = watch(channel, key=b"configmap", start_revision=first)
+    assert [event.kv.mod_revision for event in stream.next().events] == [revision]
+
+
 def test_progress_follows_all_earlier_events(channel: Channel) -> None:
     """The watches are far behind when the request arrives, and writes continue meanwhile."""
     puts = [channel.start("Put", key=b"progress", value=bytes(20_000)) for _ in range(100)]

@@ -106,12 +106,12 @@ cdef class Watcher:
                     return event
                 self.done = revision
                 continue
+            self.at.offset += e.size
             searched += e.size
             if searched > SEARCH_BYTES:
                 self.done = max(self.done, revision - 1)
                 self.searching = True
                 return None
-            self.at.offset += e.size
 
     cdef bint wait(self) except -1:
         cdef Watchers registry = self.registry
