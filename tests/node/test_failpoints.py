@@ -19,7 +19,7 @@ from tests.support.processes import WAIT_S
 
 # Prints each acknowledged write. Values are several KB, so that segments fill up.
 WRITER = """
-import sys
+import os, sys
 from dengine import config
 from dengine._node.datadir import Directory
 from dengine.store import Store
@@ -30,10 +30,11 @@ with Store(Directory(directory), settings) as store:
     for i in range(int(count)):
         store[b"%d" % i] = b"%d" % i * 2500
         print(i, flush=True)
-    for _ in range(3):                  # force snapshots and log compaction
-        store[b"0"] = b"0" * 2500
+    # How often background jobs reach a failpoint depends on timing, so go on until it kills.
+    while os.environ["DENGINE_FAILPOINT"].endswith(":kill"):
+        for _ in range(100):
+            store[b"0"] = b"0" * 2500
         store.snapshot()
-    store[b"0"] = b"0" * 2500
 """
 
 
