@@ -233,7 +233,8 @@ class Transaction:
                     len(fields["value"]) if name == "put" else DIGITS)
             elif name == "delete":
                 self.changes += 1
-            elif name in ("get", "entry"):
+            elif name in ("get", "entry", "touch"):
+                self.changes += name == "touch"
                 self.given += self.written + len(self.state.get(fields["key"], MISSING).value)
             else:
                 self.estimate_range(name, fields)
@@ -266,6 +267,9 @@ class Transaction:
                 given = model.put(fields["key"], fields["value"])
             elif name == "delete":
                 given = model.delete(fields["key"])
+            elif name == "touch":
+                if given := fields["key"] in model.store:
+                    model.put(fields["key"], model.get(fields["key"]))
             elif name == "add":
                 have = number_in(model.get(fields["key"], b"0"))
                 given = None if have is None else have + fields.get("n", 1)
@@ -387,7 +391,7 @@ NUMBERS = [1, 1, 1, -1, 0, 5, 2**63 - 1, -2**63]
 NAMES = {"put": 12, "delete": 5, "add": 5, "write": 3, "delete_range": 2, "txn": 12, "transact": 3,
          "get": 2, "entry": 2, "items": 2, "count": 1}
 STEPS = {"put": 6, "delete": 3, "add": 3, "get": 2, "entry": 1, "items": 2, "keys": 1, "count": 1,
-         "delete_range": 1, "txn": 2}
+         "delete_range": 1, "touch": 1, "txn": 2}
 
 
 class Generator:

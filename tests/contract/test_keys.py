@@ -17,7 +17,9 @@ def test_random_commands_match_the_model(db, request):
     generator = Generator(random.Random(1), model)
     for _ in range(200):
         command = generator.command()
-        if "nginx" in request.node.name and b"\0" in command.arguments.get("key", b""):
+        in_paths = [command.arguments.get("key", b""),
+                    *(act[1] for act in command.arguments.get("acts", ()) if act[0] == "get")]
+        if "nginx" in request.node.name and any(b"\0" in key for key in in_paths):
             continue                    # see the next test
         assert perform(db, command) == perform(model, command), command
 

@@ -653,4 +653,10 @@ MUTANTS = {
     411: Mutant("a snapshot forgets that client sessions have expired",
         "Retries",
         ("tests/shared/test_sessions.py::test_retry_of_an_expired_session_is_unknown",)),
+    412: Mutant("touch ignores its TTL",
+        "Time, leases and locks",
+        ("tests/values/test_touch.py::test_touch_raises_the_cluster_version_and_is_replayed",)),
+    413: Mutant("touch can detach a lock's key from its lease",
+        "Time, leases and locks",
+        ("tests/contract/test_values.py::test_touch_cannot_detach_a_lock",)),
 }

@@ -19,7 +19,7 @@ cdef class Client(Waiter):
     cdef readonly uint64_t against          # the revision that it compares with
     cdef readonly bint repeated             # retried, so another attempt may have been applied
     cdef readonly int kind                  # Op
-    cdef readonly bint keyed                # has an Idempotency-Key
+    cdef readonly bint keyed                # has an Idempotency-Key or a client session
     cdef readonly int rule                  # Policy of a read
     cdef readonly int status                # -1: pending
     cdef readonly uint64_t revision
@@ -38,6 +38,7 @@ cdef class Session:
     cdef int number
     cdef int node
     cdef Client current
+    cdef uint64_t sequence                  # of its latest write in a client session
 
     cdef int send_next(self) except -1
     cdef Client batch(self, uint64_t timeout_us)
@@ -58,6 +59,8 @@ cdef class Cluster(AdminCluster):
     cdef public int batch_percent           # of writes: batches
     cdef public int txn_percent             # of the other writes: transactions
     cdef public int keyed_percent           # of writes: with an Idempotency-Key
+    cdef public int session_percent         # of the other writes: in a client session
+    cdef public bint touches                # transactions may touch keys
     cdef public int rise_percent            # of writes: cluster version upgrades
     cdef public bint large                  # some values have hundreds of KiB
     cdef uint64_t writes

@@ -19,8 +19,8 @@ from dengine._core.snapshot.metadata cimport RESERVED, engine_encode
 from dengine._core.store.command cimport (BATCH, COMMAND_HEADER, DELETE, DELETE_IF, EXISTS, GET,
                                           GRANT, IS_REVISION, MACHINE_COMMAND, PUT, PUT_IF, REVOKE,
                                           TXN, UPGRADE, encode_delete, encode_delete_if,
-                                          encode_grant, encode_machine_command, encode_put,
-                                          encode_put_if, encode_revoke, encode_upgrade)
+                                          encode_grant, encode_in_session, encode_machine_command,
+                                          encode_put, encode_put_if, encode_revoke, encode_upgrade)
 from dengine._core.store.idempotency cimport CHUNK, PinnedResults, Idempotency, CachedResult
 from dengine._core.store.kv cimport KV
 from dengine._core.store.leases cimport Leases
@@ -31,6 +31,8 @@ from tests.sim.disk_tracker cimport crc_of, entry_of, level_of_command
 from tests.sim.leases cimport Table
 from tests.sim.network cimport MemLink
 from tests.sim.nodes cimport SimNode
+
+import struct
 
 from dengine._core.base.interfaces import Status
 from dengine._core.calls import writes
@@ -197,6 +199,12 @@ cdef class Session:
             c.keys_used += 1
             x.keyed = True
             x.command = with_idempotency_key(b"%d" % c.keys_used, x.command)
+        elif (c.session_percent and x.kind != GET and not node.old
+              and <int>c.draw(100) < c.session_percent):
+            self.sequence += 1
+            x.keyed = True
+            fields = struct.pack("<3Q", self.number + 1, self.sequence, 0)
+            x.command = encode_in_session(x.command, len(x.command), fields)
         self.current = x
         x.session = self
         c.submit(x)
@@ -247,7 +255,10 @@ cdef class Session:
         for _ in range(c.draw(most + 1)):
             kind = c.draw(10)
             key = b"k%d" % c.draw(c.keys)
-            if kind < 4:
+            if c.touches and not (<SimNode>c.nodes[self.node]).old and c.draw(10) == 0:
+                c.count("touch")
+                found.append({"touch": {"key": key}})
+            elif kind < 4:
                 c.writes += 1
                 found.append({"put": {"key": key, "value": b"w%d" % c.writes}})
             elif kind < 6:
@@ -275,7 +286,7 @@ cdef class Session:
         return c.push(c.now_us + 1 + c.draw(20_000), EV_CLIENT, -1, 0, x)
 
     cdef int retry(self, Client x) except -1:
-        """Retry on a random node. `x` either was not proposed or has an idempotency key."""
+        """Retry on a random node. `x` either was not proposed or is deduplicated."""
         cdef Cluster c = self.cluster
         cdef Client y
         self.node = <int>c.draw(len(c.nodes))

@@ -20,7 +20,7 @@ EXPECTED = (
     "committed entries that no disk had",
     "frame lost", "frame repeated", "frame overtaken", "frame damaged", "frame refused",
     "client gave up", "client repeated", "write sent again", "batch", "transaction",
-    "Idempotency-Key again", "Idempotency-Key forgotten",
+    "Idempotency-Key again", "Idempotency-Key forgotten", "retry in a client session", "touch",
     "add begun", "promote begun", "remove begun", "replace begun",
     "transfer begun", "transfer refused", "role: leader -> candidate",
     *(f"answer: {status}" for status in (

@@ -15,7 +15,7 @@ from dengine._model.outcomes import OUTCOMES, Data, Outcome
 from dengine.errors import RequestError
 from tests.model import Model
 from tests.sim.leases import FIRST_OWN
-from tests.sim.views import decode_command, idempotency_of
+from tests.sim.views import client_session_of, decode_command, idempotency_of
 
 GET, PUT, DELETE, PUT_IF, DELETE_IF = range(5)
 OK, MISSING, CONFLICT, UNKNOWN = Status.OK, Status.MISSING, Status.CONFLICT, Status.UNKNOWN
@@ -88,7 +88,8 @@ class Replay:
         self.again = self.forgotten = 0         # retries with an Idempotency-Key; evicted keys
         self._keys: dict[bytes, tuple[int, int]] = {}   # oldest first: time, hash of the request
         self._evicted: set[bytes] = set()       # evicted keys, whose requests may be applied again
-        self._clock = self._horizon = 0
+        self._latest: Counter[int] = Counter()  # by client session: its latest sequence number
+        self._clock = self._horizon = self.session_retries = 0
         self.leases = Leases()
         self._members: dict[int, int] = {}
         later = deque(configs)
@@ -110,7 +111,7 @@ class Replay:
                 continue
             if session and not self._is_first_attempt(session, sequence, floor):
                 continue
-            if not self._is_first_with_key(payload):
+            if not self._is_first_with_key(payload) or not self._is_latest_of_client(payload):
                 continue
             if op in (UPGRADE, COMPACT, MACHINE_COMMAND):
                 continue
@@ -194,6 +195,17 @@ class Replay:
         self._keys[known[0]] = self._clock, known[1]
         return True
 
+    def _is_latest_of_client(self, command: bytes) -> bool:
+        """Return whether the command has no client session, or follows all its earlier writes."""
+        if (known := client_session_of(command)) is None:
+            return True
+        id, sequence = known
+        if sequence <= self._latest[id]:
+            self.session_retries += 1
+            return False
+        self._latest[id] = sequence
+        return True
+
     def _may_be_applied_again(self, command: bytes) -> bool:
         known = idempotency_of(command)
         return known is not None and known[0] in self._evicted
@@ -219,14 +231,14 @@ class Replay:
         after = self.model.store
         self._record([(key, after[key].value if key in after else None)
                       for key in {**before, **after} if before.get(key) != after.get(key)], command,
-                     counts=True)
+                     written_by([*arguments[1], *arguments[2]]))
         self.revision = self.model.revision     # advances even if a key was put and deleted
 
     def _change(self, changes: Changes, command: bytes) -> None:
         self.model.write(changes, None)
         self._record(changes, command)
 
-    def _record(self, changes: Changes, command: bytes, counts: bool = False) -> None:
+    def _record(self, changes: Changes, command: bytes, put: list[bytes] | None = None) -> None:
         """Record the changes at one revision, which advances only if something changes."""
         revision = self.revision + 1
         for key, value in changes:
@@ -239,7 +251,7 @@ class Replay:
                 del self.state[key]
                 continue
             self.state[key] = value
-            if counts and value.isdigit():      # a counter, which the model checks
+            if put is not None and value not in put:    # added or touched, which the model checks
                 continue
             assert value not in self.of_value or self._may_be_applied_again(command), (
                 f"{value!r} was applied twice")
@@ -272,7 +284,7 @@ def has_put(branches: Any, given: Outcome) -> bool:
     steps = branches[0 if given.succeeded else 1]
     for i, step in enumerate(steps):
         for name, fields in step.items():
-            if name in ("put", "add"):
+            if name in ("put", "add") or (name == "touch" and given.results and given.results[i]):
                 return True
             if name == "txn" and given.results is not None and has_put(
                     (fields["then"], fields.get("otherwise", ())), given.results[i]):

@@ -54,6 +54,8 @@ class Plan:
     standing: str
     options: dict[str, Any]
     keyed_percent: int = 0  # of the writes
+    session_percent: int = 0    # of the other writes: in a client session, as from a shared store
+    touches: bool = False   # transactions may touch keys
     batch_percent: int = 0  # of the writes
     txn_percent: int = 0    # of the writes that are not batches
     spare: int = 0          # nodes that may join
@@ -146,4 +148,5 @@ def plan(seed: int, **fixed: Any) -> Plan:
     p.options["mmap"] = r.choice((0, 1, 1))
     p.options["first_level"] = r.choice((1, 1, 3))
     p.old_level = r.choice((1, 2))
+    p.session_percent, p.touches = r.choice(((0, False), (0, False), (0, True), (60, True)))
     return p

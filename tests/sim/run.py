@@ -44,7 +44,7 @@ class Run:
         c.think_us, c.keys, c.large = p.think_us, p.keys, p.large
         c.write_percent, c.keyed_percent = p.write_percent, p.keyed_percent
         c.batch_percent, c.txn_percent = p.batch_percent, p.txn_percent
-        c.rise_percent = p.rise_percent
+        c.rise_percent, c.session_percent, c.touches = p.rise_percent, p.session_percent, p.touches
         c.delay_us = p.delay_us or c.delay_us
         c.on_stop = self._stopped
         c.until_us = p.load_ms * MS
@@ -536,6 +536,7 @@ class Run:
         if self.machines is not None:
             self.machines.check(replay, nodes)
         c.counts["write sent again"] = replay.copies
+        c.counts["retry in a client session"] = replay.session_retries
         c.counts["Idempotency-Key again"] = replay.again
         c.counts["Idempotency-Key forgotten"] = replay.forgotten
 

@@ -105,9 +105,18 @@ def idempotency_of(bytes data not None):
     """Return the hashes of a command's Idempotency-Key and request, or None if it has no key."""
     cdef Command c
     memset(&c, 0, sizeof(c))
-    if command_decode(data, len(data), &c) or not c.keyed:
+    if command_decode(data, len(data), &c) or not c.keyed or c.in_session:
         return None
     return (<const char *>c.idempotency)[:sizeof(c.idempotency)], c.fingerprint
+
+
+def client_session_of(bytes data not None):
+    """Return the ID of a command's client session and its sequence number, or None."""
+    cdef Command c
+    memset(&c, 0, sizeof(c))
+    if command_decode(data, len(data), &c) or not c.keyed or not c.in_session:
+        return None
+    return c.idempotency[0], c.idempotency[1]
 
 
 def keyed(bytes command not None, bytes key not None):
