@@ -28,9 +28,19 @@ if TYPE_CHECKING:
 log = logging.getLogger("dengine.tls")
 
 EXPIRY_WARNING_S = 14 * 86400.0  # warn this long before a certificate expires
+RECORD_BYTES = 1 << 14  # the most plaintext that one TLS record holds
 
 
-class AlertKeepingSSLObject(ssl.SSLObject):
+class RecordSSLObject(ssl.SSLObject):
+    """Allocates one record per read, which is all that a read can return. The event loop asks for
+    256 KiB, and an allocator that maps and unmaps so much each time doubles a request's cost."""
+
+    def read(self, len: int = 1024, buffer: Any = None) -> bytes:
+        # On Python 3.11, super() would double the cost of this method.
+        return ssl.SSLObject.read(self, len if len < RECORD_BYTES else RECORD_BYTES, buffer)
+
+
+class AlertKeepingSSLObject(RecordSSLObject):
     """Attaches the TLS alert to a handshake error so that it can be sent. asyncio drops the alert,
     and without it a client cannot tell that its request was never read."""
 
@@ -168,8 +178,8 @@ class Identity:
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.verify_mode = ssl.CERT_REQUIRED
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # trust an intermediate CA on its own
-        if side == ssl.PROTOCOL_TLS_SERVER:
-            context.sslobject_class = AlertKeepingSSLObject
+        context.sslobject_class = (
+            AlertKeepingSSLObject if side == ssl.PROTOCOL_TLS_SERVER else RecordSSLObject)
         try:
             context.load_cert_chain(certificate, key or None, password=no_password)
         except (ssl.SSLError, ValueError) as error:

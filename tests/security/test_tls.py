@@ -2,8 +2,10 @@
 from __future__ import annotations
 
 import datetime
+import random
 import socket
 import ssl
+import tracemalloc
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -120,6 +122,35 @@ def test_idle_connections_do_not_block_handshakes(node: Cluster) -> None:
     finally:
         for each in silent:
             each.close()
+
+
+@pytest.mark.parametrize("size", [1, 16_383, 16_384, 16_385, 300_000])
+def test_values_that_end_around_a_record_boundary(node: Cluster, certs: Path, size: int) -> None:
+    """http.client sends the body separately, so its records start with its first byte."""
+    port, value = node.nodes[1].http, random.Random(size).randbytes(size)
+    assert request(port, "PUT", f"/kv/record{size}", value).status == 200
+    with Client(f"https://{HOST}:{port}", ca=certs / "ca.crt") as client:
+        assert client.get(f"record{size}") == value
+
+
+def test_a_read_allocates_only_one_record(certs: Path) -> None:
+    contexts = Identity(settings(certs)).contexts
+    sent, received = ssl.MemoryBIO(), ssl.MemoryBIO()
+    sides = (contexts.outgoing.wrap_bio(received, sent, server_hostname=HOST),
+             contexts.peers.wrap_bio(sent, received, server_side=True))
+    for side in sides * 2:
+        with suppress(ssl.SSLWantReadError):
+            side.do_handshake()
+    for writer, reader in (sides, sides[::-1]):
+        writer.write(bytes(20_000))
+        tracemalloc.start()
+        try:
+            sizes = [len(reader.read(1 << 26)) for _ in range(2)]
+            _, peak = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+        assert sizes == [16_384, 3616]
+        assert peak < 1 << 25       # far above one record, since other threads also count
 
 
 # ------------------------------------------------------------------------------- certificate files
