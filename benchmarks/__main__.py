@@ -33,6 +33,7 @@ PROGRAMS = {
     "memory": ("--rounds 1", "--rounds 1"),
     "embedded": ("--rounds 1 --seconds 0.5", "--rounds 3 --seconds 1.5"),
     "store": ("--rounds 1 --seconds 0.1", "--rounds 3 --seconds 0.3"),
+    "tls": ("--rounds 1 --seconds 0.3", "--rounds 3 --seconds 1"),
     "processes": ("--rounds 1 --seconds 0.1 --keys 1000 --store-mb 50", "--rounds 3 --seconds 0.4"),
 }
 # These have no peer and no goal, and run only if --only names them.

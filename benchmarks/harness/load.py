@@ -6,6 +6,7 @@ gives both sides of a comparison the same generator.
 """
 
 import asyncio
+import ssl
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
@@ -124,14 +125,20 @@ class Connection(asyncio.Protocol):
 
 
 async def drive(port: int, protocol: Callable[[Round], Connection], requests: Iterable[bytes],
-                clients: int, seconds: float, warmup: float = 0.0) -> Round:
-    """Send requests until they run out or the time is up. Raise RuntimeError if any failed."""
+                clients: int, seconds: float, warmup: float = 0.0, *,
+                tls: ssl.SSLContext | None = None,
+                on_warm: Callable[[], object] = lambda: None) -> Round:
+    """Send requests until they run out or the time is up. Raise RuntimeError if any failed.
+
+    `on_warm` is called when the warm-up ends.
+    """
     loop = asyncio.get_running_loop()
     round = Round(requests, clients)
-    await asyncio.gather(*(loop.create_connection(lambda: protocol(round), HOST, port)
+    await asyncio.gather(*(loop.create_connection(lambda: protocol(round), HOST, port, ssl=tls)
                            for _ in range(clients)))
     if warmup:
         loop.call_later(warmup, round.reset)
+        loop.call_later(warmup, on_warm)
     loop.call_later(warmup + seconds, round.stop)
     async with asyncio.timeout(warmup + seconds + GRACE_S):
         await round.closed.wait()

@@ -1,4 +1,4 @@
-"""Hardware, memory use and background load, read from /proc."""
+"""Hardware, memory use, CPU time and background load, read from /proc."""
 
 import os
 import platform
@@ -30,6 +30,12 @@ def resident_bytes(pid: int) -> int:
 def anonymous_bytes() -> int:
     """Return the resident memory of this process, excluding mapped files."""
     return 1024 * int(_field("/proc/self/status", "RssAnon").split()[0])
+
+
+def cpu_seconds(pid: int) -> float:
+    """Return the CPU time of a process's running threads, in user and kernel mode."""
+    threads = Path(f"/proc/{pid}/task").glob("*/schedstat")
+    return sum(int(thread.read_text().split()[0]) for thread in threads) / 1e9
 
 
 def ticks() -> Ticks:
