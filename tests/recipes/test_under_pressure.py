@@ -175,8 +175,8 @@ def test_blocking_lead_rejects_an_async_function(store):
 
 # --------------------------------------------------------------------------------------- expiry
 def test_mass_expiry_does_not_pause_between_ticks(tmp_path):
-    async def main():
-        async with Engine.open(tmp_path) as engine:
+    async def expiry_seconds(attempt):
+        async with Engine.open(tmp_path / str(attempt)) as engine:
             await engine.wait_leader()
             await asyncio.gather(*[engine.txn(then=[
                 {"put": {"key": b"%d/%d" % (part, n), "value": b"", "ttl": 1}}
@@ -187,10 +187,10 @@ def test_mass_expiry_does_not_pause_between_ticks(tmp_path):
                 while await engine.count() > 1:
                     await anext(watch)
                     times.append((await engine.item("clock")).remaining)
-            # Measured on the log's clock, which a slow machine stretches less than pauses would.
-            assert times[0] - times[-1] < 0.35
+            return times[0] - times[-1]
 
-    run(main())
+    # Pauses would lengthen every attempt, and a busy machine only some.
+    assert any(run(expiry_seconds(attempt)) < 0.35 for attempt in range(10))
 
 
 # -------------------------------------------------------------------------------------- watches

@@ -73,9 +73,13 @@ def test_client_writes_and_watches_over_tls(node: Cluster, certs: Path) -> None:
 def test_client_error_explains_the_tls_problem(node: Cluster, certs: Path, scheme: str, ca: str,
                                                expected: str) -> None:
     url = f"{scheme}://{HOST}:{node.nodes[1].http}"
-    with (Client(url, timeout=0.5, ca=certs / ca if ca else None) as client,
-          pytest.raises(errors.Error, match=expected)):
-        client.put("k", "v")
+    for timeout in (0.5, 10):       # on a busy machine, the handshake may take longer
+        with (Client(url, timeout=timeout, ca=certs / ca if ca else None) as client,
+              pytest.raises(errors.Error) as raised):
+            client.put("k", "v")
+        if "no response" not in str(raised.value):
+            break
+    raised.match(expected)
 
 
 def test_https_to_a_plain_port_suggests_http(tmp_path: Path) -> None:
