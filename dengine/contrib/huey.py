@@ -21,6 +21,7 @@ import threading
 import time
 from collections.abc import Iterable
 from contextlib import suppress
+from contextvars import ContextVar
 from datetime import datetime
 from math import inf
 from typing import Any
@@ -34,7 +35,14 @@ from dengine._connect import Url
 from dengine._model.arguments import MAX_KEYS, as_bytes
 from dengine._recipes.leases import Lease
 from dengine.contrib._backend import Backend, segment, sortable
-from dengine.errors import CompactedError, ConfigError, ConflictError, Error
+from dengine.errors import (
+    CompactedError,
+    ConfigError,
+    ConflictError,
+    Error,
+    NoSpaceError,
+    UnavailableError,
+)
 
 DEADLINE = struct.Struct(">d")
 FOREVER = DEADLINE.pack(inf)
@@ -44,6 +52,7 @@ ID_BYTES = 48
 MIN_CANDIDATES, MAX_CANDIDATES = 4, 64
 FEW_KEYS = 2  # are read one by one, which a shared store serves from its cache
 Key = str | bytes
+_scheduled: ContextVar[bytes | None] = ContextVar("scheduled", default=None)  # see DengineHuey
 
 
 class DengineStorage(Backend, BaseStorage):
@@ -81,8 +90,12 @@ class DengineStorage(Backend, BaseStorage):
     # ------------------------------------------------------------------------------------- queue
     def enqueue(self, data: bytes, priority: float | None = None) -> None:
         id = sortable(-(priority or 0)).encode() + self._unique()
-        self.store.txn((), [{"put": {"key": self._tasks + id, "value": data}},
-                            {"put": {"key": self._queue + id, "value": b""}}])
+        then = [{"put": {"key": self._tasks + id, "value": data}},
+                {"put": {"key": self._queue + id, "value": b""}}]
+        if (key := _scheduled.get()) is None:
+            self.store.txn((), then)
+        else:  # unless another scheduler was faster
+            self.store.txn([{"key": key, "exists": True}], [{"delete": {"key": key}}, *then])
 
     def dequeue(self) -> bytes | None:
         while items := self.store.scan(self._queue, limit=1).items:
@@ -185,6 +198,10 @@ class DengineStorage(Backend, BaseStorage):
     def add_to_schedule(self, data: bytes, ts: datetime) -> None:
         self.store.put(self._schedule + due(ts) + self._unique(), data)
 
+    def due_items(self, ts: datetime) -> list[tuple[bytes, bytes]]:
+        """Return the keys and messages of the due tasks, leaving them in the schedule."""
+        return list(self.store.items(self._schedule, end=self._schedule + due(ts) + b"~"))
+
     def read_schedule(self, ts: datetime) -> list[bytes]:
         tasks: list[bytes] = []
         end = self._schedule + due(ts) + b"~"
@@ -280,9 +297,40 @@ class DengineStorage(Backend, BaseStorage):
 
 
 class DengineHuey(Huey):
-    """A Huey that takes the arguments of DengineStorage, such as `url`."""
+    """A Huey that takes the arguments of DengineStorage, such as `url`.
+
+    A due task stays in the schedule until `enqueue` moves it to the queue in one transaction. Huey
+    itself removes it first, and loses it if `enqueue` fails.
+    """
 
     storage_class = DengineStorage
+
+    def read_schedule(self, timestamp: datetime | None = None) -> list[Any]:
+        if not isinstance(self.storage, DengineStorage):  # immediate mode
+            return list(super().read_schedule(timestamp))
+        tasks = []
+        for key, data in self.storage.due_items(timestamp or self._get_timestamp()):
+            for task in self._deserialize_all([data]):
+                task.schedule_key = key
+                tasks.append(task)
+                break
+            else:  # huey has logged it, and drops such tasks
+                self.storage.store.delete(key)
+        return tasks
+
+    def enqueue(self, task: Any) -> Any:
+        token = _scheduled.set(vars(task).pop("schedule_key", None))
+        try:
+            return super().enqueue(task)
+        finally:
+            _scheduled.reset(token)
+
+    def execute(self, task: Any, timestamp: datetime | None = None) -> Any:
+        try:
+            return super().execute(task, timestamp)
+        except (NoSpaceError, UnavailableError):  # its result or retry could not be stored
+            self.storage.close()  # so that it runs again
+            raise
 
 
 class Consumer:

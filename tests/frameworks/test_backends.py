@@ -5,6 +5,7 @@ import queue
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
 from itertools import chain
 
 import pytest
@@ -25,6 +26,7 @@ from dengine.contrib.apscheduler import DengineJobStore
 from dengine.contrib.huey import DengineHuey
 from dengine.contrib.limits import DengineStorage
 from tests.support.cluster import eventually
+from tests.support.volumes import needs_mounts, run_on_volume
 
 WAIT_S = 60
 job_runs = queue.Queue()
@@ -150,6 +152,44 @@ def test_an_urgent_task_overtakes_waiting_ones(url):
     storage.enqueue(b"urgent", 0.5)
     assert [storage.reserve()[0], storage.reserve()[0]] == [b"urgent", b"last"]
     storage.close()
+
+
+def test_competing_schedulers_enqueue_a_due_task_once(url):
+    huey = DengineHuey(url=url)
+    huey.add_schedule(huey.task()(record_run).s(1))
+    huey.storage.add_to_schedule(b"not a task", datetime(2000, 1, 1))
+    for task in [*huey.read_schedule(), *huey.read_schedule()]:
+        huey.enqueue(task)
+    assert (huey.scheduled_count(), huey.pending_count()) == (0, 1)
+
+
+@pytest.mark.long
+@needs_mounts
+def test_huey_loses_no_task_on_a_full_disk(tmp_path):
+    output = run_on_volume(tmp_path, "tmpfs", 32, """import os, sys
+from dengine.contrib.huey import DengineHuey
+from dengine.errors import NoSpaceError
+from tests.support.cluster import eventually
+huey = DengineHuey(url=sys.argv[1] + "/s", read_timeout=0.1)
+store = huey.storage.store
+def fails(function, *arguments):
+    try:
+        function(*arguments)
+    except NoSpaceError:
+        return True
+@huey.task()
+def job(padding):
+    return os.urandom(200_000)
+result = job(b"")
+running = huey.dequeue()
+huey.add_schedule(job.s(os.urandom(200_000)))
+next(i for i in range(1000) if fails(store.put, f"fill/{i}", os.urandom(100_000)))
+print([fails(huey.enqueue, task) for task in huey.read_schedule()], fails(huey.execute, running))
+store.delete_range("fill/")
+eventually("writes resume", lambda: not fails(store.put, "k", bytes(200_000)), 60)
+print(huey.scheduled_count(), eventually("it is queued again", huey.dequeue, 60).id == result.id)
+huey.storage.close()""")
+    assert output.splitlines() == ["[True] True", "1 True"]
 
 
 def test_a_claim_whose_response_was_lost_is_found(url, monkeypatch):
