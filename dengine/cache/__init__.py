@@ -22,7 +22,7 @@ from dengine.cache._entries import (
     read_deadline,
 )
 from dengine.cache._memoize import key_function, result_type
-from dengine.errors import ArgumentError, TooLargeError
+from dengine.errors import ArgumentError, NoSpaceError, TooLargeError
 
 log = logging.getLogger("dengine.cache")
 MAX_BYTES = 64 << 20
@@ -128,19 +128,28 @@ class BaseCache:
 
     async def _compute(self, key: str, function: Callable[[], Any], codec: Codec,
                        ttl: Duration | None) -> Any:
+        has_started = False
+
         async def run() -> Any:
+            nonlocal has_started
+            has_started = True
             value = value_of(key, await self._entries.read(self._entries.key(key)), codec, MISSING)
             if value is not MISSING:
                 return value
             payload = codec.encode(key, await call(self._store, function))
             try:
                 await self._set(key, payload, ttl)
-            except TooLargeError as error:
+            except (TooLargeError, NoSpaceError) as error:
                 log.warning("the result for %.200r is not cached: %s", key, error)
             return codec.decode(key, payload)  # so that a miss returns the same types as a hit
 
-        return await exclusively(self._store, f"{self._entries.prefix}l/{digest(key)}", run,
-                                 LOCK_TTL_S)
+        try:
+            return await exclusively(self._store, f"{self._entries.prefix}l/{digest(key)}", run,
+                                     LOCK_TTL_S)
+        except NoSpaceError:
+            if has_started:
+                raise
+        return await run()  # there is no space for the lock
 
 
 def value_of(key: str, entry: bytes | None, codec: Codec, default: Any) -> Any:
@@ -209,8 +218,8 @@ class Cache(BaseCache):
 
         Results are decoded to the function's annotated result type. Exceptions are not cached. The
         key consists of the function's name and arguments, unless you pass a function `key` that
-        maps the arguments to a str. Methods and closures need that, and it lets you `delete` a
-        result.
+        maps the arguments to a str. Methods need that, as do closures that differ only in captured
+        objects other than functions, numbers and strings. It also lets you `delete` a result.
         """
         def decorate(function: Callable[P, R]) -> Callable[P, R]:
             key_of, codec = self._prepare(function, ttl, key)

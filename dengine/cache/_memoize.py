@@ -1,7 +1,10 @@
 """The keys and codecs of memoized functions."""
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
+from contextlib import suppress
+from inspect import isfunction, unwrap
 from typing import Any, get_type_hints
 
 import msgspec
@@ -13,10 +16,9 @@ PLAIN = frozenset((str, int, float, bool, bytes, type(None)))  # their reprs ide
 
 def key_function(function: Callable[..., Any]) -> Callable[..., str]:
     """Return a function that maps the arguments of `function` to a key, alike in all processes."""
-    name = getattr(function, "__qualname__", "<lambda>")
-    if "<lambda>" in name or hasattr(function, "__self__"):
+    if "<lambda>" in getattr(function, "__qualname__", "<lambda>") or hasattr(function, "__self__"):
         raise ArgumentError(f"{function!r} has no name of its own; pass key= to memoize")
-    name = f"{function.__module__.replace('__mp_main__', '__main__')}.{name}"
+    name = name_of(function, ())
 
     def key(*args: Any, **named: Any) -> str:
         if not named and PLAIN.issuperset(map(type, args)):
@@ -24,6 +26,23 @@ def key_function(function: Callable[..., Any]) -> Callable[..., str]:
         return f"{name}{describe(args)}{describe(named)}"
 
     return key
+
+
+def name_of(function: Any, enclosing: tuple[object, ...]) -> str:
+    """Return the function's name, with the functions and plain values that it has captured."""
+    named, function = function, unwrap(function)
+    module = named.__module__
+    if module in ("__main__", "__mp_main__"):  # every script has this name
+        script = getattr(function, "__globals__", {}).get("__file__")
+        module = os.path.realpath(script) if script else "__main__"
+    captured = []
+    for cell in getattr(function, "__closure__", None) or ():
+        with suppress(ValueError):  # not assigned yet
+            if type(value := cell.cell_contents) in PLAIN:
+                captured.append(repr(value))
+            elif isfunction(value) and value not in enclosing:
+                captured.append(name_of(value, (*enclosing, value)))
+    return f"{module}.{named.__qualname__}{captured or ''}"
 
 
 def describe(value: Any) -> str:
@@ -54,8 +73,7 @@ def result_type(function: Callable[..., Any]) -> Any:
     """Return the annotated result type. Annotations of arguments need not be resolvable."""
     def stub() -> None: ...
 
-    while hasattr(function, "__wrapped__"):
-        function = function.__wrapped__
+    function = unwrap(function)
     stub.__annotations__ = {"return": getattr(function, "__annotations__", {}).get("return", Any)}
     try:
         return get_type_hints(stub, getattr(function, "__globals__", {}))["return"]

@@ -1,5 +1,7 @@
 """The bound, eviction order, deadlines and memoization of Cache."""
 import random
+import subprocess
+import sys
 import time
 from collections import OrderedDict, defaultdict
 from concurrent.futures import ThreadPoolExecutor
@@ -69,13 +71,14 @@ def accepts(key, value):
 with dengine.open(sys.argv[1] + "/s", shared=True) as store:
     cache = dengine.Cache(store)
     stored = next(i for i in range(1000) if not accepts(f"{i}", os.urandom(100_000)))
+    print(cache.memoize(key=str)(lambda n: bytes(n))(200_000) == bytes(200_000))
     print(stored > 1, cache.delete("0"), "0" in cache, "1" in cache)
     cache.clear()
     print(list(store.keys("cache/k/")))
     eventually("writes resume", lambda: accepts("1", "again"), 60)
     cache.clear()
     print(listed_bytes(store))""")
-    assert output.splitlines() == ["True True False True", "[]", "0"]
+    assert output.splitlines() == ["True", "True True False True", "[]", "0"]
 
 
 def test_updates_in_a_full_cache_evict_nothing(store):
@@ -181,6 +184,34 @@ def test_memoize_tells_similar_arguments_apart(store):
     assert [number(each) for each in arguments * 2] == [*range(len(arguments))] * 2
     with pytest.raises(errors.ArgumentError, match="pass key="):
         number(object())
+
+
+def test_memoize_tells_closures_and_wrappers_apart(store):
+    def times(factor):
+        def scaled(n):
+            return n * factor
+        return scaled
+
+    def without_wraps(function):
+        def wrapper(n):
+            return function(n)
+        return wrapper
+
+    functions = [times(2), times(3), without_wraps(times(4)), without_wraps(times(5))]
+    assert [dengine.Cache(store).memoize()(each)(1) for each in functions] == [2, 3, 4, 5]
+
+
+def test_memoize_tells_scripts_apart(tmp_path):
+    def output(name, result):
+        (tmp_path / name).write_text(f"""import dengine
+with dengine.open("data") as store:
+    @dengine.Cache(store).memoize()
+    def load():
+        return {result}
+    print(load())""")
+        return int(subprocess.check_output([sys.executable, name], cwd=tmp_path))
+
+    assert [output("a.py", 1), output("b.py", 2), output("a.py", 3)] == [1, 2, 1]
 
 
 def test_memoize_tells_the_contents_of_dict_subclasses_apart(store):
