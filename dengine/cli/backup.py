@@ -13,6 +13,7 @@ import time
 import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
+from typing import BinaryIO
 
 import click
 
@@ -179,24 +180,22 @@ def publish(new: str, file: str) -> None:
 
 
 def from_directory(directory: str, new: str) -> None:
-    with snapshot_of(directory) as snapshot:
-        shutil.copyfile(snapshot, new)
+    with open_snapshot(directory) as snapshot, open(new, "wb") as out:
+        shutil.copyfileobj(snapshot, out, CHUNK_BYTES)
     fsync_file(new)
 
 
-@contextmanager
-def snapshot_of(directory: str) -> Iterator[str]:
-    """Take a snapshot and yield its path, keeping the directory open meanwhile."""
+def open_snapshot(directory: str) -> BinaryIO:
+    """Take a snapshot and open it. Others can open the directory while the file is copied."""
     if is_shared(directory):
         with attached(directory) as shared:
-            yield shared.snapshot()
-        return
+            return open(shared.snapshot(), "rb")
     with open_store(directory) as (data_dir, store):
         saving = SnapshotRequest(store.driver)
         while not saving.done():
             store.driver.run()
             time.sleep(SNAPSHOT_POLL_S)
-        yield data_dir.newest_snapshot(store.driver)
+        return open(data_dir.newest_snapshot(store.driver), "rb")
 
 
 def is_shared(directory: str) -> bool:
@@ -244,7 +243,7 @@ def chunks_of(source: str, timeout: float) -> Iterator[bytes]:
     if not os.path.isdir(source):
         yield from download(source, timeout)
         return
-    with snapshot_of(source) as snapshot, open(snapshot, "rb") as file:
+    with open_snapshot(source) as file:
         while chunk := file.read(CHUNK_BYTES):
             yield chunk
 

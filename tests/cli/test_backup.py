@@ -128,6 +128,17 @@ def test_backup_and_restore_through_a_pipe(directory: Path, tmp_path: Path) -> N
     assert sorted(p.name for p in tmp_path.iterdir() if p.name != "cut") == ["data", "new"]
 
 
+def test_store_opens_while_its_backup_is_being_copied(directory: Path) -> None:
+    chunks = backup.chunks_of(str(directory), 60)
+    first = next(chunks)
+    with dengine.open(directory, lock_timeout=0) as store:
+        for _ in range(3):              # removes the snapshot that is being copied
+            store["k"] = "v"
+            store.snapshot()
+    (directory.parent / "saved").write_bytes(first + b"".join(chunks))
+    assert "499 keys" in run("restore", directory.parent / "saved", directory.parent / "new").output
+
+
 def serve_snapshot(peer: Peer, snapshot: bytes, size: int) -> str:
     """Make `peer` serve `snapshot` with a Content-Length of `size`, and return its URL."""
     def respond(handler: Handler) -> bool:
