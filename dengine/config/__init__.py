@@ -28,11 +28,13 @@ from dengine.config._schema import (
     KEYS,
     RULES,
     SECTIONS,
+    Access,
     Batch,
     BatchPolicy,
     Cluster,
     Config,
     Election,
+    Etcd,
     Http,
     Limits,
     Log,
@@ -46,16 +48,17 @@ from dengine.config._schema import (
     Snapshot,
     Strategy,
     Tls,
+    Tracing,
     Watch,
     show,
     split_address,
 )
 from dengine.errors import ConfigError
 
-__all__ = ["Batch", "BatchPolicy", "Cluster", "Config", "Election", "Http", "Limits", "Log",
-           "Member", "Mmap", "Persistence", "Policy", "Raft", "ReadConsistency", "Replication",
-           "Snapshot", "Strategy", "Tls", "Watch", "load", "loads", "reference", "single",
-           "split_address"]
+__all__ = ["Access", "Batch", "BatchPolicy", "Cluster", "Config", "Election", "Etcd", "Http",
+           "Limits", "Log", "Member", "Mmap", "Persistence", "Policy", "Raft", "ReadConsistency",
+           "Replication", "Snapshot", "Strategy", "Tls", "Tracing", "Watch", "load", "loads",
+           "reference", "single", "split_address"]
 
 ENVIRONMENT = "DENGINE__"  # + SECTION__KEY
 # Variable names with single underscores are a common mistake and cause a warning.

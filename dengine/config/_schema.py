@@ -463,14 +463,6 @@ def _only_with(key: str, other: str, fix: str) -> Rule:
                 lambda value, needed: bool(needed or not value))
 
 
-def _schemes_fit(urls: tuple[str, ...], config: Config) -> bool:
-    """Check the scheme of this node's own gateway URL only. Other URLs may belong to a proxy."""
-    wrong = "http" if config.tls.certificate else "https"
-    hosts = config.cluster.me.address.rpartition(":")[0], config.http.host
-    return config.tls.mixed or not any(
-        f"{wrong}://{host}:{config.etcd.port}" in urls for host in hosts)
-
-
 def _distinct(values: list[object]) -> bool:
     return len(set(values)) == len(values)
 
@@ -553,8 +545,6 @@ RULES = (
     Rule("tls.client_certificates", 'be "Optional" with', "tls.mixed",
          "plaintext connections have no certificate, so remove tls.mixed first",
          lambda clients, mixed: clients == "Optional" or not mixed),
-    Rule("etcd.client_urls", "use https:// for this node if tls.certificate is set, else http://",
-         "", "correct the scheme", _schemes_fit),
     Rule("machines", "not contain control characters", "", "remove them",
          lambda machines, _: "".join([*machines, *machines.values()]).isprintable()),
     Rule("limits.waiting_bytes", "be at least twice", "limits.value_bytes", "raise it",

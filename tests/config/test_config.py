@@ -327,15 +327,9 @@ TLS = '[tls]\ncertificate = "n.crt"\nauthority = "ca.crt"\n'
     ("[tls]\nmixed = true", "tls.mixed"),
     (TLS + 'peer_key = "n.key"', "tls.peer_key"),
     (TLS + 'mixed = true\nclient_certificates = "Required"', "tls.client_certificates"),
-    (TLS + '[etcd]\nport = 2379\nclient_urls = ["http://127.0.0.1:2379"]', "etcd.client_urls"),
-    ('[etcd]\nport = 2379\nclient_urls = ["https://127.0.0.1:2379"]', "etcd.client_urls"),
 ])
 def test_conflicting_security_settings(text, key):
     assert error_of(text).startswith(f"n1.toml: {key} = ")
-
-
-def test_proxy_url_may_use_another_scheme():
-    config.loads(FILE + '[etcd]\nport = 2379\nclient_urls = ["https://proxy:2379"]', "n1.toml")
 
 
 def test_variable_that_names_a_section_is_refused():

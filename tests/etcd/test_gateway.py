@@ -14,8 +14,9 @@ from typing import Any
 
 import pytest
 
-from dengine import Client, Engine
+from dengine import Client, Engine, config
 from dengine._core.calls import leases
+from dengine._server.etcd.cluster import configured_urls
 from dengine.errors import UnavailableError
 from tests.etcd.clients.gateways import Gateways
 from tests.etcd.harness import WITHIN_S, Stream, b64, call, locks_of
@@ -65,6 +66,29 @@ def test_lease_of_a_native_ttl_cannot_be_used_in_a_put(cluster: Gateways) -> Non
     assert call(port, "lease/keepalive", ID=lease).json["result"]["TTL"] == "600"
     assert call(port, "lease/revoke", ID=lease).status == 200
     assert "kvs" not in call(port, "kv/range", key=key).json
+
+
+@pytest.mark.parametrize(("members", "ports", "expected"), [
+    ([2, 3], [1, 2, 3], [2, 3]), ([2, 3], [2, 3], [2, 3]), ([1, 2], [1, 2, 3], [1, 2]),
+    ([1, 2, 3, 4], [1, 2, 3, 4], [1, 2, 3, 4]), ([1, 2, 3, 4], [1, 2, 3], [1, 2, 3]),
+    ([2, 3, 4], [1, 2, 3], [2, 3]), ([2, 3, 4], [2, 3, 4], [2, 3, 4])])
+def test_client_urls_follow_changes_of_members(members, ports, expected) -> None:
+    urls = configured_urls(node_2([f"http://db:{2370 + n}" for n in ports]), members, "http")
+    assert {id: urls[id] for id in members if id in urls} == {
+        id: f"http://db:{2370 + id}" for id in expected}
+
+
+@pytest.mark.parametrize(("host", "scheme"), [("db", "https"), ("proxy", "http")])
+def test_client_urls_get_the_scheme_of_the_port(host, scheme) -> None:
+    settings = node_2([f"http://{host}:{2370 + n}" for n in (1, 2, 3)])
+    assert configured_urls(settings, [1, 2, 3], "https")[3] == f"{scheme}://{host}:2373"
+
+
+def node_2(urls: list[str]) -> config.Config:
+    members = [config.Member(id=id, address=f"db:{9080 + id}") for id in (1, 2, 3)]
+    return config.Config(cluster=config.Cluster(node_id=2, initial_cluster=members,
+                                                db_root_dir="unused"),
+                         etcd=config.Etcd(port=2372, client_urls=tuple(urls)))
 
 
 def test_member_list_has_the_client_urls(cluster: Gateways) -> None:

@@ -110,6 +110,17 @@ def test_watch_passes_a_large_value_of_another_key(channel: Channel) -> None:
     assert [event.kv.mod_revision for event in stream.next().events] == [revision]
 
 
+def test_large_revision_arrives_in_fragments(channel: Channel) -> None:
+    keys = [b"fragment/%d" % i for i in range(6)]
+    for key in keys:
+        channel("Put", key=key, value=bytes(700_000))
+    stream = watch(channel, key=b"fragment/", range_end=b"fragment0", prev_kv=True, fragment=True)
+    channel("DeleteRange", key=b"fragment/", range_end=b"fragment0")
+    parts = [stream.next() for _ in range(3)]
+    assert [part.fragment for part in parts] == [True, True, False]
+    assert [event.prev_kv.key for part in parts for event in part.events] == keys
+
+
 def test_progress_follows_all_earlier_events(channel: Channel) -> None:
     """The watches are far behind when the request arrives, and writes continue meanwhile."""
     puts = [channel.start("Put", key=b"progress", value=bytes(20_000)) for _ in range(100)]

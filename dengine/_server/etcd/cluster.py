@@ -34,7 +34,7 @@ class Members:
         etcd = self.config.etcd
         members = sorted(self.node.overview()["members"], key=lambda member: member["id"])
         if etcd.client_urls:
-            return dict(zip([member["id"] for member in members], etcd.client_urls, strict=False))
+            return configured_urls(self.config, [member["id"] for member in members], self.scheme)
         hosts = {member["id"]: split_address(member["address"])[0] for member in members}
         return {id: f"{self.scheme}://{f'[{host}]' if ':' in host else host}:{etcd.port}"
                 for id, host in hosts.items()}
@@ -53,7 +53,10 @@ class Members:
         size = status.next_snapshot(self.node.driver)
         return {"version": SERVER, "dbSize": size, "dbSizeInUse": size,
                 "leader": state["leader"], "raftIndex": state["commit"], "raftTerm": state["term"],
-                "raftAppliedIndex": state["applied"]}
+                "raftAppliedIndex": state["applied"],
+                "isLearner": any(member["id"] == self.config.cluster.node_id
+                                 and member["role"] == "learner"
+                                 for member in self.node.overview()["members"])}
 
     async def alarms(self, request: Any) -> dict[str, Any]:
         """List the alarms of this node."""
@@ -62,6 +65,23 @@ class Members:
                             "itself once the disk has space")
         alarm = {"memberID": self.config.cluster.node_id, "alarm": NOSPACE}
         return {"alarms": [alarm] if self.node.status()["disk_full"] else []}
+
+
+def configured_urls(config: Config, members: list[int], scheme: str) -> dict[int, str]:
+    """Assign etcd.client_urls to node IDs. The setting may be older than a change of members, or
+    than TLS. Only this node's own URL is known not to be a proxy's, so it decides the scheme."""
+    urls, port = config.etcd.client_urls, f":{config.etcd.port}"
+    hosts = config.cluster.me.address.rpartition(":")[0], config.http.host
+    if not config.tls.mixed and any(url.endswith(f"//{host}{port}") and not url.startswith(
+            f"{scheme}:") for url in urls for host in hosts):
+        urls = tuple(f"{scheme}:{url.partition(':')[2]}" for url in urls)
+
+    def fit(ids: list[int]) -> tuple[bool, bool]:
+        own = dict(zip(ids, urls, strict=False)).get(config.cluster.node_id, "")
+        return own.endswith(port), len(ids) == len(urls)
+
+    initial = sorted(member.id for member in config.cluster.initial_cluster)
+    return dict(zip(max(members, initial, key=fit), urls, strict=False))
 
 
 class Quorum:

@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 ALL = 2                     # TaskWatcher mode that reports the rows before and after
 BATCH, BATCH_BYTES = 1000, 256 << 10    # a response ends with the revision that reaches either
+FRAGMENT_BYTES = 3 << 19    # of events per response, if the watch allows fragments
+EVENT_BYTES = 128           # encoded, at most, without keys and values
 REQUESTS = 32               # requests that a stream handles without yielding to the loop
 PROGRESS_S = 5.0            # idle time before a progress notification, if requested
 EMPTY = "mvcc: watcher range is empty"
@@ -46,6 +48,7 @@ class Watch:
         self.first = create.start_revision              # may be a future revision
         self.filters = frozenset(create.filters) if create.filters else ()
         self.prev_kv, self.progress_notify = create.prev_kv, create.progress_notify
+        self.fragment = create.fragment
         self.end: Fields | None = None                  # the cancellation to send
         self.waiter: asyncio.Future[bool | None] | None = None
         self.idle = True                                # no events since the last progress timer
@@ -121,6 +124,21 @@ class Watch:
         if self.watcher is not None:
             self.watcher.close()
         self.watcher = self.waiter = self.end = None
+
+
+def fragments(response: Fields) -> Iterator[Fields]:
+    """Split the events of a response, which the client joins again."""
+    events: list[Fields] = []
+    size = 0
+    for event in response.get("events", ()):
+        more = EVENT_BYTES + sum(len(kv["key"]) + len(kv.get("value", b""))
+                                 for kv in (event["kv"], event.get("prev_kv")) if kv)
+        if events and size + more > FRAGMENT_BYTES:
+            yield {"events": events, "fragment": True}
+            events, size = [], 0
+        events.append(event)
+        size += more
+    yield {"events": events} if events else response
 
 
 class Watches:
@@ -211,7 +229,8 @@ class WatchStream:
             elif watch.watcher is not None or watch.end is not None:
                 self.ready[watch] = None
             if found is not None:
-                yield self.response(watch.number, watch.sent, found)
+                for part in fragments(found) if watch.fragment else [found]:
+                    yield self.response(watch.number, watch.sent, part)
             if watch.waiter is None or is_late(loop):       # it is catching up, or time is up
                 break
         if self.wants_progress and not self.ready:
