@@ -15,6 +15,7 @@ import socket
 import sys
 from contextlib import ExitStack, suppress
 from functools import cached_property
+from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 import uvloop
@@ -46,6 +47,7 @@ LOG_BYTES = 1 << 20  # then it replaces node.log.1
 CHECK_S = 0.5
 IDLE_CHECKS = 4  # in a row without a user, after which the helper exits
 GC_THRESHOLD = 100_000
+LAZY_MODULES = "dengine._server.service", "dengine._machines.worker"
 
 
 class Helper:
@@ -192,6 +194,8 @@ def detach(directory: str) -> tuple[Options, socket.socket]:
     # Root must neither import what another user's node named, nor leave files that lock it out.
     is_foreign = os.geteuid() == 0 and options.user is not None and options.user[0] != 0
     if owner := options.user if is_foreign else owner_of(directory):
+        for name in LAZY_MODULES:  # that user may be unable to read root's installation
+            import_module(name)
         os.setgroups([])
         os.setgid(owner[1])
         os.setuid(owner[0])

@@ -10,8 +10,9 @@ import os
 import resource
 import signal
 import socket
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import uvloop
 
@@ -20,7 +21,7 @@ from dengine._core.http.server import HttpServer
 from dengine._core.node.driver import Driver
 from dengine._model.arguments import CONSISTENCIES
 from dengine._node import ports
-from dengine._node.datadir import raise_file_limit
+from dengine._node.datadir import Directory, raise_file_limit
 from dengine._node.join import cluster_to_join
 from dengine._node.node import Node
 from dengine._node.transport import listen
@@ -62,6 +63,7 @@ TCP_NOTSENT_LOWAT = 25      # Linux value; missing from Pythons built with old h
 GC_THRESHOLD = 100_000      # one change may wake 10,000 watches, which all allocate objects
 OTHER_FILES = 512           # file descriptors reserved for other uses than client connections
 
+T = TypeVar("T")
 logger = logging.getLogger("dengine.server")
 
 
@@ -168,6 +170,9 @@ class Service:
 
     async def open(self, stack: contextlib.ExitStack) -> list[socket.socket]:
         """Bind all ports, then open the data directory. Return the HTTP sockets (`http_ports`)."""
+        directory = self.config.cluster.db_root_dir
+        if stack.enter_context(reserve(directory)):     # a helper may have the ports too
+            (await self.when_unlocked(lambda: Directory(directory))).close()
         raft: list[socket.socket] = []
         serving = [stack.enter_context((await ports.hold(port, one=True))[0])
                    for port in ports.http_ports(self.config)]
@@ -175,13 +180,18 @@ class Service:
             raft = [stack.enter_context(each)
                     for each in await ports.hold(ports.raft_port(self.config))]
         to_join = await cluster_to_join(self.config)
-        stack.enter_context(reserve(self.config.cluster.db_root_dir))
+        stack.enter_context(reserve(directory))         # it may have been shared meanwhile
+        self.node = await self.when_unlocked(lambda: Node(
+            self.config, self.loop, to_join=to_join, raft_port=raft, machines=self.runner,
+            shared=True))
+        return serving
+
+    async def when_unlocked(self, open_directory: Callable[[], T]) -> T:
+        """Call the function until no other process has the directory open."""
         lock_wait = LockTimeout(self.config.cluster.lock_timeout_ms / 1000)
         while True:
             try:
-                self.node = Node(self.config, self.loop, to_join=to_join, raft_port=raft,
-                                 machines=self.runner, shared=True)
-                return serving
+                return open_directory()
             except LockedError as error:
                 await asyncio.sleep(lock_wait.next_delay(error))
 

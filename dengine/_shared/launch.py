@@ -66,12 +66,17 @@ def claim(directory: str, waited_s: float) -> Iterator[bool]:
 
 
 @contextmanager
-def reserve(directory: str) -> Iterator[None]:
-    """Make the directory's helper stop, and keep others from starting: lock byte 0 of DIR/start."""
+def reserve(directory: str) -> Iterator[bool]:
+    """Make the directory's helper stop, and keep others from starting: lock byte 0 of DIR/start.
+
+    Yield False if the directory was never shared, or is reserved already.
+    """
     with ExitStack() as stack:
-        with suppress(OSError):  # it was never shared, or is reserved already
+        reserved = False
+        with suppress(OSError):
             os.lockf(open_start_file(directory, stack), os.F_TLOCK, 1)
-        yield
+            reserved = True
+        yield reserved
 
 
 def is_reserved(directory: str) -> bool:

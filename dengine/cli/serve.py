@@ -8,6 +8,7 @@ from contextlib import suppress
 import click
 
 from dengine import config
+from dengine._model.names import START_FILE
 from dengine._node import ports
 from dengine._system import logs
 from dengine.errors import ConfigError
@@ -65,8 +66,10 @@ def serve(file: str | None, config_path: str | None, node_id: int | None, host: 
         "cluster.db_root_dir": db_root_dir,
     })  # fmt: skip
     logs.setup(level, settings.cluster.node_id)
-    with suppress(ports.NoAddressError):  # reported by the server, with exit status 1
-        ports.check(settings)
+    # The helper of a shared store may have the ports, until the server makes it stop.
+    if not os.path.exists(os.path.join(settings.cluster.db_root_dir, START_FILE)):
+        with suppress(ports.NoAddressError):  # reported by the server, with exit status 1
+            ports.check(settings)
     from dengine._server import service
 
     click.get_current_context().exit(service.run(settings, level))

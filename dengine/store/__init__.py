@@ -42,6 +42,7 @@ from dengine._system.exit_hooks import after_exit_handlers
 from dengine._system.paths import user_path
 from dengine.config._schema import FLUSH
 from dengine.errors import (
+    ConfigError,
     Error,
     LockedError,
     RequestError,
@@ -262,7 +263,8 @@ def open_store(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *
                lock_timeout: float | None = None, mmap: configuration.Mmap = "Auto",
                machines: Mapping[str, Machine | type[Machine] | str] | None = None,
                shared: bool = False, cache_bytes: int | None = None,
-               count_downtime: bool = False) -> Store:
+               count_downtime: bool = False, health_port: int | None = None,
+               health_host: str = "127.0.0.1") -> Store:
     """Open the single-node store in `directory`, creating it if necessary.
 
     With `strategy="DiskFirst"`, the default, a write returns once it is on disk. With "MemFirst" it
@@ -278,7 +280,8 @@ def open_store(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *
     be pickled. The first of them starts a helper process that runs the store, and the options that
     later ones omit are those of the first. Each caches up to `cache_bytes` of values (32 MiB by
     default). `machines` then names classes or their import paths, such as "shop.ledger:Ledger".
-    Instead of a directory, a shared store also accepts the .toml file of a cluster member.
+    Instead of a directory, a shared store also accepts the .toml file of a cluster member. Its
+    helper can serve `health_port`, as described for `Engine.open`.
 
     Raises LockedError, FormatError, CorruptionError, StorageError or ConfigError.
     """
@@ -293,8 +296,16 @@ def open_store(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *
                                         strategy="DiskFirst" if strategy is None else strategy)
     if lock_timeout is None:
         lock_timeout = settings.cluster.lock_timeout_ms / 1000
+    health = None
+    if health_port is not None:
+        from dengine._node.ports import engine_port  # loads asyncio
+
+        if not shared:
+            raise ConfigError("health_port requires shared=True, or an Engine")
+        port = engine_port(settings, health_host, health_port)
+        health = [port.host, port.number]
     if shared:
-        options = options_of(settings, not is_member, machines)
+        options = options_of(settings, not is_member, machines, health)
         return cast(Store, SharedStore(Attachment(
             settings.cluster.db_root_dir, options,
             required(options, (STRATEGY,) if strategy else ()), lock_timeout, cache_bytes,

@@ -4,14 +4,14 @@ import http.client
 import os
 import socket
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing
 
 import pytest
 
 import dengine
 from dengine.errors import UnavailableError
 from tests.shared.processes import WAIT_S, engine_on, helpers, kill, node_pid, paused
-from tests.support.cluster import Cluster, request
+from tests.support.cluster import Cluster, eventually, request
 from tests.support.engines import leader_of, until
 
 
@@ -78,6 +78,21 @@ def test_server_takes_over_from_a_helper(tmp_path):
                 assert node_pid(node.data) == node.process.pid
                 cluster.terminate(1)
                 assert later.add("n") == 5      # it did not depend on the server before either
+
+
+@pytest.mark.long
+def test_server_takes_over_the_ports_of_a_member(tmp_path):
+    cluster = Cluster(tmp_path)
+    with ExitStack() as stack:
+        stack.push(cluster)
+        first, *_ = [stack.enter_context(dengine.open(
+            node.config, shared=True, health_port=node.health)) for node in cluster.nodes.values()]
+        assert first.add("n") == 1
+        assert request(cluster.nodes[1].health, "GET", "/health").json["node_id"] == 1
+        cluster.start(1)
+        eventually("the server has the directory", lambda: cluster.nodes[1].alive and request(
+            cluster.nodes[1].http, "GET", "/kv/n").status == 200, WAIT_S)
+        assert first.add("n") == 2
 
 
 @asynccontextmanager

@@ -280,6 +280,8 @@ def test_root_leaves_a_store_to_its_user(public):
     with dengine.open(public, shared=True) as store:
         store.add("n")
         store.snapshot()
+        with dengine.Client(f"unix:{public}/socket") as client:     # the helper loads HTTP late
+            assert client.get("n") == b"1"
         assert f"Uid:\t{NOBODY}\t{NOBODY}" in Path(f"/proc/{node_pid(public)}/status").read_text()
         in_fork(attach)
     assert {each.lstat().st_uid for each in public.rglob("*")} == {NOBODY}
