@@ -32,7 +32,7 @@ export DENGINE_BUILD
 .DELETE_ON_ERROR:
 .PHONY: help install runnable start-cluster start-node1 start-node2 start-node3 start-nginx test \
         test-long sim mutants chaos torture life spec sanitize guard fuzz histories released lint \
-        bench bench-quick bench-peers wheel wheels image docs site release clean
+        bench bench-quick bench-peers wheel pure-wheel wheels image docs site release clean
 
 help: ## show this list
 	@echo "make ..."
@@ -141,7 +141,10 @@ wheel: $(INSTALLED) ## build the sdist and a wheel into dist/
 		else echo "the wheel runs only on systems like this one, or newer" >&2; fi
 	@ls -l dist
 
-wheels: $(INSTALLED) ## build the sdist and a wheel per Python: PYTHONS="python3.12 ..."
+pure-wheel: $(TOOLS) ## build the wheel of the clients for Windows and macOS into dist/
+	$(RUN) -m tests.pure.wheel
+
+wheels: $(BUILT) $(INSTALLED) ## build the sdist, the pure wheel and a wheel per Python: PYTHONS="python3.12 ..."
 	rm -rf dist
 	$(RUN) -m build --no-isolation --sdist
 	$(RUN) -m tests.wheels $(PYTHONS)

@@ -20,10 +20,9 @@ from dengine.version import VERSION
 
 if TYPE_CHECKING:
     from dengine._connect import connect, connect_async
-    from dengine._core.base.interfaces import Change, Entry, Event
     from dengine._machines.base import Machine, command, query
     from dengine._model.outcomes import Outcome
-    from dengine._model.types import Consistency, Item, Page
+    from dengine._model.types import Change, Consistency, Entry, Event, Item, Page
     from dengine._recipes.async_leases import AsyncLease
     from dengine._recipes.async_locks import AsyncLock
     from dengine._recipes.interfaces import (
@@ -52,12 +51,11 @@ if TYPE_CHECKING:
 else:
     _EXPORTS = {
         "_connect": ("connect", "connect_async"),
-        "_core.base.interfaces": ("Change", "Entry", "Event"),
         "_machines.base": ("Machine", "command", "query"),
         "_recipes.interfaces": ("AsyncBatch", "AsyncRangeIterator", "AsyncWatch", "Batch",
                                 "MachineProxy", "RangeIterator", "Watch"),
         "_model.outcomes": ("Outcome",),
-        "_model.types": ("Consistency", "Item", "Page"),
+        "_model.types": ("Change", "Consistency", "Entry", "Event", "Item", "Page"),
         "_recipes.async_leases": ("AsyncLease",),
         "_recipes.async_locks": ("AsyncLock",),
         "_recipes.leases": ("Lease",),
@@ -81,10 +79,13 @@ else:
     def __getattr__(name):
         from importlib import import_module
 
+        from dengine._model import without_core
+
         if name in _MODULE_OF:
-            found = getattr(import_module(f"dengine.{_MODULE_OF[name]}"),
-                            "open_store" if name == "open" else name)
-        elif name in _SUBMODULES:
+            missing = _MODULE_OF[name] in ("engine", "store") and not without_core.has_core()
+            module = without_core if missing else import_module(f"dengine.{_MODULE_OF[name]}")
+            found = getattr(module, "open_store" if name == "open" else name)
+        elif name in _SUBMODULES and without_core.has_core():
             found = import_module(f"dengine.{name}")
         else:
             raise AttributeError(f"module 'dengine' has no attribute {name!r}")

@@ -1,6 +1,8 @@
 """Entry point of `dengine` and `python -m dengine`. The commands are in `dengine.cli`."""
 
 import gc
+import io
+import sys
 
 from dengine._system.stdio import occupy
 
@@ -12,7 +14,9 @@ def main() -> None:
     from dengine.cli import root
 
     occupy()  # before any long-lived file can take over a closed standard descriptor
-    root(prog_name="dengine")
+    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.encoding != "utf-8":
+        sys.stdout.reconfigure(errors="backslashreplace")  # such as a pipe on Windows
+    root(prog_name="dengine", windows_expand_args=False)  # * and ~ are ordinary in keys and values
 
 
 if __name__ == "__main__":

@@ -6,6 +6,7 @@ import re
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from urllib.parse import parse_qsl, unquote
 
+from dengine._model.without_core import require_core
 from dengine.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -49,6 +50,7 @@ def connect(url: Url) -> Store | Client:
         from dengine.client import Client
 
         return Client(endpoints, **options)
+    require_core(f"a local store ({directory})")
     from dengine.store import open_store  # lazy, so that a client never loads the engine
 
     return open_store(directory, shared=True, **options)
@@ -61,6 +63,7 @@ def connect_async(url: Url) -> Engine | AsyncClient:
         from dengine.client._async import AsyncClient
 
         return AsyncClient(endpoints, **options)
+    require_core(f"a local store ({directory})")
     from dengine._shared.attachment import Attachment
     from dengine._shared.options import STRATEGY, options_of, required
     from dengine.config import single
@@ -86,6 +89,8 @@ def parse(url: Url) -> Target:
         return Target(os.fspath(url), [], {})
     if not isinstance(url, str) or not url.strip() or url != url.strip():
         raise ConfigError(f"{url!r} is not a URL; {FORMS}")
+    if os.path.splitdrive(url)[0]:  # C: is not a scheme on Windows
+        return Target(url, [], {})
     if (match := SCHEME.fullmatch(url)) is None:
         if re.match(r"[^/]*:(\d+(,|$)|//)", url):
             raise ConfigError(f"the URL has no valid scheme; {FORMS}")

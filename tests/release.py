@@ -17,6 +17,8 @@ import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 
+from tests.pure import wheel as pure
+
 ROOT = Path(__file__).parent.parent
 SUMS = "SHA256SUMS"
 # The sdist holds all tracked files except NOT_PACKED, plus the files that setuptools generates.
@@ -57,20 +59,22 @@ def faults_of_packages(root: Path) -> Iterator[str]:
     name, tracked = f"dengine-{version_of(root)}", git(root, "ls-files")
     sdist = root / "dist" / f"{name}.tar.gz"
     wheels = sorted(root.glob(f"dist/{name}-*manylinux*.whl"))
-    if not sdist.exists() or not wheels:
-        yield f"dist/ lacks {sdist.name} or a manylinux wheel of this version: run make wheels"
+    clients = root / "dist" / f"{name}-{pure.TAG}.whl"
+    if not (sdist.exists() and wheels and clients.exists()):
+        yield f"dist/ lacks {sdist.name}, a manylinux wheel or the pure wheel: run make wheels"
         return
-    for other in sorted({*root.glob("dist/dengine-*")} - {sdist, *wheels}):
+    for other in sorted({*root.glob("dist/dengine-*")} - {sdist, clients, *wheels}):
         yield f"dist/{other.name} is no package of this release: remove it"
     with tarfile.open(sdist) as tar:
         held = {member.name.partition("/")[2] for member in tar if member.isfile()}
     yield from differences(sdist, held, {path for path in tracked if not NOT_PACKED.match(path)})
     installed = {re.sub(r"\.pyx$", ".so", path) for path in tracked if path.startswith("dengine/")}
-    for wheel in wheels:
+    for wheel in (*wheels, clients):
         with zipfile.ZipFile(wheel) as archive:
             held = {re.sub(r"\.cpython-[\w-]+\.so$", ".so", path) for path in archive.namelist()
                     if not path.endswith("/")}
-        yield from differences(wheel, held, installed | {f"{name}.dist-info/licenses/LICENSE"})
+        wanted = {*filter(pure.includes, tracked)} if wheel == clients else installed
+        yield from differences(wheel, held, wanted | {f"{name}.dist-info/licenses/LICENSE"})
 
 
 def differences(package: Path, held: set[str], wanted: set[str]) -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""Builds a wheel for each supported Python that is installed: `make wheels`.
+"""Builds the pure wheel, and a wheel for each supported Python that is installed: `make wheels`.
 
 Wheels are built from the sdist in dist/, which tests the sdist too. A wheel is copied to dist/ only
 after it works in an empty environment. Compiler options are set in setup.py.
@@ -14,6 +14,8 @@ import tempfile
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path
+
+from tests.pure import wheel as pure
 
 ROOT = Path(__file__).parent.parent
 DIST = ROOT / "dist"
@@ -80,6 +82,16 @@ def use(interpreter: str, wheel: Path, scratch: Path) -> None:
         run(new / "bin/python", "-W", "error", *arguments, folder=scratch)
 
 
+def build_pure(scratch: Path) -> Path:
+    """Build the pure wheel, and run the clients' contract suite on it."""
+    [sdist] = DIST.glob("*.tar.gz")
+    scratch.mkdir()
+    run("tar", "-xzf", sdist, "-C", scratch)
+    wheel = pure.build(scratch / sdist.name.removesuffix(".tar.gz"), scratch)
+    run(sys.executable, "-m", "pytest", "tests/pure", DENGINE_PURE_WHEEL=str(wheel))
+    return wheel
+
+
 def run(*command: object, folder: Path = ROOT, **environment: str) -> None:
     subprocess.run(list(map(str, command)), cwd=folder, check=True,
                    env={**os.environ, **environment})
@@ -95,6 +107,8 @@ def main() -> int:
                      f"{', '.join(wrong) if pythons else 'none is on the PATH or in pyenv'}")
     failed = []
     with tempfile.TemporaryDirectory(prefix="dengine-wheels-") as scratch:
+        print("---- the pure wheel", flush=True)
+        shutil.copy(build_pure(Path(scratch, "pure")), DIST)
         for version, python in pythons.items():
             print(f"---- Python {version}, {python}", flush=True)
             folder = Path(scratch, version)

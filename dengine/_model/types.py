@@ -18,6 +18,37 @@ def public(cls: C) -> C:
 
 
 @public
+class Entry(NamedTuple):
+    """A key's value, the revision of its last change, and the store's revision at the read."""
+
+    value: bytes
+    mod_revision: int
+    revision: int
+
+
+@public
+class Change(NamedTuple):
+    """A change to one key at one revision.
+
+    `value` is None if the key was deleted. `previous` is the value before the change, or None if
+    there was none or the watch did not request it.
+    """
+
+    key: bytes
+    value: bytes | None
+    revision: int
+    previous: bytes | None = None
+
+
+@public
+class Event(NamedTuple):
+    """The changes to watched keys at one revision, one per key."""
+
+    revision: int
+    changes: tuple[Change, ...]
+
+
+@public
 class Page(NamedTuple):
     """One page of a range, as returned by `scan`.
 

@@ -7,12 +7,9 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import Any, Self, TypeVar
 
-from dengine._model.types import Bytes, public
-
-if TYPE_CHECKING:
-    from dengine._core.base.interfaces import Event
+from dengine._model.types import Bytes, Event, public
 
 T = TypeVar("T")
 

@@ -18,6 +18,7 @@ from typing import Any, Protocol, Self
 
 from dengine._model.arguments import Duration, check_ttl
 from dengine._model.types import public
+from dengine._system.fork_hooks import call_after_fork
 from dengine.errors import (
     ClosedError,
     Error,
@@ -45,7 +46,11 @@ ALREADY_USED = "a lease can be entered only once; create a new one"
 
 def now() -> float:
     """Return a monotonic time that keeps advancing while the machine is suspended."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
+    if hasattr(time, "CLOCK_BOOTTIME"):
+        return time.clock_gettime(time.CLOCK_BOOTTIME)
+    if hasattr(time, "CLOCK_MONOTONIC"):  # counts sleep on macOS, unlike time.monotonic()
+        return time.clock_gettime(time.CLOCK_MONOTONIC)
+    return time.monotonic()  # counts sleep on Windows
 
 
 class BaseLease:
@@ -373,4 +378,4 @@ def _after_fork() -> None:
         renewer._begin()
 
 
-os.register_at_fork(after_in_child=_after_fork)
+call_after_fork(_after_fork)

@@ -29,6 +29,7 @@ from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.interfaces import Watch
 from dengine._recipes.leases import Lease
 from dengine._recipes.transact import KeyValue
+from dengine._system.fork_hooks import call_after_fork
 from dengine.errors import (
     ConflictError,
     Error,
@@ -47,6 +48,7 @@ WAITERS = b"/lock@"
 MAX_NAME_BYTES = 4096 - len(WAITERS) - 16  # the lease id takes 16 hex digits
 RETRY_DELAY_S = 0.5  # delay after a transient failure
 RECHECK_S = 60.0  # a waiter rechecks its position this often, in case it missed an event
+MAX_WAIT_S = 1.0  # on Windows, Ctrl-C does not interrupt a thread's wait, and a long one overflows
 IN_USE = "this lock object is already in use; call lock(name) in each thread, task and process"
 LEADERSHIP_LOST = "lost leadership, campaigning again: %s"
 
@@ -117,7 +119,7 @@ def key_ahead(waiting: Iterable[KeyValue], key: bytes, token: int) -> bytes | No
 
 Queue = list[tuple[int, int, Any]]  # (token, id(event), event) of each waiter, sorted
 _queues: dict[object, Queue] = {}
-os.register_at_fork(after_in_child=_queues.clear)
+call_after_fork(_queues.clear)
 
 
 @contextmanager
@@ -320,7 +322,7 @@ class Lock(BaseLock):
 
     @property
     def renewed(self) -> float:
-        """The time, on CLOCK_BOOTTIME, at which the last confirmed renewal was sent."""
+        """The time, on CLOCK_BOOTTIME on Linux, at which the last confirmed renewal was sent."""
         return self._lease._sent
 
     def wait_lost(self, timeout: float | None = None) -> bool:
@@ -339,7 +341,8 @@ class Lock(BaseLock):
             raise
 
     async def _wait_for_event(self, event: threading.Event, end: float) -> None:
-        while not event.wait(max(0.0, min(end - time.monotonic(), self._lease.remaining))):
+        while not event.wait(max(0.0, min(end - time.monotonic(), self._lease.remaining,
+                                          MAX_WAIT_S))):
             self._lease.check()
             if time.monotonic() >= end:
                 raise self._name.timeout_error()

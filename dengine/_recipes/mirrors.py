@@ -14,13 +14,11 @@ from inspect import isawaitable, iscoroutine, iscoroutinefunction
 from typing import TYPE_CHECKING, NamedTuple, Self
 
 from dengine import errors
-from dengine._model.types import public
+from dengine._model.types import Change, Event, public
 from dengine._recipes.interfaces import AsyncWatch, Watch
 
 if TYPE_CHECKING:
     from asyncio import Future, Task
-
-    from dengine._core.base.interfaces import Change, Event
 
 RETRY_DELAY_S = 0.5  # delay after the cluster was unavailable
 CALLBACK_FAILED = "on_change raised an exception; the mirror keeps running"
@@ -170,8 +168,6 @@ class BaseMirror(Mapping[bytes, bytes]):
 
     def _resync(self, state: State) -> object:
         """Replace the contents after a gap. Changes that cancelled out are not reported."""
-        from dengine._core.base.interfaces import Change
-
         items, revision = state
         before = self._items
         changes = [Change(key, items.get(key), revision, before.get(key))
@@ -182,8 +178,6 @@ class BaseMirror(Mapping[bytes, bytes]):
         return self._call_on_change(revision, changes)
 
     def _call_on_change(self, revision: int, changes: list[Change]) -> object:
-        from dengine._core.base.interfaces import Event
-
         if self._on_change is None or not changes:
             return None
         try:
@@ -282,8 +276,6 @@ def _follow(reference: Callable[[], Mirror | None], read: Callable[[], State],
 def _next(events: Watch,
           read: Callable[[], State]) -> Event | State | errors.UnavailableError | None:
     """Return the next event (empty on a timeout), a new state after a gap, or None once closed."""
-    from dengine._core.base.interfaces import Event
-
     try:
         try:
             return next(events, None)
@@ -370,8 +362,6 @@ class AsyncMirror(BaseMirror):
     async def _next(self, events: AsyncWatch) -> Event | State | errors.UnavailableError | None:
         """The async version of the module's `_next`."""
         from asyncio import sleep
-
-        from dengine._core.base.interfaces import Event
 
         try:
             try:

@@ -6,7 +6,6 @@ reader and the commit.
 """
 from __future__ import annotations
 
-import os
 import random
 import threading
 import time
@@ -18,6 +17,7 @@ from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 from dengine._model.arguments import Duration, as_bytes, is_empty_range
 from dengine._model.types import Bytes, public
+from dengine._system.fork_hooks import call_after_fork
 from dengine.errors import ConflictError, RequestError, UnavailableError
 
 RETRY_TIMEOUT_S = 60.0  # default time limit for all retries of one call
@@ -262,7 +262,7 @@ class KeyLock:
 _key_locks: weakref.WeakValueDictionary[object, KeyLock] = weakref.WeakValueDictionary()
 _retrying = ContextVar("retrying", default=False)
 _random = random.SystemRandom()  # a forked or seeded generator would back off in lockstep
-os.register_at_fork(after_in_child=_key_locks.clear)
+call_after_fork(_key_locks.clear)
 
 
 def run(function: Callable[[Transaction], T], begin: Callable[[], tuple[Reader, bool]],

@@ -1,4 +1,4 @@
-"""Access tokens: their format, their stored records, and authentication.
+"""Access tokens: their format and their stored records. callers.py authenticates requests.
 
 Nodes store only a hash of each token. The records are replicated state, so a revocation takes
 effect on every node that is in contact with its leader. A token may be bound to a client
@@ -7,7 +7,6 @@ certificate instead of having a secret.
 from __future__ import annotations
 
 import hashlib
-import hmac
 import os
 import re
 import secrets
@@ -19,20 +18,16 @@ from functools import lru_cache
 
 import msgspec
 
-from dengine._core.http.access import Caller, Permission
 from dengine._model.names import ADMIN_TOKEN_FILE
 from dengine.errors import RequestError
 
 NAME = re.compile("[A-Za-z0-9_-]{1,64}")
 TOKEN = re.compile(rf"({NAME.pattern})\.[A-Za-z0-9_-]{{36}}")
-PERMISSIONS = {"read": Permission.READ, "write": Permission.WRITE, "watch": Permission.WATCH,
-               "admin": Permission.ADMIN, "backup": Permission.BACKUP}
+PERMISSIONS = ("read", "write", "watch", "admin", "backup")
 SECRET_BYTES = 24
 CHECK_BYTES = 3  # checksum that detects a truncated or mistyped token
 MAX_TOKENS = 10_000  # per cluster
 OPERATOR_NAME = "local"  # name of the admin token that each node creates for its operator
-ANONYMOUS = Caller("", 0, ())
-OPERATOR = Caller(OPERATOR_NAME, Permission.ADMIN, (b"",))
 
 
 class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -123,45 +118,13 @@ def create_operator_token(directory: str) -> bytes:
     path = os.path.join(directory, ADMIN_TOKEN_FILE)
     with suppress(FileNotFoundError):
         os.unlink(path)
-    fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+    fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     with open(fd, "w") as file:
         file.write(f"{token}\n")
     return hashed(token)
 
 
-# ----------------------------------------------------------------------------------- authentication
-def parse_authorization(authorization: bytes) -> str:
-    """Extract the token from an Authorization header. Accepts `Bearer TOKEN`, `Basic` with either
-    NAME:SECRET or the whole token as the password, and the bare token that etcd clients send."""
-    text = authorization.decode("latin-1").strip()
-    scheme, _, rest = text.partition(" ")
-    if scheme.lower() == "bearer":
-        return rest.strip()
-    if scheme.lower() != "basic":
-        return text
-    try:
-        name, _, secret = b64decode(rest.strip(), validate=True).decode().partition(":")
-    except ValueError:
-        return ""
-    return secret if "." in secret else f"{name}.{secret}"
-
-
-def find_caller(records: Mapping[bytes, bytes], authorization: bytes | None,
-                certificate: tuple[str, ...]) -> Caller:
-    """Return the caller, or ANONYMOUS if unknown. A token takes precedence over a certificate."""
-    if authorization is not None:
-        token = parse_authorization(authorization)
-        name = token.partition(".")[0]
-        found = records.get(name.encode())
-        if found is None or not hmac.compare_digest(decode_record(found).hash, hashed(token)):
-            return ANONYMOUS
-        return caller_from_record(name, found)
-    for each in certificate:
-        if (owner := owners(records).get(each)) is not None:
-            return caller_from_record(owner, records[owner.encode()])
-    return ANONYMOUS
-
-
+# ------------------------------------------------------------------------------------------ records
 _owners: tuple[Mapping[bytes, bytes], dict[str, str]] = {}, {}
 
 
@@ -185,15 +148,6 @@ def decode_record(record: bytes) -> Record:
         return msgspec.json.decode(record, type=Record)
     except (msgspec.MsgspecError, ValueError):
         return Record()
-
-
-@lru_cache(MAX_TOKENS)
-def caller_from_record(name: str, record: bytes) -> Caller:
-    fields = decode_record(record)
-    permissions = 0
-    for permission in fields.rights:
-        permissions |= PERMISSIONS.get(permission, 0)  # ignore permissions added by later versions
-    return Caller(name, permissions, fields.prefixes or (b"",))
 
 
 def public_fields(name: str, record: bytes) -> dict[str, object]:

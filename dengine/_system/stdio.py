@@ -31,7 +31,7 @@ def hold() -> None:
 
     Call this before creating sockets, since their descriptors cannot be chosen.
     """
-    while (fd := os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)) < STANDARD:
+    while (fd := os.open(os.devnull, os.O_RDWR)) < STANDARD:
         pass
     os.close(fd)
 

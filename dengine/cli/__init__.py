@@ -3,11 +3,13 @@
 import signal
 import sys
 from importlib import import_module
+from importlib.util import find_spec
 from typing import Any
 
 import click
 
 from dengine import errors
+from dengine._model.without_core import unavailable
 from dengine.cli.arguments import Group
 from dengine.cli.credentials import add_credential_options
 from dengine.cli.output import print_error, status_of
@@ -18,7 +20,7 @@ MODULES = {
     "put": "kv", "get": "kv", "delete": "kv",
     "list": "listing", "watch": "watch", "status": "status", "config": "config",
     "check": "check", "repair": "repair", "recover": "recover", "rejoin": "rejoin", "log": "log",
-    "snapshot": "backup", "backup": "backup", "restore": "backup", "transfer": "transfer",
+    "snapshot": "snapshot", "backup": "backup", "restore": "backup", "transfer": "transfer",
     "member": "member", "run": "run", "lease": "lease", "upgrade": "upgrade", "token": "token",
     "certificates": "certificates",
 }  # fmt: skip
@@ -39,7 +41,10 @@ class Root(Group):
     def get_command(self, ctx: click.Context, name: str) -> click.Command | None:
         if name not in MODULES:
             return self.commands.get(name)
-        command: click.Command = getattr(import_module(f"dengine.cli.{MODULES[name]}"), name)
+        module = f"dengine.cli.{MODULES[name]}"
+        if find_spec(module) is None:
+            return missing_command(name)
+        command: click.Command = getattr(import_module(module), name)
         return add_credential_options(command)
 
     def invoke(self, ctx: click.Context) -> object:
@@ -65,9 +70,19 @@ class Root(Group):
             sys.exit(status_of(e))
 
 
+def missing_command(name: str) -> click.Command:
+    """Return a stand-in for a command that the pure Python wheel does not have."""
+    def refuse() -> None:
+        raise unavailable(f"`dengine {name}`")
+
+    return click.Command(name, callback=refuse, help="Not available: only clients are installed.",
+                         add_help_option=False, context_settings={
+                             "ignore_unknown_options": True, "allow_extra_args": True})
+
+
 def without_secrets(message: str) -> str:
     """Redact tokens. Messages quote arguments, and a token may be passed in the wrong place."""
-    from dengine._security.tokens import redacted  # loads the core
+    from dengine._security.tokens import redacted  # lazy, as it loads msgspec
 
     return redacted(message)
 

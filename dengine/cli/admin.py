@@ -16,11 +16,11 @@ from dengine import errors
 from dengine.cli.arguments import SECONDS
 from dengine.client._auth import load_credentials
 from dengine.client._connection import RAFT
-from dengine.client._retry import MAX_TIMEOUT_S
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 HEALTH = "http://127.0.0.1:10001,http://127.0.0.1:10002,http://127.0.0.1:10003"
+MAX_TIMEOUT_S = 1e6  # a socket's timeout overflows at 24 days on Windows
 # Raised when a request was sent but its response is incomplete. An unsent request raises URLError.
 INCOMPLETE = (ConnectionError, TimeoutError, BadStatusLine, IncompleteRead)
 # Paths that users tend to copy along with the address, e.g. from a load balancer's health check.

@@ -13,6 +13,7 @@ from click.core import ParameterSource
 
 from dengine import errors
 from dengine._model.names import ADMIN_TOKEN_FILE, CLOCK_FILE, SOCKET_FILE
+from dengine._model.without_core import require_core
 from dengine.client._auth import TOKEN, TOKEN_FILE
 
 directory_option = click.option(
@@ -24,6 +25,7 @@ directory_option = click.option(
 @contextmanager
 def attached(directory: str, instead_of: str = "") -> Iterator[Any]:
     """Open an existing store with shared=True. `instead_of` is an option that must not be given."""
+    require_core("--dir")
     from dengine.cli.directory import require_data_directory  # these load the core
     from dengine.store import open_store
 

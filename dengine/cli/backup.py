@@ -1,8 +1,7 @@
-"""`dengine snapshot`, `backup` and `restore`. A backup is a copy of a snapshot file."""
+"""`dengine backup` and `restore`. A backup is a copy of a snapshot file."""
 from __future__ import annotations
 
 import errno
-import json
 import os
 import re
 import shutil
@@ -10,7 +9,6 @@ import socket
 import sys
 import tempfile
 import time
-import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from typing import BinaryIO
@@ -37,8 +35,8 @@ from dengine.cli.attach import attached, directory_option
 from dengine.cli.directory import require_data_directory, signals_raise, writable
 from dengine.cli.output import print_error
 from dengine.cli.progress import Bar
+from dengine.cli.snapshot import request_snapshot
 
-HEALTH = "http://127.0.0.1:10001"
 CHUNK_BYTES = 1 << 20
 SNAPSHOT_POLL_S = 0.005  # poll interval while a snapshot is being written
 COPY = "restore.new"  # temporary copy of a backup read from standard input, in the new directory
@@ -46,35 +44,6 @@ NOT_A_SNAPSHOT = "the header is not that of a snapshot"  # must match the core's
 DECOMPRESSORS = {b"\x1f\x8b": "gunzip", b"BZh": "bunzip2", b"\xfd7zX": "unxz",
                  b"(\xb5/\xfd": "unzstd"}
 URL = re.compile(r"\w+://.*|(\[[^/]+\]|[^/:]*):[0-9]+(/.*)?")
-
-
-@click.command()
-@click.option("--health", envvar="DENGINE_HEALTH", default=HEALTH, show_default=True,
-              show_envvar=True, metavar="URL", help="Health endpoint of the node.")
-@click.option("--timeout", default=300.0, show_default=True, metavar="SECONDS", type=SECONDS,
-              help="Time to wait for the snapshot.")
-def snapshot(health: str, timeout: float) -> None:
-    """Make a running node write a snapshot now.
-
-    The snapshot stays in the node's data directory. Use `dengine backup` to save one to a file.
-    """
-    info = request_snapshot(health, timeout)
-    which = ""
-    if "revision" in info:  # a 0.2 node with access control omits it
-        which = f" of entry {info['snapshot']}, revision {info['revision']} or later"
-    click.echo(f"node {info['node_id']} has a snapshot{which}")
-
-
-def request_snapshot(health: str, timeout: float) -> dict[str, int]:
-    request = urllib.request.Request(f"{url_of(health)}/admin/snapshot", method="POST")
-    try:
-        with open_response(request, timeout) as response:
-            info: dict[str, int] = json.load(response)
-            return {**info, "node_id": int(info["node_id"])}
-    except errors.OutcomeUnknownError as error:
-        raise errors.UnavailableError(
-            f"{error.args[0].partition(';')[0]}; the node may still be writing its snapshot; "
-            "retry, with a longer --timeout if it was slow") from None
 
 
 @click.command()

@@ -19,8 +19,9 @@ if TYPE_CHECKING:
 
 PIPE_COLUMNS = 1_000_000
 LOST = 5  # exit status: the command succeeded, but its output could not be written
+BROKEN_PIPE = (errno.EPIPE, errno.EINVAL) if sys.platform == "win32" else (errno.EPIPE,)
 # Errors from writing to a file or pipe. They have no filename, unlike errors from opening a file.
-FAILED = (errno.EPIPE, errno.ENOSPC, errno.EIO, errno.EDQUOT, errno.EFBIG, errno.EBADF)
+FAILED = (*BROKEN_PIPE, errno.ENOSPC, errno.EIO, errno.EDQUOT, errno.EFBIG, errno.EBADF)
 
 
 def standard_output() -> BinaryIO:
@@ -59,6 +60,6 @@ def status_of(error: OSError) -> int:
         devnull = os.open(os.devnull, os.O_WRONLY)
         os.dup2(devnull, sys.stdout.fileno())
         os.close(devnull)
-    if error.errno != errno.EPIPE:
+    if error.errno not in BROKEN_PIPE:
         print_error(f"the command succeeded, but its output could not be written: {error.strerror}")
     return LOST

@@ -2,20 +2,18 @@
 from __future__ import annotations
 
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from dengine import errors
+from dengine._model.types import Event
 from dengine.cli.arguments import TextCommand, bytes_of, ignored_prefix_option
 from dengine.cli.kv import client_options
 from dengine.cli.listing import escape
 from dengine.cli.output import standard_output
 from dengine.client import Client, Watch
 from dengine.client._commands.ranges import bounds
-
-if TYPE_CHECKING:
-    from dengine._core.base.interfaces import Event
 
 
 @click.command(cls=TextCommand)

@@ -8,6 +8,7 @@
     _endpoint.py            URLs, DNS and connection pools
     _connection.py          non-blocking HTTP; _tls.py and _auth.py add TLS and credentials
     _wait.py                how a thread waits for sockets; _async_wait.py, how a task does
+    _poller.py              waits for a task whose event loop cannot, as on Windows
 """
 from dengine._model.types import Consistency, Page
 from dengine._recipes.interfaces import Watch

@@ -11,7 +11,16 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 
 from dengine._model.arguments import Duration, check_watch
 from dengine._model.outcomes import Operations, Outcome
-from dengine._model.types import MAX_PAGE_ITEMS, Bytes, Consistency, Item, Page, public
+from dengine._model.types import (
+    MAX_PAGE_ITEMS,
+    Bytes,
+    Consistency,
+    Entry,
+    Event,
+    Item,
+    Page,
+    public,
+)
 from dengine._recipes import many, transact
 from dengine._recipes.async_leases import AsyncLease, AsyncRenewer
 from dengine._recipes.async_locks import AsyncLock, lead
@@ -37,7 +46,6 @@ from dengine.errors import Error, OverloadedError
 from dengine.typed import AsyncValueMethods
 
 if TYPE_CHECKING:
-    from dengine._core.base.interfaces import Entry, Event
     from dengine._machines.base import Machine
 
 LIMITS_CACHE_S = 60.0  # how long the nodes' size limits are cached

@@ -4,7 +4,9 @@ from __future__ import annotations
 import asyncio
 import selectors
 from collections.abc import Collection
+from functools import partial
 
+from dengine.client._poller import polled
 from dengine.client._short_path import WAIT_S
 from dengine.client._wait import is_readable
 
@@ -23,11 +25,17 @@ async def ready(readers: Collection[int], writers: Collection[int], seconds: flo
     future: asyncio.Future[bool] = loop.create_future()
     timer = loop.call_later(min(seconds, MAX_TIMER_S), _set_result, future, False)
     try:
-        for fd in readers:
-            loop.add_reader(fd, _set_result, future, True)
-        for fd in writers:
-            loop.add_writer(fd, _set_result, future, True)
-        return await future
+        try:
+            for fd in readers:
+                loop.add_reader(fd, _set_result, future, True)
+        except NotImplementedError:  # the default loop on Windows
+            watched, readers, writers = (readers, writers), (), ()
+        else:
+            for fd in writers:
+                loop.add_writer(fd, _set_result, future, True)
+            return await future
+        with polled(*watched, partial(loop.call_soon_threadsafe, _set_result, future, True)):
+            return await future
     finally:
         timer.cancel()
         for fd in writers:
@@ -76,7 +84,12 @@ class Responses:
             selector = selectors.DefaultSelector()
         except OSError:  # too many open files
             return None
-        self.loop.add_reader(selector.fileno(), self.on_readable, selector)
+        try:
+            self.loop.add_reader(selector.fileno(), self.on_readable, selector)
+        except NotImplementedError:
+            selector.close()
+            self.can_share = False
+            return None
         self.expire([])
         self.selector = selector
         return selector

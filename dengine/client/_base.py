@@ -9,15 +9,16 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from dengine import errors
 from dengine._model.arguments import check_timeout
-from dengine._model.types import Bytes, Consistency
+from dengine._model.types import Bytes, Consistency, Event
 from dengine._recipes.blocking import resolve
 from dengine._recipes.locks import QueuePosition, key_ahead
 from dengine._recipes.mirrors import State
 from dengine._recipes.transact import KeyValue
+from dengine._system.fork_hooks import call_after_fork
 from dengine.client import _tracing
 from dengine.client._auth import File, load_credentials
 from dengine.client._commands import kv, leases, ranges
@@ -27,9 +28,6 @@ from dengine.client._connection import ResponseStream
 from dengine.client._endpoint import Endpoint, split_endpoints
 from dengine.client._retry import Latency, RetryLoop, Steps
 from dengine.client._short_path import FirstAttempt
-
-if TYPE_CHECKING:
-    from dengine._core.base.interfaces import Event
 
 T = TypeVar("T")
 
@@ -157,4 +155,4 @@ def _after_fork() -> None:
         client._after_fork()
 
 
-os.register_at_fork(after_in_child=_after_fork)
+call_after_fork(_after_fork)

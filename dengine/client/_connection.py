@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import os
 import socket
+import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from errno import ENOTCONN
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import httptools
@@ -26,6 +28,9 @@ MAX_IDLE_S = 10.0  # maximum idle time before reuse; nodes close connections aft
 # The kernel stops retransmitting unacknowledged data after this time, even if the socket was closed
 # or this process is paused.
 UNACKNOWLEDGED_MS = 10_000
+TCP_MAXRT, TCP_RXT_CONNDROPTIME = 5, 0x80  # the options on Windows and macOS, in seconds
+# A struct linger that is on, with a time of 0. Its fields are shorts on Windows, and else ints.
+NO_LINGER = b"".join(n.to_bytes(2 if sys.platform == "win32" else 4, sys.byteorder) for n in (1, 0))
 RAFT = b"not a dengine peer"  # a node's reply to HTTP on its Raft port
 
 # The exceptions that decoding a malformed response can raise.
@@ -187,11 +192,26 @@ class Connection:
         now = time.monotonic()
         if now > self.attempts.latest and (not self.sent or self.attempts.count > 1):
             raise TransportError("the retry could not be sent in time")
-        count = self.sock.send(memoryview(self.request)[self.sent:])
+        try:
+            count = self.sock.send(memoryview(self.request)[self.sent:])
+        except OSError as error:
+            if not self.sent and (isinstance(error, ConnectionError) or error.errno == ENOTCONN):
+                self.check_connecting(error)
+            raise
         if not self.sent:
             self.attempts.begin(now)
         self.sent += count
         self.last_activity = now
+
+    def check_connecting(self, error: OSError) -> None:
+        """Raise what `send` raises on Linux while a socket connects, or after that has failed.
+
+        Windows and macOS only report that it is not connected.
+        """
+        if code := self.sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+            raise OSError(code, describe(code)) from None
+        if error.errno == ENOTCONN:
+            raise BlockingIOError from None
 
     def receive(self, broken: OSError | None) -> None:
         while not (self.complete or self.is_streaming) and self.read(broken):
@@ -249,7 +269,7 @@ class Connection:
         """Reset the connection, so that the kernel discards whatever it has not delivered."""
         if self.process == os.getpid():  # after a fork, the parent still uses the socket
             with suppress(OSError):
-                self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
+                self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, NO_LINGER)
         self.sock.close()
         self.clear()
 
@@ -262,8 +282,11 @@ class Connection:
 
 def connect_tcp(sock: socket.socket, address: tuple[Any, ...]) -> None:
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    with suppress(OSError, AttributeError):  # not every system has it
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS)
+    with suppress(OSError):  # not every kernel has it
+        if hasattr(socket, "TCP_USER_TIMEOUT"):
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS)
+        elif option := {"win32": TCP_MAXRT, "darwin": TCP_RXT_CONNDROPTIME}.get(sys.platform):
+            sock.setsockopt(socket.IPPROTO_TCP, option, UNACKNOWLEDGED_MS // 1000)
     with suppress(BlockingIOError):  # in progress
         sock.connect(address)
 
@@ -312,7 +335,8 @@ class ResponseStream:
     def wake(self) -> None:
         """Shut the socket down to wake another thread that is waiting on it."""
         if self.connection is not None:
-            self.connection.sock.shutdown(socket.SHUT_RDWR)
+            with suppress(OSError):  # it is no longer connected
+                self.connection.sock.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
         connection, self.connection = self.connection, None
@@ -373,6 +397,15 @@ def addresses_of(host: str, port: int, flags: int = 0) -> list[tuple[int, tuple[
     name = host.encode()  # passing a str would import the idna codec
     found = socket.getaddrinfo(name, port, type=socket.SOCK_STREAM, flags=flags)
     return list(dict.fromkeys((int(family), address) for family, _, _, _, address in found))
+
+
+def describe(code: int) -> str:
+    """Return the message for a socket's error code."""
+    if sys.platform == "win32":  # os.strerror does not know those of Winsock
+        from ctypes import FormatError
+
+        return FormatError(code).rstrip(".")
+    return os.strerror(code)
 
 
 def reason(error: Exception) -> str:

@@ -295,7 +295,8 @@ class RetryLoop(Generic[T]):
         """Return the error to raise when no node gave a final response."""
         for address, connection in self.in_flight.values():
             address.failed = self.deadline
-            self.reasons[address] = "no response"
+            if connection.sent or address not in self.reasons:  # a refusal takes 2 s on Windows
+                self.reasons[address] = "no response"
             self.unknown |= self.write and connection.fully_sent
         for endpoint, _ in self.lookups.values():
             self.reasons[endpoint] = f"timed out resolving {endpoint.host}"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any, TypeVar, overload
@@ -12,7 +11,16 @@ from typing import TYPE_CHECKING, Any, TypeVar, overload
 from dengine._model import compat
 from dengine._model.arguments import Duration, check_watch
 from dengine._model.outcomes import Operations, Outcome
-from dengine._model.types import MAX_PAGE_ITEMS, Bytes, Consistency, Item, Page, public
+from dengine._model.types import (
+    MAX_PAGE_ITEMS,
+    Bytes,
+    Consistency,
+    Entry,
+    Event,
+    Item,
+    Page,
+    public,
+)
 from dengine._recipes import many, transact
 from dengine._recipes.blocking import run_blocking
 from dengine._recipes.interfaces import Batch, MachineProxy, RangeIterator, Watch
@@ -36,7 +44,6 @@ from dengine.client._wait import is_readable, wait
 from dengine.typed import ValueMethods
 
 if TYPE_CHECKING:
-    from dengine._core.base.interfaces import Entry, Event
     from dengine._machines.base import Machine
 
 T = TypeVar("T")
@@ -433,5 +440,4 @@ class ClientWatch(BaseClientWatch, Watch):
             self._state.close()
             self._lock.release()
         elif (stream := self._state.stream) is not None:
-            with suppress(OSError):
-                stream.wake()
+            stream.wake()

@@ -101,5 +101,8 @@ class TlsSocket:
     def shutdown(self, how: int) -> None:
         self.sock.shutdown(how)
 
+    def getsockopt(self, level: int, option: int) -> int:
+        return self.sock.getsockopt(level, option)
+
     def setsockopt(self, level: int, option: int, value: bytes) -> None:
         self.sock.setsockopt(level, option, value)

@@ -6,9 +6,11 @@ Both are looked up on every call, since gevent may replace them at any time.
 from __future__ import annotations
 
 import select
+import time
 from collections.abc import Collection
 
 MAX_WAIT_S = 1e3  # longest single wait
+SELECT_S = 0.25  # longest call of select, which Ctrl-C does not interrupt on Windows
 HAS_POLL = hasattr(select, "poll")
 
 
@@ -30,8 +32,11 @@ def wait(readers: Collection[int], writers: Collection[int], seconds: float) -> 
             poll.register(fd, select.POLLIN | (select.POLLOUT if fd in writers else 0))
         return [fd for fd, _ in poll.poll(seconds * 1000)]
     if not readers:  # an error for select on Windows
-        import threading
-
-        threading.Event().wait(seconds)
+        time.sleep(seconds)
         return []
-    return list({fd for ready in select.select(readers, writers, writers, seconds) for fd in ready})
+    end = time.monotonic() + seconds
+    while True:
+        # Windows reports a failed connect as an exceptional condition, and not as writable.
+        found = select.select(readers, writers, writers, min(seconds, SELECT_S))
+        if any(found) or (seconds := end - time.monotonic()) <= 0:
+            return list({fd for ready in found for fd in ready})

@@ -3,15 +3,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar
 
 from dengine._model.arguments import Duration, check_key_list
 from dengine._model.codecs import CodecName, codec_of
-from dengine._model.types import public
+from dengine._model.types import Event, public
 from dengine._recipes.locks import WAITERS
-
-if TYPE_CHECKING:
-    from dengine._core.base.interfaces import Event
 
 T = TypeVar("T")
 NO_DEFAULT: Any = object()

@@ -4,7 +4,6 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from dengine import errors
-from dengine._core.store import txn_builder
 from dengine._recipes import locks
 from tests.support.cluster import eventually
 
@@ -129,7 +128,6 @@ def test_nested_lock_names_are_independent(db):
 
 
 def test_limits_of_lock_name_and_ttl(db):
-    assert txn_builder.WAITERS == locks.WAITERS
     with db.lock(b"\xff" * locks.MAX_NAME_BYTES) as lock:
         db.put("k" * 1000, "v", fence=lock)
     for name in ("", "n" * (locks.MAX_NAME_BYTES + 1), "a/lock@b"):

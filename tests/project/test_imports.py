@@ -27,6 +27,7 @@ def core(modules: set[str]) -> set[str]:
 
 @pytest.mark.parametrize("code", [
     "import dengine; dir(dengine); dengine.errors.Error; dengine.__version__",
+    "from dengine import Change, Entry, Event",
     "from dengine.client import Client; Client('localhost:1').close()",
     "from dengine.cli import root; root.get_command(None, 'put')",
 ])
@@ -34,12 +35,6 @@ def test_client_does_not_load_the_engine(code: str) -> None:
     modules = loaded(code)
     assert not core(modules)
     assert not modules & HEAVY
-
-
-def test_entry_loads_only_the_interfaces_module() -> None:
-    assert core(loaded("import dengine; dengine.Entry")) == {
-        "dengine._core", "dengine._core.base", "dengine._core.base.interfaces",
-        "dengine._core.base.cython_runtime"}
 
 
 def test_public_names_are_loaded_on_demand() -> None:

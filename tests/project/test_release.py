@@ -8,11 +8,13 @@ from pathlib import Path
 import pytest
 
 from tests import release
+from tests.pure.wheel import TAG
 
 PACKED = {"CHANGELOG.md": "## 1.2.3\n\n## 1.2.2\n", "dengine/version.py": "VERSION = '1.2.3'",
           "dengine/core.pyx": ""}
 OTHERS = {".gitignore": "dist\nbuild\n*.key", "build/site/index.html": "", "dengine/n1.key": ""}
 WHEEL = "dist/dengine-1.2.3-cp311-cp311-manylinux_2_34_x86_64.whl"
+PURE_WHEEL = f"dist/dengine-1.2.3-{TAG}.whl"
 INSTALLED = ["dengine/core.cpython-311-x86_64-linux-gnu.so", "dengine/version.py",
              "dengine-1.2.3.dist-info/licenses/LICENSE"]
 
@@ -23,14 +25,16 @@ def commit(root: Path) -> None:
                 "--no-gpg-sign", "--message=test")
 
 
-def pack(root: Path, sources: list[str], installed: list[str]) -> None:
+def pack(root: Path, sources: list[str], installed: list[str],
+         pure: list[str] = INSTALLED[1:]) -> None:
     (root / "dist").mkdir()
     with tarfile.open(root / "dist/dengine-1.2.3.tar.gz", "w:gz") as sdist:
         for name in sources:
             sdist.add(root / name, f"dengine-1.2.3/{name}")
-    with zipfile.ZipFile(root / WHEEL, "w") as wheel:
-        for name in installed:
-            wheel.writestr(name, "")
+    for file, names in ((WHEEL, installed), (PURE_WHEEL, pure)):
+        with zipfile.ZipFile(root / file, "w") as wheel:
+            for name in names:
+                wheel.writestr(name, "")
 
 
 @pytest.fixture
@@ -49,7 +53,7 @@ def test_valid_release_gets_checksums(root: Path) -> None:
         assert not [*release.faults_of_sources(root), *release.faults_of_packages(root)]
         release.seal(root)
         output = subprocess.check_output(["sha256sum", "--check", release.SUMS], cwd=root / "dist")
-        assert output.count(b": OK") == 3
+        assert output.count(b": OK") == 4
 
 
 @pytest.mark.parametrize("text", ["", "## 1.2.2", "## 1.2.3, not released", "## 1.3.0\n## 1.2.3"])
@@ -83,6 +87,14 @@ def test_packages_must_match_the_commit(root: Path) -> None:
     assert "1.2.2.tar.gz is no package of this release" in old
     assert ".tar.gz holds dengine/n1.key" in stray
     assert ".whl lacks dengine/core.so" in missing
+
+
+def test_pure_wheel_is_required_and_has_no_core(root: Path) -> None:
+    pack(root, [*PACKED], INSTALLED, INSTALLED)
+    [fault] = release.faults_of_packages(root)
+    assert f"{TAG}.whl holds dengine/core.so" in fault
+    (root / PURE_WHEEL).unlink()
+    assert "run make wheels" in next(release.faults_of_packages(root))
 
 
 @pytest.mark.parametrize("incompatible",

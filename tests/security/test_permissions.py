@@ -13,14 +13,8 @@ from click.testing import CliRunner
 
 from dengine import Client, Engine
 from dengine._core.calls import tokens
-from dengine._security.tokens import (
-    decode_record,
-    find_caller,
-    hashed,
-    new_record,
-    new_token,
-    redacted,
-)
+from dengine._security.callers import find_caller
+from dengine._security.tokens import decode_record, hashed, new_record, new_token, redacted
 from dengine._server.http.handler import Request
 from dengine._server.http.tokens import Tokens
 from dengine.cli import root

@@ -16,7 +16,8 @@ from click.testing import CliRunner
 from dengine import Client, Engine, errors
 from dengine._core.calls import tokens
 from dengine._core.http.access import Permission, prefix_end
-from dengine._security.tokens import ANONYMOUS, find_caller, new_record, new_token, token_error
+from dengine._security.callers import ANONYMOUS, find_caller
+from dengine._security.tokens import new_record, new_token, token_error
 from dengine.cli import root
 from dengine.errors import RequestError
 from tests.support.cluster import Answer, Cluster, eventually, request

@@ -15,14 +15,8 @@ from typing import TYPE_CHECKING, Any
 from dengine._core.http.access import Caller, Guard, Permission, prefix_end, quoted
 from dengine._core.http.response import Problem
 from dengine._model.outcomes import OUTCOMES, failure
-from dengine._security.tokens import (
-    OPERATOR,
-    OPERATOR_NAME,
-    find_caller,
-    hashed,
-    parse_authorization,
-    token_error,
-)
+from dengine._security.callers import OPERATOR, find_caller, parse_authorization
+from dengine._security.tokens import OPERATOR_NAME, hashed, token_error
 from dengine._server.http.handler import (
     Handler,
     Request,

@@ -4,7 +4,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar
 from urllib.parse import quote
 
 from dengine import errors
@@ -18,12 +18,9 @@ from dengine._model.arguments import (
     seconds,
 )
 from dengine._model.outcomes import conflict, fence_error
-from dengine._model.types import Bytes, Consistency
+from dengine._model.types import Bytes, Consistency, Entry
 from dengine.client._connection import Response
 from dengine.client._response import NOT_FROM_NODE, revision_in
-
-if TYPE_CHECKING:
-    from dengine._core.base.interfaces import Entry
 
 T = TypeVar("T")
 ESCAPES = [quote(bytes([byte]), safe="") for byte in range(256)]  # faster than quote on each key
@@ -88,8 +85,6 @@ def get(key: Bytes, default: T, consistency: Consistency | None) -> Request[byte
 
 def entry(key: Bytes, consistency: Consistency | None) -> Request[Entry | None]:
     def found(response: Response) -> Entry | None:
-        from dengine._core.base.interfaces import Entry  # lazy, as it loads the core
-
         return None if response.status == 404 else Entry(
             response.body, revision_in(response.headers[b"etag"]),
             int(response.headers[b"dengine-revision"]))

@@ -14,7 +14,7 @@ from urllib.parse import quote
 
 from dengine._model.arguments import Duration, as_bytes, check_delete_limit, check_fence, seconds
 from dengine._model.outcomes import Operations, Outcome, conflict, fence_error
-from dengine._model.types import Bytes
+from dengine._model.types import Bytes, Entry
 from dengine._recipes.locks import WAITERS
 from dengine.client._commands.kv import Request, idempotency_header
 from dengine.client._commands.ranges import bytes_in
@@ -112,8 +112,6 @@ def operation_result(name: str, fields: Any, data: Any, revision: int) -> Any:
         value = bytes_in(data, "value")
         if name == "get":
             return value
-        from dengine._core.base.interfaces import Entry  # lazy, as it loads the core
-
         return Entry(value, data["revision"], revision)
     if name in ("items", "keys"):
         return [(bytes_in(each, "key"), bytes_in(each, "value")) if name == "items"

@@ -5,12 +5,12 @@ import json
 import os
 import time
 from collections import deque
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import quote
 
 from dengine import errors
 from dengine._model.arguments import as_bytes
-from dengine._model.types import Bytes
+from dengine._model.types import Bytes, Change, Event
 from dengine.client._commands.kv import Request
 from dengine.client._commands.ranges import bytes_in
 from dengine.client._connection import (
@@ -20,9 +20,6 @@ from dengine.client._connection import (
     TransportError,
     WrongPort,
 )
-
-if TYPE_CHECKING:
-    from dengine._core.base.interfaces import Event
 
 FIRST_BACKOFF_S = 0.05  # first backoff after a stream without progress; doubles each time
 MAX_BACKOFF_S = 1.0
@@ -184,8 +181,6 @@ def _stream(response: Response) -> ResponseStream:
 
 
 def _event(revision: int, changes: list[Any]) -> Event:
-    from dengine._core.base.interfaces import Change, Event  # lazy, as it loads the core
-
     return Event(revision, tuple(
         Change(_bytes(item, "key") or b"", _bytes(item, "value"), revision,
                _bytes(item, "previous")) for item in changes))

@@ -1,0 +1,62 @@
+"""Authentication: finds the caller of a request from its token or its client certificate."""
+from __future__ import annotations
+
+import hmac
+from base64 import b64decode
+from collections.abc import Mapping
+from functools import lru_cache
+
+from dengine._core.http.access import Caller, Permission
+from dengine._security.tokens import (
+    MAX_TOKENS,
+    OPERATOR_NAME,
+    PERMISSIONS,
+    decode_record,
+    hashed,
+    owners,
+)
+
+ANONYMOUS = Caller("", 0, ())
+OPERATOR = Caller(OPERATOR_NAME, Permission.ADMIN, (b"",))
+
+
+def parse_authorization(authorization: bytes) -> str:
+    """Extract the token from an Authorization header. Accepts `Bearer TOKEN`, `Basic` with either
+    NAME:SECRET or the whole token as the password, and the bare token that etcd clients send."""
+    text = authorization.decode("latin-1").strip()
+    scheme, _, rest = text.partition(" ")
+    if scheme.lower() == "bearer":
+        return rest.strip()
+    if scheme.lower() != "basic":
+        return text
+    try:
+        name, _, secret = b64decode(rest.strip(), validate=True).decode().partition(":")
+    except ValueError:
+        return ""
+    return secret if "." in secret else f"{name}.{secret}"
+
+
+def find_caller(records: Mapping[bytes, bytes], authorization: bytes | None,
+                certificate: tuple[str, ...]) -> Caller:
+    """Return the caller, or ANONYMOUS if unknown. A token takes precedence over a certificate."""
+    if authorization is not None:
+        token = parse_authorization(authorization)
+        name = token.partition(".")[0]
+        found = records.get(name.encode())
+        if found is None or not hmac.compare_digest(decode_record(found).hash, hashed(token)):
+            return ANONYMOUS
+        return caller_from_record(name, found)
+    for each in certificate:
+        if (owner := owners(records).get(each)) is not None:
+            return caller_from_record(owner, records[owner.encode()])
+    return ANONYMOUS
+
+
+@lru_cache(MAX_TOKENS)
+def caller_from_record(name: str, record: bytes) -> Caller:
+    fields = decode_record(record)
+    permissions = 0
+    for permission in fields.rights:
+        if permission in PERMISSIONS:  # ignore those added by later versions
+            permissions |= Permission[permission.upper()]
+    return Caller(name, permissions, fields.prefixes or (b"",))

@@ -1,0 +1,42 @@
+"""`dengine snapshot`: makes a running node write a snapshot."""
+from __future__ import annotations
+
+import json
+import urllib.request
+
+import click
+
+from dengine import errors
+from dengine.cli.admin import open_response, url_of
+from dengine.cli.arguments import SECONDS
+
+HEALTH = "http://127.0.0.1:10001"
+
+
+@click.command()
+@click.option("--health", envvar="DENGINE_HEALTH", default=HEALTH, show_default=True,
+              show_envvar=True, metavar="URL", help="Health endpoint of the node.")
+@click.option("--timeout", default=300.0, show_default=True, metavar="SECONDS", type=SECONDS,
+              help="Time to wait for the snapshot.")
+def snapshot(health: str, timeout: float) -> None:
+    """Make a running node write a snapshot now.
+
+    The snapshot stays in the node's data directory. Use `dengine backup` to save one to a file.
+    """
+    info = request_snapshot(health, timeout)
+    which = ""
+    if "revision" in info:  # a 0.2 node with access control omits it
+        which = f" of entry {info['snapshot']}, revision {info['revision']} or later"
+    click.echo(f"node {info['node_id']} has a snapshot{which}")
+
+
+def request_snapshot(health: str, timeout: float) -> dict[str, int]:
+    request = urllib.request.Request(f"{url_of(health)}/admin/snapshot", method="POST")
+    try:
+        with open_response(request, timeout) as response:
+            info: dict[str, int] = json.load(response)
+            return {**info, "node_id": int(info["node_id"])}
+    except errors.OutcomeUnknownError as error:
+        raise errors.UnavailableError(
+            f"{error.args[0].partition(';')[0]}; the node may still be writing its snapshot; "
+            "retry, with a longer --timeout if it was slow") from None

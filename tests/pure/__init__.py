@@ -1,0 +1,1 @@
+"""The pure Python wheel: how it is built, and its tests."""
