@@ -22,17 +22,21 @@ BUILT := .venv/built-$(DENGINE_BUILD)
 BUILT_TESTS := $(BUILT)-tests
 
 # Installs the checkout as a path, since type checkers cannot follow an import hook. It compiles
-# nothing: $(BUILT) does that, and shows its progress.
-INSTALL := DENGINE_MODULES= $(PIP) --no-build-isolation --config-settings editable_mode=compat \
-           --editable
+# nothing: $(BUILT) does that, and shows its progress. The second, slower command is for
+# dependencies that have no wheel, as on a new Python, and need build tools of their own.
+EDITABLE := DENGINE_MODULES= $(PIP) --config-settings editable_mode=compat --editable
+install = $(EDITABLE) '$(1)' --no-build-isolation --only-binary :all: 2>/dev/null || \
+          $(EDITABLE) '$(1)'
+TOOL_EXTRAS := test,lint,wheel
 PYTEST := $(RUN) -m pytest --numprocesses 3 --dist worksteal
 
 export DENGINE_BUILD
 
 .DELETE_ON_ERROR:
 .PHONY: help install runnable start-cluster start-node1 start-node2 start-node3 start-nginx test \
-        test-long sim mutants chaos torture life spec sanitize guard fuzz histories released lint \
-        bench bench-quick bench-peers wheel pure-wheel wheels image docs site release clean
+        test-long test-portable cross sim mutants chaos torture life spec sanitize guard fuzz \
+        histories released lint bench bench-quick bench-peers wheel pure-wheel wheels image docs \
+        site release clean
 
 help: ## show this list
 	@echo "make ..."
@@ -56,6 +60,14 @@ test: $(BUILT_TESTS) $(INSTALLED) ## run the tests, except the long ones: TESTS=
 
 test-long: $(BUILT_TESTS) $(INSTALLED) ## run the tests that take several seconds each: TESTS=
 	$(PYTEST) -m long $(TESTS)
+
+PORTABLE := tests/contract tests/store/test_store.py::test_kill_at_any_moment_loses_nothing_acknowledged
+CRASHES := tests/store/test_store.py tests/engine/test_processes.py tests/node/test_cluster.py tests/torture
+test-portable: $(BUILT_TESTS) $(INSTALLED) ## run the contract and crash tests on the backend for macOS: SHORT=1
+	DENGINE_PORTABLE=1 $(PYTEST) $(if $(SHORT),$(PORTABLE) -k "not nginx and not secure",tests/contract $(CRASHES))
+
+cross: $(BUILT) .venv/cross ## compile and link the core for macOS and musl: SHORT=1
+	$(RUN) -m tests.cross $(if $(SHORT),--short)
 
 # Campaigns append to tests/evidence. FROM= sets the first seed; SEED= repeats a single run.
 chaos: $(BUILT_TESTS) $(INSTALLED) ## inject faults into real nodes, as root: MINUTES= RUNS= FROM= SEED=
@@ -200,7 +212,7 @@ $(BUILT_TESTS): $(CORE) $(SIM) setup.py $(TOOLS)
 	@touch $@ $(BUILT)
 
 $(RUNNABLE): pyproject.toml setup.py $(TOOLS)
-	$(INSTALL) .
+	$(call install,.)
 	@touch $@
 
 # pip uses one core, so it runs while the modules compile.
@@ -209,9 +221,9 @@ runnable:
 		$(BUILT) $(RUNNABLE)
 
 $(INSTALLED): pyproject.toml setup.py $(TOOLS) | $(if $(filter test test-long,$(MAKECMDGOALS)),$(BUILT_TESTS),$(BUILT))
-	$(INSTALL) '.[test,lint,wheel]'
+	$(call install,.[$(TOOL_EXTRAS)])
 	@touch $@ $(RUNNABLE)
 
-.venv/bench .venv/release .venv/site .venv/spec: .venv/%: $(INSTALLED)
-	$(INSTALL) '.[$*]'
+.venv/bench .venv/cross .venv/release .venv/site .venv/spec: .venv/%: $(INSTALLED)
+	$(call install,.[$*])
 	@touch $@

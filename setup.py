@@ -37,12 +37,14 @@ gc.set_threshold(200_000)       # Cython creates little garbage; this saves a fi
 # its time. We use none.
 Scope.find_shared_usages_of_type = lambda *_: False
 # With Python 3.14's default start method, each Cython worker would run this file again.
-multiprocessing.set_start_method("fork", force=True)
+if hasattr(os, "fork"):
+    multiprocessing.set_start_method("fork", force=True)
 
+LINUX = sys.platform == "linux"
 FLAVOUR = os.environ.get("DENGINE_BUILD", "release")
 DEBUG = FLAVOUR == "debug"
 COMPILE = {
-    "release": ["-O2", "-g0", "-fno-plt"],
+    "release": ["-O2", "-g0", *(["-fno-plt"] if LINUX else [])],
     "debug": ["-Og", "-g1"],
     "faults": ["-Og", "-g0"],
     "asan": ["-O0", "-g1", "-fno-omit-frame-pointer", "-fsanitize=address,undefined",
@@ -58,11 +60,12 @@ OPTIMISED_TESTS = {"sanitize", "work.pyx"}      # compiled like the core; `make 
 HOT = {"node/driver", "node/requests", "disk/log", "raft/raft", "store/machine", "store/results",
        "store/writes", "store/kv", "store/command", "calls/store", "calls/engine",
        "calls/future"}
-INLINE = ["--param=max-inline-insns-auto=120", "--param=max-inline-insns-single=200"]
+INLINE = ["--param=max-inline-insns-auto=120",
+          "--param=max-inline-insns-single=200"] if LINUX else []
 # These do little work per request, or spend it in the interpreter and other modules. -O1 compiles
 # them in 60 % of the time; `make guard` shows what that costs.
 COLD = set("""
-    base/kernel calls/history calls/leases calls/machines calls/tokens calls/watch
+    base/kernel base/linux calls/history calls/leases calls/machines calls/tokens calls/watch
     disk/budget disk/hard_state disk/preallocation disk/recovery http/access http/body http/headers
     inspect/reader node/change node/cluster_version node/control node/membership node/open
     node/renewals node/restore node/snapshots node/status raft/members snapshot/checkpoint
@@ -71,13 +74,14 @@ COLD = set("""
 # Cython's support code is compiled once, into this module, instead of into every module.
 RUNTIME = "dengine._core.base.cython_runtime"
 HTTP2 = Path("dengine/_core/http/http2.pyx")    # optional: it needs the headers of libnghttp2
+LINUX_ONLY = Path("dengine/_core/base/linux.pyx")
 if FLAVOUR not in COMPILE:
     sys.exit(f"DENGINE_BUILD = {FLAVOUR!r}: unknown; use one of {', '.join(COMPILE)}")
 TESTS = {"0": "", "1": "*/*"}.get(chosen := os.environ.get("DENGINE_TESTS", "0"), chosen).split()
 MODULES = os.environ.get("DENGINE_MODULES", "*/*").split()
 BUILD = Path("build", FLAVOUR)
 TRANSLATED = Path("build", "c-debug" if DEBUG else "c")
-JOBS = len(os.sched_getaffinity(0))
+JOBS = len(os.sched_getaffinity(0)) if LINUX else os.cpu_count() or 1
 
 DIRECTIVES = {
     "language_level": 3,
@@ -105,6 +109,8 @@ TO_INSTALL = """Install a compiler and the Python headers, as root:
   Fedora, RHEL:    dnf install gcc python3-devel
   Alpine:          apk add gcc musl-dev linux-headers python3-dev
 Or build a wheel on another machine with `make wheel`; installing it needs no compiler."""
+if sys.platform == "darwin":
+    TO_INSTALL = "Install a compiler with `xcode-select --install`."
 
 
 def options(source: Path) -> list[str]:
@@ -139,6 +145,8 @@ def extensions() -> list[Extension]:
     sources = named("dengine/_core", MODULES) + named("tests", TESTS)
     if HTTP2 in sources and not has_nghttp2():
         sources.remove(HTTP2)
+    if LINUX_ONLY in sources and not LINUX:
+        sources.remove(LINUX_ONLY)
     if sources:
         sources.append(Path(RUNTIME.replace(".", os.sep) + ".c"))       # Cython generates it
     return [
@@ -161,9 +169,9 @@ def require_compiler() -> None:
     """Exit at once with a clear message if this machine cannot compile extensions."""
     include = {sysconfig.get_path(name) for name in ("include", "platinclude")}
     command = compiler()
-    program = "#include <Python.h>\n#ifdef __aarch64__\n#include <asm/hwcap.h>\n#endif\n"
-    if sys.platform != "linux":
-        missing = f"dengine runs on Linux, and this is {sys.platform}"
+    program = "#include <Python.h>\n#ifdef __linux__\n#include <linux/fs.h>\n#endif\n"
+    if sys.platform not in ("linux", "darwin"):
+        missing = f"a node runs on Linux and macOS, and this is {sys.platform}"
     elif shutil.which(command[0]) is None:
         missing = f"there is no C compiler: {command[0]} was not found"
     elif not any(Path(path, "Python.h").exists() for path in include):

@@ -16,6 +16,7 @@ nav:
       - Contents: manual.md
       - Start:
           - install.md
+          - platforms.md
           - tutorial.md
           - Examples: examples/index.md
       - guarantees.md

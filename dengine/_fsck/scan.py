@@ -14,7 +14,8 @@ from dengine._core.inspect.reader import Reader
 from dengine._fsck.findings import SEGMENT_NAME, SNAPSHOT_NAME, Severity
 from dengine._fsck.verify import Verification
 from dengine._model.names import ADMIN_TOKEN_FILE, CLOCK_FILE, LOG_FILE, SOCKET_FILE, START_FILE
-from dengine._system.dirlock import flock_holder
+from dengine._system.backend import PORTABLE
+from dengine._system.dirlock import flock_holder, probe_holder
 
 MAX_ATTEMPTS = 10  # a running node may compact files away during a scan
 
@@ -82,14 +83,15 @@ def check_file_type(found: Verification, name: str, is_expected: Callable[[int],
 
 
 def lock_holder(path: str) -> int:
-    """Return the pid of the process that has locked the directory, or 0. Takes no lock itself."""
+    """Return the pid of the process that has locked the directory, or 0."""
     try:
         fd = os.open(os.path.join(path, "lock"), os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
         try:
             lock, written = os.fstat(fd), os.pread(fd, 32, 0).decode(errors="replace").strip()
+            return (probe_holder(fd, written) if PORTABLE else
+                    flock_holder((lock.st_dev, lock.st_ino), written))
         finally:
             os.close(fd)
-        return flock_holder((lock.st_dev, lock.st_ino), written)
     except OSError:
         return 0
 

@@ -35,6 +35,7 @@ from dengine._core.node.open import last_intact_index, open_driver
 from dengine._core.node.status import HIGHEST_LEVEL
 from dengine._core.snapshot.file import SnapshotWriter, snapshot_name
 from dengine._model.names import SOCKET_FILE
+from dengine._system.backend import PORTABLE, needs_linux
 from dengine._system.dirlock import (
     FILE_MODE,
     Lock,
@@ -46,7 +47,7 @@ from dengine._system.dirlock import (
 from dengine._system.logs import LogRateLimiter, with_count
 from dengine._system.unix import address_of
 from dengine.config._schema import FOLLOWER
-from dengine.errors import Error, StorageError, out_of_memory
+from dengine.errors import ConfigError, Error, StorageError, out_of_memory
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -59,7 +60,8 @@ log = logging.getLogger("dengine.storage")
 
 PROGRESS_S = 1.0  # interval between progress lines during a long recovery
 MMAP = ("Never", "Auto", "Always")  # in the order of the core's MapMode
-MAX_FILES = 1 << 16  # desired limit on open files, mostly for client connections
+# The desired limit on open files, mostly for client connections. macOS may refuse more than 10,240.
+MAX_FILES = 10240 if PORTABLE else 1 << 16
 SOCKET_BACKLOG = 4096
 _instances: weakref.WeakSet[Directory] = weakref.WeakSet()
 
@@ -118,6 +120,8 @@ def setup_of(config: Config, *, from_directory: bool = False, to_join: int = 0) 
     `from_directory` is for a store opened by path only (`config.single`). `to_join` is the id of
     the cluster that an empty directory will join.
     """
+    if PORTABLE and config.log.mmap == "Always":
+        raise ConfigError(needs_linux('log.mmap = "Always"') + '; use "Auto"')
     cluster, raft = config.cluster, config.raft
     first = [m for m in cluster.initial_cluster if m.role == FOLLOWER]
     ids = [m.id for m in first]
@@ -160,6 +164,8 @@ def has_node(directory: str) -> bool:
 
 def kernel_boot_id() -> bytes:
     """Return the kernel's boot id. If it has none, a random id makes each start a reboot."""
+    if PORTABLE:  # unused, as that backend never trusts the page cache
+        return bytes(16)
     try:
         with open("/proc/sys/kernel/random/boot_id") as file:
             return uuid.UUID(file.read().strip()).bytes
@@ -217,9 +223,13 @@ class Directory:
         try:
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(self._socket_file)
-            os.fchmod(listener.fileno(), FILE_MODE)  # the file gets this mode
+            if not PORTABLE:
+                os.fchmod(listener.fileno(), FILE_MODE)  # the file gets this mode
             with address_of(self._socket_file) as address:
                 listener.bind(address)
+            if PORTABLE:  # in time, as connections are refused until listen()
+                os.chmod(self._socket_file, FILE_MODE,
+                         follow_symlinks=os.chmod not in os.supports_follow_symlinks)
             listener.listen(SOCKET_BACKLOG)
             self._socket_stat = os.stat(self._socket_file)
             self.socket = listener

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from dengine._core.node import downtime
 from dengine._model.names import CLOCK_FILE
+from dengine._system.backend import fsync
 from dengine._system.dirlock import sync_directory, unusable
 
 if TYPE_CHECKING:
@@ -58,5 +59,5 @@ def write_distance(path: Path, distance_ms: int) -> None:
               "wb") as file:
         file.write(b"%d %d\n" % (distance_ms, distance_ms))
         file.flush()
-        os.fsync(file.fileno())
+        fsync(file.fileno())
     sync_directory(str(path.parent))

@@ -7,7 +7,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import os
 import random
 import re
 from typing import TYPE_CHECKING, Any, Protocol
@@ -22,7 +21,7 @@ from dengine._node.downtime import start_clock
 from dengine._node.transport import dial, listen
 from dengine._security.tls import hosts_in, identity_of, is_for, is_of_node
 from dengine._system import logs
-from dengine._system.dirlock import above_stdio
+from dengine._system.wakeup import Wakeup
 from dengine.config._schema import is_address, split_address
 from dengine.errors import (
     ConfigError,
@@ -88,7 +87,7 @@ class Node:
         self._listening: asyncio.Task[None] | None = None
         self._reloading: asyncio.Task[None] | None = None
         self._timers: dict[str, asyncio.TimerHandle] = {}
-        self._event_fd = -1
+        self._wakeup: Wakeup | None = None
         self._closed = False
         self._snapshot_requests: list[tuple[SnapshotRequest, asyncio.Future[None]]] = []
         self._last_role = (0, 0, "")
@@ -126,12 +125,12 @@ class Node:
         if len(self.members) > 1:
             await self._listen()
         self.driver.membership.on_members = lambda: self.loop.call_soon(self._follow_members)
-        self._event_fd = above_stdio(os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK))
+        self._wakeup = Wakeup()
         self.driver.on_fatal = self._on_fatal
         self.driver.on_role = self._on_role_change
         control.attach(self.driver, self.loop)
-        control.start(self.driver, self._event_fd)
-        self.loop.add_reader(self._event_fd, self._job_finished)
+        control.start(self.driver, self._wakeup.writer)
+        self.loop.add_reader(self._wakeup.reader, self._job_finished, self._wakeup)
         self._follow_members()
         self._tick()
         self._check()
@@ -167,8 +166,8 @@ class Node:
             self._close_connections()  # connections that were established meanwhile
             await asyncio.sleep(0)
         finally:  # also when cancelled by loop shutdown
-            if self._event_fd >= 0:
-                self.loop.remove_reader(self._event_fd)
+            if self._wakeup is not None:
+                self.loop.remove_reader(self._wakeup.reader)
             self._release()
         await logs.delivered()
 
@@ -182,8 +181,8 @@ class Node:
         try:
             control.close(self.driver)
         finally:
-            if self._event_fd >= 0:
-                os.close(self._event_fd)
+            if self._wakeup is not None:
+                self._wakeup.close()
             self.directory.close()
         log.info("closed")
 
@@ -194,9 +193,8 @@ class Node:
             *(sock for server in self._servers for sock in server.sockets)])
 
     # ------------------------------------------------------------------------- time and workers
-    def _job_finished(self) -> None:
-        with contextlib.suppress(BlockingIOError):
-            os.eventfd_read(self._event_fd)
+    def _job_finished(self, wakeup: Wakeup) -> None:
+        wakeup.clear()
         self.driver.run()
 
     def _tick(self) -> None:

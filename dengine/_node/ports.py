@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dengine._node.resolver import addresses_of, reason
+from dengine._system.backend import PORTABLE
 from dengine.config import variable
 from dengine.config._schema import split_address
 from dengine.errors import ConfigError
@@ -163,12 +164,18 @@ def bind(port: Port, addresses: list[str], *, one: bool = False) -> list[socket.
 def _bind(number: str, port: int) -> socket.socket:
     family, kind, protocol, _, where = socket.getaddrinfo(
         number, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)[0]
-    if _is_bound(family, where):
+    if not PORTABLE and _is_bound(family, where):
         raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
     sock = _socket(family, kind, protocol)
     try:
+        if PORTABLE:  # only Linux can undo listen(), so just bind, exclusively if possible
+            with suppress(OSError):
+                sock.bind(where)
+                return sock
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # old connections may linger
         sock.bind(where)
+        if PORTABLE:
+            return sock
         sock.listen(1)  # raises if another process is listening
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)  # or others could bind it too
         sock.shutdown(socket.SHUT_RD)  # stop listening, but keep the port

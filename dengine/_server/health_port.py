@@ -19,6 +19,7 @@ from dengine._security.tokens import create_operator_token
 from dengine._server.http.admission import Admission
 from dengine._server.http.health import STALLED_MS, Health
 from dengine._server.http.page.view import SAMPLE_S
+from dengine._system.backend import PORTABLE
 from dengine.config import Config, split_address
 
 if TYPE_CHECKING:
@@ -52,8 +53,8 @@ class HealthPort:
         """Serve until `close` is called or the node fails. Closing the port on failure lets a
         supervisor notice it even if the process keeps running."""
         with suppress(OSError):                 # a sandbox may not support this option
-            # Otherwise a status page stream to a dead machine lingers for 15 minutes.
-            port.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, STALLED_MS)
+            if not PORTABLE:  # or a status page stream to a dead machine lingers for 15 minutes
+                port.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, STALLED_MS)
         self.listener = await listen(port, self.health, self.node.identity, backlog=BACKLOG)
         self.node.failed.add_done_callback(lambda _: self.close())
         self.sample()

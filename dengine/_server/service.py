@@ -12,6 +12,7 @@ import signal
 import socket
 from collections.abc import Callable
 from functools import partial
+from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import uvloop
@@ -40,6 +41,7 @@ from dengine._server.shared import SharedServer
 from dengine._shared.launch import reserve
 from dengine._shared.options import options_of
 from dengine._system import logs
+from dengine._system.backend import PORTABLE, needs_linux
 from dengine._system.dirlock import LockTimeout
 from dengine._system.stdio import has_terminal
 from dengine._system.systemd import Systemd
@@ -176,6 +178,10 @@ class Service:
         raft: list[socket.socket] = []
         serving = [stack.enter_context((await ports.hold(port, one=True))[0])
                    for port in ports.http_ports(self.config)]
+        if PORTABLE and not ip_address(serving[0].getsockname()[0]).is_loopback:
+            # A request that the network delays for too long could be applied after its retry.
+            raise ConfigError(needs_linux(f"http.host = {self.config.http.host}, which other "
+                                          "machines can reach,") + "; use 127.0.0.1")
         if self.config.cluster.peers:
             raft = [stack.enter_context(each)
                     for each in await ports.hold(ports.raft_port(self.config))]
@@ -298,6 +304,9 @@ def fit_to_file_limit(limit: int, others: int, what: str, key: str) -> int:
 
 def set_client_timeouts(port: socket.socket, idle_timeout_ms: int) -> None:
     """Set the socket options that deal with slow and dead clients."""
+    if PORTABLE:
+        port.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        return
     with contextlib.suppress(OSError):          # a sandbox may not support these options
         port.setsockopt(socket.IPPROTO_TCP, socket.TCP_SYNCNT, HANDSHAKES)
         port.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT)

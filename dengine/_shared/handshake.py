@@ -16,13 +16,13 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from dengine._model.names import SOCKET_FILE
+from dengine._system.backend import NO_SIGNAL, peer_user
 from dengine._system.unix import address_of
 
 MAGIC = b"\0dengine"
 PROTOCOL = 1
 GREETING = struct.Struct("<8sI16s")
 WELCOME = struct.Struct("<8sI16sI")
-CREDENTIALS = struct.Struct("iII")  # pid, uid, gid
 MAX_DESCRIPTION = 1 << 20
 WAIT_S = 0.1  # between checks for the deadline
 NO_LISTENER = errno.ENOENT, errno.ECONNREFUSED, errno.ENOTDIR
@@ -54,7 +54,7 @@ def greet(directory: str, handle: bytes, check: Callable[[], object]) -> Welcome
         try:
             with address_of(os.path.join(directory, SOCKET_FILE)) as address:
                 connection.connect(address)
-            connection.send(GREETING.pack(MAGIC, PROTOCOL, handle), socket.MSG_NOSIGNAL)
+            connection.send(GREETING.pack(MAGIC, PROTOCOL, handle), NO_SIGNAL)
             magic, protocol, process, size = WELCOME.unpack(
                 receive(connection, WELCOME.size, fds, check))
             if magic != MAGIC or size > MAX_DESCRIPTION:
@@ -62,13 +62,13 @@ def greet(directory: str, handle: bytes, check: Callable[[], object]) -> Welcome
             if not fds:
                 raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
             description = receive(connection, size, fds, check)
-            _, *user = CREDENTIALS.unpack(
-                connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size))
+            user = peer_user(connection)
             return Welcome(connection.detach(), fds.pop(), protocol, process, description, user)
         except OSError as error:
             if error.errno in NO_LISTENER:
                 raise NotListening from None
-            if isinstance(error, (ConnectionError, BlockingIOError, TimeoutError)):
+            if error.errno == errno.ENOTCONN or isinstance(
+                    error, (ConnectionError, BlockingIOError, TimeoutError)):
                 return None
             raise
         finally:

@@ -21,6 +21,7 @@ from dengine._model.names import START_FILE
 from dengine._model.remote_errors import unpack_error
 from dengine._shared.handshake import WAIT_S
 from dengine._shared.options import Options
+from dengine._system.backend import NO_SIGNAL
 from dengine._system.dirlock import FILE_MODE, owner_of, printable, unusable
 from dengine.errors import ConfigError, StorageError
 
@@ -153,7 +154,7 @@ def exchange(channel: socket.socket, request: bytes, check: Callable[[], object]
         while True:
             try:
                 if request:
-                    request = request[channel.send(request, socket.MSG_NOSIGNAL):]
+                    request = request[channel.send(request, NO_SIGNAL):]
                 elif piece := channel.recv(1 << 16):
                     output += piece
                 else:

@@ -11,6 +11,7 @@ import logging
 import os
 import time
 
+from dengine._system.backend import PORTABLE, fsync
 from dengine._system.stdio import STANDARD
 from dengine.errors import LockedError, StorageError
 
@@ -20,7 +21,7 @@ DIRECTORY_MODE = 0o700
 FILE_MODE = 0o600
 RETRY_S = 0.05  # interval between attempts to acquire a lock
 MAX_TIMEOUT_S = 1_000_000
-NO_LOCKS = (errno.ENOLCK, errno.EOPNOTSUPP, errno.ENOSYS)
+NO_LOCKS = (errno.ENOLCK, errno.EOPNOTSUPP, errno.ENOTSUP, errno.ENOSYS)
 _held: set[Lock] = set()  # by this process
 
 
@@ -118,6 +119,8 @@ def own_lock_error(path: str) -> LockedError | None:
 
 def locker(file: tuple[int, int], written: str) -> int | None:
     """Like `flock_holder`, but return None if /proc is unusable or from another pid namespace."""
+    if PORTABLE:
+        return int(written) if written.isdecimal() and written != str(os.getpid()) else None
     try:
         is_own_proc = os.readlink("/proc/self") == str(os.getpid())
         return flock_holder(file, written) if is_own_proc else None
@@ -138,6 +141,19 @@ def flock_holder(file: tuple[int, int], written: str) -> int:
         other, _, inode = location.rpartition(":")
         if int(inode) == file[1] and (other == device or pid == written):
             return int(pid)
+    return 0
+
+
+def probe_holder(fd: int, written: str) -> int:
+    """Like `flock_holder` without /proc. Return -1 if the holder has not written its pid.
+
+    This takes the lock for an instant, so a node that starts just then finds it held.
+    """
+    try:
+        fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return int(written) if written.isdecimal() else -1
+    fcntl.flock(fd, fcntl.LOCK_UN)
     return 0
 
 
@@ -193,7 +209,7 @@ def sync_directory(path: str) -> None:
     """Sync a directory's entries to disk."""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        os.fsync(fd)
+        fsync(fd)
     except OSError as error:
         if error.errno not in (errno.EINVAL, *NO_LOCKS):
             raise

@@ -8,12 +8,16 @@ from __future__ import annotations
 import os
 import signal
 import threading
+import time
 import traceback
 import warnings
 from collections.abc import Callable
 from contextlib import suppress
 
+from dengine._system.backend import PORTABLE
+
 TIMEOUT_S = 600.0               # a child that takes longer is killed
+POLL_S = 0.005                  # interval between checks whether a child has exited
 CHUNK = 1 << 20
 SIZE = 8                        # bytes in the length prefix of the result
 FILES = 4096                    # descriptors to close if the open ones cannot be listed
@@ -47,6 +51,29 @@ class Child:
             os.waitpid(self.pid, 0)
 
 
+class PolledChild(Child):
+    """The same without os.waitid, which macOS has only from Python 3.13 on."""
+
+    def end(self) -> None:
+        with self.lock:
+            if self._is_running():
+                os.kill(self.pid, signal.SIGKILL)
+
+    def wait(self) -> None:
+        while True:
+            with self.lock:
+                if not self._is_running():
+                    return
+            time.sleep(POLL_S)
+
+    def _is_running(self) -> bool:
+        try:
+            self.reaped = self.reaped or os.waitpid(self.pid, os.WNOHANG)[0] != 0
+        except OSError:                         # the application has reaped it
+            self.reaped = True
+        return not self.reaped
+
+
 WAIT_NO_REAP = os.WEXITED | os.WNOWAIT
 
 
@@ -68,7 +95,7 @@ def fork(work: Callable[[], bytes], done: Done) -> Child:
         finally:
             os._exit(0)
     os.close(target)
-    child = Child(pid)
+    child = PolledChild(pid) if PORTABLE else Child(pid)
     threading.Thread(target=collect, args=(child, source, done), daemon=True,
                      name="dengine-child").start()
     return child
@@ -100,7 +127,7 @@ def isolate(target: int) -> None:
 def close_other_descriptors(keep: int = -1) -> None:
     """Close every descriptor except the standard streams and `keep`."""
     try:
-        others = [int(name) for name in os.listdir("/proc/self/fd")]
+        others = [int(name) for name in os.listdir("/dev/fd" if PORTABLE else "/proc/self/fd")]
     except OSError:                             # a container may have no /proc
         others = [*range(FILES)]
     for fd in others:

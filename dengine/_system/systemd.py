@@ -14,6 +14,7 @@ from __future__ import annotations
 import logging
 import os
 import socket
+import sys
 import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -46,7 +47,7 @@ class Systemd:
         self._status = ""
         self._limiter = LogRateLimiter()
         self._started = threading.Event()
-        if address[:1] not in ("/", "@"):
+        if address[:1] not in ("/", "@") or sys.platform != "linux":
             return
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         if timeout_us.isdecimal() and process in ("", str(os.getpid())):

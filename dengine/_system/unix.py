@@ -2,6 +2,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -11,8 +12,17 @@ MAX_ADDRESS = 103  # bytes; the least that a supported system allows
 @contextmanager
 def address_of(path: str) -> Iterator[str]:
     """Yield an address for binding or connecting to `path`. May raise OSError."""
-    if len(os.fsencode(path)) <= MAX_ADDRESS or not hasattr(os, "O_PATH"):
+    if len(os.fsencode(path)) <= MAX_ADDRESS or sys.platform == "win32":
         yield path
+        return
+    from dengine._system.backend import PORTABLE  # cannot be imported on Windows
+
+    if PORTABLE:
+        from tempfile import TemporaryDirectory
+
+        with TemporaryDirectory(dir="/tmp") as short:  # $TMPDIR is itself long on macOS
+            os.symlink(os.path.dirname(os.path.abspath(path)), f"{short}/d")
+            yield f"{short}/d/{os.path.basename(path)}"
         return
     directory = os.open(os.path.dirname(path) or ".", os.O_PATH | os.O_CLOEXEC)
     try:

@@ -26,6 +26,7 @@ from dengine._fsck.scan import lock_holder
 from dengine._model.names import SOCKET_FILE
 from dengine._node.datadir import Directory, Setup, SnapshotRequest, setup_of
 from dengine._system import stdio
+from dengine._system.backend import fsync
 from dengine._system.dirlock import FILE_MODE, sync_directory
 from dengine._system.paths import user_path
 from dengine._system.unix import address_of
@@ -235,7 +236,7 @@ def download(url: str, timeout: float) -> Iterator[bytes]:
 def fsync_file(file: str) -> None:
     fd = os.open(file, os.O_RDONLY)
     try:
-        os.fsync(fd)
+        fsync(fd)
     finally:
         os.close(fd)
 

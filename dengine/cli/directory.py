@@ -19,6 +19,7 @@ import click
 from dengine._fsck.scan import lock_holder, scan_directory, total_bytes
 from dengine._fsck.verify import Verification
 from dengine._node.datadir import Directory, has_node
+from dengine._system.backend import PORTABLE
 from dengine._system.dirlock import ancestors
 from dengine.cli.output import print_error
 from dengine.cli.progress import Bar
@@ -141,11 +142,12 @@ def chown_entry(name: str, directory: int | None, owner: os.stat_result) -> None
 
     Symbolic and hard links are skipped, because the directory's owner could have planted them.
     """
-    with descriptor(name, directory, os.O_PATH | os.O_NOFOLLOW) as fd:
+    access = os.O_RDONLY | os.O_NONBLOCK if PORTABLE else os.O_PATH
+    with descriptor(name, directory, access | os.O_NOFOLLOW) as fd:
         found = os.fstat(fd)
         if found.st_uid == 0 and (stat.S_ISDIR(found.st_mode) or (
                 stat.S_ISREG(found.st_mode) and found.st_nlink == 1)):
-            os.chown(f"/proc/self/fd/{fd}", owner.st_uid, owner.st_gid)
+            os.chown(fd if PORTABLE else f"/proc/self/fd/{fd}", owner.st_uid, owner.st_gid)
 
 
 @contextmanager

@@ -21,12 +21,13 @@ import click
 from dengine._model.arguments import MAX_TTL_S, MIN_TTL_S
 from dengine._recipes.leases import SAFE_FRACTION
 from dengine._recipes.locks import Lock
+from dengine._system.backend import PORTABLE, needs_linux
 from dengine.cli import watchdog
 from dengine.cli.arguments import Seconds, bytes_of
 from dengine.cli.kv import client_options
 from dengine.cli.output import print_error
 from dengine.client import Client
-from dengine.errors import LeaseLostError
+from dengine.errors import ConfigError, LeaseLostError
 
 # The command must be dead at this fraction of the TTL after the last renewal was sent. Another
 # process may take over at 0.9, if the Raft leader's clock runs 10% fast.
@@ -54,6 +55,9 @@ def run(name: str, ttl: float, endpoint: str, timeout: float, command: tuple[str
 
     Example: `dengine run --lead cron -- ./job --all`
     """
+    if PORTABLE:
+        raise ConfigError(f"{needs_linux('`dengine run`')}, because only Linux lets it kill all of "
+                          "a command's processes in time; use Client.lock in the program instead")
     context = click.get_current_context()
     if shutil.which(command[0]) is None:
         exists = os.path.exists(command[0])

@@ -30,7 +30,7 @@ POLL_S = 0.01  # interval between checks whether the signalled processes have ex
 FORWARDED = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1,
              signal.SIGUSR2)
 DEATH_SIGNAL, SUBREAPER = 1, 36  # PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER
-prctl = ctypes.CDLL(None).prctl
+libc = ctypes.CDLL(None)
 
 
 def now() -> float:
@@ -40,7 +40,7 @@ def now() -> float:
 
 def adopt() -> None:
     """Become a subreaper, so that orphaned descendants are reparented to this process."""
-    prctl(SUBREAPER, 1, 0, 0, 0)
+    libc.prctl(SUBREAPER, 1, 0, 0, 0)
 
 
 def descendants() -> list[int]:
@@ -130,7 +130,7 @@ class Watchdog:
 def die_with(parent: int) -> Callable[[], None]:
     """Return a preexec_fn that makes the command receive SIGKILL when the watchdog dies."""
     def prepare() -> None:
-        prctl(DEATH_SIGNAL, int(signal.SIGKILL), 0, 0, 0)
+        libc.prctl(DEATH_SIGNAL, int(signal.SIGKILL), 0, 0, 0)
         if os.getppid() != parent:
             os._exit(1)
 

@@ -85,7 +85,8 @@ def test_sdist_contains_all_sources_and_documents(tmp_path: Path) -> None:
 def test_wheels_cover_every_supported_python() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     named = re.findall(r"Python :: 3\.(\d+)\b", " ".join(project["project"]["classifiers"]))
-    assert project["tool"]["cibuildwheel"]["build"] == f"cp3{{{','.join(named)}}}-manylinux*"
+    assert project["tool"]["cibuildwheel"]["build"] == (
+        f"cp3{{{','.join(named)}}}-{{manylinux,musllinux,macosx}}*")
     assert project["project"]["requires-python"] == f">=3.{named[0]}"
 
 

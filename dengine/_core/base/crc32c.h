@@ -6,10 +6,10 @@
  * checksum over the length of the streams that follow it.
  */
 #pragma once
-#include <endian.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <string.h>
+#include "system.h"
 
 #define CRC32C_POLYNOMIAL 0x82F63B78u
 #define CRC32C_LONG 1024    /* bytes per stream; combining the three costs 4 % */
@@ -33,16 +33,21 @@ static int crc32c_supported(void) {
 #elif defined(__aarch64__) && !defined(__AARCH64EB__)
 #include <arm_acle.h>
 #include <arm_neon.h>
-#include <asm/hwcap.h>
-#include <sys/auxv.h>
-#define CRC32C_HARDWARE __attribute__((target("+crc+crypto")))
 #define CRC32C_STEP8(crc, word) __crc32cd(crc, word)
 #define CRC32C_STEP1(crc, byte) __crc32cb(crc, byte)
 #define CRC32C_MULTIPLY(a, b) ((uint64_t)vmull_p64((poly64_t)(a), (poly64_t)(b)))
+#ifdef __APPLE__            /* all of Apple's processors have these instructions */
+#define CRC32C_HARDWARE
+static int crc32c_supported(void) { return 1; }
+#else
+#include <asm/hwcap.h>
+#include <sys/auxv.h>
+#define CRC32C_HARDWARE __attribute__((target("+crc+crypto")))
 static int crc32c_supported(void) {
     unsigned long both = HWCAP_CRC32 | HWCAP_PMULL;
     return (getauxval(AT_HWCAP) & both) == both;
 }
+#endif
 #else
 static int crc32c_supported(void) { return 0; }
 #endif

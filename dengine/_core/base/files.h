@@ -9,12 +9,10 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <pthread.h>
-#include <signal.h>
 #include <sys/resource.h>
-#include <sys/stat.h>
 #include <unistd.h>
+#include "system.h"
 
-enum { FILES_EXTRA = 1 << 16 };     /* descriptors available above the limit */
 enum { FILES_BRIEF = 3 };           /* short-lived descriptors of workers, which stay low */
 static pthread_mutex_t files_lock = PTHREAD_MUTEX_INITIALIZER;
 
@@ -50,17 +48,4 @@ static int open_above_limit(const char *path, int flags, int mode) {
     }
     pthread_mutex_unlock(&files_lock);
     return errno = error, fd;
-}
-
-/* Returns the bytes that closing this file would free, or 0 if it has a link or another reader.
- * The kernel grants a write lease only if no other process has the file open. */
-static long bytes_to_free(int fd) {
-    struct stat st;
-    if (fstat(fd, &st) || st.st_nlink != 0)
-        return 0;
-    /* The default signal for a broken lease, SIGIO, would kill the process. */
-    if (fcntl(fd, F_SETSIG, SIGURG) || fcntl(fd, F_SETLEASE, F_WRLCK))
-        return 0;
-    fcntl(fd, F_SETLEASE, F_UNLCK);
-    return st.st_size;
 }

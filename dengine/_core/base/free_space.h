@@ -8,14 +8,18 @@
 #pragma once
 #include <fcntl.h>
 #include <linux/btrfs.h>
-#include <linux/stat.h>
+#include <signal.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/ioctl.h>
+#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <sys/vfs.h>
 #include <unistd.h>
+#ifndef STATX_NLINK                 /* musl has it from 1.2.5 on, and then the two conflict */
+#include <linux/stat.h>
+#endif
 
 #define SPACE_BTRFS 0x9123683Eu      /* BTRFS_SUPER_MAGIC */
 #define SPACE_UNKNOWN (1LL << 50)
@@ -97,4 +101,17 @@ static int file_is_removed(int fd)
     struct statx st;
     return syscall(SYS_statx, fd, "", AT_EMPTY_PATH, STATX_NLINK, &st) == 0
            && (st.stx_mask & STATX_NLINK) && st.stx_nlink == 0;
+}
+
+/* Returns the bytes that closing this file would free, or 0 if it has a link or another reader.
+ * The kernel grants a write lease only if no other process has the file open. */
+static long bytes_to_free(int fd) {
+    struct stat st;
+    if (fstat(fd, &st) || st.st_nlink != 0)
+        return 0;
+    /* The default signal for a broken lease, SIGIO, would kill the process. */
+    if (fcntl(fd, F_SETSIG, SIGURG) || fcntl(fd, F_SETLEASE, F_WRLCK))
+        return 0;
+    fcntl(fd, F_SETLEASE, F_UNLCK);
+    return st.st_size;
 }

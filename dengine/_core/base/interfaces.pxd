@@ -92,6 +92,7 @@ cdef enum CacheState:           # state of a node's page cache; see Io.set_cache
     CACHE_UNKNOWN = 0           # the kernel has loaded the inode afresh
     CACHE_INTACT = 1            # the cache holds everything written since the node started
     CACHE_LOST = 2              # a write or sync failed: the cache may differ from the disk
+    CACHE_UNTRACKED = 256       # never set: the portable backend cannot detect a loss
 
 
 # How full the disk is. Preallocator.on_shortage detects that no new file can be allocated, and

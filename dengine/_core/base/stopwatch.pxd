@@ -10,7 +10,7 @@ from libc.stdint cimport uint64_t
 from dengine._core.base.interfaces cimport Io, unlikely
 
 cdef extern from "<pthread.h>" nogil:
-    unsigned long pthread_self()
+    unsigned long pthread_self "(unsigned long)pthread_self"()     # a pointer on macOS and musl
 
 cdef enum:
     STALE_US = 500              # 2,000 readings per second cost 0.1 % of a core

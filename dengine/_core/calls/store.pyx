@@ -20,9 +20,10 @@ from dengine._core.base.interfaces import Entry, Status
 from dengine._core.calls import writes
 from dengine._core.calls.writes import txn_result
 from dengine._model.outcomes import conflict, failure, names_by_status
+from dengine._system.backend import PORTABLE
 from dengine.errors import ClosedError, NoSpaceError, forked
 
-cdef extern from "<semaphore.h>" nogil:
+cdef extern from "system.h" nogil:
     int sem_init(sem_t *, int, unsigned int)
     int sem_destroy(sem_t *)
     int sem_post(sem_t *)
@@ -51,9 +52,11 @@ cdef enum:
     POLL_US = 1000              # flusher polling interval while waiting for another worker
     WRITE_TIMEOUT_US = 60000000         # longest wait of a write for an unresponsive disk
     DISK_FULL_TIMEOUT_US = 5000000  # longest wait while the disk is full
+    CALLS_PER_POLL = 16         # without semaphores, this many waiting calls check every POLL_US
     MAX_IDLE_STEPS = 4          # steps without progress before the thread sleeps
 
 cdef double TICK_S = 0.02       # interval between steps while a caller waits for a tick
+cdef bint HAS_SEMAPHORES = not PORTABLE     # macOS has no unnamed ones
 cdef uint64_t FOREVER = 0xFFFFFFFFFFFFFFFF
 cdef dict OUTCOME_NAMES = names_by_status(Status.__members__)           # Status -> outcome name
 
@@ -310,6 +313,7 @@ cdef class LocalStore:
     cdef int wait(self, Call call) except -1:
         """Block until `call` finishes, driving the node unless another thread already does."""
         cdef timespec until
+        cdef unsigned int pause_us
         call.sleeping = True
         call.deadline_us = self.core.io.now_us(self.core.io.ctx) + WRITE_TIMEOUT_US
         try:
@@ -328,8 +332,12 @@ cdef class LocalStore:
                 self.waiting.append(call)
                 clock_gettime(CLOCK_REALTIME, &until)
                 until.tv_sec += 1
+                pause_us = POLL_US * (1 + len(self.waiting) // CALLS_PER_POLL)
                 with nogil:
-                    sem_timedwait(&call.wakeup, &until)
+                    if HAS_SEMAPHORES:
+                        sem_timedwait(&call.wakeup, &until)
+                    else:
+                        usleep(pause_us)
                 self.waiting.remove(call)
                 PyErr_CheckSignals()
         finally:

@@ -13,7 +13,7 @@
 #   - If the state is gone but the boot id and mount id are unchanged, the inode was merely evicted.
 #   - In any other case the node starts as recovering.
 # If the kernel cannot store the state (gVisor, or a container's overlay file system), the boot id
-# alone decides.
+# alone decides. The portable backend has neither, and assumes a loss after every unclean shutdown.
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport PAGE, Io

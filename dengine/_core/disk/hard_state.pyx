@@ -5,11 +5,12 @@ from libc.string cimport memcmp, memcpy, memset, strerror
 
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fault cimport FORMAT
-from dengine._core.base.interfaces cimport CACHE_INTACT, CACHE_LOST, iovec
+from dengine._core.base.interfaces cimport CACHE_INTACT, CACHE_LOST, CACHE_UNTRACKED, iovec
 from dengine._core.disk.jobs cimport is_disk_full, write_all
 
 from os import fsdecode
 
+from dengine._system.backend import PORTABLE
 from dengine.errors import CorruptionError, FormatError, StorageError
 
 cdef extern from "<fcntl.h>" nogil:
@@ -22,7 +23,7 @@ cdef enum:
 cdef uint64_t MAGIC = 0x6174656D656E6764    # "dgnemeta"
 cdef uint32_t EXTENSION_MAGIC = 0x746E756D  # "munt"
 
-MARKER_DIRECTORY = b"/dev/shm"  # lost on reboot, like the page cache
+MARKER_DIRECTORY = b"/tmp" if PORTABLE else b"/dev/shm"     # need only outlive the page cache
 
 
 cdef int slot_decode(const char *page, MetaSlot *out) noexcept nogil:
@@ -169,8 +170,10 @@ cdef class Meta:
 
     cdef str cache_loss_reason(self, const char *boot_id, uint64_t mount, int cache_state):
         """Return why the page cache may be lost after an unclean shutdown, or None if intact."""
-        if cache_state == CACHE_INTACT:
+        if cache_state == CACHE_INTACT or self.start:   # or this run has just created the file
             return None
+        if cache_state == CACHE_UNTRACKED:
+            return "it was not shut down, and this system cannot tell whether the power failed"
         if memcmp(self.state.boot_id, boot_id, sizeof(self.state.boot_id)):
             return "the boot id changed: the machine or its container was restarted"
         if cache_state < 0 or self.extension.magic == 0:

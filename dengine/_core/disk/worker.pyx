@@ -19,7 +19,9 @@ cdef extern from "<time.h>" nogil:
         long tv_sec
         long tv_nsec
     int clock_gettime(int clock, timespec *to)
-    int CLOCK_MONOTONIC
+
+cdef extern from "system.h" nogil:
+    int CONDITION_CLOCK
 
 cdef extern from "<signal.h>" nogil:
     ctypedef struct sigset_t:
@@ -45,7 +47,7 @@ cdef extern from "<pthread.h>" nogil:
 
 cdef void deadline_after(timespec *to, uint64_t us) noexcept nogil:
     """Set `to` to `us` microseconds from now on the condition variables' clock."""
-    clock_gettime(CLOCK_MONOTONIC, to)
+    clock_gettime(CONDITION_CLOCK, to)
     to.tv_sec += us // 1000000
     to.tv_nsec += (us % 1000000) * 1000
     if to.tv_nsec >= 1000000000:
@@ -146,7 +148,7 @@ cdef class Worker:
         self.ring.event_fd = -1
         pthread_mutex_init(&self.ring.lock, NULL)
         pthread_condattr_init(&attributes)
-        pthread_condattr_setclock(&attributes, CLOCK_MONOTONIC)
+        pthread_condattr_setclock(&attributes, CONDITION_CLOCK)
         pthread_cond_init(&self.ring.work, &attributes)
         pthread_cond_init(&self.ring.finished, &attributes)
 

@@ -10,7 +10,7 @@ from dengine._core.http.response cimport PROBLEMS, LargeResponse, Out, Shape
 from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Driver
 
-cdef extern from "<time.h>" nogil:
+cdef extern from "system.h" nogil:
     int CLOCK_BOOTTIME
     int clock_gettime(int clock, timespec *now)
 

@@ -37,6 +37,7 @@ from dengine._core.store.command cimport DELETE, GET, KEYED, PUT, TXN
 
 from dengine._core.http.access import UNRESTRICTED
 from dengine._core.http.response import title
+from dengine._system.backend import PORTABLE
 
 cdef extern from "<sys/ioctl.h>" nogil:
     int ioctl(int fd, unsigned long request, int *value)
@@ -48,7 +49,7 @@ cdef extern from "<sys/socket.h>" nogil:
         int l_linger
     int setsockopt(int fd, int level, int option, const void *value, unsigned int size)
 
-cdef extern from "<linux/sockios.h>" nogil:
+cdef extern from "system.h" nogil:
     unsigned long SIOCOUTQ
 
 logger = logging.getLogger("dengine.http")
@@ -810,7 +811,8 @@ cdef class Connection(RequestSink):
     cdef size_t unacked_bytes(self) except? 0:
         """Return the bytes written that the peer's kernel has not acknowledged."""
         cdef int queued = 0
-        ioctl(self.transport.get_extra_info("socket").fileno(), SIOCOUTQ, &queued)
+        if not PORTABLE:
+            ioctl(self.transport.get_extra_info("socket").fileno(), SIOCOUTQ, &queued)
         return <size_t>self.transport.get_write_buffer_size() + queued
 
     cdef int sweep(self) except -1:

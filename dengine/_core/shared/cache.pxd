@@ -10,7 +10,7 @@ from dengine._core.shared.table cimport MappedTable
 from dengine._core.shared.wire cimport ResponseHead
 from dengine._core.store.changes cimport is_alive, load_acquire
 
-cdef extern from "<time.h>" nogil:
+cdef extern from "system.h" nogil:
     int CLOCK_BOOTTIME
 
 

@@ -1,7 +1,8 @@
 # A mapping of the memory that a node shares with attached processes (store/changes.pxd).
 #
 # The memory is a sealed anonymous file, which the node passes over its socket. It takes no disk
-# space, cannot be truncated under a reader, and disappears with its last user.
+# space, cannot be truncated under a reader, and disappears with its last user. The portable
+# backend uses an unlinked temporary file instead.
 from dengine._core.store.changes cimport ChangeTable
 
 

@@ -8,7 +8,9 @@ from dengine._core.store.changes cimport invalidate_all, publish
 import fcntl
 import os
 
-cdef extern from "<pthread.h>" nogil:
+from dengine._system.backend import PORTABLE
+
+cdef extern from "system.h" nogil:
     ctypedef struct pthread_mutex_t:
         pass
     ctypedef struct pthread_mutexattr_t:
@@ -45,16 +47,14 @@ cdef class NodeTable(MappedTable):
     def __init__(self, Driver driver not None):
         cdef pthread_mutexattr_t kind
         cdef pthread_mutex_t *mutex
-        self.fd = os.memfd_create("dengine", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
-        os.ftruncate(self.fd, sizeof(ChangeTable))
-        fcntl.fcntl(self.fd, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_SEAL)
+        self.fd = temporary_file() if PORTABLE else sealed_memory()
         self.map(self.fd, True)
         mutex = <pthread_mutex_t *>self.table.mutex
-        self.locked = not (pthread_mutexattr_init(&kind)
+        self.locked = not (PORTABLE or pthread_mutexattr_init(&kind)
                            or pthread_mutexattr_setpshared(&kind, PTHREAD_PROCESS_SHARED)
                            or pthread_mutexattr_setrobust(&kind, PTHREAD_MUTEX_ROBUST)
                            or pthread_mutex_init(mutex, &kind) or pthread_mutex_lock(mutex))
-        # Without robust mutexes (some emulators) the node never looks alive, so nothing is cached.
+        # Without robust mutexes (macOS, emulators) the node never looks alive: nothing is cached.
         self.table.held = self.table.mutex[0] if self.locked else ~self.table.mutex[0]
         publish(self.table, driver.core.machine.applied, driver.core.kv.revision)
         self.driver = driver
@@ -72,3 +72,20 @@ cdef class NodeTable(MappedTable):
 
     def __del__(self):
         self.close()
+
+
+cdef int sealed_memory() except -1:
+    cdef int fd = os.memfd_create("dengine", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+    os.ftruncate(fd, sizeof(ChangeTable))
+    fcntl.fcntl(fd, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_SEAL)
+    return fd
+
+
+cdef int temporary_file() except -1:
+    """Write the zeros, since a store into a hole would raise SIGBUS on a full disk."""
+    from tempfile import TemporaryFile
+
+    with TemporaryFile() as file:
+        file.write(bytes(sizeof(ChangeTable)))
+        file.flush()
+        return os.dup(file.fileno())

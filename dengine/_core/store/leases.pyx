@@ -15,10 +15,7 @@ from dengine._core.store.tree cimport (item_drop, item_new, tree_drop, tree_hold
 
 from dengine.errors import InvariantError, out_of_memory
 
-cdef extern from *:
-    """
-    #include <endian.h>
-    """
+cdef extern from "system.h":
     uint64_t htobe64(uint64_t x) noexcept nogil
 
 cdef enum:

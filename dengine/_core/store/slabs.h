@@ -16,6 +16,7 @@
 #include <stdlib.h>
 #include <sys/mman.h>
 #include "native.h"
+#include "system.h"
 
 #define SLAB_LARGEST 6272       /* bytes; fits a hash bucket; larger blocks use malloc */
 #define SLAB_FINE 1024          /* size classes are 16 bytes apart up to here, then 128 */
@@ -49,6 +50,7 @@ static slab_link slab_arenas;
 static uint8_t *slab_map;                   /* bitmap of the address ranges that are arenas */
 static uint64_t slab_arena_count, slab_idle_count;      /* idle: has no blocks; at most one */
 static uint64_t slab_block_count, slab_used;            /* used: bytes of blocks in arenas */
+static int slab_huge_pages;
 
 static void slab_lock(void) { pthread_mutex_lock(&slab_mutex); }
 static void slab_unlock(void) { pthread_mutex_unlock(&slab_mutex); }
@@ -57,6 +59,7 @@ __attribute__((constructor)) static void slab_init(void) {
     for (int i = 0; i < SLAB_SIZES; i++)
         slab_partial[i].next = slab_partial[i].prev = &slab_partial[i];
     slab_arenas.next = slab_arenas.prev = &slab_arenas;
+    slab_huge_pages = !is_portable();
     slab_map = mmap(NULL, (1ul << ADDRESS_BITS) / ARENA_BYTES / 8, PROT_READ | PROT_WRITE,
                     MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
     pthread_atfork(slab_lock, slab_unlock, slab_unlock);    /* a child frees what it inherited */
@@ -96,7 +99,7 @@ static slab *arena_new(void) {
     if (before)
         munmap(at, before);
     munmap(at + before + ARENA_BYTES, ARENA_BYTES - before);
-    if (slab_arena_count++)     /* the first arena uses small pages, as most stores are small */
+    if (slab_arena_count++ && slab_huge_pages)      /* not the first, as most stores are small */
         madvise(first, ARENA_BYTES, MADV_HUGEPAGE);
     *arena_byte(first) |= arena_bit(first);
     first->empty = ~0u;

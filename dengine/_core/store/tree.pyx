@@ -19,10 +19,7 @@ cdef extern from "native.h" nogil:
     int32_t add_relaxed(int32_t *at, int32_t x)
     int32_t add_acq_rel(int32_t *at, int32_t x)
 
-cdef extern from *:
-    """
-    #include <endian.h>
-    """
+cdef extern from "system.h":
     uint64_t be64toh(uint64_t x) noexcept nogil
     void __builtin_prefetch(const void *at) noexcept nogil
 
