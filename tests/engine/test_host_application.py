@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import os
 import socket
 import threading
 from pathlib import Path
@@ -11,6 +12,7 @@ import pytest
 
 import dengine
 from dengine import Engine, Store
+from dengine._core.shared.table import NodeTable
 from dengine._node import datadir, resolver
 from dengine._node.datadir import SnapshotRequest
 from dengine._server import service
@@ -143,6 +145,17 @@ def test_close_during_a_snapshot(store: Store, monkeypatch: pytest.MonkeyPatch) 
     store["k"] = "v"
     with pytest.raises(ClosedError):
         store.snapshot()
+
+
+def test_python_without_memfd_create(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Conda's Python lacks it, and every server creates this table."""
+    monkeypatch.delattr(os, "memfd_create", raising=False)
+    with dengine.open(tmp_path) as store:
+        table = NodeTable(store.driver)
+        before = os.pread(table.fd, 1 << 24, 0)
+        store["k"] = "v"
+        assert os.pread(table.fd, 1 << 24, 0) != before
+        table.close()
 
 
 def test_python_built_with_old_kernel_headers(monkeypatch: pytest.MonkeyPatch) -> None:

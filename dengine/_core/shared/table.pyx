@@ -47,7 +47,9 @@ cdef class NodeTable(MappedTable):
     def __init__(self, Driver driver not None):
         cdef pthread_mutexattr_t kind
         cdef pthread_mutex_t *mutex
-        self.fd = temporary_file() if PORTABLE else sealed_memory()
+        # A Python that was built for an old glibc, such as conda's, has no memfd_create.
+        can_seal = not PORTABLE and hasattr(os, "memfd_create")
+        self.fd = sealed_memory() if can_seal else temporary_file()
         self.map(self.fd, True)
         mutex = <pthread_mutex_t *>self.table.mutex
         self.locked = not (PORTABLE or pthread_mutexattr_init(&kind)
