@@ -129,6 +129,8 @@ def test_backup_and_restore_through_a_pipe(directory: Path, tmp_path: Path) -> N
 
 
 def test_store_opens_while_its_backup_is_being_copied(directory: Path) -> None:
+    with dengine.open(directory) as store:      # so that most of it is read after its removal
+        store["k1"] = os.urandom(12 << 20)
     chunks = backup.chunks_of(str(directory), 60)
     first = next(chunks)
     with dengine.open(directory, lock_timeout=0) as store:

@@ -47,6 +47,18 @@ def test_ttl_counts_from_the_grant_and_not_from_the_last_tick(make):
             assert lifetime_ms(c, node, grant(c, node, 200).number, since) >= DRIFT * 200
 
 
+def test_mass_expiry_does_not_pause_between_ticks(make):
+    """A tick deletes 10,000 keys, and ticks are otherwise 100 ms apart."""
+    c = make(1)
+    for part in range(5):
+        puts = [{"put": {"key": b"%d/%d" % (part, n), "value": b"", "ttl": 1}}
+                for n in range(10_000)]
+        assert wait_for(c, c.txn(0, [], puts, [])) == [OK]
+    assert c.states()[0]["keys"] == 50_000
+    assert c.run_until(lambda: c.states()[0]["keys"] < 50_000, 2 * SECOND)
+    assert c.run_until(lambda: c.states()[0]["keys"] == 0, 350 * MS)
+
+
 def test_renewals_from_all_nodes_are_batched_into_ticks(make):
     c = make()
     leases = [grant(c, node, 1000).number for node in (0, 1, 2, 0, 1, 2)]

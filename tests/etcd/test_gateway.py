@@ -13,14 +13,16 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 
 from dengine import Client, Engine, config
 from dengine._core.calls import leases
 from dengine._server.etcd.cluster import configured_urls
+from dengine.cli import root
 from dengine.errors import UnavailableError
 from tests.etcd.clients.gateways import Gateways
 from tests.etcd.harness import WITHIN_S, Stream, b64, call, locks_of
-from tests.support.cluster import eventually, request
+from tests.support.cluster import eventually, free_ports, request
 from tests.support.engines import run
 
 SOON_S = 2.5                    # etcd clients try the next node after about 3 s
@@ -89,6 +91,21 @@ def node_2(urls: list[str]) -> config.Config:
     return config.Config(cluster=config.Cluster(node_id=2, initial_cluster=members,
                                                 db_root_dir="unused"),
                          etcd=config.Etcd(port=2372, client_urls=tuple(urls)))
+
+
+@pytest.mark.long
+def test_status_tells_a_learner(tmp_path: Path) -> None:
+    with Gateways(tmp_path, 1) as cluster:
+        [cluster.ports[2]] = free_ports(1)
+        learner = cluster.join(2)
+        learner.process = cluster.spawn(2)
+        added = CliRunner().invoke(root, ["member", "add", "2", f"127.0.0.1:{learner.raft}",
+                                          "--health", f"127.0.0.1:{cluster.nodes[1].health}"])
+        assert added.exit_code == 0, added.output
+        eventually("it reports that it is a learner", lambda: (
+            response := call(cluster.ports[2], "maintenance/status")).status == 200
+            and response.json.get("isLearner"), WITHIN_S)
+        assert "isLearner" not in call(cluster.ports[1], "maintenance/status").json
 
 
 def test_member_list_has_the_client_urls(cluster: Gateways) -> None:

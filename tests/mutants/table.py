@@ -612,8 +612,7 @@ MUTANTS = {
          "test_lock_key_is_still_protected_after_a_snapshot_and_a_restart",)),
     326: Mutant("expiry pauses between two ticks",
         "Time, leases and locks",
-        ("tests/recipes/test_under_pressure.py::"
-         "test_mass_expiry_does_not_pause_between_ticks",)),
+        ("tests/core/test_lease_time.py::test_mass_expiry_does_not_pause_between_ticks",)),
     327: Mutant("a watch skips a change to its key that is no longer retained",
         "Watches",
         ("tests/recipes/test_under_pressure.py::test_changes_of_other_keys_never_end_a_watch",)),

@@ -174,25 +174,6 @@ def test_blocking_lead_rejects_an_async_function(store):
 
 
 # --------------------------------------------------------------------------------------- expiry
-def test_mass_expiry_does_not_pause_between_ticks(tmp_path):
-    async def expiry_seconds(attempt):
-        async with Engine.open(tmp_path / str(attempt)) as engine:
-            await engine.wait_leader()
-            await asyncio.gather(*[engine.txn(then=[
-                {"put": {"key": b"%d/%d" % (part, n), "value": b"", "ttl": 1}}
-                for n in range(10_000)]) for part in range(5)])
-            await engine.put("clock", "", ttl=1000)
-            times = []
-            async with engine.watch() as watch:
-                while await engine.count() > 1:
-                    await anext(watch)
-                    times.append((await engine.item("clock")).remaining)
-            return times[0] - times[-1]
-
-    # Pauses would lengthen every attempt, and a busy machine only some.
-    assert any(run(expiry_seconds(attempt)) < 0.35 for attempt in range(10))
-
-
 # -------------------------------------------------------------------------------------- watches
 def test_changes_of_other_keys_never_end_a_watch(tmp_path):
     async def main():
