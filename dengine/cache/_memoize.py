@@ -9,6 +9,7 @@ from typing import Any, get_type_hints
 
 import msgspec
 
+from dengine.cache._entries import digest
 from dengine.errors import ArgumentError
 
 PLAIN = frozenset((str, int, float, bool, bytes, type(None)))  # their reprs identify them
@@ -29,7 +30,7 @@ def key_function(function: Callable[..., Any]) -> Callable[..., str]:
 
 
 def name_of(function: Any, enclosing: tuple[object, ...]) -> str:
-    """Return the function's name, with the functions and plain values that it has captured."""
+    """Return the function's name, and a hash of the functions and plain values it captured."""
     named, function = function, unwrap(function)
     module = named.__module__
     if module in ("__main__", "__mp_main__"):  # every script has this name
@@ -42,7 +43,8 @@ def name_of(function: Any, enclosing: tuple[object, ...]) -> str:
                 captured.append(repr(value))
             elif isfunction(value) and value not in enclosing:
                 captured.append(name_of(value, (*enclosing, value)))
-    return f"{module}.{named.__qualname__}{captured or ''}"
+    name = f"{module}.{named.__qualname__}"
+    return f"{name}#{digest(repr(captured))}" if captured else name  # they may be long, or secret
 
 
 def describe(value: Any) -> str:

@@ -201,6 +201,17 @@ def test_memoize_tells_closures_and_wrappers_apart(store):
     assert [dengine.Cache(store).memoize()(each)(1) for each in functions] == [2, 3, 4, 5]
 
 
+def test_memoize_keeps_captured_values_out_of_the_store(store):
+    password = "hunter2"
+
+    @dengine.Cache(store).memoize()
+    def length():
+        return len(password)
+
+    assert (length(), len(list(store.keys("cache/k/")))) == (7, 1)
+    assert password not in repr(list(store.items()))
+
+
 def test_memoize_tells_scripts_apart(tmp_path):
     def output(name, result):
         (tmp_path / name).write_text(f"""import dengine
