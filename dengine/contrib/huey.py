@@ -310,20 +310,23 @@ class DengineHuey(Huey):
             return list(super().read_schedule(timestamp))
         tasks = []
         for key, data in self.storage.due_items(timestamp or self._get_timestamp()):
-            for task in self._deserialize_all([data]):
-                task.schedule_key = key
-                tasks.append(task)
-                break
+            if loaded := self._deserialize_all([data]):
+                loaded[0].schedule_key = key
+                tasks += loaded
             else:  # huey has logged it, and drops such tasks
                 self.storage.store.delete(key)
         return tasks
 
     def enqueue(self, task: Any) -> Any:
-        token = _scheduled.set(vars(task).pop("schedule_key", None))
+        key = getattr(task, "schedule_key", None)
+        token = _scheduled.set(key)
         try:
-            return super().enqueue(task)
+            result = super().enqueue(task)
         finally:
             _scheduled.reset(token)
+        if key is not None:  # kept until now, so that a retry also moves the task
+            del task.schedule_key
+        return result
 
     def execute(self, task: Any, timestamp: datetime | None = None) -> Any:
         try:

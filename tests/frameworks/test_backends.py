@@ -184,12 +184,15 @@ result = job(b"")
 running = huey.dequeue()
 huey.add_schedule(job.s(os.urandom(200_000)))
 next(i for i in range(1000) if fails(store.put, f"fill/{i}", os.urandom(100_000)))
-print([fails(huey.enqueue, task) for task in huey.read_schedule()], fails(huey.execute, running))
+[due] = huey.read_schedule()
+print([fails(huey.enqueue, due)], fails(huey.execute, running))
 store.delete_range("fill/")
 eventually("writes resume", lambda: not fails(store.put, "k", bytes(200_000)), 60)
 print(huey.scheduled_count(), eventually("it is queued again", huey.dequeue, 60).id == result.id)
+huey.enqueue(due)
+print(huey.scheduled_count(), huey.pending_count())
 huey.storage.close()""")
-    assert output.splitlines() == ["[True] True", "1 True"]
+    assert output.splitlines() == ["[True] True", "1 True", "0 1"]
 
 
 def test_a_claim_whose_response_was_lost_is_found(url, monkeypatch):
