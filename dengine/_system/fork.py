@@ -25,10 +25,6 @@ FAILED = b"\xff" * SIZE         # replaces the length prefix when a traceback fo
 
 Done = Callable[[bytes | None, str], object]
 
-# Newer versions of Python warn about locks held by other threads. The child only takes the
-# interpreter's own locks, which are reinitialised after a fork.
-warnings.filterwarnings("ignore", "This process .* is multi-threaded", DeprecationWarning, __name__)
-
 
 class Child:
     """A running child process. Once it is reaped, its pid may be reused and must not be killed."""
@@ -82,6 +78,10 @@ def fork(work: Callable[[], bytes], done: Done) -> Child:
 
     On failure, `result` is None and `error` says why. Raises OSError if the fork itself fails.
     """
+    # Python warns about locks held by other threads, but the child only takes the interpreter's
+    # own. The application may have put an "error" filter first, with which Python 3.15 raises.
+    warnings.filterwarnings("ignore", "This process .* is multi-threaded", DeprecationWarning,
+                            __name__)
     source, target = os.pipe()
     try:
         pid = os.fork()

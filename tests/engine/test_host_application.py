@@ -155,6 +155,8 @@ def test_python_without_memfd_create(tmp_path: Path, monkeypatch: pytest.MonkeyP
         before = os.pread(table.fd, 1 << 24, 0)
         store["k"] = "v"
         assert os.pread(table.fd, 1 << 24, 0) != before
+        with pytest.raises(PermissionError):    # it is sealed
+            os.ftruncate(table.fd, 0)
         table.close()
 
 

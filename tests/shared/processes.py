@@ -1,4 +1,5 @@
 """Finds, kills and pauses the processes of a shared store."""
+import ctypes
 import os
 import select
 import signal
@@ -10,6 +11,7 @@ from dengine._shared.launch import HELPER
 from tests.support.cluster import eventually
 
 WAIT_S = 30.0
+PIDFD_OPEN = 434
 
 
 def helpers(root):
@@ -30,9 +32,10 @@ def node_pid(path):
 
 def kill(pid):
     """Send SIGKILL, and wait until the process has exited."""
-    fd = os.pidfd_open(pid)
+    fd = ctypes.CDLL(None).syscall(PIDFD_OPEN, pid, 0)      # conda's Python has no os.pidfd_open
+    assert fd >= 0, f"there is no process {pid}"
     try:
-        signal.pidfd_send_signal(fd, signal.SIGKILL)
+        os.kill(pid, signal.SIGKILL)
         assert select.select([fd], [], [], WAIT_S)[0]
     finally:
         os.close(fd)

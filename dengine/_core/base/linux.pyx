@@ -2,6 +2,7 @@
 
 They replace those of the portable backend in kernel.pyx. Other systems do not build this module.
 """
+import os
 from faulthandler import is_enabled
 
 from cpython.pycapsule cimport PyCapsule_GetPointer
@@ -47,6 +48,7 @@ cdef extern from * nogil:
     #include <sys/syscall.h>
     #include <sys/vfs.h>
     #include <linux/fs.h>
+    #include <linux/memfd.h>
     #include <unistd.h>
     /* Missing from older headers. */
     #define GET_HINT 1035           /* F_GET_RW_HINT */
@@ -56,6 +58,9 @@ cdef extern from * nogil:
     #define BTRFS 0x9123683E        /* BTRFS_SUPER_MAGIC */
     #define XFS 0x58465342          /* XFS_SUPER_MAGIC */
     #define UNSHARE 0x40            /* FALLOC_FL_UNSHARE_RANGE */
+    #define ADD_SEALS 1033          /* F_ADD_SEALS */
+    #define SEALS 3                 /* F_SEAL_SEAL | F_SEAL_SHRINK */
+    #define new_memfd() syscall(SYS_memfd_create, "dengine", MFD_CLOEXEC | MFD_ALLOW_SEALING)
     struct mount_stat { uint32_t mask; char before[140]; uint64_t mount; char after[104]; };
     static uint64_t unique_mount(int fd)
     {
@@ -75,7 +80,8 @@ cdef extern from * nogil:
         return ioctl(fd, FS_IOC_SETFLAGS, &flags);
     }
     """
-    int GET_HINT, SET_HINT, UNSHARE
+    int GET_HINT, SET_HINT, UNSHARE, ADD_SEALS, SEALS
+    int new_memfd()
     long OVERLAY, BTRFS, XFS
     long fs_type_of(int fd)
     int write_in_place(int fd)
@@ -130,6 +136,16 @@ def extend(capsule) -> None:
     io.cpu_us = do_cpu_us
     io.coarse_us = do_coarse_us
     map_begin(is_enabled)
+
+
+def sealed_memory(long size) -> int:
+    """Return an anonymous file that cannot shrink. Conda's Python lacks os.memfd_create."""
+    cdef int error, fd = new_memfd()
+    if fd >= 0 and ftruncate(fd, size) == 0 and c_fcntl(fd, ADD_SEALS, SEALS) == 0:
+        return fd
+    error = errno
+    POSIX.close(NULL, fd)
+    raise OSError(error, os.strerror(error))
 
 
 cdef int do_allocate(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil:

@@ -5,10 +5,12 @@ from posix.mman cimport MAP_FAILED, MAP_SHARED, PROT_READ, PROT_WRITE, mmap, mun
 from dengine._core.node.driver cimport Driver
 from dengine._core.store.changes cimport invalidate_all, publish
 
-import fcntl
 import os
 
 from dengine._system.backend import PORTABLE
+
+if not PORTABLE:
+    from dengine._core.base.linux import sealed_memory
 
 cdef extern from "system.h" nogil:
     ctypedef struct pthread_mutex_t:
@@ -47,9 +49,7 @@ cdef class NodeTable(MappedTable):
     def __init__(self, Driver driver not None):
         cdef pthread_mutexattr_t kind
         cdef pthread_mutex_t *mutex
-        # A Python that was built for an old glibc, such as conda's, has no memfd_create.
-        can_seal = not PORTABLE and hasattr(os, "memfd_create")
-        self.fd = sealed_memory() if can_seal else temporary_file()
+        self.fd = temporary_file() if PORTABLE else sealed_memory(sizeof(ChangeTable))
         self.map(self.fd, True)
         mutex = <pthread_mutex_t *>self.table.mutex
         self.locked = not (PORTABLE or pthread_mutexattr_init(&kind)
@@ -74,13 +74,6 @@ cdef class NodeTable(MappedTable):
 
     def __del__(self):
         self.close()
-
-
-cdef int sealed_memory() except -1:
-    cdef int fd = os.memfd_create("dengine", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
-    os.ftruncate(fd, sizeof(ChangeTable))
-    fcntl.fcntl(fd, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_SEAL)
-    return fd
 
 
 cdef int temporary_file() except -1:
