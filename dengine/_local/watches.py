@@ -5,8 +5,8 @@ import asyncio
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Self
 
-from dengine._core.base.interfaces import Event
 from dengine._core.calls.watch import TaskWatcher, ThreadWatcher
+from dengine._model.types import Event
 from dengine._recipes.interfaces import AsyncWatch, Watch
 
 if TYPE_CHECKING:

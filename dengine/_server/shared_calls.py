@@ -12,14 +12,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec import msgpack
 
-from dengine._core.base.interfaces import Event
 from dengine._core.calls import leases
 from dengine._core.node import status
 from dengine._core.shared.past import pin_at
 from dengine._local.ranges import Range
 from dengine._local.watches import EngineWatch
 from dengine._model.arguments import CONSISTENCIES
-from dengine._model.types import MAX_PAGE_ITEMS, PAGE_BYTES
+from dengine._model.types import MAX_PAGE_ITEMS, PAGE_BYTES, Event
 from dengine._recipes import many
 from dengine._recipes.blocking import run_blocking
 from dengine._recipes.transact import RevisionGoneError

@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Any, Self
 
 from msgspec import msgpack
 
-from dengine._core.base.interfaces import Change, Event
 from dengine._core.calls.store import as_bytes
 from dengine._core.shared.link import Disconnected, Link
 from dengine._core.shared.pool import start_stream
+from dengine._model.types import Change, Event
 from dengine._recipes.blocking import run_blocking
 from dengine._recipes.interfaces import AsyncWatch, Watch
 from dengine._shared.attachment import CONNECT_S, to_thread

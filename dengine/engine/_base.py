@@ -42,10 +42,9 @@ from dengine.errors import (
 from dengine.typed import AsyncValueMethods
 
 if TYPE_CHECKING:
-    from dengine._core.base.interfaces import Event
     from dengine._core.store.batch import _Bytes as Bytes
     from dengine._core.store.kv import Pin
-    from dengine._model.types import Consistency
+    from dengine._model.types import Consistency, Event
 else:
     Bytes = bytes
 

@@ -39,8 +39,8 @@ from dengine.store._views import Items, Keys, PinnedRange, Values
 from dengine.typed import ValueMethods
 
 if TYPE_CHECKING:
-    from dengine._core.base.interfaces import Event
     from dengine._core.store.batch import _Bytes as Bytes
+    from dengine._model.types import Event
 else:
     Bytes = bytes
 

@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 
 from dengine import Engine, Leadership
-from dengine._core.base.interfaces import Entry
 from dengine._core.calls import engine as task
+from dengine._model.types import Entry
 from dengine.engine import CHANGES
 from dengine.errors import (
     ClosedError,

@@ -1,9 +1,5 @@
 from enum import IntEnum
 
-from dengine._model.types import Change as Change
-from dengine._model.types import Entry as Entry
-from dengine._model.types import Event as Event
-
 class Status(IntEnum):
     """The result of a request. dengine/_model/outcomes.py describes each value."""
 

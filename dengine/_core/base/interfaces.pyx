@@ -1,5 +1,4 @@
-"""Abstract base classes of the core's interfaces, and the named tuples returned to users."""
-from dengine._model.types import Change, Entry, Event  # no-cython-lint
+"""Abstract base classes of the core's interfaces."""
 
 
 cdef class Waiter:

@@ -3,12 +3,12 @@ from collections.abc import Mapping
 from types import TracebackType
 from typing import Any, Literal, Self, TypeVar, overload
 
-from dengine._core.base.interfaces import Entry
 from dengine._core.calls.writes import Write
 from dengine._core.node.driver import Driver
 from dengine._core.store.batch import Changes, _Bytes
 from dengine._core.store.kv import Pin
 from dengine._model.arguments import Duration
+from dengine._model.types import Entry
 
 T = TypeVar("T")
 Consistency = Literal["linearizable", "lease", "eventual"]

@@ -19,11 +19,12 @@ from dengine._core.store.command cimport (BATCH, DELETE, DELETE_IF, GET, IS_REVI
                                           encode_put_if, encode_upgrade, revision_of, text)
 from dengine._core.store.kv cimport KV, Lookup, Pin, value_of
 
-from dengine._core.base.interfaces import Entry, Status
+from dengine._core.base.interfaces import Status
 from dengine._core.calls import writes
 from dengine._core.calls.future import run_callbacks
 from dengine._core.calls.writes import txn_result
 from dengine._model.outcomes import conflict, failure, names_by_status
+from dengine._model.types import Entry
 from dengine.errors import ArgumentError, ClosedError, Error
 
 from asyncio import get_running_loop

@@ -16,10 +16,11 @@ from dengine._core.store.kv cimport value_of
 
 import time
 
-from dengine._core.base.interfaces import Entry, Status
+from dengine._core.base.interfaces import Status
 from dengine._core.calls import writes
 from dengine._core.calls.writes import txn_result
 from dengine._model.outcomes import conflict, failure, names_by_status
+from dengine._model.types import Entry
 from dengine._system.backend import PORTABLE
 from dengine.errors import ClosedError, NoSpaceError, forked
 

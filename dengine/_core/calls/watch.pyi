@@ -1,10 +1,10 @@
 import asyncio
 from typing import Self
 
-from dengine._core.base.interfaces import Event
 from dengine._core.calls.engine import EngineBase
 from dengine._core.calls.store import LocalStore
 from dengine._core.store.batch import _Bytes
+from dengine._model.types import Event
 
 class ThreadWatcher:
     """A blocking iterator over the changes of a store, with one `Event` per revision."""

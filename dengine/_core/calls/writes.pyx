@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from reprlib import repr as shortened
 from typing import NamedTuple
 
-from dengine._core.base.interfaces import Entry
+from dengine._model.types import Entry
 from dengine._core.store import txn_builder
 from dengine._model.outcomes import Outcome, conflict, fence_error
 from dengine.errors import RequestError

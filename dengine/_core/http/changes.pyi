@@ -1,4 +1,4 @@
-from dengine._core.base.interfaces import Event
+from dengine._model.types import Event
 
 def event_text(event: Event, previous: bool) -> bytes:
     """Encode a server-sent event: `id` is the revision and `data` the list of changes. With

@@ -14,7 +14,7 @@ import os
 
 from msgspec import msgpack
 
-from dengine._core.base.interfaces import Entry
+from dengine._model.types import Entry
 from dengine._core.calls.writes import txn_result
 from dengine._model.outcomes import conflict, failure
 from dengine._model.remote_errors import unpack_error

@@ -10,7 +10,7 @@ from dengine._core.base.interfaces cimport unlikely
 from dengine._core.store.history cimport History, row_after, row_before, value_after, value_before
 from dengine._core.store.scan cimport after, lower_of
 
-from dengine._core.base.interfaces import Change, Event
+from dengine._model.types import Change, Event
 from dengine.errors import CompactedError, RequestError
 
 cdef extern from "Python.h":

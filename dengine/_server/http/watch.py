@@ -8,13 +8,13 @@ from typing import TypedDict
 
 import msgspec
 
-from dengine._core.base.interfaces import Event
 from dengine._core.calls.engine import EngineBase
 from dengine._core.http.access import Caller, Permission
 from dengine._core.http.changes import event_text
 from dengine._core.http.response import Problem
 from dengine._local.watches import EngineWatch
 from dengine._model.outcomes import sentence
+from dengine._model.types import Event
 from dengine._server.http.admission import require, require_keys
 from dengine._server.http.handler import Request, Response, error_response, problem_response
 from dengine._server.http.ranges import abbreviated, check, flag, number, problem_of
