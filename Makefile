@@ -22,11 +22,11 @@ BUILT := .venv/built-$(DENGINE_BUILD)
 BUILT_TESTS := $(BUILT)-tests
 
 # Installs the checkout as a path, since type checkers cannot follow an import hook. It compiles
-# nothing: $(BUILT) does that, and shows its progress. The second, slower command is for
+# nothing: $(BUILT) does that, and shows its progress. The second, slower attempt is for
 # dependencies that have no wheel, as on a new Python, and need build tools of their own.
-EDITABLE := DENGINE_MODULES= $(PIP) --config-settings editable_mode=compat --editable
-install = $(EDITABLE) '$(1)' --no-build-isolation --only-binary :all: 2>/dev/null || \
-          $(EDITABLE) '$(1)'
+install = attempt() { DENGINE_MODULES= $(PIP) --config-settings editable_mode=compat \
+                      --editable '$(1)' "$$@"; }; \
+          attempt --no-build-isolation --only-binary :all: 2>/dev/null || attempt
 TOOL_EXTRAS := test,lint,wheel
 PYTEST := $(RUN) -m pytest --numprocesses 3 --dist worksteal
 
