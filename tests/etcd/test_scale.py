@@ -204,9 +204,9 @@ def test_keys_only_does_not_count_values_and_reads_skip_the_log(tmp_path: Path) 
                 assert len((await port("kv/txn", success=reads[:1] * 40))["responses"]) == 40
                 assert "too large" in (await port("kv/txn", success=reads[1:] * 40))["message"]
             assert port.engine.status()["last"] == last
-            assert int((await Members(SimpleNamespace(
-                status=port.engine.status, driver=port.engine.driver), SimpleNamespace(
-                    tls=SimpleNamespace(certificate=""))).status(None))["dbSize"]) > 1 << 20
+            node = SimpleNamespace(status=port.engine.status, driver=port.engine.driver,
+                                   overview=lambda: {"members": []})
+            assert int((await Members(node, port.engine.config).status(None))["dbSize"]) > 1 << 20
 
     run(main())
 
