@@ -64,7 +64,7 @@ test-long: $(BUILT_TESTS) $(INSTALLED) ## run the tests that take several second
 PORTABLE := tests/contract tests/store/test_store.py::test_kill_at_any_moment_loses_nothing_acknowledged
 CRASHES := tests/store/test_store.py tests/engine/test_processes.py tests/node/test_cluster.py tests/torture
 test-portable: $(BUILT_TESTS) $(INSTALLED) ## run the contract and crash tests on the backend for macOS: SHORT=1
-	DENGINE_PORTABLE=1 $(PYTEST) $(if $(SHORT),$(PORTABLE) -k "not nginx and not secure",tests/contract $(CRASHES))
+	DENGINE_PORTABLE=any-host $(PYTEST) $(if $(SHORT),$(PORTABLE) -k "not nginx and not secure",tests/contract $(CRASHES))
 
 cross: $(BUILT) .venv/cross ## compile and link the core for macOS and musl: SHORT=1
 	$(RUN) -m tests.cross $(if $(SHORT),--short)

@@ -41,7 +41,7 @@ from dengine._server.shared import SharedServer
 from dengine._shared.launch import reserve
 from dengine._shared.options import options_of
 from dengine._system import logs
-from dengine._system.backend import PORTABLE, needs_linux
+from dengine._system.backend import LOOPBACK_ONLY, PORTABLE, needs_linux
 from dengine._system.dirlock import LockTimeout
 from dengine._system.stdio import has_terminal
 from dengine._system.systemd import Systemd
@@ -178,7 +178,7 @@ class Service:
         raft: list[socket.socket] = []
         serving = [stack.enter_context((await ports.hold(port, one=True))[0])
                    for port in ports.http_ports(self.config)]
-        if PORTABLE and not ip_address(serving[0].getsockname()[0]).is_loopback:
+        if LOOPBACK_ONLY and not ip_address(serving[0].getsockname()[0]).is_loopback:
             # A request that the network delays for too long could be applied after its retry.
             raise ConfigError(needs_linux(f"http.host = {self.config.http.host}, which other "
                                           "machines can reach,") + "; use 127.0.0.1")

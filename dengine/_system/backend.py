@@ -12,7 +12,9 @@ import socket
 import struct
 import sys
 
-PORTABLE = sys.platform != "linux" or os.environ.get("DENGINE_PORTABLE", "") not in ("", "0")
+SWITCH = os.environ.get("DENGINE_PORTABLE", "") if sys.platform == "linux" else "1"
+PORTABLE = SWITCH not in ("", "0")
+LOOPBACK_ONLY = PORTABLE and SWITCH != "any-host"  # the power cut tests use network namespaces
 NO_SIGNAL = getattr(socket, "MSG_NOSIGNAL", 0)  # some builds of Python for macOS lack it
 
 
