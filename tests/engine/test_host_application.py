@@ -162,7 +162,7 @@ def test_python_without_memfd_create(tmp_path: Path, monkeypatch: pytest.MonkeyP
 
 def test_python_built_with_old_kernel_headers(monkeypatch: pytest.MonkeyPatch) -> None:
     """Conda's Python lacks the constants for some socket options that Linux has long supported."""
-    monkeypatch.delattr(socket, "TCP_NOTSENT_LOWAT")
+    monkeypatch.delattr(socket, "TCP_NOTSENT_LOWAT", raising=False)
     with socket.socket() as port:
         service.set_client_timeouts(port, 1000)
         assert port.getsockopt(socket.IPPROTO_TCP, service.TCP_NOTSENT_LOWAT) == service.UNSENT

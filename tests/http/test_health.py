@@ -2,6 +2,7 @@
 import asyncio
 import contextlib
 import os
+import resource
 import signal
 import socket
 from pathlib import Path
@@ -196,7 +197,8 @@ def test_both_ports_apply_the_same_origin_and_host_checks(data: bytes, code: str
     serving(test)
 
 
-@pytest.mark.parametrize(("files", "expected"), [(2000, 1024), (1024, 512), (400, 100), (-1, 1024)])
+@pytest.mark.parametrize(("files", "expected"), [
+    (2000, 1024), (1024, 512), (400, 100), (resource.RLIM_INFINITY, 1024)])
 def test_connection_limit_leaves_spare_file_descriptors(monkeypatch: pytest.MonkeyPatch, files: int,
                                                         expected: int) -> None:
     monkeypatch.setattr(service.resource, "getrlimit", lambda _: (files, files))
