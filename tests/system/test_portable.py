@@ -46,6 +46,9 @@ LINUX_ONLY = re.compile(
     r'|"/sys/fs|"/dev/shm|\b(fallocate|fadvise64|statx|memfd_create|waitid|syncfs'
     r"|mincore|prctl)\(|O_PATH|F_[GS]ET_RW_HINT|F_SETLEASE|F_ADD_SEALS|MADV_(HUGEPAGE|DONTFORK)"
     r"|RUSAGE_THREAD|SIOCOUTQ|TIOCOUTQ|TCP_(SYNCNT|NOTSENT_LOWAT|KEEPIDLE)")
+# CPython makes these calls itself in newer versions, for its allocators and thread names.
+INTERPRETER = re.compile(r'"/proc/(self/(exe|maps)|sys/vm/overcommit_memory)"'
+                         r"|prctl\(PR_SET_NAME|, (16384|1048576), MADV_HUGEPAGE")
 WRITE_AND_DIE = """
 import os, sys, dengine
 store = dengine.open(sys.argv[1], strategy=sys.argv[2])
@@ -71,7 +74,7 @@ def linux_calls(directory: Path) -> set[str]:
     trace = directory / "trace"
     subprocess.run(["strace", "-f", "-o", trace, sys.executable, "-c", USE, directory], cwd=ROOT,
                    check=True, timeout=10 * WAIT_S)
-    return {match[0] for match in LINUX_ONLY.finditer(trace.read_text())}
+    return {match[0] for match in LINUX_ONLY.finditer(INTERPRETER.sub("", trace.read_text()))}
 
 
 @pytest.mark.long
@@ -80,7 +83,8 @@ def test_uses_no_facility_of_linux(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         pytest.skip("strace is not installed, or may not trace")
     assert linux_calls(tmp_path / "portable") == set()
     monkeypatch.setenv("DENGINE_PORTABLE", "0")
-    assert {"fallocate(", "memfd_create(", '"/proc/', "O_PATH"} <= linux_calls(tmp_path / "linux")
+    expected = {"fallocate(", "memfd_create(", '"/proc/', "O_PATH", "MADV_HUGEPAGE"}
+    assert expected <= linux_calls(tmp_path / "linux")
 
 
 @pytest.mark.parametrize(("strategy", "revision"), [("DiskFirst", 2), ("MemFirst", JUMP + 2)])
