@@ -13,6 +13,7 @@ import argparse
 import asyncio
 import itertools
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -155,7 +156,8 @@ def campaign(options: argparse.Namespace, directory: Path, verdicts: list[Verdic
                            timeout=120.0)
             print(f"    kept: {target}", flush=True)
         if options.evidence:
-            add(options.evidence, {"kind": kind}, seed, total([verdict]))
+            mmap = os.environ.get("DENGINE__LOG__MMAP", "Auto")
+            add(options.evidence, {"kind": kind, "mmap": mmap}, seed, total([verdict]))
         shutil.rmtree(root, ignore_errors=True)
 
 
