@@ -41,8 +41,10 @@ class Browser:
         if os.geteuid() == 0:
             flags.append("--no-sandbox")        # required when running as root
         null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
+        # Chromium has its own allocator, and hangs if the sanitizers' runtime is preloaded.
+        env = {name: value for name, value in os.environ.items() if name != "LD_PRELOAD"}
         self.process = os.posix_spawn(
-            PROGRAM, [PROGRAM, *flags], os.environ, setpgroup=0, file_actions=[
+            PROGRAM, [PROGRAM, *flags], env, setpgroup=0, file_actions=[
                 *((os.POSIX_SPAWN_DUP2, null, stream) for stream in (0, 1, 2)),
                 (os.POSIX_SPAWN_DUP2, child_in, 3), (os.POSIX_SPAWN_DUP2, child_out, 4)])
         for end in (null, child_in, child_out):
