@@ -25,7 +25,7 @@ SUMS = "SHA256SUMS"
 NOT_PACKED = re.compile(
     r"(\.ci|benchmarks|site)/|tests/(?!project/wheel_check\.py$)|\.git|Makefile$")
 GENERATED = re.compile(r"PKG-INFO$|setup\.cfg$|dengine\.egg-info/|dengine-[^/]+\.dist-info/"
-                       r"|dengine\.libs/libnghttp2")
+                       r"|dengine\.libs/libnghttp2|dengine/_core/base/cython_runtime\.so$")
 # The Python and glibc (2.36) versions of the Debian release that tests/image uses.
 IMAGE_PYTHON, IMAGE_GLIBC = "cp311", 36
 IMAGE_TOOLS = ("debootstrap", "ip", "unshare")

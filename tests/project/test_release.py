@@ -48,7 +48,8 @@ def root(tmp_path: Path) -> Path:
 
 
 def test_valid_release_gets_checksums(root: Path) -> None:
-    pack(root, [*PACKED], INSTALLED)
+    runtime = "dengine/_core/base/cython_runtime.cpython-311-x86_64-linux-gnu.so"   # has no source
+    pack(root, [*PACKED], [*INSTALLED, runtime])
     for _ in range(2):
         assert not [*release.faults_of_sources(root), *release.faults_of_packages(root)]
         release.seal(root)
