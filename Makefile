@@ -141,7 +141,7 @@ bench: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## latency and throughput against
 bench-quick: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## one short round of each benchmark, about a minute
 	$(RUN) -m benchmarks quick $(if $(ONLY),--only $(ONLY))
 
-bench-peers: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## more rounds, for the published figures, nine minutes
+bench-peers: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## more rounds, for the published figures, ten minutes
 	$(RUN) -m benchmarks peers $(if $(ONLY),--only $(ONLY))
 
 # auditwheel tags the wheel with the oldest systems that it runs on.
