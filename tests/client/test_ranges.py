@@ -1,5 +1,6 @@
 """Range reads of both HTTP clients: bounds, pages, isolation and truncated responses."""
 import gc
+import json
 import threading
 from collections.abc import Iterator
 from typing import Any
@@ -84,6 +85,31 @@ def test_large_range_in_many_reads(client: Any, peer: Peer) -> None:
     for _ in range(2):
         assert list(client.items()) == [(key, value) for key, (value, _) in peer.store.items()]
     assert len({*ports}) == 1
+
+
+def test_connection_is_reused_if_the_response_ends_late(peer: Peer) -> None:
+    """A node writes the last line and the end of the chunked body separately."""
+    received, ports = threading.Event(), set()
+
+    def respond(handler: Any) -> bool:
+        ports.add(handler.client_address[1])
+        if handler.path.startswith("/kv/a"):
+            return False
+        body = json.dumps(ITEM).encode() + b'\n{"revision": 1}\n'
+        handler.wfile.write(b"HTTP/1.1 200 OK\r\nDengine-Revision: 1\r\nTransfer-Encoding: chunked"
+                            b"\r\n\r\n%x\r\n%b\r\n" % (len(body), body))
+        received.wait(20)
+        handler.wfile.write(b"0\r\n\r\n")
+        return True
+
+    peer.fail = respond
+    with Client(peer.url, timeout=60) as client:
+        items = client.items()
+        assert next(items) == (b"k", b"v")
+        received.set()
+        assert list(items) == []
+        assert client.get("a") is None
+    assert len(ports) == 1
 
 
 def test_range_read_fails_over(client: Any, peer: Peer) -> None:

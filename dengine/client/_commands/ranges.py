@@ -123,7 +123,8 @@ class Rows(Generic[T]):
         self._stream, self._decode = stream, decode
         self._items: deque[T] = deque()
         self._partial: list[bytes] = []  # the start of an incomplete line
-        self._complete = False
+        self._complete = False  # the last line has arrived
+        self._closed = False
         self.revision = 0  # known once the stream is complete
         self._aborted = ""  # why the node ended the stream early
         self.fileno = stream.fileno
@@ -145,11 +146,17 @@ class Rows(Generic[T]):
                 self._parse(part)
             except MALFORMED as error:
                 raise self.fail("the response is malformed") from error
-            if self._complete:
-                with suppress(TransportError, WrongPort):
-                    self._stream.read_chunk()  # reading to the end makes the connection reusable
-                self._stream.close()
-        return True
+        if self._complete and not self._closed:
+            self._read_end()
+        return self._closed or bool(self._items)
+
+    def _read_end(self) -> None:
+        """Read the end of the body, which may lag behind, so that the connection can be reused."""
+        with suppress(TransportError, WrongPort):
+            if self._stream.read_chunk() is None:
+                return
+        self._closed = True
+        self._stream.close()
 
     def _parse(self, part: bytes) -> None:
         first, *lines = part.split(b"\n")
@@ -183,5 +190,5 @@ class Rows(Generic[T]):
     def close(self) -> None:
         """End the iteration. The connection is aborted unless the response was read in full."""
         self._items.clear()
-        self._complete = True
+        self._complete = self._closed = True
         self._stream.close()
