@@ -124,7 +124,6 @@ class Rows(Generic[T]):
         self._items: deque[T] = deque()
         self._partial: list[bytes] = []  # the start of an incomplete line
         self._complete = False  # the last line has arrived
-        self._closed = False
         self.revision = 0  # known once the stream is complete
         self._aborted = ""  # why the node ended the stream early
         self.fileno = stream.fileno
@@ -146,17 +145,13 @@ class Rows(Generic[T]):
                 self._parse(part)
             except MALFORMED as error:
                 raise self.fail("the response is malformed") from error
-        if self._complete and not self._closed:
-            self._read_end()
-        return self._closed or bool(self._items)
-
-    def _read_end(self) -> None:
-        """Read the end of the body, which may lag behind, so that the connection can be reused."""
-        with suppress(TransportError, WrongPort):
-            if self._stream.read_chunk() is None:
-                return
-        self._closed = True
-        self._stream.close()
+        if self._complete and self._stream.connection is not None:
+            # The end of the body may lag behind. Reading it makes the connection reusable.
+            with suppress(TransportError, WrongPort):
+                if self._stream.read_chunk() is None:
+                    return bool(self._items)
+            self._stream.close()
+        return True
 
     def _parse(self, part: bytes) -> None:
         first, *lines = part.split(b"\n")
@@ -190,5 +185,5 @@ class Rows(Generic[T]):
     def close(self) -> None:
         """End the iteration. The connection is aborted unless the response was read in full."""
         self._items.clear()
-        self._complete = self._closed = True
+        self._complete = True
         self._stream.close()
