@@ -46,7 +46,7 @@ LINUX_ONLY = re.compile(
     r'|"/sys/fs|"/dev/shm|\b(fallocate|fadvise64|statx|memfd_create|waitid|syncfs'
     r"|mincore|prctl)\(|O_PATH|F_[GS]ET_RW_HINT|F_SETLEASE|F_ADD_SEALS|MADV_(HUGEPAGE|DONTFORK)"
     r"|RUSAGE_THREAD|SIOCOUTQ|TIOCOUTQ|TCP_(SYNCNT|NOTSENT_LOWAT|KEEPIDLE)")
-# CPython makes these calls itself in newer versions, for its allocators and thread names.
+# CPython makes these calls itself from 3.13 on, for its allocators and thread names.
 INTERPRETER = re.compile(r'"/proc/(self/(exe|maps)|sys/vm/overcommit_memory)"'
                          r"|prctl\(PR_SET_NAME|, (16384|1048576), MADV_HUGEPAGE")
 WRITE_AND_DIE = """
@@ -74,7 +74,10 @@ def linux_calls(directory: Path) -> set[str]:
     trace = directory / "trace"
     subprocess.run(["strace", "-f", "-o", trace, sys.executable, "-c", USE, directory], cwd=ROOT,
                    check=True, timeout=10 * WAIT_S)
-    return {match[0] for match in LINUX_ONLY.finditer(INTERPRETER.sub("", trace.read_text()))}
+    calls = trace.read_text()
+    if sys.version_info >= (3, 13):
+        calls = INTERPRETER.sub("", calls)
+    return {match[0] for match in LINUX_ONLY.finditer(calls)}
 
 
 @pytest.mark.long
