@@ -1,4 +1,4 @@
-"""Reports problems to the operator: unreachable peers, a slow disk and a paused process.
+"""Reports problems to the operator: unavailability, unreachable peers, a slow disk and pauses.
 
 Each problem is reported immediately and then at increasing intervals, both in the log and in the
 events of /admin/status.
@@ -60,6 +60,7 @@ class Diagnostics:
         self._limiter = LogRateLimiter()
         self._checked = 0.0
         self._slow = False  # whether the disk was slow at the last check
+        self._unavailable: str | None = None  # why the node could not serve at the last check
 
     def report(self, level: int, text: str, key: Hashable = None, burst: int = 1,
                event: str = "") -> None:
@@ -76,6 +77,15 @@ class Diagnostics:
     def _write(self, level: int, text: str, event: str, *, times: int) -> None:
         log.log(level, "%s", with_count(text, times))
         self.events.append((time.time(), event))
+
+    def check_availability(self, reason: str | None) -> None:
+        """Report when the node stops serving, for this reason, and when it serves again."""
+        before, self._unavailable = self._unavailable, reason
+        if reason and reason != before:
+            self.report(logging.WARNING, f"this node is unavailable because {reason}; it serves "
+                        "only eventual reads", "available", CHANGES)
+        elif before and not reason:
+            self.change("this node is available again", "available")
 
     # ------------------------------------------------------------------------------ other nodes
     def lost(self, node: int, address: str) -> None:

@@ -204,7 +204,7 @@ class Node:
         self._check_snapshot_requests()
 
     def _check(self) -> None:
-        """Close silent connections, ping idle ones, and report a slow disk."""
+        """Close silent connections, ping idle ones, and report problems."""
         self._timers["check"] = self.loop.call_later(CHECK_S, self._check)
         ping_us, silent_us = int(self._min_timeout_s * 5e5), int(self._min_timeout_s * 3e6)
         for peer in list(self._peers.values()):
@@ -212,6 +212,7 @@ class Node:
         for peer in list(self._pending):
             peer.keep_alive(ping_us, int(CONNECT_S * 1e6))
         self.diagnostics.check(CHECK_S, status.disk_busy_us(self.driver) / 1e6, self.directory.path)
+        self.diagnostics.check_availability(self.driver.core.unavailable)
         if not self._warned_of_level and self.is_ready() and (note := upgrade_warning(self.driver)):
             self._warned_of_level = True
             log.warning("%s", note)
@@ -525,14 +526,14 @@ class Node:
         return status.is_primary(self.driver)
 
     def is_replica(self) -> bool:
-        """Return whether this is a voting follower that has heard from its leader recently."""
+        """Return whether this is a voting follower that can serve, with a leader."""
         return status.is_replica(self.driver)
 
     def is_ready(self) -> bool:
         """Return whether this node can serve reads with its default read policy."""
         if self.config.raft.read_consistency.default_policy == "EventualRead":
             return self.driver.core.failed is None
-        return self.is_primary() or self.is_replica()
+        return self.driver.core.unavailable is None and (self.is_primary() or self.is_replica())
 
     def status(self) -> dict[str, Any]:
         """Return the data for /health."""

@@ -82,12 +82,16 @@ class HealthPort:
         drop_sockets([*listening, *self.health.server.sockets()])
 
 
-def create_engine(node: Node, config: Config, max_timeout_s: float = 1e6) -> EngineBase:
-    """Return the interface through which handlers call the node, as an Engine's tasks do."""
+def create_engine(node: Node, config: Config, max_timeout_s: float = 1e6, *,
+                  can_fail_over: bool = False) -> EngineBase:
+    """Return the interface through which handlers call the node, as an Engine's tasks do.
+
+    If its callers `can_fail_over` to another node, an unavailable node refuses their calls at once.
+    """
     engine = EngineBase()
     engine.attach(node.driver, asyncio.get_running_loop(),
                   min(config.http.request_timeout_ms / 1000, max_timeout_s),
-                  config.raft.read_consistency.default_consistency)
+                  config.raft.read_consistency.default_consistency, can_fail_over)
     return engine
 
 

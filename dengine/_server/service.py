@@ -205,14 +205,15 @@ class Service:
                             *etcd: socket.socket) -> None:
         """Serve until shutdown, then drain the connections. `etcd` is at most one socket."""
         engine = create_engine(self.node, self.config)
+        remote = create_engine(self.node, self.config, can_fail_over=True)
         limit = connection_limit(self.config.http.max_connections)
         max_watches = watch_limit(self.config.watch.max_connections, limit)
         if self.runner is not None:
             self.runner.start(engine, self.config.cluster.node_id)
-        admission = create_admission(engine, self.node, self.config)
+        admission = create_admission(remote, self.node, self.config)
         guard = None if admission is None else admission.guard
         engine.driver.requests.value_bytes = self.config.limits.value_bytes
-        http = application_server(self.config, engine, self.runner, admission, limit, max_watches,
+        http = application_server(self.config, remote, self.runner, admission, limit, max_watches,
                                   self.spans)
         servers: list[HttpServer | EtcdPort] = [http]
         health_port = HealthPort(self.node, self.config, http, engine, admission)
@@ -233,9 +234,9 @@ class Service:
                 from dengine._server.etcd import port  # rarely needed
 
                 servers.append(port.EtcdPort(
-                    create_engine(self.node, self.config, ETCD_S), self.node, self.config,
-                    partial(http_server, self.config, limit, guard=guard), limit, max_watches,
-                    admission, health_port.health.metrics.registry))
+                    create_engine(self.node, self.config, ETCD_S, can_fail_over=True), self.node,
+                    self.config, partial(http_server, self.config, limit, guard=guard), limit,
+                    max_watches, admission, health_port.health.metrics.registry))
                 listeners.append(await listen(each, servers[-1], self.node.identity,
                                               backlog=BACKLOG, http2=True))
                 logger.info("serving the etcd API on port %d", each.getsockname()[1])

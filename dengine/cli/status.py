@@ -141,6 +141,8 @@ def problems(node: dict[str, Any]) -> Iterator[str]:
     """Yield one line for each problem that the node has or reports."""
     if ":" in node["health"]:
         yield f"{node['url']} is {node['health']}"
+    if node.get("unavailable"):
+        yield f"{name(node)} is unavailable because {node['unavailable']}"
     if "denied" in node:
         yield f"{name(node)} shows only its public status: {node['denied']}"
     for each in (node.get("tls") or {}).get("expiring", ()):

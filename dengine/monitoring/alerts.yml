@@ -29,6 +29,18 @@ groups:
             while it has a quorum."
           runbook: docs/troubleshooting.md#denginenodedown
 
+      - alert: DengineNodeUnavailable
+        # If no node has a leader, DengineNoLeader fires instead.
+        expr: (dengine_unavailable == 1 or dengine_leader == 0)
+          and on (job) dengine_role{role="leader"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} is running but cannot serve"
+          description: "`unavailable` in its /health gives the reason. The cluster stays available
+            while it has a quorum."
+          runbook: docs/troubleshooting.md#denginenodeunavailable
+
       - alert: DengineLag
         # Measured in time, not entries, because the nodes are scraped at different moments.
         expr: dengine_applied < on (job) group_left () max by (job) (dengine_commit offset 1m)

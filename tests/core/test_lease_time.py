@@ -59,17 +59,15 @@ def test_mass_expiry_does_not_pause_between_ticks(make):
     assert c.run_until(lambda: c.states()[0]["keys"] == 0, 350 * MS)
 
 
-def test_renewals_from_all_nodes_are_batched_into_ticks(make):
+def test_renewals_from_all_nodes(make):
     c = make()
     leases = [grant(c, node, 1000).number for node in (0, 1, 2, 0, 1, 2)]
-    last = c.states()[c.leader()]["last"]
     for _ in range(12):
         c.run_for(300 * MS)
         renewed = [c.renew(node, leases[node:5:3]) for node in range(3)]
         assert wait_for(c, *renewed) == [OK] * 3
         assert [r.there for r in renewed] == [leases[node:5:3] for node in range(3)]
     assert sorted(c.leases(0)) == sorted(leases[:5]), "the lease that was not renewed expires"
-    assert c.states()[c.leader()]["last"] - last <= 12 * 5, "only ticks are appended"
     gone = c.renew(1, [leases[5], 77, leases[0]])
     assert wait_for(c, gone) == [OK]
     assert gone.there == leases[:1]
@@ -80,6 +78,30 @@ def test_renewals_from_all_nodes_are_batched_into_ticks(make):
     assert (wait_for(c, gone), gone.there) == ([OK], [])
     c.run_for(3 * SECOND)
     assert c.states()[c.leader()]["last"] == last, "no ticks without leases"
+
+
+@pytest.mark.parametrize(("nodes", "node"), [(1, 0), (3, 0), (3, 1)])
+def test_renewal_takes_as_long_as_a_write(stage, nodes, node):
+    c = stage(nodes)
+    lease, took = grant(c, node, 60_000).number, []
+    for send in (lambda: c.put(node, b"k", b"v"), lambda: c.renew(node, [lease])):
+        since = c.now_us
+        for _ in range(200):
+            assert wait_for(c, send()) == [OK]
+        took.append(c.now_us - since)
+    assert took[1] <= 1.1 * took[0]
+
+
+def test_stream_of_renewals_takes_few_entries(make):
+    """3,000 renewals a second, as for 10,000 leases of 10 s."""
+    c = make(strategy=1)
+    lease = grant(c, 0, 60_000).number
+    last, renewals = c.states()[c.leader()]["last"], []
+    for n in range(1000):
+        renewals += [c.renew(n % 3, [lease]) for _ in range(9 if n == 0 else 3)]
+        c.run_for(MS)
+    assert {*wait_for(c, *renewals)} == {OK}
+    assert c.states()[c.leader()]["last"] - last <= 130
 
 
 def test_revoke_and_custom_lease_ids(make):

@@ -47,6 +47,28 @@ tests:
                 nodes are missing."
               runbook: docs/troubleshooting.md#denginenoleader
 
+  - name: a node is cut off or cannot keep up, in a cluster that has a leader
+    interval: 15s
+    input_series:
+      - {series: 'dengine_role{job="a", instance="1", role="leader"}', values: '1x20'}
+      - {series: 'dengine_unavailable{job="a", instance="1"}', values: '0x20'}
+      - {series: 'dengine_leader{job="a", instance="1"}', values: '1x20'}
+      - {series: 'dengine_unavailable{job="a", instance="2"}', values: '0 1x20'}
+      - {series: 'dengine_leader{job="a", instance="2"}', values: '1 0x20'}
+      - {series: 'dengine_role{job="c", instance="1", role="leader"}', values: '0x20'}
+      - {series: 'dengine_unavailable{job="c", instance="1"}', values: '1x20'}
+    alert_rule_test:
+      - {alertname: DengineNodeUnavailable, eval_time: 1m}
+      - alertname: DengineNodeUnavailable
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a, instance: "2"}
+            exp_annotations:
+              summary: "2 of a is running but cannot serve"
+              description: "`unavailable` in its /health gives the reason. The cluster stays
+                available while it has a quorum."
+              runbook: docs/troubleshooting.md#denginenodeunavailable
+
   - name: all nodes are down or no longer scraped; unrelated jobs are ignored
     interval: 15s
     input_series:

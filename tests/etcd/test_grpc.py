@@ -16,7 +16,7 @@ from aetcd.rpc import kv_pb2, rpc_pb2
 
 from dengine._server.etcd.messages import FIELD_NUMBERS, MESSAGES
 from tests.etcd.clients.gateways import Gateways
-from tests.etcd.grpc_client import Call, Channel, needs_grpc
+from tests.etcd.grpc_client import Call, Channel, framed, needs_grpc
 from tests.etcd.harness import WITHIN_S, b64, call
 from tests.support.cluster import ROOT, eventually, request
 
@@ -88,6 +88,19 @@ def test_keep_alive_stream_ends_when_the_client_half_closes(channel: Channel) ->
         assert ttl == stream.next().TTL
     stream.write(b"", end=True)
     assert stream.next() is None
+
+
+def test_renewals_of_one_stream_share_entries_and_keep_their_order(
+        cluster: Gateways, channel: Channel) -> None:
+    lease, stream = channel("LeaseGrant", TTL=60).ID, channel.open("LeaseKeepAlive")
+    ids = [lease if n % 2 else 1000 + n for n in range(2000)]
+    before = cluster.metrics(1)["commit"]
+    stream.write(b"".join(framed(rpc_pb2.LeaseKeepAliveRequest(ID=id).SerializeToString())
+                          for id in ids))
+    responses = [stream.next() for _ in ids]
+    assert [(each.ID, each.TTL) for each in responses] == [
+        (id, 60 if id == lease else 0) for id in ids]
+    assert cluster.metrics(1)["commit"] - before < 300
 
 
 # --------------------------------------------------------------------------------------- watches

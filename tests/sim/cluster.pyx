@@ -100,6 +100,11 @@ cdef class Client(Waiter):
             cluster.log_event(f"{self.describe()}: {self.outcome()}")
         return 0 if self.session is None else self.session.on_response(self)
 
+    def fail_over(self):
+        """Mark the request as one from a client that can go to another node."""
+        self.can_fail_over = True
+        return self
+
     def describe(self):
         """Describe the request and its node."""
         value = b"=" + self.value[:20] if self.kind == PUT or self.kind == PUT_IF else b""
@@ -207,6 +212,7 @@ cdef class Session:
             x.command = encode_in_session(x.command, len(x.command), fields)
         self.current = x
         x.session = self
+        x.can_fail_over = self.number % 2 == 1      # like a client over HTTP
         c.submit(x)
         if x.keyed and c.draw(20) == 0:         # a concurrent duplicate, as from a proxy
             x.repeated = True

@@ -118,6 +118,7 @@ cdef class Waiter:
     cdef uint64_t sequence              # of the write in this node's session; 0: not proposed yet
     cdef bint sent                      # sent to a leader, which has not rejected it
     cdef bint sent_earlier              # `sent` was true for an earlier leader
+    cdef bint can_fail_over             # its caller can go to another node; see Core.unavailable
     cdef uint8_t op                     # store/command.Op; GET for a read
     cdef uint8_t policy                 # Policy, for a read
     cdef uint8_t level                  # the cluster version that a write requires

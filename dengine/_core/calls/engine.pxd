@@ -83,6 +83,7 @@ cdef class EngineBase:
     cdef Mailbox last           # the most recently used mailbox
     cdef uint64_t timeout_us
     cdef uint8_t policy         # default read consistency
+    cdef bint can_fail_over     # its callers can go to another node; see Core.unavailable
     cdef bint usable            # False if not started, closed or forked; see `closed_error`
 
     cdef Mailbox mailbox(self)

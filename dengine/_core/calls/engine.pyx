@@ -265,7 +265,8 @@ cdef class Mailboxes:
 cdef class EngineBase:
     """Base class of Engine with its key-value calls, usable from any event loop and thread."""
 
-    def attach(self, Driver driver not None, node_loop, double timeout, str policy):
+    def attach(self, Driver driver not None, node_loop, double timeout, str policy,
+               bint can_fail_over=False):
         """Start accepting calls. `node_loop` runs the driver, so its results need no wake-up."""
         self.driver = driver
         self.core = driver.core
@@ -274,6 +275,7 @@ cdef class EngineBase:
         self.mailboxes = driver.mailboxes
         self.timeout_us = <uint64_t>(timeout * 1e6)
         self.policy = parse_policy(policy)
+        self.can_fail_over = can_fail_over
         self.usable = True
 
     def disable(self):
@@ -318,6 +320,7 @@ cdef class EngineBase:
         self.check()                                   # again: other threads may have run meanwhile
         waiter.begun_us = self.core.io.now_us(self.core.io.ctx)
         waiter.deadline_us = waiter.begun_us + timeout_us
+        waiter.can_fail_over = self.can_fail_over
         return self.driver.submit(waiter)
 
     cdef object join_read_group(self, bytes k, object default, uint8_t policy):

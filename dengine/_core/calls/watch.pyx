@@ -31,8 +31,8 @@ cdef object future_revision_error(uint64_t since, uint64_t revision):
                         "revision of an earlier read or watch, or omit it to watch from now")
 
 
-def no_leader_error():
-    error = UnavailableError("this node has lost contact with the leader, so the watch may be "
+cdef object unavailable_error(str reason):
+    error = UnavailableError(f"this node is unavailable because {reason}, so the watch may be "
                              "missing changes; retry later to resume where it stopped")
     error.outcome = "NO_LEADER"
     return error
@@ -121,6 +121,8 @@ cdef class TaskWatcher(Watcher):
         self.waiters = []
         self.begin(engine.core.watchers, None if key is None else text(key), bound(prefix),
                    bound(start), bound(end), detail, since)
+        if engine.core.raft.announced > engine.core.raft.commit and not engine.core.raft.watched:
+            engine.driver.resume()                  # to ask the leader for that commit
 
     @property
     def revision(self):
@@ -159,8 +161,9 @@ cdef class TaskWatcher(Watcher):
         event = self.take()
         if event is not None or self.searching:
             return event
-        if self.engine.driver.is_cut_off():
-            raise no_leader_error()
+        if self.engine.core.unavailable is not None and (
+                self.engine.can_fail_over or self.engine.driver.is_cut_off()):
+            raise unavailable_error(self.engine.core.unavailable)
         box = self.engine.mailbox()
         waiter = (box, pending_future(box.loop_state))
         if self.engine.driver.on_results is None:

@@ -22,8 +22,8 @@ from libc.stdlib cimport free
 
 from dengine._core.base.histogram cimport count_instant
 from dengine._core.base.interfaces cimport (CONFLICT, LEASE_GONE, LINEARIZABLE, MAX_KEY, MAX_VALUE,
-                                            MISSING, NOT_PROPOSED, NOT_UPGRADED, OK, STOPPED,
-                                            Outcome, likely, unlikely)
+                                            MISSING, NOT_PROPOSED, OK, STOPPED, Outcome, likely,
+                                            unlikely)
 from dengine._core.http.access cimport READ, WRITE, Authorizer, Caller, Guard
 from dengine._core.http.headers cimport check_preconditions
 from dengine._core.http.request cimport (BODY, CLOSING, DELETE_KEY, ENDED, GET_KEY, HEAD, IDLE,
@@ -589,6 +589,7 @@ cdef class Connection(RequestSink):
         cdef uint64_t now = now_us()
         slot.begun_us = now
         slot.deadline_us = now + server.request_timeout_us
+        slot.can_fail_over = True
         slot.state = RUNNING
         if slot.op != GET:
             self.reader.pending_bytes[0] -= PyBytes_GET_SIZE(slot.command)
@@ -716,7 +717,7 @@ cdef class Connection(RequestSink):
         elif unlikely(item != NULL and item.value_size > LARGE and not slot.shape.head_only):
             slot.large = large(item, revision)
             self.buffered += item.value_size
-        elif unlikely(status == NOT_UPGRADED) and (what := server.core.error_detail(status)):
+        elif unlikely(status > CONFLICT) and (what := server.core.error_detail(status)):
             problem = put_explained(out, slot.shape, status, what)
         else:
             problem = put_outcome(out, slot.shape, slot.op, status, revision, item)
@@ -992,6 +993,7 @@ cdef class HttpServer:
             probe.op = GET
             probe.policy = LINEARIZABLE
             probe.key = b"\0"
+            probe.can_fail_over = True
             probe.deadline_us = now_us() + self.request_timeout_us
             self.driver.submit(probe)
         return 0

@@ -1,7 +1,7 @@
 # The components of one node and their shared state: the members and the peer connections.
 #
-# The only logic here is whether a read can be served immediately. Requests, Membership and
-# Snapshots operate on the components, and the Driver calls them.
+# The only logic here is whether the node can serve, and whether a read can be served immediately.
+# Requests, Membership and Snapshots operate on the components, and the Driver calls them.
 from libc.stdint cimport uint8_t, uint64_t
 
 from dengine._core.base.interfaces cimport MAX_MEMBERS, Io
@@ -57,6 +57,12 @@ cdef class Core:
     cdef list bulks                         # bulk connections for snapshots: Link or None, by slot
     cdef list bulk_boxes                    # Outbox, by slot
     cdef readonly object failed             # the exception that stopped the node, or None
+    # Why the node cannot serve writes and consistent reads, or None if it can. Requests that can
+    # fail over are refused meanwhile. Readiness checks, metrics and the log report it too.
+    cdef readonly str unavailable
+    cdef uint64_t current_us                # it has applied all that a leader had committed by then
+    cdef uint64_t target                    # the commit index that a leader had at target_us
+    cdef uint64_t target_us
     cdef str upgrade_error                  # why an operation was last refused with NOT_UPGRADED
     # For a follower with a full disk: the leader's commit index, the time since which it has been
     # stuck below the leader's last index, and the size of the entries most recently dropped.
@@ -65,6 +71,9 @@ cdef class Core:
     cdef size_t dropped_bytes
     cdef readonly list notes                # warnings to be logged, such as truncations at startup
 
+    # Set `unavailable`. Return whether the node has just become unavailable.
+    cdef bint update_availability(self, uint64_t now_us) except -1
+    cdef uint64_t election_us(self) noexcept        # the longest that a normal election takes
     # Return whether a value just read from kv satisfies the policy. If not, submit the read.
     # EVENTUAL: always. LEASE: on a leader with a valid lease that has committed its no-op and
     # applied all committed entries. LINEARIZABLE: likewise, but only in a single-node cluster.

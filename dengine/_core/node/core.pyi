@@ -21,5 +21,8 @@ class Core:
     def failed(self) -> Exception | None:
         """The error that stopped the node, if any."""
     @property
+    def unavailable(self) -> str | None:
+        """Why the node cannot serve writes and consistent reads, or None if it can."""
+    @property
     def notes(self) -> list[str]:
         """Warnings to be logged, from recovery and from later problems."""

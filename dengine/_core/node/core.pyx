@@ -2,9 +2,14 @@
 from libc.stdint cimport uint8_t, uint64_t
 from libc.string cimport memset
 
-from dengine._core.base.interfaces cimport EVENTUAL, LEASE, NOT_UPGRADED, UNKNOWN, unlikely
+from dengine._core.base.interfaces cimport (EVENTUAL, LEASE, NOT_PROPOSED, NOT_UPGRADED,
+                                            UNAVAILABLE, UNKNOWN, unlikely)
 from dengine._core.raft.members cimport slot_in
+from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.wire cimport Outbox
+
+cdef enum:
+    MIN_ELECTION_US = 2000000   # short election timeouts do not make a busy machine any faster
 
 
 cdef class Core:
@@ -20,6 +25,37 @@ cdef class Core:
         memset(self.contacts, 0, sizeof(self.contacts))
         memset(&self.members, 0, sizeof(self.members))
 
+    cdef bint update_availability(self, uint64_t now_us) except -1:
+        """A node can serve as long as it keeps applying what a leader commits.
+
+        That one measure covers every cause. The others only explain it.
+        """
+        cdef uint64_t commit = (self.raft.commit if self.raft.role == LEADER
+                                else self.raft.leader_commit)
+        cdef uint64_t contact_us = self.raft.last_contact_us(now_us)
+        cdef bint was_available = self.unavailable is None
+        if self.machine.applied >= min(commit, self.target):
+            self.current_us = max(self.current_us or now_us,
+                                  contact_us if self.machine.applied >= commit else self.target_us)
+            self.target, self.target_us = commit, contact_us
+        if self.raft.diverged:
+            self.unavailable = "its log has diverged from the leader's"
+        elif now_us <= self.current_us + self.election_us() or self.alone:
+            self.unavailable = None
+        elif now_us > contact_us + self.raft.opt.timeout_us:
+            self.unavailable = ("it has no leader" if self.raft.config_index
+                                else "it has no leader and is not yet a member of a cluster")
+        elif self.prealloc.full:
+            self.unavailable = "its disk is full"
+        elif self.raft.stalled:
+            self.unavailable = "its disk has stalled"
+        else:
+            self.unavailable = "it is behind the leader"
+        return was_available and self.unavailable is not None
+
+    cdef uint64_t election_us(self) noexcept:
+        return max(<uint64_t>MIN_ELECTION_US, 2 * self.raft.opt.timeout_us)     # one split vote
+
     cdef bint may_read(self, uint8_t policy) noexcept:
         if unlikely(self.failed is not None):
             return False
@@ -34,6 +70,8 @@ cdef class Core:
     cdef str error_detail(self, int status):
         if status == UNKNOWN and self.prealloc is not None and self.prealloc.full:
             return "the disk filled up before the write was confirmed"
+        if (status == NOT_PROPOSED or status == UNAVAILABLE) and self.unavailable is not None:
+            return f"this node is unavailable because {self.unavailable}"
         return self.upgrade_error if status == NOT_UPGRADED else ""
 
     cdef int slot_by_id(self, uint64_t node) noexcept:

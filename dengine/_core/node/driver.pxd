@@ -53,7 +53,6 @@ cdef class Driver:
     cdef public object on_role              # called when role, term or leader changes, or None
     cdef uint64_t committed                 # commit index at startup
     cdef uint64_t seen_term, seen_leader
-    cdef uint64_t leaderless_us             # when the last leader was lost
     cdef uint32_t seen_level
     cdef uint8_t seen_role
     cdef readonly uint64_t steps            # statistics
@@ -67,8 +66,9 @@ cdef class Driver:
     # Called, with the GIL held, by a snapshot thread that has finished its Work.
     cpdef int snapshot_ended(self, Work work) except -1
 
-    # Return whether this node has had no leader for so long that its data may be stale.
-    cpdef bint is_cut_off(self) noexcept
+    # Return whether this node has had no leader for so long that even a watch that cannot fail over
+    # should end.
+    cdef bint is_cut_off(self) noexcept
 
     # The loop
     cpdef int run(self) except -1
@@ -76,6 +76,7 @@ cdef class Driver:
     cpdef int wake(self) except -1          # the callback that schedule() registers
     cdef int schedule(self) except -1
     cdef void detect_pause(self, uint64_t now_us) noexcept
+    cdef int serve_peers(self, uint64_t now_us) except -1
     cdef int deliver_results(self) except -1
     cdef int reap(self, uint64_t now_us) except -1
     cdef int reap_flusher(self, uint64_t now_us) except -1

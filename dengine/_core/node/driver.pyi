@@ -17,8 +17,6 @@ class Driver:
     on_role: Callable[[], None] | None
     def snapshot_ended(self, work: Work) -> None:
         """Report that a snapshot thread has finished `work`."""
-    def is_cut_off(self) -> bool:
-        """Return whether this node has had no leader for so long that its data may be stale."""
     def resume(self) -> None:
         """Continue applying entries after backpressure. May be called from any thread."""
     @property

@@ -42,7 +42,6 @@ cdef enum:
     APPLY_RUN = 64 << 10        # bytes of records applied between clock checks
     NOTES = 100                 # maximum unread warnings
     SKIP_TICKS = 2              # two, as the next step may run before the loop reads its sockets
-    CUT_OFF_US = 3000000        # time without a leader; longer than a normal election
     TICK_US = 1000              # minimum tick interval of a single node, which sends no heartbeats
 
 
@@ -113,14 +112,7 @@ cdef class Driver:
                 requests.take_inbox(now)
                 if core.kv.hint_size:
                     core.machine.prefetch_hinted()
-                if unlikely(core.transfer.requesting):
-                    self.snapshots.serve_pieces(now)
-                if unlikely(core.transfer.unusable.index):
-                    self.snapshots.retake(now)
-                if unlikely(self.membership.in_progress):
-                    self.membership.advance_change(now)
-                if unlikely(self.membership.has_non_members):
-                    self.membership.notify_removed(now)
+                self.serve_peers(now)
                 more = self.ready(now) and self.ready(now)
                 more |= self.apply()
                 if unlikely(core.machine.level != self.seen_level):
@@ -132,7 +124,7 @@ cdef class Driver:
                                 and self.snapshots.needs_space(now))):
                     self.snapshots.begin_snapshot()
                 if unlikely(self.requests.renewals.waiting):
-                    self.requests.grant_renewals()
+                    more |= self.requests.grant_renewals()
                 if core.reads.count:
                     more |= core.reads.admit(core.machine.applied, core.machine.leases.count != 0,
                                              core.results)
@@ -164,12 +156,31 @@ cdef class Driver:
             self.skip_ticks -= 1
         elif self.last_us and now_us - self.last_us > self.core.raft.opt.timeout_us // 2:
             self.skip_ticks = 0 if self.core.alone else SKIP_TICKS
+            self.core.current_us += now_us - self.last_us       # its peers may have paused too
+
+    @cython.final
+    cdef int serve_peers(self, uint64_t now_us) except -1:
+        """Continue snapshot transfers and membership changes, and announce new watches."""
+        cdef Core core = self.core
+        if unlikely(core.transfer.requesting):
+            self.snapshots.serve_pieces(now_us)
+        if unlikely(core.transfer.unusable.index):
+            self.snapshots.retake(now_us)
+        if unlikely(self.membership.in_progress):
+            self.membership.advance_change(now_us)
+        if unlikely(self.membership.has_non_members):
+            self.membership.notify_removed(now_us)
+        if unlikely(core.raft.watched != (core.watchers.count != 0)):
+            core.raft.set_watched(core.watchers.count != 0)
+        return 0
 
     @cython.final
     cdef int deliver_results(self) except -1:
         """Deliver results, and notify state machines and watchers."""
         cdef Core core = self.core
         cdef size_t delivered
+        cdef bint became_unavailable = (not core.alone or core.unavailable is not None) and (
+            core.update_availability(self.last_us))
         FAILPOINT(b"turn.tell")
         if unlikely(core.kv.torn):
             core.results.refuse_reads(STOPPED)
@@ -184,18 +195,15 @@ cdef class Driver:
                 self.on_commands()
         if unlikely(core.watchers.waiting):
             delivered += core.watchers.notify() if core.failed is None else core.watchers.wake_all()
-            if self.is_cut_off():
+            if became_unavailable or self.is_cut_off():
                 delivered += core.watchers.wake_all()
         if delivered and self.on_results is not None:
             self.on_results()
         return 0
 
-    cpdef bint is_cut_off(self) noexcept:
-        if likely(self.seen_leader != 0) or self.core.alone or self.loop is None:
-            return False
-        self.leaderless_us = self.leaderless_us or self.last_us         # it never had a leader
-        return self.last_us - self.leaderless_us > max(
-            <uint64_t>CUT_OFF_US, 3 * <uint64_t>self.core.raft.opt.timeout_us)
+    cdef bint is_cut_off(self) noexcept:
+        return (unlikely(self.core.unavailable is not None) and self.seen_leader == 0
+                and self.last_us > self.core.current_us + 2 * self.core.election_us())
 
     @cython.final
     cdef int reap(self, uint64_t now_us) except -1:
@@ -380,7 +388,6 @@ cdef class Driver:
                 and raft.role == self.seen_role):
             return 0
         if leader != self.seen_leader:
-            self.leaderless_us = self.last_us
             self.requests.register_due_us = 0
             self.requests.retry_at_us = 0
         self.seen_term = raft.saved_term

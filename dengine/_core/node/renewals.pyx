@@ -31,6 +31,10 @@ cdef class Renewals:
         self.count += count
         return 0
 
+    cdef bint is_due(self, uint64_t elapsed_us) noexcept:
+        return (self.count != 0 and self.requests[0].index == 0
+                and (self.appended < STREAM_IDS or elapsed_us >= STREAM_US))
+
     cdef int append(self, Log log, bytes tick) except -1:
         cdef size_t done = 0, n, i
         cdef bytes payload
@@ -42,7 +46,7 @@ cdef class Renewals:
                        PyBytes_GET_SIZE(payload))
             done += n
             entries += 1
-        self.count = 0
+        self.appended, self.count = self.count, 0
         for i in range(self.waiting):
             if self.requests[i].index == 0:
                 self.requests[i].index = log.last

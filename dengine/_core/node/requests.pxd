@@ -58,7 +58,9 @@ cdef class Requests:
     cdef int append(self, const char *command, size_t n) except -1
     # Queue renewals forwarded by a follower. Return False if too many are pending.
     cdef bint renew(self, uint64_t ticket, const char *ids, size_t count) except -1
-    cdef int grant_renewals(self) except -1                     # those whose entries are applied
+    # Grant the renewals whose entries are applied. Return whether another step must follow, to
+    # report the commit to a follower or to append the next renewals.
+    cdef bint grant_renewals(self) except -1
     cdef int drain(self, int status) except -1                  # fail all pending requests
     # Refuse the writes in the backlog that need this cluster version or a higher one.
     cdef int refuse_level(self, uint8_t level, int status) except -1
@@ -72,6 +74,8 @@ cdef class Requests:
     cdef int deliver_grant(self, const Grant *g) except -1
 
     # private
+    cdef bint is_refused(self, Waiter waiter) except -1
+    cdef int end_deadlines(self) except -1
     cdef int take_write(self, Waiter waiter, uint64_t now_us) except -1
     cdef int propose_backlog(self, uint64_t now_us) except -1
     cdef int leader_slot(self, uint64_t now_us) noexcept        # -1: no connected leader
@@ -90,6 +94,7 @@ cdef class Requests:
     cdef int propose(self, Waiter waiter) except -1
     cdef int forward_some(self, int slot) except -1
     cdef int register(self, uint64_t now_us) except -1
+    cdef bint has_renewals_due(self, uint64_t now_us) noexcept
     cdef bint may_skip_tick(self, uint64_t now_us) noexcept
     cdef int append_tick(self, uint64_t now_us) except -1
     cdef int request_read_indexes(self, uint64_t now_us) except -1

@@ -5,10 +5,10 @@ from cpython.ref cimport PyObject
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
-from dengine._core.base.interfaces cimport (LEASE, LEVEL2_COMMAND, MALFORMED, MAX_COMMAND,
-                                            MAX_VALUE, NO_MEMORY, NO_SPACE, NOT_PROPOSED, OK,
-                                            OVERLOADED, RENEWAL, TOO_LARGE, UNAVAILABLE, UNKNOWN,
-                                            likely, unlikely)
+from dengine._core.base.interfaces cimport (EVENTUAL, LEASE, LEVEL2_COMMAND, MALFORMED,
+                                            MAX_COMMAND, MAX_VALUE, NO_MEMORY, NO_SPACE,
+                                            NOT_PROPOSED, OK, OVERLOADED, RENEWAL, TOO_LARGE,
+                                            UNAVAILABLE, UNKNOWN, likely, unlikely)
 from dengine._core.base.memory cimport HEADROOM, can_allocate, has_reserve
 from dengine._core.disk.log cimport SMALL, fits_in_active, has_file_for, space_for
 from dengine._core.disk.record cimport ENTRY_COMMAND, ENTRY_TICK
@@ -63,7 +63,9 @@ cdef class Requests:
             waiter = pop(&self.inbox)
             if waiter.begun_us == 0:
                 waiter.begun_us = now_us
-            if waiter.op != GET:
+            if unlikely(core.unavailable is not None) and self.is_refused(waiter):
+                core.results.add_status(waiter, UNAVAILABLE if waiter.op == GET else NOT_PROPOSED)
+            elif waiter.op != GET:
                 self.take_write(waiter, now_us)
             elif core.may_read(waiter.policy):
                 core.results.add_status(waiter, OK)
@@ -82,7 +84,20 @@ cdef class Requests:
             self.request_level(now_us)
         if core.reads.count:
             self.request_read_indexes(now_us)
+        if unlikely(self.renewals.count) and self.has_renewals_due(now_us):
+            self.advance_clock(now_us)
         return 0
+
+    cdef bint is_refused(self, Waiter waiter) except -1:
+        """Return whether an unavailable node refuses this new request."""
+        cdef Core core = self.core
+        if waiter.op == GET:
+            return waiter.can_fail_over and waiter.policy != EVENTUAL
+        if (core.raft.dropping and core.raft.leader
+                and core.prealloc.budget.free > 2 * SMALL + core.dropped_bytes
+                and only_deletes(waiter.command, len(waiter.command), True)):
+            waiter.can_fail_over = False        # it can catch up; see inbound.is_delete_blocked
+        return waiter.can_fail_over
 
     cdef int take_write(self, Waiter waiter, uint64_t now_us) except -1:
         cdef int status = self.admit(waiter)
@@ -158,6 +173,8 @@ cdef class Requests:
         if now_us < self.expire_due_us:
             return 0
         self.expire_due_us = now_us + EXPIRE_US
+        if unlikely(core.unavailable is not None):
+            self.end_deadlines()
         core.writes.expire(now_us, UNKNOWN, core.results)
         if core.reads.count:
             core.reads.expire(now_us, UNAVAILABLE, core.results)
@@ -167,6 +184,20 @@ cdef class Requests:
                 push(&self.backlog, waiter)
             else:
                 self.refuse(waiter, NOT_PROPOSED)
+        return 0
+
+    cdef int end_deadlines(self) except -1:
+        """Let the pending requests that can fail over expire now."""
+        cdef Core core = self.core
+        cdef uint64_t sequence
+        cdef size_t i, j
+        for sequence in range(core.writes.floor, core.writes.next):
+            end_deadline(core.writes.waiting(sequence))
+        for i in range(core.reads.count):
+            for j in range(core.reads.groups[i].count):
+                end_deadline(core.reads.groups[i].waiters[j])
+        for i in range(self.backlog.count):
+            end_deadline(self.backlog.waiters[self.backlog.first + i])
         return 0
 
     cdef int after_pause(self, uint64_t now_us) except -1:
@@ -205,9 +236,16 @@ cdef class Requests:
                 or core.raft.transfer_target):
             clock.stop()
             return 0
-        if not can_expire or not (clock.is_due(now_us) or overdue) or self.may_skip_tick(now_us):
+        if not can_expire or self.may_skip_tick(now_us) or not (
+                clock.is_due(now_us) or overdue or self.has_renewals_due(now_us)):
             return 0
         return self.append_tick(now_us)
+
+    cdef bint has_renewals_due(self, uint64_t now_us) noexcept:
+        """Return whether to append renewals before the next tick, which a full disk rules out."""
+        cdef Core core = self.core
+        return (self.renewals.is_due(now_us - core.machine.clock.ticked_us)
+                and not core.prealloc.full and not core.raft.no_space())
 
     cdef bint may_skip_tick(self, uint64_t now_us) noexcept:
         """On a full disk, save the remaining space for deletes and ticks that expire a lease."""
@@ -494,17 +532,19 @@ cdef class Requests:
         self.renewals.add(ids, count)
         return True
 
-    cdef int grant_renewals(self) except -1:
+    cdef bint grant_renewals(self) except -1:
         cdef Core core = self.core
         cdef RenewalRequest request
         cdef Grant grant
+        cdef bint granted = False
         if core.raft.role != LEADER or core.raft.term != self.renewals.term:
             self.renewals.clear()               # they are retried with the next leader
         while self.renewals.take(core.machine.applied, &request):
             grant.ticket = request.ticket
             grant.index = request.index
             self.deliver_grant(&grant)
-        return 0
+            granted = True
+        return granted and not (core.alone and self.renewals.count == 0)
 
     cdef uint64_t ticket(self, int slot, uint64_t own) noexcept:
         return (<uint64_t>slot << SLOT_SHIFT
@@ -525,6 +565,11 @@ cdef class Requests:
             box.end()
             core.raft.want(slot, g.index)
         return 0
+
+
+cdef void end_deadline(PyObject *waiter) noexcept:
+    if waiter != NULL and (<Waiter>waiter).can_fail_over:
+        (<Waiter>waiter).deadline_us = 0
 
 
 cdef bint is_short_of_memory() noexcept:

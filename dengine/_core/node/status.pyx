@@ -36,6 +36,7 @@ def report(Driver driver not None) -> dict:
         "snapshot": core.checkpoint.base.index,
         "revision": core.kv.revision,
         "keys": core.kv.count,
+        "unavailable": core.unavailable,
         "recovering": core.raft.recovering,
         "disk_full": core.prealloc.full,
         "log_writes": "mmap" if mapped and core.log.strategy == MEM_FIRST else "pwrite",
@@ -135,14 +136,14 @@ def is_primary(Driver driver not None) -> bool:
 
 
 def is_replica(Driver driver not None) -> bool:
-    """Return whether this is a voting follower that has heard from its leader recently.
+    """Return whether this is a voting follower that can serve and recently heard from its leader.
 
     Recently means within the minimum election timeout.
     """
     cdef Core core = driver.core
     return (core.failed is None and core.raft.role == FOLLOWER and core.raft.leader != 0
             and core.io.now_us(core.io.ctx) < core.raft.no_vote_until_us
-            and core.raft.verified != 0 and not core.raft.recovering
+            and core.unavailable is None and core.raft.verified != 0 and not core.raft.recovering
             and is_voter(&core.raft.config, core.raft.opt.id))
 
 

@@ -32,6 +32,7 @@ cdef enum MessageFlags:
     # MSG_VOTE: the previous leader gave up its lease, so voters need not wait for the minimum
     # election timeout (dissertation 3.10).
     FORCED = 128
+    WATCHED = 1                 # MSG_DURABLE: report the commit of this index at once
 
 cdef enum:
     # One election per millisecond for 8,000 years. A frame with a higher term is invalid.

@@ -80,7 +80,9 @@ cdef class Raft:
 
     # Follower state
     cdef uint64_t no_vote_until_us          # last leader contact + minimum election timeout
+    cdef uint64_t leader_commit             # the leader's commit index in its latest append
     cdef uint64_t announced                 # durable index last reported to the leader
+    cdef bint watched                       # clients watch this node; sets WATCHED
     cdef uint64_t start_term                # term at startup; used while recovering
     # The leader's last index in its first append of this term (0: none yet). Recovery ends there.
     cdef uint64_t target
@@ -131,6 +133,7 @@ cdef class Raft:
     cdef void in_contact(self, int slot, uint64_t now_us) noexcept
     cdef int compact(self, uint64_t to) except -1           # entries up to `to` were compacted
     cdef int set_disk_space(self, DiskSpace disk_space) except -1   # free space on the local disk
+    cdef int set_watched(self, bint watched) except -1
     cdef int save_again(self) except -1
     cdef void reset_peer(self, int slot) noexcept           # the slot may have a new incarnation
 
@@ -147,6 +150,8 @@ cdef class Raft:
     # Outputs, besides Ready
     cdef void clear_ready(self) noexcept
     cdef uint64_t known_leader(self) noexcept               # in saved_term; 0: unknown
+    # Return when this node last heard from a leader or, if it leads, from a quorum; 0: never.
+    cdef uint64_t last_contact_us(self, uint64_t now_us) noexcept
     # Call once per Ready, before next_append.
     cdef int start_round(self, uint64_t now_us) noexcept
     # Fill in the next append for a peer, or return False if none is due. m.count is the number of

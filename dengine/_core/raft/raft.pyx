@@ -12,7 +12,7 @@ from dengine._core.base.memory cimport grown
 from dengine._core.raft.messages cimport (CANDIDATE, DIVERGED, DROPPED, FOLLOWER, FORCED, FULL,
                                           GRANTED, LEADER, MSG_APPEND, MSG_DURABLE, MSG_HEARD,
                                           MSG_TIMEOUT_NOW, MSG_VOTE, MSG_VOTED, PRE, PRECANDIDATE,
-                                          RECOVERING, REJECTED, RUNS, message)
+                                          RECOVERING, REJECTED, RUNS, WATCHED, message)
 from dengine._core.raft.progress cimport (acknowledged, begin_term, has_window, in_flight,
                                           reset_inflight)
 from dengine._core.raft.quorum cimport (Config, all_have, is_voter, quorum_has, quorum_value,
@@ -410,6 +410,7 @@ cdef class Raft:
         if self.target == 0:
             self.target = m.last
         self.leader_lost = 0
+        self.leader_commit = m.commit
         self.no_vote_until_us = now_us + self.opt.min_timeout_us
         self.reset_election(now_us)
         reply.term = self.term
@@ -431,6 +432,14 @@ cdef class Raft:
 
     cdef uint64_t known_leader(self) noexcept:
         return self.leader if self.term == self.saved_term else 0
+
+    cdef uint64_t last_contact_us(self, uint64_t now_us) noexcept:
+        if self.role != LEADER:
+            return max(self.no_vote_until_us, self.opt.min_timeout_us) - self.opt.min_timeout_us
+        if sole_voter(&self.config, self.opt.id):
+            return now_us
+        # A leader that has not stepped down has been in contact, if only through a large frame.
+        return max(self.confirmed_us + self.opt.timeout_us, now_us) - self.opt.timeout_us
 
     # ====================================================================================== leader
     cdef void become_leader(self, uint64_t now_us) noexcept:
@@ -597,6 +606,8 @@ cdef class Raft:
             raise InvariantError(f"node {m.peer} acknowledged entry {m.index}, but the leader's "
                                  f"log ends at {self.last}")
         acknowledged(p, m.index)
+        if unlikely(m.flags & WATCHED):
+            self.want(slot, m.index)
         return self.maybe_commit(now_us)
 
     cdef int maybe_commit(self, uint64_t now_us) except -1:
@@ -925,7 +936,13 @@ cdef class Raft:
         self.announced = index
         message(&m, MSG_DURABLE, self.leader, self.term)
         m.index = index
+        m.flags = WATCHED if self.watched else 0
         return self.send(&m, True)
+
+    cdef int set_watched(self, bint watched) except -1:
+        """A new watch may wait for entries that were acknowledged before it began."""
+        self.watched = watched
+        return self.announce(True) if watched and self.announced > self.commit else 0
 
     cdef int maybe_end_recovery(self, uint64_t index) except -1:
         """End recovery if the leader's log up to `index` covers all that may have been lost."""

@@ -119,17 +119,16 @@ class Gateway:
 
     async def call_repeatedly(self, method: Method, request: Request, caller: Caller) -> bytes:
         """Return one response line per document in the body, stopping at the first invalid one."""
-        lines: list[bytes] = []
+        requests: list[Any] = []
         for data in await parse_stream(partial(split_documents, limit=MAX_DOCUMENTS), request):
             try:
-                message = decode_message(f"{method.message}Request", data)
+                requests.append(decode_message(f"{method.message}Request", data))
             except EtcdError as error:
-                if not lines:
+                if not requests:
                     raise EtcdError(errors.UNKNOWN, error.message) from None
                 break
-            found = await self.operations.call(method, message, caller)
-            lines.append(line(f"{method.message}Response", found))
-        return b"".join(lines)
+        return b"".join([line(f"{method.message}Response", found)
+                         async for found in self.operations.call_each(method, requests, caller)])
 
     async def watch(self, request: Request, caller: Caller) -> Response | Problem:
         requests = await parse_stream(

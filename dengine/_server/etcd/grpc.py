@@ -4,6 +4,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls import tokens
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
 
 # How many calls that may read many keys run at once. Further ones wait, which bounds the memory.
 AT_ONCE = {"Range": 16, "Txn": 256, "DeleteRange": 256, "LeaseLeases": 4, "LeaseTimeToLive": 64}
+MAX_REPEATED = 1000         # requests of one stream that run together
 TOKENS_S = 0.25             # between checks for changed tokens
 # What to use instead of the methods that are not implemented, by the start of their path.
 ALTERNATIVES = {
@@ -116,8 +118,12 @@ class Grpc:
 
     async def repeated(self, call: Call, method: Method,
                        caller: Caller) -> AsyncGenerator[Fields, None]:
-        while (request := await call.receive(f"{method.message}Request")) is not None:
-            yield await self.operations.call(method, request, caller)
+        """Respond to a stream of requests. Those that have arrived run together."""
+        message = f"{method.message}Request"
+        while (first := await call.receive(message)) is not None:
+            requests = [first, *islice(iter(partial(call.poll, message), None), MAX_REPEATED - 1)]
+            async for found in self.operations.call_each(method, requests, caller):
+                yield found
 
     # ---------------------------------------------------------------------------- authentication
     async def identify(self, call: Call, *, stale: bool) -> Caller:

@@ -5,7 +5,8 @@ JSON, Protocol Buffers or HTTP.
 """
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Awaitable, Callable
+import asyncio
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -106,6 +107,18 @@ class Operations:
         if caller is not UNRESTRICTED and method is not self.login:
             await authorize_message(self.engine, caller, method.message, request)
         return self.with_header(await method.handler(request))
+
+    async def call_each(self, method: Method, requests: Sequence[Any],
+                        caller: Caller) -> AsyncGenerator[Fields, None]:
+        """Run requests of a REPEATED method together, and yield their responses in order."""
+        if len(requests) == 1:
+            yield await self.call(method, requests[0], caller)
+            return
+        for found in await asyncio.gather(*(self.call(method, each, caller) for each in requests),
+                                          return_exceptions=True):
+            if isinstance(found, BaseException):
+                raise found
+            yield found
 
     async def observe(self, request: Any, caller: Caller) -> AsyncGenerator[Fields, None]:
         """Check the caller's permission, and return the responses of the OBSERVE method."""

@@ -31,8 +31,8 @@ CONNECTIONS = 128           # enough for a few checkers with one connection each
 TIMEOUT_MS = 5000           # for the whole connection, excluding the time in /admin handlers
 PIECE = 1 << 20             # bytes of a snapshot read at once
 STALLED_MS = 60_000         # for a client that stops reading a response
-PUBLIC = ("node_id", "role", "term", "leader", "commit", "applied", "formed", "ready", "recovering",
-          "disk_full", "level", "version")
+PUBLIC = ("node_id", "role", "term", "leader", "commit", "applied", "formed", "ready", "unavailable",
+          "recovering", "disk_full", "level", "version")
 CHANGES = ("add", "promote", "remove", "replace")       # membership changes
 
 

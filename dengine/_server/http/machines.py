@@ -13,6 +13,7 @@ import msgspec
 from dengine._core.base.digest import hashed
 from dengine._core.http.access import Permission
 from dengine._model.names import MSGPACK
+from dengine._model.outcomes import failure
 from dengine._server.http.admission import require
 from dengine._server.http.handler import (
     Request,
@@ -55,8 +56,12 @@ class Machines:
         machine, _, name = unquote(request.path.removeprefix(PREFIX)).partition("/")
         try:
             policy = consistency(request.raw_parameters("consistency"))
-            require(request.caller,
-                    Permission.WRITE if self.changes(machine, name) else Permission.READ)
+            changes = self.changes(machine, name)
+            require(request.caller, Permission.WRITE if changes else Permission.READ)
+            if self.engine.driver.core.unavailable:     # the runner would wait, as in an Engine
+                if changes:
+                    raise failure("PROPOSED_NOTHING")
+                await self.engine.pin(consistency=policy)
             args, named = arguments(request.body, request.headers.get("content-type") == MSGPACK)
             key = idempotency_key(request)
             request_id = b"" if key is None else (

@@ -145,6 +145,9 @@ class Metrics(Collector):
                        {(name,): status["role"] == name for name in ROLES}, "role")
         for name, help_text in GAUGES.items():
             yield GaugeMetricFamily(f"dengine_{name}", help_text, value=number(status[name]))
+        yield GaugeMetricFamily(
+            "dengine_unavailable", "1 while this node refuses writes and consistent reads because "
+            "it has no leader or cannot keep up with it.", value=status["unavailable"] is not None)
         lag = number(status["commit"]) - number(status["applied"])
         yield GaugeMetricFamily("dengine_lag", "Entries committed but not yet applied.", value=lag)
         yield from members(status)

@@ -62,7 +62,7 @@ class WatchHandler:
             watchers = self.engine.driver.core.watchers
             if watchers.count >= self.limit and watchers.count_native() >= self.limit:
                 return Problem.TOO_MANY_WATCHES
-            if self.engine.driver.is_cut_off():
+            if self.engine.driver.core.unavailable:
                 return Problem.NO_LEADER
             watch = await EngineWatch(self.engine, **query).begin()
         except RequestError as error:

@@ -91,6 +91,8 @@ def headline(state: State, stopping: bool) -> tuple[str, str]:
         return f"Node {node} must be replaced", "bad"
     if not leader:
         return "No leader is known", "bad"
+    if state["unavailable"]:
+        return f"Node {node} is unavailable because {state['unavailable']}", "bad"
     return f"Node {leader} is the leader", "bad" if state["disk_full"] else "good"
 
 
@@ -108,7 +110,7 @@ def describe_role(state: State) -> str:
     if not state["leader"]:
         return (f"{node}, in term {term}. An election needs {len(voters) // 2 + 1} of the "
                 f"{len(voters)} voters, and this node reaches {reached}, including itself. Writes "
-                "are waiting for a leader.")
+                "need a leader.")
     unreachable = sum(not member["connected"] for member in members)
     others = (f"All {len(members)} members are connected." if not unreachable else
               f"{unreachable} of {len(members)} members {'is' if unreachable == 1 else 'are'} not "
