@@ -10,6 +10,7 @@ import shutil
 import socket
 import subprocess
 from collections.abc import Callable, Coroutine, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from threading import Thread
@@ -28,13 +29,14 @@ class FakeNode:
     """A client port that records requests, and a health port that returns 200 for paths in `up`.
 
     If `drop` is set, the node closes the connection after reading a request, so the outcome is
-    unknown. `keys` collects the Idempotency-Key of every request.
+    unknown. Otherwise it responds with `status` after `delay_s`. `keys` collects the
+    Idempotency-Key of every request.
     """
 
     def __init__(self, kv_port: int, health_port: int) -> None:
         self.ports = {kv_port: self._kv, health_port: self._health}
         self.up = {"/health", "/ready"}
-        self.drop = False
+        self.drop, self.status, self.delay_s = False, 200, 0.0
         self.seen: list[str] = []
         self.keys: list[str] = []
         self.listeners: list[socket.socket] = []
@@ -42,7 +44,7 @@ class FakeNode:
 
     def _kv(self, line: str) -> int:
         self.seen.append(line)
-        return 0 if self.drop else 200
+        return 0 if self.drop else self.status
 
     def _health(self, line: str) -> int:
         return 200 if line.split()[1] in self.up else 503
@@ -83,6 +85,9 @@ class FakeNode:
                 await reader.readexactly(int(length[1]) if length else 0)
                 if not (status := handler(head.split("\r\n", 1)[0])):
                     break
+                if self.delay_s and handler == self._kv:
+                    with suppress(TimeoutError):        # or until the proxy gives up
+                        await asyncio.wait_for(reader.read(1), self.delay_s)
                 writer.write(b"HTTP/1.1 %d x\r\nContent-Length: 0\r\n\r\n" % status)
         writer.close()
         with suppress(OSError):
@@ -267,6 +272,61 @@ def test_write_is_retried_when_a_pooled_connection_dies(
             assert [write(front, method).status for _ in range(3)] == [200] * 3
             fakes.nodes[0].drop = False
             fakes.run(fakes.nodes[0].start())
+
+
+@proxies
+@pytest.mark.parametrize("status", [503, 504])
+def test_requests_that_a_node_cannot_serve_go_to_the_next(
+    name: str, status: int, fakes: FakeCluster, tmp_path: Path
+) -> None:
+    with proxy(name, fakes.ports, tmp_path) as front:
+        fakes.nodes[0].status = status          # before its health check fails
+        for method, path in [("PUT", "/kv/a"), ("POST", "/txn"), ("GET", "/kv/a"), ("GET", "/watch")]:
+            assert {request(front, method, path, b"").status for _ in range(6)} == {200}
+
+
+@proxies
+@pytest.mark.parametrize("dead", [0, 1, 2])
+def test_proxy_keeps_working_while_all_nodes_refuse(
+    name: str, dead: int, fakes: FakeCluster, tmp_path: Path
+) -> None:
+    """As under overload or without a quorum. What a node can serve gets through at once."""
+    with proxy(name, fakes.ports, tmp_path) as front:
+        for node in fakes.nodes:
+            node.status, node.up = 503, {"/health"}
+        for i in range(dead):
+            fakes.kill(i)
+        for path in ("/kv/a", "/txn") * 6:
+            response = request(front, "POST", path, b"x", {"Idempotency-Key": "mine"})
+            headers = {name.lower(): value for name, value in response.headers.items()}
+            assert (response.status, headers["idempotency-key"]) == (503, "mine")
+        fakes.nodes[2].status = 200
+        assert {get(front, "a").status for _ in range(12)} == {200}
+
+
+@proxies
+@pytest.mark.long
+def test_only_quick_requests_leave_a_silent_node_early(name: str, fakes: FakeCluster,
+                                                       tmp_path: Path) -> None:
+    """Every node takes 3 s. The number of attempts shows which timeout a request has."""
+    quick = [("PUT", "/kv/a", 10), ("GET", "/kv/b", 0), ("POST", "/kv", 10), ("GET", "/item/a", 0),
+             ("POST", "/leases/renew", 10)]
+    others = [("PUT", "/kv/large", 1 << 20), ("POST", "/txn", 10), ("GET", "/kv?prefix=a", 0),
+              ("DELETE", "/kv?prefix=a", 0), ("POST", "/machines/m/command", 10)]
+
+    def attempts(method: str, path: str) -> int:
+        return sum(node.seen.count(f"{method} {path} HTTP/1.1") for node in fakes.nodes)
+
+    with proxy(name, fakes.ports, tmp_path) as front, ThreadPoolExecutor(10) as pool:
+        for node in fakes.nodes:
+            node.delay_s = 3.0
+        sent = [pool.submit(request, front, method, path, bytes(size))
+                for method, path, size in others + quick]
+        eventually("retries", lambda: all(attempts(*each[:2]) > 1 for each in quick), 10.0)
+        for node in fakes.nodes:
+            node.delay_s = 0.0
+        assert {each.result().status for each in sent} == {200}
+    assert [attempts(*each[:2]) for each in others] == [1] * len(others)
 
 
 @proxies
