@@ -63,7 +63,7 @@ class AsyncClient(BaseClient, AsyncValueMethods):
     """
 
     def __init__(self, endpoints: str | Sequence[str], timeout: float = 6.0, *,
-                 max_calls: int = 100, silence: float = 10.0, token: File | None = None,
+                 max_calls: int = 100, silence: float = 5.0, token: File | None = None,
                  ca: File | None = None,
                  certificate: File | tuple[File, File] | None = None) -> None:
         if max_calls < 1:

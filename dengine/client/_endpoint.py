@@ -44,6 +44,11 @@ class Address:
         self.idle: list[Connection] = []
         self.busy = set()
 
+    def mark_failed(self) -> None:
+        """Prefer other addresses from now on, and look the host name up again."""
+        self.failed = monotonic()
+        self.endpoint.outdated = self.endpoint.is_name
+
     def connection(self) -> Connection:
         """Return an idle or a new connection and mark it as busy. Raises TransportError."""
         connection = self.reuse()
@@ -140,6 +145,9 @@ class Endpoint:
             self.set_addresses(addresses_of(self.host, self.port, socket.AI_NUMERICHOST))
         except (socket.gaierror, UnicodeError):
             self.is_name = self.outdated = True
+
+    def mark_failed(self) -> None:
+        self.failed = monotonic()
 
     def set_addresses(self, found: list[tuple[int, Any]]) -> None:
         """Replace the addresses, keeping the pool and failure time of those that remain."""

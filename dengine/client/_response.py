@@ -6,6 +6,7 @@ what to do about it.
 from __future__ import annotations
 
 import json
+import time
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -45,25 +46,30 @@ def parse_error(response: Response, write: bool, url: str) -> ErrorResponse | No
         return ErrorResponse(OUTCOMES["REFUSED"], detail, errors.RequestError(detail))
     known = row_of(str(problem.get("code")), detail)
     row = known or by_status(response.status)
+    reason = "" if known is None else what_happened(known, detail)
     if HEALTH in detail:
         detail = f"{url} is the health port of a node: {HTTP_PORT}"
     elif known is not None and known.python_advice:  # replace the advice for HTTP users
-        what = detail.partition(f". {sentence(known.data.value)}.")[0]
-        detail = known.message("" if what == detail else f"{what[:1].lower()}{what[1:]}")
+        detail = known.message(reason)
     elif not problem and row.action is not Action.RETRY:
         detail = f"{url}: {detail}"
     if write and row.is_transient and b"idempotency-key" in response.headers:
         row = OUTCOMES["OUTCOME_UNKNOWN"]  # a proxy may have tried another node first
-    reason = detail if known is None else known.what
     revision = problem.get("revision")
     error = error_of(row, detail, revision if isinstance(revision, int) else 0)
-    return ErrorResponse(row, reason, error)
+    return ErrorResponse(row, reason or detail, error)
 
 
 def row_of(code: str, detail: str) -> OutcomeSpec | None:
     """Return the row for a problem code. If several share it, match by the text of the detail."""
     rows = [row for row in ERRORS if row.code == code]
     return max(rows, key=lambda row: detail.startswith(f"{sentence(row.what)}."), default=None)
+
+
+def what_happened(row: OutcomeSpec, detail: str) -> str:
+    """Return the start of a node's detail, without the effect on the data and the advice."""
+    what = detail.partition(f". {sentence(row.data.value or row.advice)}.")[0]
+    return row.what if what == detail else f"{what[:1].lower()}{what[1:]}"
 
 
 def by_status(status: int) -> OutcomeSpec:
@@ -90,6 +96,21 @@ def describe(response: Response) -> str:
     to = response.headers.get(b"location", "")
     return (f"status {response.status}{to and f', to {to}'}, but {NOT_FROM_NODE}; use the HTTP "
             "port of a dengine node")
+
+
+def retry_after(response: Response) -> float:
+    """Return the seconds that a response asks to wait. Retry-After is a number or a date."""
+    text = response.headers.get(b"retry-after", "").strip()
+    if not text or text.isdecimal():
+        return float(text or 0)
+    from email.utils import mktime_tz, parsedate_tz  # rarely needed
+
+    with suppress(ValueError, OverflowError):
+        # The sender's own date, if it has one, makes up for a difference between the clocks.
+        at, now = parsedate_tz(text), parsedate_tz(response.headers.get(b"date", ""))
+        if at is not None:
+            return max(0.0, mktime_tz(at) - (time.time() if now is None else mktime_tz(now)))
+    return 0.0
 
 
 def revision_in(tag: str) -> int:

@@ -3,6 +3,8 @@
 - If a node fails or rejects the request with a retryable outcome, the next node is tried at once.
   The table in _model/outcomes.py says which outcomes are retryable.
 - If a node is slow to respond, the next one is tried as well, and the first final response wins.
+- If all attempts stay silent for longer, an address is tried again. It may be a proxy that chose a
+  frozen node, or its host name may have moved.
 - When all nodes have failed, a new round starts after an exponential backoff, until the timeout.
 - All attempts of a write carry the same Idempotency-Key, so it is applied at most once. Nodes
   remember the key for 55 s, and no retry is sent later than RETRY_WINDOW_S after the first attempt.
@@ -31,7 +33,7 @@ from dengine.client._connection import (
     WrongPort,
 )
 from dengine.client._endpoint import Address, Endpoint
-from dengine.client._response import HTTP_PORT, error_of, parse_error
+from dengine.client._response import HTTP_PORT, error_of, parse_error, retry_after
 from dengine.client._short_path import FirstAttempt
 
 RETRY_WINDOW_S = 10.0
@@ -39,6 +41,8 @@ RETRY_WINDOW_S = 10.0
 # every node to report a missing leader, which takes 5 s, within the default timeout.
 HEDGE_DELAY_S = 0.4
 HEDGE_LATENCY_FACTOR = 4.0  # wait at least this many average latencies, to spare a busy cluster
+SILENCE_S = 2.0  # an attempt that is silent for this long no longer holds back others ...
+MAX_SILENT = 3  # ... unless this many are in flight
 FIRST_BACKOFF_S = 0.05  # first backoff between rounds; doubles each time
 MAX_BACKOFF_S = 1.0
 MAX_TIMEOUT_S = 1e9  # an infinite timeout is capped to this
@@ -75,6 +79,7 @@ class RetryLoop(Generic[T]):
         self.last_attempt_at = (self.deadline if timeout < MAX_TIMEOUT_S
                                 else self.next_at + UNLIMITED_RETRY_S)
         self.backoff = FIRST_BACKOFF_S
+        self.silence = min(SILENCE_S, timeout / MAX_SILENT)
         self.pending: list[Address | Endpoint] = []  # not yet tried in this round
         self.in_flight: dict[int, tuple[Address, Connection]] = {}
         self.lookups: dict[int, tuple[Endpoint, Lookup]] = {}
@@ -93,10 +98,10 @@ class RetryLoop(Generic[T]):
             response = self.adopt(self.first)
             while response is None and (now := time.monotonic()) < self.deadline:
                 more = self.can_attempt(now)
-                if more and now >= self.next_at:
+                until = min(self.next_attempt_at(), self.deadline) if more else self.deadline
+                if now >= until:
                     response = self.start_attempt(now)
                 elif more or self.in_flight or self.lookups:
-                    until = min(self.next_at, self.deadline) if more else self.deadline
                     writers = [fd for fd, (_, connection) in self.in_flight.items()
                                if connection.waits_to_send]
                     response = self.on_ready(
@@ -115,19 +120,33 @@ class RetryLoop(Generic[T]):
         return decode(self.request, response)
 
     def can_attempt(self, now: float) -> bool:
-        """Return whether another attempt may start, now or after a backoff.
-
-        At most a majority of the nodes is tried at once: if the cluster is up, so is one of them.
-        """
-        count = sum(max(1, len(endpoint.addresses)) for endpoint in self.endpoints)
-        if (self.rejection or now > self.last_attempt_at
-                or len(self.in_flight) + len(self.lookups) > count // 2):
+        """Return whether another attempt may start, now or later."""
+        if self.rejection or now > self.last_attempt_at:
             return False
         if not self.write or self.attempts.count == 0:
             return True
         # While the write is known to have failed, avoid an attempt that would time out as unknown.
         return now < self.attempts.latest and (
             self.unknown or self.deadline - now > self.rejection_s)
+
+    def next_attempt_at(self) -> float:
+        """Return when the next attempt may start.
+
+        A majority of the nodes is tried at once: if the cluster is up, so is one of them. One or
+        two addresses may be proxies, so they get further attempts once those in flight are silent.
+        """
+        count = sum(max(1, len(endpoint.addresses)) for endpoint in self.endpoints)
+        busy = len(self.in_flight) + sum(not each.addresses for each, _ in self.lookups.values())
+        if busy <= count // 2:
+            return self.next_at
+        if count <= 2 and busy < MAX_SILENT:
+            return max(self.next_at, self.silent_at())
+        return self.deadline
+
+    def silent_at(self) -> float:
+        """Return when all attempts in flight will count as silent."""
+        return self.silence + max((connection.last_activity for _, connection
+                                   in self.in_flight.values()), default=self.deadline)
 
     # ----------------------------------------------------------------------------------- attempts
     def adopt(self, first: FirstAttempt) -> Response | None:
@@ -144,11 +163,15 @@ class RetryLoop(Generic[T]):
 
     def start_attempt(self, now: float) -> Response | None:
         """Start an attempt on the next address, or the lookup of the next host name."""
+        if not self.pending and now >= self.silent_at():
+            for address, _ in self.in_flight.values():
+                address.mark_failed()
+            self.pending = self.next_round(again=True)
         if not self.pending:
             self.pending = self.next_round()
         if not self.pending:
-            self.next_at = min((at for at in self.retry_after.values() if at > now),
-                               default=self.deadline)
+            self.next_at = min((at for at in (*self.retry_after.values(), self.silent_at())
+                                if at > now), default=self.deadline)
             return None
         self.next_at = now + self.hedge_delay()
         target = self.pending.pop(0)
@@ -167,18 +190,21 @@ class RetryLoop(Generic[T]):
                          self.attempts, streamed=self.request.streamed)
         return self.advance(connection.fd)
 
-    def next_round(self) -> list[Address | Endpoint]:
+    def next_round(self, *, again: bool = False) -> list[Address | Endpoint]:
         """Return the targets of a new round, healthy ones first, in the configured order.
 
-        A host name is included if it has no known address, or if one of its addresses failed.
+        A host name is included if it has no known address, or ahead of an address that failed.
+        Addresses with an attempt in flight are included only `again`.
         """
-        skip = {target for target, _ in (*self.in_flight.values(), *self.lookups.values())}
+        skip: set[Address | Endpoint] = {endpoint for endpoint, _ in self.lookups.values()}
+        skip.update(address for address, _ in self.in_flight.values() if not again)
         skip.update(target for target, at in self.retry_after.items() if at > time.monotonic())
         found: list[tuple[float, Address | Endpoint]] = []
         for endpoint in self.endpoints:
-            found += [(address.failed, address) for address in endpoint.addresses]
             if endpoint.outdated:
-                found.append((float("inf") if endpoint.addresses else endpoint.failed, endpoint))
+                failed = [address.failed or float("inf") for address in endpoint.addresses]
+                found.append((min(failed, default=endpoint.failed), endpoint))
+            found += [(address.failed, address) for address in endpoint.addresses]
         return [each for _, each in sorted(found, key=lambda pair: pair[0]) if each not in skip]
 
     def hedge_delay(self) -> float:
@@ -188,7 +214,7 @@ class RetryLoop(Generic[T]):
 
     def record_failure(self, target: Address | Endpoint, reason: str, after: float = 0.0) -> None:
         """Record a failed attempt and schedule the next. `after` is the node's Retry-After."""
-        target.failed = time.monotonic()
+        target.mark_failed()
         self.reasons[target] = reason
         self.retry_after[target] = target.failed + after
         self.backoff = max(self.backoff, min(after, MAX_BACKOFF_S))
@@ -237,7 +263,6 @@ class RetryLoop(Generic[T]):
                                                 f"{HTTP_PORT}"))
                 return None
             self.unknown |= self.write and error.sent
-            address.endpoint.outdated = address.endpoint.is_name
             self.record_failure(address, str(error))
             return None
         if response is None:
@@ -265,15 +290,13 @@ class RetryLoop(Generic[T]):
                 self.reject(rejection.error)
                 return None
             self.record_outcome(rejection.spec, now - connection.started)
-            after = response.headers.get(b"retry-after", "")
-            self.record_failure(address, rejection.reason,
-                                float(after) if after.isdecimal() else 0.0)
+            self.record_failure(address, rejection.reason, retry_after(response))
             return None
         self.latency.record(now - connection.started)
         address.failed = 0.0
         for other, slower in self.in_flight.values():
-            if slower.started < connection.started:
-                other.failed = now
+            if slower.started < connection.started and other is not address:
+                other.mark_failed()
         return response
 
     def record_outcome(self, spec: OutcomeSpec, seconds: float) -> None:
@@ -294,7 +317,7 @@ class RetryLoop(Generic[T]):
     def failure(self) -> errors.Error:
         """Return the error to raise when no node gave a final response."""
         for address, connection in self.in_flight.values():
-            address.failed = self.deadline
+            address.mark_failed()
             if connection.sent or address not in self.reasons:  # a refusal takes 2 s on Windows
                 self.reasons[address] = "no response"
             self.unknown |= self.write and connection.fully_sent

@@ -73,7 +73,7 @@ class Client(BaseClient, ValueMethods):
     """
 
     def __init__(self, endpoints: str | Sequence[str], timeout: float = 6.0, *,
-                 silence: float = 10.0, token: File | None = None, ca: File | None = None,
+                 silence: float = 5.0, token: File | None = None, ca: File | None = None,
                  certificate: File | tuple[File, File] | None = None) -> None:
         self._renewer = Renewer()
         super().__init__(endpoints, timeout, silence, token, ca, certificate)

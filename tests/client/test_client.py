@@ -17,7 +17,15 @@ from dengine import errors
 from dengine._core.http.response import Problem, problem
 from dengine._core.node.peer import FAULTS
 from dengine.client import Client
-from dengine.client._connection import RAFT, UNACKNOWLEDGED_MS, Attempts, Connection, TransportError
+from dengine.client._connection import (
+    RAFT,
+    UNACKNOWLEDGED_MS,
+    Attempts,
+    Connection,
+    Response,
+    TransportError,
+)
+from dengine.client._response import retry_after
 from dengine.client._retry import RETRY_WINDOW_S
 from tests.support.cluster import eventually
 from tests.support.fake_node import Handler, drop, serving
@@ -499,6 +507,60 @@ def test_host_name_is_resolved_again_when_the_node_has_moved(peer, monkeypatch):
         fake_dns(monkeypatch, "127.0.0.1")
         client._timeout = 60
         assert client.put("k", "v") == 1
+
+
+def test_host_name_is_resolved_again_when_its_address_is_silent(peer, monkeypatch):
+    monkeypatch.setattr("dengine.client._retry.SILENCE_S", 0.05)
+    fake_dns(monkeypatch, "127.0.0.2")
+    with (serving(peer.server_port, "127.0.0.2") as old,
+          Client(f"node.example:{peer.server_port}", timeout=20) as client):
+        assert client.put("k", "old") == 1
+        old.fail = hang
+        fake_dns(monkeypatch, "127.0.0.1")
+        assert client.put("k", "new") == 1
+    assert peer.store[b"k"] == (b"new", 1)
+
+
+def test_silent_proxy_is_asked_again(peer, monkeypatch):
+    """The proxy has sent the first two attempts to a frozen node."""
+    monkeypatch.setattr("dengine.client._retry.SILENCE_S", 0.05)
+    peer.fail = lambda h: len(peer.requests) < 3 and hang(h)
+    with Client(peer.url, timeout=20) as client:
+        assert client.put("k", "v") == 1
+    assert len(peer.keys) == 3
+    assert len({*peer.keys}) == 1
+
+
+def test_silent_address_gets_at_most_three_attempts(peer, monkeypatch):
+    monkeypatch.setattr("dengine.client._retry.SILENCE_S", 0.01)
+    peer.fail = hang
+    with Client(peer.url, timeout=1.5) as client, pytest.raises(errors.OutcomeUnknownError):
+        client.put("k", "v")
+    assert 1 < len(peer.requests) <= 3
+
+
+def hang(handler: Handler) -> bool:
+    """Send no response, until the client gives up."""
+    with suppress(OSError):
+        handler.rfile.read(1)
+    return drop(handler)
+
+
+@pytest.mark.parametrize(("header", "date", "seconds"), [
+    ("7", "", 7), ("Sun, 06 Nov 1994 08:50:07 GMT", "Sun, 06 Nov 1994 08:49:37 GMT", 30),
+    ("Sunday, 06-Nov-94 08:50:07 GMT", "Sun, 06 Nov 1994 08:49:37 GMT", 30),
+    ("Sun Nov  6 08:50:07 1994", "Sun, 06 Nov 1994 08:49:37 GMT", 30),
+    ("Sun, 06 Nov 1994 08:50:07 GMT", "", 0), ("Sun, 06 Nov 99999 08:50:07 GMT", "", 0),
+    ("soon", "", 0), ("-1", "", 0), ("", "", 0)])
+def test_retry_after(header, date, seconds):
+    assert retry_after(Response(503, {b"retry-after": header, b"date": date}, b"")) == seconds
+
+
+@pytest.mark.parametrize("key", ["../../a", "a\0b"])
+def test_error_names_a_key_that_a_proxy_refuses(peer, key):
+    peer.fail = lambda h: h.answer(400, b"<html>") or True
+    with Client(peer.url) as client, pytest.raises(errors.RequestError, match="refused the key"):
+        client.put(key, "v")
 
 
 def test_hanging_dns_lookup_does_not_outlast_the_timeout(peer, monkeypatch):

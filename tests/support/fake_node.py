@@ -16,9 +16,9 @@ class Peer(ThreadingHTTPServer):
 
     daemon_threads = False
 
-    def __init__(self, port: int = 0) -> None:
-        super().__init__(("127.0.0.1", port), Handler)
-        self.url = f"http://127.0.0.1:{self.server_port}"
+    def __init__(self, port: int = 0, host: str = "127.0.0.1") -> None:
+        super().__init__((host, port), Handler)
+        self.url = f"http://{host}:{self.server_port}"
         self.store: dict[bytes, tuple[bytes, int]] = {}
         self.revision = 0
         self.health: dict[str, object] = {}
@@ -126,8 +126,8 @@ def as_json(name: str, text: bytes) -> dict[str, object]:
 
 
 @contextmanager
-def serving(port: int = 0) -> Iterator[Peer]:
-    with Peer(port) as peer:
+def serving(port: int = 0, host: str = "127.0.0.1") -> Iterator[Peer]:
+    with Peer(port, host) as peer:
         thread = threading.Thread(target=peer.serve_forever, kwargs={"poll_interval": 0.01})
         thread.start()
         try:

@@ -5,7 +5,7 @@ import json
 import os
 from collections.abc import Callable
 from typing import Any, Generic, NamedTuple, TypeVar
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 from dengine import errors
 from dengine._model.arguments import (
@@ -62,11 +62,14 @@ class Request(NamedTuple, Generic[T]):
             return conflict(*self.condition, error.revision)
         if isinstance(error, errors.LeaseLostError) and self.fence is not None:
             return fence_error(*self.fence)
-        if type(error) is errors.RequestError and "%00" in self.path.partition("?")[0] and (
-                NOT_FROM_NODE in str(error)):
-            return errors.RequestError(
-                "a proxy has refused the key because it contains a NUL byte (%00 in the path): "
-                "nothing was changed; use txn() for such keys, or connect to the nodes directly")
+        if type(error) is errors.RequestError and NOT_FROM_NODE in str(error):
+            path = unquote(self.path.partition("?")[0])
+            what = ("a NUL byte (%00 in the path)" if "\0" in path else
+                    "'..', which the proxy resolves as in a path" if ".." in path.split("/") else "")
+            if what:
+                return errors.RequestError(
+                    f"a proxy has refused the key because it contains {what}: nothing was "
+                    "changed; use txn() for such keys, or connect to the nodes directly")
         return error
 
 

@@ -133,7 +133,7 @@ class WatchState:
             address = self.stream.pool
             self.stream.close()
             self.stream = None
-            address.failed = time.monotonic()
+            address.mark_failed()
             self.next_at = address.failed + self._backoff
             self._backoff = min(max(2 * self._backoff, FIRST_BACKOFF_S), MAX_BACKOFF_S)
 
