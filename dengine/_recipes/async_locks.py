@@ -14,12 +14,13 @@ from dengine._recipes.async_leases import AsyncLease
 from dengine._recipes.interfaces import AsyncWatch
 from dengine._recipes.locks import (
     IN_USE,
+    INTERRUPTIONS,
     LEADERSHIP_LOST,
     RETRY_DELAY_S,
     BaseLock,
     QueuePosition,
     call_main,
-    is_loss,
+    consists_of,
     log,
 )
 from dengine.errors import LeaseLostError
@@ -34,6 +35,8 @@ class AsyncBackend(Protocol):
     def put(self, key: Bytes, value: Bytes, *, if_revision: int | None = None,
             lease: Any = None) -> Awaitable[int]: ...
     def delete(self, key: Bytes) -> Awaitable[bool]: ...
+    def _revoke(self, id: int, timeout: float | None) -> Awaitable[bool]: ...
+    def _lock_entry(self, key: bytes, timeout: float) -> Awaitable[Any]: ...
     def _lock_position(self, prefix: bytes, key: bytes, token: int,
                        timeout: float) -> Awaitable[QueuePosition]: ...
     def _watch_key(self, key: bytes, since: int, timeout: float) -> AsyncWatch: ...
@@ -105,19 +108,19 @@ class AsyncLock(BaseLock):
 
 async def lead(new_lock: Callable[[], AsyncLock], main: Callable[..., Awaitable[T]]) -> T:
     """Await `main` while holding the lock, and campaign again if it is lost. See `Engine.lead`."""
+    lock = None
     while True:
-        still_leader = False
-        lock = new_lock()
-        lock._retry_unavailable = True
+        own_error = False
+        lock = new_lock()._campaign(lock)
         try:
             async with lock:
                 try:
                     return await call_main(main, lock)
                 except Exception as error:
-                    still_leader = is_loss(error) and await lock._is_first()
+                    own_error = await lock._is_own_error(error)
                     raise
         except Exception as error:
-            if still_leader or not is_loss(error):  # losing some other lease is main's own error
+            if own_error or not consists_of(error, INTERRUPTIONS):
                 raise
             log.warning(LEADERSHIP_LOST, error)
             await asyncio.sleep(RETRY_DELAY_S)

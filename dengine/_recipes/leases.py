@@ -39,6 +39,7 @@ RETRY_DELAY_S = 0.5  # delay after a failed renewal
 RECHECK_S = 1.0  # longest sleep: timers do not advance while the machine is suspended
 REVOKE_TIMEOUT_S = 1.0  # timeout for revoking a lease that is lost, or whose task was cancelled
 SIDE_TIMEOUT_S = 0.3  # timeout for the renewer's requests other than renewals
+LATE_S = 1.0  # a renewal that is overdue by this much shows an outage, for twice as long after it
 MAX_VERIFIED = 16  # lock keys that are checked after one renewal
 ENDED = "it was released by its holder"
 ALREADY_USED = "a lease can be entered only once; create a new one"
@@ -64,6 +65,7 @@ class BaseLease:
         self.ttl: float = check_ttl(ttl)
         """The time to live, in seconds."""
         self._sent = 0.0  # when the last confirmed renewal was sent
+        self._late_at = float("-inf")  # when an overdue renewal was last confirmed
         self._id = 0
         self._why = ""  # why it was lost; empty while it is held
         self._process = 0
@@ -75,7 +77,16 @@ class BaseLease:
         self._id, self._sent, self._why, self._process = id, sent, "", os.getpid()
 
     def _confirm(self, sent: float) -> None:
+        if self._is_overdue():
+            self._late_at = now()
         self._sent = max(self._sent, sent)
+
+    def _is_overdue(self) -> bool:
+        return now() > self._sent + RENEW_FRACTION * self.ttl + LATE_S
+
+    def _shows_outage(self) -> bool:
+        """Return whether the cluster is failing to renew the lease, or was until a moment ago."""
+        return self._is_overdue() or now() < self._late_at + 2 * LATE_S
 
     def _verify(self, entry: Any) -> None:
         """Check the lock's key, which any write can remove below cluster version 3."""

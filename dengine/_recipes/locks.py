@@ -18,6 +18,7 @@ from abc import ABC, abstractmethod
 from bisect import insort
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from inspect import Parameter, isasyncgenfunction, iscoroutine, iscoroutinefunction, signature
 from types import TracebackType
 from typing import Any, NamedTuple, Protocol, Self, TypeVar, cast
@@ -27,7 +28,7 @@ from dengine._model.outcomes import OUTCOMES, Operations, Outcome, fence_error
 from dengine._model.types import Bytes, public
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.interfaces import Watch
-from dengine._recipes.leases import Lease
+from dengine._recipes.leases import REVOKE_TIMEOUT_S, SIDE_TIMEOUT_S, Lease
 from dengine._recipes.transact import KeyValue
 from dengine._system.fork_hooks import call_after_fork
 from dengine.errors import (
@@ -48,8 +49,11 @@ WAITERS = b"/lock@"
 MAX_NAME_BYTES = 4096 - len(WAITERS) - 16  # the lease id takes 16 hex digits
 RETRY_DELAY_S = 0.5  # delay after a transient failure
 RECHECK_S = 60.0  # a waiter rechecks its position this often, in case it missed an event
+# The requests of a lock with a short timeout get what is left of it, but at least the minimum.
+SHORT_TIMEOUT_S, MIN_REQUEST_S = 5.0, 1.0
 MAX_WAIT_S = 1.0  # on Windows, Ctrl-C does not interrupt a thread's wait, and a long one overflows
 IN_USE = "this lock object is already in use; call lock(name) in each thread, task and process"
+INTERRUPTIONS = LeaseLostError, UnavailableError  # errors after which `lead` may campaign again
 LEADERSHIP_LOST = "lost leadership, campaigning again: %s"
 
 
@@ -68,6 +72,8 @@ class Backend(Protocol):
     def put(self, key: Bytes, value: Bytes, *, if_revision: int | None = None,
             lease: Any = None) -> int: ...
     def delete(self, key: Bytes) -> bool: ...
+    def _revoke(self, id: int, timeout: float | None) -> bool: ...
+    def _lock_entry(self, key: bytes, timeout: float) -> Any: ...
     def _lock_position(self, prefix: bytes, key: bytes, token: int,
                        timeout: float) -> QueuePosition: ...
     def _watch_key(self, key: bytes, since: int, timeout: float) -> Watch: ...
@@ -150,6 +156,7 @@ class BaseLock(ABC):
         self._backend, self._name, self._timeout = backend, Name(name), timeout
         self._lease = backend.lease(ttl)
         self._retry_unavailable = False  # keep waiting while the cluster is unavailable
+        self._abandoned = 0  # an earlier lease of this contender that may still be in the queue
         self.token: int = 0
         """The fencing token, which grows with each holder. It is 0 until the lock is acquired."""
 
@@ -182,12 +189,20 @@ class BaseLock(ABC):
     def __repr__(self) -> str:
         return f"<dengine.{type(self).__name__} {self._name}, token {self.token}, {self._lease!r}>"
 
+    def _campaign(self, previous: BaseLock | None) -> Self:
+        """Make this lock wait through outages. `previous` is the one that this candidate lost."""
+        self._retry_unavailable = True
+        self._abandoned = 0 if previous is None else previous._lease._id
+        return self
+
     async def _acquire(self) -> None:
         """Wait for the lock. If the lease is lost meanwhile, queue again with a new one."""
         end = time.monotonic() + (float("inf") if self._timeout is None else self._timeout)
         while True:
             self._lease = self._backend.lease(self._lease.ttl)
             try:
+                await self._revoke_abandoned()
+                self._lease._timeout = self._request_timeout(end)
                 return await self._wait_with_lease(end)
             except LeaseLostError as error:
                 log.warning("lost our place in the queue for the lock %s: %s", self._name, error)
@@ -196,12 +211,28 @@ class BaseLock(ABC):
                     raise
                 log.warning("cluster unavailable, still waiting for the lock %s: %s", self._name,
                             error)
+            self._abandoned = self._lease._id or self._abandoned
             await self._sleep(RETRY_DELAY_S)
+
+    async def _revoke_abandoned(self) -> None:
+        """Leases do not age during an outage, so ours would block the lock for a TTL after it."""
+        if self._abandoned:
+            entry = await resolve(self._backend._lock_entry(self._name.key(self._abandoned),
+                                                            SHORT_TIMEOUT_S))
+            if entry is not None and entry.value == owner().encode():
+                await resolve(self._backend._revoke(self._abandoned, None))
+            self._abandoned = 0
+
+    def _request_timeout(self, end: float) -> float | None:
+        """Return the timeout for a request that must end near `end`, or None for the default."""
+        left = end - time.monotonic()
+        return max(left, MIN_REQUEST_S) if self._timeout and left < SHORT_TIMEOUT_S else None
 
     async def _wait(self, end: float, event: Any, loop: object = None) -> None:
         """Join the queue and return once we hold the lock. `event` is a thread's or a task's."""
         key = self._name.key(self._lease.id)
-        self.token = await self._retry(lambda: self._enqueue(key), end)
+        self._lease._timeout = REVOKE_TIMEOUT_S if self._timeout else None  # in case we give up
+        self.token = await self._retry(partial(self._enqueue, key), end)
         with queued((id(self._backend), self._name.raw, loop), self.token, event):
             await self._wait_for_event(event, end)
             while (position := await self._retry(self._position, end)).ahead:
@@ -212,30 +243,32 @@ class BaseLock(ABC):
                 else:
                     await self._wait_for_change(position.ahead, position.revision, end)
         self._lease.check()  # the process may have been paused
-        self._lease._lock = key, self.token
+        self._lease._lock, self._lease._timeout = (key, self.token), None
 
-    async def _retry(self, request: Callable[[], Any], end: float) -> Any:
+    async def _retry(self, request: Callable[[float | None], Any], end: float) -> Any:
         while True:
             try:
-                return await request()
+                return await request(self._request_timeout(end))
             except UnavailableError:
                 if self._lease.lost or time.monotonic() > end:
                     raise
                 await self._sleep(RETRY_DELAY_S)
 
-    async def _enqueue(self, key: bytes) -> Any:
+    async def _enqueue(self, key: bytes, seconds: float | None) -> Any:
         """Create our key and return its revision, the fencing token."""
+        put = self._backend.put
+        if seconds and getattr(self._backend, "_has_timeouts", True):
+            put = partial(put, timeout=seconds)
         try:
-            return await resolve(
-                self._backend.put(key, owner(), if_revision=0, lease=self._lease.id))
+            return await resolve(put(key, owner(), if_revision=0, lease=self._lease.id))
         except ConflictError as conflict:  # an earlier attempt with an unknown outcome created it
             return conflict.revision
 
-    async def _position(self) -> QueuePosition:
+    async def _position(self, seconds: float | None) -> QueuePosition:
         """Read our position, waiting no longer than the lease lasts. Raise LeaseLostError."""
         position: QueuePosition = await resolve(self._backend._lock_position(
             self._name.waiters, self._name.key(self._lease.id), self.token,
-            max(0.1, self._lease.remaining)))
+            max(0.1, min(self._lease.remaining, seconds or float("inf")))))
         if position.ahead is None:
             raise LeaseLostError("its lease ended")
         return position
@@ -252,10 +285,17 @@ class BaseLock(ABC):
         except UnavailableError:  # no watch is available; the caller polls instead
             pass
 
-    async def _is_first(self) -> bool:
-        """Return whether the cluster still lists us as the holder."""
+    async def _is_own_error(self, error: Exception) -> bool:
+        """Return whether the holder's `error` is due neither to losing this lock nor to an outage.
+
+        In an outage, a write times out before the lock counts as lost.
+        """
+        is_loss = consists_of(error, LeaseLostError)
+        if not consists_of(error, INTERRUPTIONS):
+            return True
         with suppress(Error):
-            return not (await self._position()).ahead
+            return (is_loss or not self._lease._shows_outage()) and not (
+                await self._position(None if is_loss else SIDE_TIMEOUT_S)).ahead
         return False
 
     # Waiting and cancellation differ between threads and tasks.
@@ -395,23 +435,23 @@ def lead(new_lock: Callable[[], Lock], main: Callable[..., T]) -> T:
     """Run `main` while holding the lock, and campaign again if it is lost. See `Store.lead`."""
     if iscoroutinefunction(main) or isasyncgenfunction(main):
         raise async_main_error()
+    lock = None
     while True:
-        still_leader = False
-        lock = new_lock()
-        lock._retry_unavailable = True
+        own_error = False
+        lock = new_lock()._campaign(lock)
         try:
             with lock:
                 try:
                     result = call_main(main, lock)
                 except Exception as error:
-                    still_leader = is_loss(error) and run_blocking(lock._is_first())
+                    own_error = run_blocking(lock._is_own_error(error))
                     raise
                 if iscoroutine(result):
                     result.close()
                     raise async_main_error()
                 return result
         except Exception as error:
-            if still_leader or not is_loss(error):  # losing some other lease is main's own error
+            if own_error or not consists_of(error, INTERRUPTIONS):
                 raise
             log.warning(LEADERSHIP_LOST, error)
             time.sleep(RETRY_DELAY_S)
@@ -422,11 +462,11 @@ def async_main_error() -> RequestError:
                         "AsyncClient.lead")
 
 
-def is_loss(error: BaseException) -> bool:
-    """Return whether `error` is a LeaseLostError, or a group that contains nothing else."""
+def consists_of(error: BaseException, kinds: type[Error] | tuple[type[Error], ...]) -> bool:
+    """Return whether `error` is of these kinds, or a group that contains nothing else."""
     if isinstance(error, BaseExceptionGroup):
-        return all(map(is_loss, error.exceptions))
-    return isinstance(error, LeaseLostError)
+        return all(consists_of(each, kinds) for each in error.exceptions)
+    return isinstance(error, kinds)
 
 
 def call_main(main: Callable[..., T], lock: object) -> T:

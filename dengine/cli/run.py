@@ -67,10 +67,10 @@ def run(name: str, ttl: float, endpoint: str, timeout: float, command: tuple[str
     # Exit through an exception, so that our place in the election queue is released.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     with Client(endpoint, timeout) as client:
+        candidate = None
         while True:
             status = None
-            candidate = client.lock(bytes_of(name), ttl=ttl)
-            candidate._retry_unavailable = True
+            candidate = client.lock(bytes_of(name), ttl=ttl)._campaign(candidate)
             print_error(f"waiting for leadership of {name!r}")
             with suppress(LeaseLostError), candidate as lock:
                 print_error(f"acquired leadership of {name!r}, token {lock.token}")

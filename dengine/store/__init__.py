@@ -79,6 +79,7 @@ class Store(LocalStore, BaseStore):
     _directory: Directory
     _closed: bool
     _warned = False
+    _has_timeouts = False  # its calls take no `timeout`, since they never wait for other nodes
     _ticker: Ticker | None  # the most recently started ticker
     _runner: ThreadRunner | None  # runs the state machines
 

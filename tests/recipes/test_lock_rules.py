@@ -68,6 +68,8 @@ class Lease:
 class Store:
     """A fake store with a revision and a list of (key, lease ID) pairs."""
 
+    _has_timeouts = False
+
     def __init__(self, *expires_after: int) -> None:
         self.keys: list[tuple[KeyValue, int | None]] = []
         self.revision = self.queue_reads = self.leases = 0
