@@ -79,7 +79,7 @@ torture: $(BUILT_TESTS) $(INSTALLED) ## simulate power cuts, kill -9, damaged fi
 		$(if $(FROM),--from $(FROM)) $(if $(ONLY),--only "$(ONLY)") \
 		--evidence $(EVIDENCE)/torture.json
 
-life: $(BUILT_TESTS) $(INSTALLED) ## test failover, partitions and membership changes under load
+life: $(BUILT_TESTS) $(INSTALLED) ## test failover, sick nodes and membership changes under load
 	$(RUN) -m tests.life.once --evidence $(EVIDENCE)/life.json
 	$(RUN) -m tests.life.once --nginx --evidence $(EVIDENCE)/life.json
 	$(RUN) -m tests.shared.campaign --evidence $(EVIDENCE)/life.json
@@ -91,6 +91,7 @@ life: $(BUILT_TESTS) $(INSTALLED) ## test failover, partitions and membership ch
 	$(RUN) -m tests.life.follow --evidence $(EVIDENCE)/life.json
 	$(RUN) -m tests.life.transfers --evidence $(EVIDENCE)/life.json
 	$(RUN) -m tests.life.closing --evidence $(EVIDENCE)/life.json
+	$(RUN) -m tests.life.sick --evidence $(EVIDENCE)/life.json
 
 sim: $(BUILT_TESTS) $(INSTALLED) ## run the cluster simulator: SEEDS= FROM= WORKERS= MINUTES= SEED= TRACE=1
 	$(RUN) -m tests.sim $(if $(SEEDS),--seeds $(SEEDS)) $(if $(FROM),--from $(FROM)) \

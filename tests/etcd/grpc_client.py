@@ -49,10 +49,11 @@ def framed(message: bytes) -> bytes:
 
 
 class Channel:
-    """One connection. Keyword arguments are the metadata of its calls."""
+    """One connection. Further keyword arguments are the metadata of its calls."""
 
-    def __init__(self, port: int, tls: ssl.SSLContext | None = None, **metadata: str) -> None:
-        self.socket = socket.create_connection(("127.0.0.1", port), TIMEOUT_S)
+    def __init__(self, port: int, tls: ssl.SSLContext | None = None, host: str = "127.0.0.1",
+                 **metadata: str) -> None:
+        self.socket = socket.create_connection((host, port), TIMEOUT_S)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if tls is not None:
             self.socket = tls.wrap_socket(self.socket, server_hostname="127.0.0.1")

@@ -1,6 +1,6 @@
 /* An LD_PRELOAD library that injects disk faults. The first 4 bytes of the file $TORTURE_DISK hold
    the mode, which may change at any time: 0 no faults, 1 segment syncs fail, 2 all syncs fail,
-   3 syncs hang until the mode changes, 4 no file can grow. Built and used by disks.py. */
+   3 syncs hang until the mode changes, 4 no file can grow, 5 syncs are slow. Built by disks.py. */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -14,8 +14,8 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
-enum { FINE, SEGMENTS_FAIL, ALL_FAIL, ALL_HANG, FULL };
-enum { LOOK_US = 1000 };
+enum { FINE, SEGMENTS_FAIL, ALL_FAIL, ALL_HANG, FULL, SLOW };
+enum { LOOK_US = 1000, SLOW_US = 250000 };
 
 static volatile int32_t none, *mode = &none;
 
@@ -43,6 +43,8 @@ int fdatasync(int fd)
 {
     while (*mode == ALL_HANG)
         usleep(LOOK_US);
+    if (*mode == SLOW)
+        usleep(SLOW_US);
     if (*mode == ALL_FAIL || (*mode == SEGMENTS_FAIL && is_segment(fd))) {
         errno = EIO;
         return -1;

@@ -41,6 +41,7 @@ class Mode(IntEnum):
     ALL_FAIL = 2
     ALL_HANG = 3
     FULL = 4
+    SLOW = 5
 
 
 def library(root: Path) -> Path:

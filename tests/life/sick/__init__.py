@@ -1,0 +1,1 @@
+"""The campaign for sick nodes. See __main__.py."""

@@ -1,0 +1,152 @@
+"""The faults. Each makes one node sick, and returns a function that tells whether it took effect.
+
+A fault lasts until the end of its cell, except for the restart.
+"""
+from __future__ import annotations
+
+import os
+import re
+import resource
+import shutil
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from dengine import Client, errors
+from tests.chaos.disk import stopped
+from tests.chaos.nodes import Node
+from tests.life.sick.deployment import Deployment, ask, check, health, set_disk, url
+from tests.torture.disks import Mode
+
+Proof = Callable[[], bool]
+# Large writes use up what a node has in reserve: prepared segments and 4 MiB for deletes.
+BALLAST_WRITES, BALLAST_BYTES, BALLAST_PAUSE_S = 32, 256 << 10, 0.02
+SPARE_BYTES = 28 << 20          # address space left to a node; it wants 32 MiB to accept data
+BATCHES, BATCH_KEYS = 60, 5000  # the data that a restarting node has to load
+DROP_ALL = """table ip unreachable {
+    chain in { type filter hook input priority 0; policy drop; }
+    chain out { type filter hook output priority 0; policy drop; }
+}"""
+
+
+class Fault(NamedTuple):
+    inject: Callable[[Deployment, Node], Proof]
+    needs_root: bool = False
+    silent: bool = False        # the node neither responds nor closes its connections
+    prepare: Callable[[Deployment], None] = lambda _: None
+
+
+def kill(cluster: Deployment, node: Node) -> Proof:
+    died = node.kill()
+    return lambda: died
+
+
+def freeze(cluster: Deployment, node: Node) -> Proof:
+    node.pause()
+    return lambda: node.process is not None and stopped(node.process.pid)
+
+
+def cut(cluster: Deployment, node: Node, *, sending: bool, receiving: bool) -> Proof:
+    """Drop packets between the node and its peers. Callers and proxies still reach it."""
+    network, peers = cluster.network, [other.id for other in cluster.others(node)]
+    assert network is not None
+    network.begin(1, [(node.id, i) for i in peers if sending]
+                  + [(i, node.id) for i in peers if receiving], "drop")
+    return lambda: check(node, "/health") == 200 and network.end(1) > 0
+
+
+def unplug(cluster: Deployment, node: Node) -> Proof:
+    assert cluster.network is not None
+    cluster.network.inside(node.id, "nft", "-f", "-", stdin=DROP_ALL)
+    return lambda: node.runs and check(node, "/health") == 0
+
+
+def fill_disk(cluster: Deployment, node: Node) -> Proof:
+    """Take all free blocks of the node's volume, as another program might."""
+    assert node.disk is not None
+    with open(f"{node.disk.host_path}/filler", "wb") as filler:
+        for shift in range(28, 11, -1):
+            with suppress(OSError):
+                os.posix_fallocate(filler.fileno(), os.fstat(filler.fileno()).st_size, 1 << shift)
+    write_ballast(cluster, node)
+    return lambda: health(node).get("disk_full") is True
+
+
+def stall_disk(cluster: Deployment, node: Node) -> Proof:
+    logged = log_from_now(node)
+    set_disk(node, Mode.ALL_HANG)
+    return lambda: "a sync has taken" in logged()
+
+
+def limit_memory(cluster: Deployment, node: Node) -> Proof:
+    """Lower the address space limit of the running node, so that allocations really fail."""
+    assert node.process is not None
+    logged, pid = log_from_now(node), node.process.pid
+    size = int(Path(f"/proc/{pid}/statm").read_text().split()[0]) * resource.getpagesize()
+    resource.prlimit(pid, resource.RLIMIT_AS, (size + SPARE_BYTES, size + SPARE_BYTES))
+    write_ballast(cluster, node)
+    return lambda: bool(re.search(
+        "(?i)memory", logged() + ask((node.host, node.http), "PUT", "/kv/more", b"v")[1].decode()))
+
+
+def remove_directory(cluster: Deployment, node: Node) -> Proof:
+    data = Path(node.disk.host_path if node.disk else node.directory) / "db"
+    existed = (data / "meta").exists()
+    shutil.rmtree(data, ignore_errors=True)     # the node may be creating a file
+    gone = not (data / "meta").exists()
+    return lambda: existed and gone
+
+
+def restart_empty(cluster: Deployment, node: Node) -> Proof:
+    """Start the node with its usual configuration, as a service manager would."""
+    died, removed = kill(cluster, node), remove_directory(cluster, node)
+    node.start()
+    return lambda: died() and removed() and check(node, "/health") == 200
+
+
+def restart(cluster: Deployment, node: Node) -> Proof:
+    status = node.stop()
+    node.start()
+    return lambda: status == 0 and check(node, "/ready") == 200
+
+
+def store_many_keys(cluster: Deployment) -> None:
+    leader = cluster.choose("leader")
+    with Client(url((leader.host, leader.http))) as client:
+        for n in range(BATCHES):
+            with client.batch() as batch:
+                for i in range(BATCH_KEYS):
+                    batch[b"many/%d/%d" % (i, n)] = bytes(64)
+
+
+def write_ballast(cluster: Deployment, sick: Node) -> None:
+    """Write through the healthy nodes. An error shows in the callers' requests too."""
+    with Client([url((n.host, n.http)) for n in cluster.others(sick)]) as client, \
+            suppress(errors.Error):
+        for _ in range(BALLAST_WRITES):
+            client.put("ballast", bytes(BALLAST_BYTES))
+            time.sleep(BALLAST_PAUSE_S)
+
+
+def log_from_now(node: Node) -> Callable[[], str]:
+    size = node.log.stat().st_size
+    return lambda: node.log.read_bytes()[size:].decode(errors="replace")
+
+
+FAULTS = {
+    "killed": Fault(kill),
+    "frozen": Fault(freeze, silent=True),
+    "cut off": Fault(partial(cut, sending=True, receiving=True), needs_root=True),
+    "cannot send": Fault(partial(cut, sending=True, receiving=False), needs_root=True),
+    "cannot receive": Fault(partial(cut, sending=False, receiving=True), needs_root=True),
+    "unreachable": Fault(unplug, needs_root=True, silent=True),
+    "disk full": Fault(fill_disk, needs_root=True),
+    "disk stalled": Fault(stall_disk),
+    "out of memory": Fault(limit_memory),
+    "directory removed": Fault(remove_directory),
+    "restarted empty": Fault(restart_empty),
+    "restarting": Fault(restart, prepare=store_many_keys),
+}
