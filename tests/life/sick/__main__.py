@@ -121,7 +121,9 @@ def main() -> int:
             continue
         if cell.needs_root and why_not:
             print(f"{name:26}  skipped, because it needs namespaces: {why_not}")
-        else:
+            continue
+        rows[name] = run(name, cell, not why_not, timed=not a.short)
+        if rows[name]["verdict"] == "VOID":     # perhaps by chance, such as an early election
             rows[name] = run(name, cell, not why_not, timed=not a.short)
     missed, void = ([name for name, row in rows.items() if row["verdict"] == verdict]
                     for verdict in ("MISS", "VOID"))

@@ -26,6 +26,7 @@ from tests.support.cluster import START_S, eventually
 
 POLL_S = 0.1
 CATCH_UP_S = 5.0            # for the watchers to deliver the last write, while the fault lasts
+LARGE_WRITES, LARGE_BYTES, LARGE_PAUSE_S = 32, 256 << 10, 0.02
 THREADS = 32                # more than there are callers
 
 
@@ -81,7 +82,7 @@ class Callers:
             for other in others:
                 other.result()
 
-    def note(self, name: str, caller: Callable[..., None], *arguments: Any) -> None:
+    def note(self, name: str, caller: Callable[..., object], *arguments: Any) -> None:
         """Run a caller, and record the error that ends it."""
         try:
             caller(name, *arguments)
@@ -123,6 +124,15 @@ class Callers:
                     pass
                 except errors.UnavailableError as error:        # the watch is still open
                     self.errors.append((time.monotonic(), name, error))
+
+    def write_large_values(self, end: float) -> None:
+        """Write more than a node's prepared segments and its reserve of 4 MiB can hold."""
+        with Client(self.ways["direct"][1:]) as client:
+            for _ in range(LARGE_WRITES):
+                self.note("large values", lambda key: client.put(key, bytes(LARGE_BYTES)))
+                time.sleep(LARGE_PAUSE_S)
+                if time.monotonic() > end:
+                    return
 
     def acknowledged(self) -> dict[int, dict[bytes, bytes | None]]:
         """Return the acknowledged writes of watched keys, by revision."""

@@ -52,6 +52,8 @@ def sick_node(cluster: Deployment, fault: Fault, role: str, seconds: float) -> R
         in_role = (cluster.leader() is victim) == (role == "leader")
         struck = time.monotonic()
         took_effect = fault.inject(cluster, victim)
+        if fault.needs_data:
+            callers.write_large_values(struck + seconds)
         time.sleep(max(0.0, struck + seconds - time.monotonic()))
     requests = callers.traffic.requests
     result = judge_requests(requests, struck)

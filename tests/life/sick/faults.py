@@ -8,23 +8,20 @@ import os
 import re
 import resource
 import shutil
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from dengine import Client, errors
+from dengine import Client
 from tests.chaos.disk import stopped
 from tests.chaos.nodes import Node
 from tests.life.sick.deployment import Deployment, ask, check, health, set_disk, url
 from tests.torture.disks import Mode
 
 Proof = Callable[[], bool]
-# Large writes use up what a node has in reserve: prepared segments and 4 MiB for deletes.
-BALLAST_WRITES, BALLAST_BYTES, BALLAST_PAUSE_S = 32, 256 << 10, 0.02
-SPARE_BYTES = 28 << 20          # address space left to a node; it wants 32 MiB to accept data
+SPARE_BYTES = 16 << 20          # memory left to a node; it wants 32 MiB to accept data
 BATCHES, BATCH_KEYS = 60, 5000  # the data that a restarting node has to load
 DROP_ALL = """table ip unreachable {
     chain in { type filter hook input priority 0; policy drop; }
@@ -36,6 +33,7 @@ class Fault(NamedTuple):
     inject: Callable[[Deployment, Node], Proof]
     needs_root: bool = False
     silent: bool = False        # the node neither responds nor closes its connections
+    needs_data: bool = False    # it shows only once the node has used up what it had in reserve
     prepare: Callable[[Deployment], None] = lambda _: None
 
 
@@ -71,7 +69,6 @@ def fill_disk(cluster: Deployment, node: Node) -> Proof:
         for shift in range(28, 11, -1):
             with suppress(OSError):
                 os.posix_fallocate(filler.fileno(), os.fstat(filler.fileno()).st_size, 1 << shift)
-    write_ballast(cluster, node)
     return lambda: health(node).get("disk_full") is True
 
 
@@ -82,12 +79,15 @@ def stall_disk(cluster: Deployment, node: Node) -> Proof:
 
 
 def limit_memory(cluster: Deployment, node: Node) -> Proof:
-    """Lower the address space limit of the running node, so that allocations really fail."""
+    """Limit the data segment of the running node, so that its allocations really fail.
+
+    A limit of its address space would not, since malloc has reserved plenty for each thread.
+    """
     assert node.process is not None
     logged, pid = log_from_now(node), node.process.pid
-    size = int(Path(f"/proc/{pid}/statm").read_text().split()[0]) * resource.getpagesize()
-    resource.prlimit(pid, resource.RLIMIT_AS, (size + SPARE_BYTES, size + SPARE_BYTES))
-    write_ballast(cluster, node)
+    kib = re.findall(r"VmData:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[0]
+    limit = (int(kib) << 10) + SPARE_BYTES
+    resource.prlimit(pid, resource.RLIMIT_DATA, (limit, limit))
     return lambda: bool(re.search(
         "(?i)memory", logged() + ask((node.host, node.http), "PUT", "/kv/more", b"v")[1].decode()))
 
@@ -122,15 +122,6 @@ def store_many_keys(cluster: Deployment) -> None:
                     batch[b"many/%d/%d" % (i, n)] = bytes(64)
 
 
-def write_ballast(cluster: Deployment, sick: Node) -> None:
-    """Write through the healthy nodes. An error shows in the callers' requests too."""
-    with Client([url((n.host, n.http)) for n in cluster.others(sick)]) as client, \
-            suppress(errors.Error):
-        for _ in range(BALLAST_WRITES):
-            client.put("ballast", bytes(BALLAST_BYTES))
-            time.sleep(BALLAST_PAUSE_S)
-
-
 def log_from_now(node: Node) -> Callable[[], str]:
     size = node.log.stat().st_size
     return lambda: node.log.read_bytes()[size:].decode(errors="replace")
@@ -143,9 +134,9 @@ FAULTS = {
     "cannot send": Fault(partial(cut, sending=True, receiving=False), needs_root=True),
     "cannot receive": Fault(partial(cut, sending=False, receiving=True), needs_root=True),
     "unreachable": Fault(unplug, needs_root=True, silent=True),
-    "disk full": Fault(fill_disk, needs_root=True),
+    "disk full": Fault(fill_disk, needs_root=True, needs_data=True),
     "disk stalled": Fault(stall_disk),
-    "out of memory": Fault(limit_memory),
+    "out of memory": Fault(limit_memory, needs_data=True),
     "directory removed": Fault(remove_directory),
     "restarted empty": Fault(restart_empty),
     "restarting": Fault(restart, prepare=store_many_keys),
