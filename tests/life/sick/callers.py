@@ -71,6 +71,7 @@ class Callers:
             eventually("the locks are held", lambda: len(self.held) > len(self.ways), START_S)
             self.traffic.create_keys()
             traffic = pool.submit(uvloop.run, self.traffic.run(self.stopping))
+            eventually("the traffic flows", lambda: self.traffic.requests, START_S)
             yield
             self.stopped = time.monotonic()
             self.stopping.set()

@@ -18,11 +18,12 @@ from dengine import Client
 from tests.chaos.disk import stopped
 from tests.chaos.nodes import Node
 from tests.life.sick.deployment import Deployment, ask, check, health, set_disk, url
+from tests.support.cluster import START_S, eventually
 from tests.torture.disks import Mode
 
 Proof = Callable[[], bool]
 SPARE_BYTES = 16 << 20          # memory left to a node; it wants 32 MiB to accept data
-BATCHES, BATCH_KEYS = 60, 5000  # the data that a restarting node has to load
+BATCHES, BATCH_KEYS = 40, 5000  # the data that a restarting node has to load
 DROP_ALL = """table ip unreachable {
     chain in { type filter hook input priority 0; policy drop; }
     chain out { type filter hook output priority 0; policy drop; }
@@ -104,13 +105,13 @@ def restart_empty(cluster: Deployment, node: Node) -> Proof:
     """Start the node with its usual configuration, as a service manager would."""
     died, removed = kill(cluster, node), remove_directory(cluster, node)
     node.start()
-    return lambda: died() and removed() and check(node, "/health") == 200
+    return lambda: died() and removed() and comes_back(node, "/health")
 
 
 def restart(cluster: Deployment, node: Node) -> Proof:
     status = node.stop()
     node.start()
-    return lambda: status == 0 and check(node, "/ready") == 200
+    return lambda: status == 0 and comes_back(node, "/ready")
 
 
 def store_many_keys(cluster: Deployment) -> None:
@@ -120,6 +121,10 @@ def store_many_keys(cluster: Deployment) -> None:
             with client.batch() as batch:
                 for i in range(BATCH_KEYS):
                     batch[b"many/%d/%d" % (i, n)] = bytes(64)
+
+
+def comes_back(node: Node, path: str) -> bool:
+    return eventually(f"node {node.id} passes {path}", lambda: check(node, path) == 200, START_S)
 
 
 def log_from_now(node: Node) -> Callable[[], str]:

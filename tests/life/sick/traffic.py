@@ -24,7 +24,7 @@ KEYS = [f"{prefix}/{n}" for prefix in ("watched", "a", "b", "c") for n in range(
 WATCHED = b"watched/"
 PATIENCE_S = 15.0           # of plain HTTP; longer than a proxy retries
 IDLE_S = 5.0                # a connection is dropped after this, well before a proxy closes it
-THREADS = 1000              # of each blocking client; more than can wait within its timeout
+THREADS = 400               # of each blocking client: all its requests of more than 4 s
 Send = Callable[[Operation], Awaitable[None]]
 
 
@@ -114,7 +114,8 @@ class Traffic:
             while not stopping.is_set():
                 n = len(self.requests)
                 due = begun + n / self.rate
-                await asyncio.sleep(due - time.monotonic())
+                if (early := due - time.monotonic()) > 0:
+                    await asyncio.sleep(early)
                 self.lag = max(self.lag, time.monotonic() - due)
                 op = Operation(process=n + 1, kind="get", policy="lease", key=rng.choice(KEYS),
                                outcome="ok", start=0, end=0)
@@ -133,11 +134,20 @@ class Traffic:
         for way, urls in (("direct", self.nodes), ("nginx", [url(self.proxies["nginx"])])):
             callers[f"Client, {way}"] = partial(
                 asyncio.get_running_loop().run_in_executor,
-                stack.enter_context(ThreadPoolExecutor(THREADS)), send_blocking,
+                stack.enter_context(started_threads()), send_blocking,
                 stack.enter_context(Client(urls)))
             callers[f"AsyncClient, {way}"] = partial(
                 send_async, await stack.enter_async_context(AsyncClient(urls)))
         return callers
+
+
+def started_threads() -> ThreadPoolExecutor:
+    """Start all threads in advance, since each start would hold up the event loop."""
+    pool, done = ThreadPoolExecutor(THREADS), threading.Event()
+    for _ in range(THREADS):
+        pool.submit(done.wait)
+    done.set()
+    return pool
 
 
 async def perform(request: Request, send: Send) -> None:
