@@ -180,6 +180,21 @@ store.close()
 with dengine.open(volume + "/store") as store:
     assert len(store) == n + 1
 """
+COMPRESSED = """
+import os, subprocess, sys, dengine
+
+volume = sys.argv[1]
+subprocess.run([*sys.argv[2].replace("VOLUME", volume).split()], check=True)
+with dengine.open(volume + "/store") as store:
+    store.update({b"%d" % n: os.urandom(200) for n in range(300)})
+    flags = subprocess.check_output(["lsattr", volume + "/store/meta", volume + "/store/log"])
+    assert all(b"C" in line.split()[0] for line in flags.splitlines()), flags
+    for size in ("1M", "4k"):
+        subprocess.run(["dd", "if=/dev/urandom", f"of={volume}/{size}", f"bs={size}", "oflag=sync"],
+                       stderr=subprocess.DEVNULL)
+    for n in range(300):
+        del store[b"%d" % n]
+"""
 
 pytestmark = needs_mounts
 
@@ -227,3 +242,9 @@ def test_full_cluster_can_be_emptied_through_a_follower(tmp_path):
 def test_full_btrfs_with_a_snapshot_refuses_writes(tmp_path, strategy, mmap):
     """Overwriting a shared block needs free space. In a mapping, the lack of it is a fault."""
     run_on_volume(tmp_path, "btrfs", 128, SHARED_BLOCKS, strategy, mmap)
+
+
+@pytest.mark.parametrize("command", ["chattr +c VOLUME", "chattr +m VOLUME",
+                                     "btrfs property set VOLUME compression zstd"])
+def test_full_btrfs_with_a_compression_flag_accepts_deletes(tmp_path: Path, command: str) -> None:
+    run_on_volume(tmp_path, "btrfs", 128, COMPRESSED, command)

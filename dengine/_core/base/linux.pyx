@@ -76,6 +76,11 @@ cdef extern from * nogil:
         int flags = 0;
         if (ioctl(fd, FS_IOC_GETFLAGS, &flags))
             return -1;
+        /* btrfs refuses NOCOW until an earlier call has cleared any inherited compression flag. */
+        if (flags & (FS_COMPR_FL | FS_NOCOMP_FL)) {
+            flags &= ~(FS_COMPR_FL | FS_NOCOMP_FL);
+            ioctl(fd, FS_IOC_SETFLAGS, &flags);
+        }
         flags |= FS_NOCOW_FL;
         return ioctl(fd, FS_IOC_SETFLAGS, &flags);
     }
