@@ -19,7 +19,7 @@ from dengine.client._commands.ranges import bounds
 @click.command(cls=TextCommand)
 @click.argument("prefix", default="")
 @ignored_prefix_option
-@click.option("--key", default="", metavar="KEY", help="Watch a single key instead of a range.")
+@click.option("--key", metavar="KEY", help="Watch a single key instead of a range.")
 @click.option("--start", default="", metavar="KEY", help="Lower bound of the range (inclusive).")
 @click.option("--end", default="", metavar="KEY", help="Upper bound of the range (exclusive).")
 @click.option("--since", type=click.IntRange(0), metavar="REVISION",
@@ -27,7 +27,7 @@ from dengine.client._commands.ranges import bounds
 @click.option("--limit", type=click.IntRange(1), metavar="N",
               help="Exit after N revisions, however many keys each one changed.")
 @client_options("Time to wait for a node to respond. Does not limit the wait for changes.")
-def watch(prefix: str, key: str, start: str, end: str, since: int | None, limit: int | None,
+def watch(prefix: str, key: str | None, start: str, end: str, since: int | None, limit: int | None,
           endpoint: str, timeout: float) -> None:
     """Watch keys for changes, optionally by PREFIX or range.
 
@@ -39,6 +39,8 @@ def watch(prefix: str, key: str, start: str, end: str, since: int | None, limit:
     """
     if key and (prefix or start or end):
         raise click.UsageError("--key cannot be combined with PREFIX, --start or --end.")
+    if key == "" and not (prefix or start or end):
+        raise click.UsageError("--key must not be empty. Omit it to watch all keys.")
     if bounds(bytes_of(prefix), bytes_of(start), bytes_of(end), None, False, None).is_empty:
         raise click.UsageError("The range is empty: --start is the lower bound and --end the upper "
                                "bound, and both are combined with PREFIX.")

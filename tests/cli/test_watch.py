@@ -34,7 +34,7 @@ def test_failed_watch_reports_where_to_resume(peer: Peer) -> None:
 
 
 @pytest.mark.parametrize("options", [("a", "--key", "b"), ("--start", "b", "--end", "a"),
-                                     ("--since", "-1"), ("--limit", "0")])
+                                     ("--since", "-1"), ("--limit", "0"), ("--key", "")])
 def test_invalid_options_are_refused(options: tuple[str, ...], peer: Peer) -> None:
     assert dengine("watch", *options, "--endpoint", peer.url).exit_code == 2
     assert not peer.requests

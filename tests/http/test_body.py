@@ -23,7 +23,7 @@ def test_byte_order_marks_are_accepted(body: bytes) -> None:
 @pytest.mark.parametrize(("body", "expected"), [
     (b"", ["empty"]), (b"  ", ["empty"]),
     (b'{"key":"k","value":5}', ["value", "a number, not a string", "quotation marks"]),
-    (b'{"key":"k","value":null}', ["value", "null, not a string"]),
+    (b'{"key":"k","value":null}', ['no "value", or it is null']),
     (b'{"key":"k","value":{"a":1}}', ["an object, not a string"]),
     (b'{"key":true,"value":"v"}', ["key", "a boolean, not a string"]),
     (b'{"key":"k","value":"v"', ["truncated", "22 bytes", "brace"]),
@@ -40,6 +40,8 @@ def test_byte_order_marks_are_accepted(body: bytes) -> None:
     (codecs.BOM_UTF8 + b'{"key":"k"}', ['no "value"']),
     (codecs.BOM_UTF16_LE + b"{", ["truncated"]),
     (b'{"key":"k","value":"v","ttl":' + b"[" * 4000, ["ttl in the JSON is a list, not"]),
+    (b'{"key":"k","value":"v","ttl":true}', ["a boolean, not a number", "omit the field"]),
+    (b'{"key":"k","value":"v","lease":1.5}', ["not an integer"]),
     (b'{"key":"k","value":"v","lease":"3"}', ["lease in the JSON is a string", "without quot"])])
 def test_error_explains_the_invalid_body(body: bytes, expected: list[str]) -> None:
     async def test(server: Server) -> None:

@@ -62,6 +62,9 @@ VECTORS = {
         b"GET /kv/a HTTP/1.1\r\nHost: a:1:2\r\n\r\n", 400, "bad_host", False),
     "host in odd brackets": (
         b"GET /kv/a HTTP/1.1\r\nHost: [::1\r\n\r\n", 400, "bad_host", False),
+    "host with a bad escape": (b"GET /kv/a HTTP/1.1\r\nHost: a%zz\r\n\r\n", 400, "bad_host", False),
+    "host with a cut escape": (b"GET /kv/a HTTP/1.1\r\nHost: a%4\r\n\r\n", 400, "bad_host", False),
+    "host with an escape": (b"GET /kv/a HTTP/1.1\r\nHost: a%4f\r\n\r\n", 200, None, True),
     "host empty": (b"GET /kv/a HTTP/1.1\r\nHost:\r\n\r\n", 200, None, True),
     "host and port": (b"GET /kv/a HTTP/1.1\r\nHost: a-1.b_c:8081\r\n\r\n", 200, None, True),
     "host IPv6": (b"GET /kv/a HTTP/1.1\r\nHost: [fe80::1]:80\r\n\r\n", 200, None, True),

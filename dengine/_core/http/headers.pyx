@@ -11,6 +11,9 @@ from libc.string cimport memchr, memcpy
 
 from dengine._core.http.response cimport CONFLICTED, NONE, NOT_CHANGED
 
+cdef extern from "<ctype.h>" nogil:
+    int isxdigit(int c)
+
 cdef extern from "<arpa/inet.h>" nogil:
     enum:
         AF_INET6
@@ -43,6 +46,9 @@ cdef bint is_valid_host(const char *p, size_t n) noexcept nogil:
         i = end - p + 1
     else:
         while i < n and in_name[<uint8_t>p[i]]:
+            if p[i] == c'%' and not (n - i > 2 and isxdigit(<uint8_t>p[i + 1])
+                                     and isxdigit(<uint8_t>p[i + 2])):
+                return False
             i += 1
     if i < n and p[i] == c':':
         i += 1

@@ -7,7 +7,6 @@ handled in server.pyx.
 """
 cimport cython
 from time import time_ns
-from msgspec import UNSET
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -428,8 +427,8 @@ cdef class RequestReader:
                 r.problem = BAD_JSON
                 self.detail = str(error)
                 return None
-            key = post.key.encode()
-            value = post.value.encode()
+            key = post.key
+            value = post.value
         elif r.kind == PUT_KEY and self.body is not None:
             value = bytes(self.body)
         if PyBytes_GET_SIZE(key) == 0:
@@ -445,7 +444,7 @@ cdef class RequestReader:
         if r.problem:
             return None
         if unlikely(self.params is not None or (
-                post is not None and (post.ttl is not UNSET or post.lease is not UNSET))):
+                post is not None and (post.ttl is not None or post.lease is not None))):
             command = self.txn_command(key, value, post)
             if command is None:
                 return None
@@ -468,7 +467,7 @@ cdef class RequestReader:
             if post is not None:
                 params = {name: option
                           for name, option in ((b"ttl", post.ttl), (b"lease", post.lease))
-                          if option is not UNSET}
+                          if option is not None}
             if (b"lock" in params) != (b"token" in params):
                 raise RequestError("lock and token must be given together; nothing was changed")
             if self.auth.guard is not None:
@@ -701,7 +700,7 @@ cdef int parse_query(Request *r, const char *p, size_t n) except -1:
         r.policy = LEASE
     elif query == b"consistency=eventual":
         r.policy = EVENTUAL
-    else:
+    elif query != b"consistency=":          # empty means the default, as on the other routes
         r.problem = BAD_QUERY
     return 0
 

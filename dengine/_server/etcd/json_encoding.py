@@ -14,9 +14,10 @@ from typing import Any
 
 import msgspec
 
+from dengine._core.http.body import from_base64
 from dengine._server.etcd.errors import INVALID, EtcdError
 from dengine._server.etcd.messages import BOOL, BYTES, ENUMS, INT, MESSAGES, new
-from dengine._server.http.handler import check_json_size, from_base64
+from dengine._server.http.handler import check_json_size
 
 INTEGER = re.compile("-?[0-9]{1,19}")
 DECODER = json.JSONDecoder()

@@ -20,7 +20,6 @@ time limit, so handlers must set their own deadlines.
 """
 import asyncio
 import re
-from binascii import a2b_base64
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
@@ -110,11 +109,6 @@ def check_json_size(body: bytes) -> None:
     structure = b"".join(parts[::2])
     if len(parts) > 4 * MAX_JSON_VALUES or sum(map(structure.count, b",[{")) > MAX_JSON_VALUES:
         raise TooLargeError(f"the JSON has more than {MAX_JSON_VALUES} values; split the request")
-
-
-def from_base64(text: str) -> bytes:
-    """Decode base64, ignoring line breaks. Raise ValueError for other invalid characters."""
-    return a2b_base64(text.replace("\r", "").replace("\n", ""), strict_mode=True)
 
 
 async def offload(size: int, work: Callable[..., T], *arguments: Any) -> T:

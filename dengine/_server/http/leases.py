@@ -11,6 +11,7 @@ import msgspec
 from dengine._core.calls import leases
 from dengine._core.calls.engine import EngineBase
 from dengine._core.http.access import Permission
+from dengine._core.http.body import without_bom
 from dengine._model.arguments import check_ttl
 from dengine._server.http.admission import (
     forbidden_lease,
@@ -178,7 +179,7 @@ def fields(request: Request, *names: str) -> dict[str, Any]:
     """Parse the body as a JSON object with exactly these fields, or raise RequestError."""
     expected = "{" + ", ".join(f'"{name}": …' for name in names) + "}"
     try:
-        body = msgspec.json.decode(request.body)
+        body = msgspec.json.decode(without_bom(request.body))
     except (ValueError, RecursionError) as error:
         raise RequestError(f"the body is not valid JSON: {error}; send {expected}") from None
     if not isinstance(body, dict) or {*body} != {*names}:

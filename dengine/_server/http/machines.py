@@ -12,6 +12,7 @@ import msgspec
 
 from dengine._core.base.digest import hashed
 from dengine._core.http.access import Permission
+from dengine._core.http.body import without_bom
 from dengine._model.names import MSGPACK
 from dengine._server.http.admission import require
 from dengine._server.http.handler import (
@@ -81,7 +82,7 @@ class Machines:
 def arguments(body: bytes, is_msgpack: bool) -> tuple[list[Any], dict[str, Any]]:
     try:
         decoded = (msgspec.msgpack.decode(body) if is_msgpack else
-                   msgspec.json.decode(body) if body.strip() else [])
+                   msgspec.json.decode(without_bom(body)) if body.strip() else [])
     except (TypeError, ValueError, RecursionError) as error:
         raise RequestError(f"the body is not valid JSON: {error}; send the arguments as an object "
                            'such as {"amount": 5}, or as a list') from None

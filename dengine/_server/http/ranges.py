@@ -186,7 +186,7 @@ def number(name: str, fields: dict[str, bytes], maximum: int) -> int | None:
 
 
 def consistency(fields: dict[str, bytes]) -> Consistency | None:
-    value = fields.get("consistency")
+    value = fields.get("consistency") or None
     if value is not None and value.decode(errors="replace") not in CONSISTENCIES:
         raise RequestError(f"the parameter consistency={abbreviated(value)} must be "
                            "linearizable, lease or eventual")

@@ -11,6 +11,7 @@ import msgspec
 
 from dengine._core.calls import tokens
 from dengine._core.calls.engine import upgrade_cluster
+from dengine._core.http.body import without_bom
 from dengine._core.node.status import level
 from dengine._security.tokens import (
     MAX_TOKENS,
@@ -150,7 +151,7 @@ def token_name(request: Request) -> str:
 def parse_body(request: Request) -> TokenRequest:
     """Parse the request body, or raise RequestError."""
     try:
-        return msgspec.json.decode(request.body or b"{}", type=TokenRequest)
+        return msgspec.json.decode(without_bom(request.body) or b"{}", type=TokenRequest)
     except ValueError as error:  # includes msgspec errors
         raise RequestError(f"invalid body: {str(error).replace('`', '')}; send an object such as "
                            f"{EXAMPLE}") from None

@@ -15,6 +15,7 @@ from dengine._core.calls import writes
 from dengine._core.calls.engine import EngineBase
 from dengine._core.calls.writes import TxnResult, Write
 from dengine._core.http.access import Permission
+from dengine._core.http.body import from_base64, without_bom
 from dengine._core.store.txn_builder import check_puts, with_idempotency_key
 from dengine._model.outcomes import OUTCOMES, partial_delete_error, sentence
 from dengine._server.http.admission import authorize_txn, require
@@ -24,7 +25,6 @@ from dengine._server.http.handler import (
     body_of,
     check_json_size,
     error_response,
-    from_base64,
     idempotency_key,
     offload,
     problem_response,
@@ -35,7 +35,6 @@ from dengine.errors import Error, RequestError, TooLargeError
 if TYPE_CHECKING:
     from dengine.config._schema import Limits
 
-BOMS = {b"\xef\xbb\xbf": "utf-8-sig", b"\xff\xfe": "utf-16", b"\xfe\xff": "utf-16"}
 EXAMPLE = '{"compare": [{"key": "a", "revision": 5}], "then": [{"delete": {"key": "a"}}]}'
 BOUNDS = ("prefix", "start", "end", "limit")
 DEPTH = 7                       # JSON nesting down to a comparison in a nested transaction
@@ -57,6 +56,9 @@ class Transactions:
             if parse_qs(request.query).keys() & {"lock", "token"}:
                 raise RequestError("a transaction does not accept lock and token in its query; "
                                    'compare {"prefix": "NAME/lock@", "oldest": TOKEN} instead')
+            if parse_qs(request.query).keys() & {"ttl", "lease"}:
+                raise RequestError("a transaction does not accept ttl and lease in its query; add "
+                                   "them to each put instead")
             operations, write = await offload(len(request.body), self.parse, request)
             result = await commit(self.engine, request, write)
         except Error as error:
@@ -123,11 +125,9 @@ async def commit(engine: EngineBase, request: Request, write: Write[Any],
 # -------------------------------------------------------------------------------------------- JSON
 def parse_body(body: bytes) -> dict[str, Any]:
     """Parse the body of a transaction, or raise RequestError."""
-    for mark, name in BOMS.items():
-        if body.startswith(mark):
-            body = body.decode(name, "replace").encode()
-    check_json_size(body)
     try:
+        body = without_bom(body)
+        check_json_size(body)
         data = msgspec.json.decode(body)
     except (ValueError, RecursionError) as error:
         raise RequestError(f"the body is not valid JSON: {error}; nothing was changed. Send an "
@@ -144,11 +144,15 @@ def decode_base64_fields(data: Any, depth: int = 1) -> Any:
         return data
     if isinstance(data, list):
         return [decode_base64_fields(each, depth + 1) for each in data]
-    found = {}
+    found: dict[str, Any] = {}
     for name, value in data.items():
         short = name.removesuffix("_base64")
-        found[short] = decode_base64_fields(value, depth + 1)
-        if short != name:
+        if short == name:
+            found.setdefault(name, decode_base64_fields(value, depth + 1))
+        elif value is not None:
+            if data.get(short) is not None:
+                raise RequestError(f"both {short[:60]} and {name[:60]} are given; nothing was "
+                                   "changed. Send only one")
             try:
                 found[short] = from_base64(value)
             except (AttributeError, ValueError):

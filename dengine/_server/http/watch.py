@@ -145,12 +145,16 @@ def authorize_watch(caller: Caller, query: WatchQuery) -> None:
 
 
 def parse_query(request: Request) -> WatchQuery:
-    """Parse the query, or raise RequestError. Empty parameters are ignored, as in GET /kv."""
-    fields = {name: value for name, value in request.raw_parameters(*PARAMETERS).items() if value}
+    """Parse the query, or raise RequestError. Empty parameters are ignored, as in GET /kv, but
+    an empty key does not select all keys."""
+    given = request.raw_parameters(*PARAMETERS)
+    fields = {name: value for name, value in given.items() if value}
     fields |= dict.fromkeys({"previous"} & {*request.query.split("&")}, b"1")
     key, prefix, start, end = (fields.get(name) for name in PARAMETERS[:4])
     if key and (prefix or start or end):
         raise RequestError("key cannot be combined with prefix, start or end")
+    if "key" in given and not (key or prefix or start or end):
+        raise RequestError("key must not be empty; omit it to watch all keys")
     check(prefix or b"", start or b"", end or b"")
     since = number("since", fields, 10**18)
     if last := request.headers.get(LAST_EVENT_ID):      # the client is resuming
