@@ -11,16 +11,17 @@ from pathlib import Path
 from typing import NamedTuple
 
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from dengine._security.tls import covers, hosts_of, is_issued_by
 from dengine.errors import ConfigError
 
 AUTHORITY = "ca"
 DAY = datetime.timedelta(days=1)
 AUTHORITY_DAYS = 3650
+RENEW_DAYS = 30  # a certificate is due this long before it expires, which is before nodes warn
 LOOPBACK = ("localhost", "127.0.0.1", "::1")  # included in every node certificate
 BOTH = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
 
@@ -41,10 +42,10 @@ class Signer(NamedTuple):
 def write_certificates(directory: Path, specs: list[CertSpec], days: int, *,
                        force: bool = False) -> list[Path]:
     """Write the certificates and return their paths. On ConfigError, no file has been written."""
-    existing = [] if force else [path for each in specs for path in files(directory, each.name)
-                                 if path.exists()]
-    if existing:
-        raise ConfigError(f"{existing[0]} exists: nothing was written; choose another directory, "
+    taken = [] if force else [path for each in specs for path in files(directory, each.name)
+                              if path.exists()]
+    if taken:
+        raise ConfigError(f"{taken[0]} exists: nothing was written; choose another directory, "
                           "or use --force to replace it")
     texts = issue(directory, specs, days)
     directory.mkdir(mode=0o755, parents=True, exist_ok=True)
@@ -79,12 +80,38 @@ def is_usable(directory: Path, spec: CertSpec) -> bool:
             and any(is_issued_by(own, issuer) for issuer in issuers))
 
 
-def is_issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
+def existing(directory: Path, name: str) -> x509.Certificate | None:
     try:
-        certificate.verify_directly_issued_by(issuer)
-    except (InvalidSignature, UnsupportedAlgorithm, TypeError, ValueError):
-        return False
-    return True
+        return x509.load_pem_x509_certificate(files(directory, name)[0].read_bytes())
+    except (OSError, ValueError):
+        return None
+
+
+def is_due(directory: Path, name: str) -> bool:
+    """Return whether the certificate exists, and expires soon or has expired."""
+    found = existing(directory, name)
+    return found is not None and found.not_valid_after_utc < now() + RENEW_DAYS * DAY
+
+
+def with_existing_hosts(directory: Path, spec: CertSpec) -> CertSpec:
+    """Add the hosts of the certificate that `spec` would replace."""
+    found = existing(directory, spec.name)
+    return spec if found is None else spec._replace(hosts=(*spec.hosts, *hosts_of(found)))
+
+
+def warnings_for(directory: Path, specs: list[CertSpec]) -> list[str]:
+    """Return what the operator must know about issuing these. Call it before writing them."""
+    found = []
+    for spec in specs:
+        kept = [str(host(each).value) for each in spec.hosts + LOOPBACK * bool(spec.hosts)]
+        if lost := [each for each in with_existing_hosts(directory, CertSpec(spec.name)).hosts
+                    if not covers(kept, each)]:
+            found.append(f"{files(directory, spec.name)[0]} is no longer valid for "
+                         f"{', '.join(lost)}; if that is a mistake, issue it again with all hosts")
+    if is_due(directory, AUTHORITY):
+        found.append(f"the CA in {files(directory, AUTHORITY)[0]} expires within {RENEW_DAYS} "
+                     "days, and all certificates with it; create a new CA in another directory")
+    return found
 
 
 def files(directory: Path, name: str) -> tuple[Path, Path]:

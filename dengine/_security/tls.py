@@ -1,6 +1,7 @@
 """A node's TLS contexts, reloaded when the certificate files change.
 
-If a file is invalid or only partly written, the previous contexts stay in use.
+The previous contexts stay in use if a file is invalid or only partly written, and also if peers or
+clients that accept the previous certificate would refuse the new one.
 """
 from __future__ import annotations
 
@@ -72,21 +73,26 @@ class Contexts(NamedTuple):
     peers: ssl.SSLContext  # for incoming peer connections
     outgoing: ssl.SSLContext  # for outgoing peer connections
     expires: dict[str, float]  # Unix time, by file
+    certificate: Certificate  # the one that clients see
 
 
 class Identity:
     """A node's certificates and trusted CAs. Raises ConfigError if the files are unusable.
 
-    `host` is the name that peers connect to, or "" for a node without peers.
+    `host` is the name that peers connect to, or "" for a node without peers. `names` are those that
+    clients are known to use.
     """
 
-    def __init__(self, settings: Tls, host: str = "") -> None:
+    def __init__(self, settings: Tls, host: str = "", names: Iterable[str] = ()) -> None:
         self.settings = settings
         self.host = host
+        self.names = tuple(names)
         self.mixed = settings.mixed
         self._limiter = LogRateLimiter()
         self._fingerprint = self._hash_files()
         self.contexts = self._load()
+        if why := self._peer_problem(self.contexts):
+            log.warning("%s", why)
 
     def files(self) -> dict[str, str]:
         """Return the configured paths by setting name."""
@@ -99,10 +105,10 @@ class Identity:
         found = self._hash_files()
         if found != self._fingerprint:
             try:
-                self.contexts = self._load()
+                self._replace(self._load())
             except ConfigError as error:
                 self._warn(f"the changed TLS files cannot be used: {error}; keeping the previous "
-                           "ones")
+                           "ones until the node restarts")
             else:
                 log.info("reloaded the TLS files; new connections will use them")
                 self._fingerprint = found
@@ -110,6 +116,43 @@ class Identity:
             if (left := at - time.time()) < EXPIRY_WARNING_S:
                 when = f"expires in {left / 86400:.1f} days" if left > 0 else "has expired"
                 self._warn(f"the certificate in {file} {when}; renew it (no restart needed)", file)
+
+    def _replace(self, new: Contexts) -> None:
+        """Use the new contexts. Raise ConfigError if they would lock out peers or clients."""
+        old = self.contexts
+        if why := self._client_problem(new):
+            raise ConfigError(why)
+        if why := self._peer_problem(new):
+            if not self._peer_problem(old):
+                raise ConfigError(why)
+            log.warning("%s", why)
+        elif self.host and peer_rejection(new._replace(outgoing=old.outgoing), self.host):
+            # Not refused: the others may have the new files too, and a stolen CA must be removable.
+            log.warning("nodes that still have the previous TLS files cannot connect to this one; "
+                        "replace theirs too")
+        self.contexts = new
+
+    def _peer_problem(self, contexts: Contexts) -> str:
+        """Return why other nodes would refuse this one, or ""."""
+        if not (self.host and (why := peer_rejection(contexts, self.host))):
+            return ""
+        settings = self.settings
+        name = "peer_certificate" if settings.peer_certificate else "certificate"
+        return (f"nodes that trust tls.authority = {settings.authority} will refuse tls.{name} = "
+                f"{getattr(settings, name)} at {self.host}: {why}")
+
+    def _client_problem(self, contexts: Contexts) -> str:
+        """Return why clients that accept the current certificate would refuse this one, or ""."""
+        old, new = self.contexts.certificate, contexts.certificate
+        setting = f"tls.certificate = {self.settings.certificate}"
+        if not is_current(old):
+            return ""
+        if not is_current(new):
+            return (f"{setting} is valid only from {new.not_valid_before_utc} to "
+                    f"{new.not_valid_after_utc}")
+        lost = [name for name in self.names
+                if covers(hosts_of(old), name) and not covers(hosts_of(new), name)]
+        return f"{setting} is no longer valid for {', '.join(lost)}" if lost else ""
 
     def _warn(self, what: str, key: str = "files") -> None:
         if times := self._limiter.due(key):
@@ -125,7 +168,6 @@ class Identity:
         return found.digest()
 
     def _load(self) -> Contexts:
-        settings = self.settings
         for name, path in self.files().items():
             try:
                 with open(path, "rb"):
@@ -134,14 +176,9 @@ class Identity:
                 raise ConfigError(f"tls.{name} = {path}: {error.strerror}; expected a PEM file, "
                                   "which `dengine certificates` can create") from None
         try:
-            contexts = self._build_contexts()
+            return self._build_contexts()
         except OSError as error:  # a file disappeared in the meantime
             raise ConfigError(f"{error.filename or 'a [tls] file'}: {error.strerror}") from None
-        if self.host and (why := peer_rejection(contexts, self.host)):
-            name = "peer_certificate" if settings.peer_certificate else "certificate"
-            log.warning("nodes that trust tls.authority = %s will refuse tls.%s = %s at %s: %s",
-                        settings.authority, name, getattr(settings, name), self.host, why)
-        return contexts
 
     def _build_contexts(self) -> Contexts:
         settings = self.settings
@@ -159,7 +196,7 @@ class Identity:
         for name, at in expiries(found).items():
             path = getattr(settings, name)
             expires[path] = min(at, expires.get(path, at))
-        return Contexts(clients, http2, peers, outgoing, expires)
+        return Contexts(clients, http2, peers, outgoing, expires, found["certificate"][0])
 
     def _client_context(self, *protocols: str) -> ssl.SSLContext:
         authority = "client_authority" if self.settings.client_authority else "authority"
@@ -276,16 +313,37 @@ def expiries(found: Mapping[str, list[Certificate]]) -> dict[str, float]:
 
 def chain(own: Certificate, pool: Iterable[Certificate]) -> list[Certificate]:
     """Return the certificate and its issuers, choosing the longest-lived copy of a renewed one."""
-    from dengine._security.ca import is_issued_by
-
     found, pool = [own], sorted(pool, key=expiry_of, reverse=True)
     while (issuer := next((c for c in pool if is_issued_by(found[-1], c)), own)) not in found:
         found.append(issuer)
     return found
 
 
+def is_issued_by(certificate: Certificate, issuer: Certificate) -> bool:
+    from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+
+    try:
+        certificate.verify_directly_issued_by(issuer)
+    except (InvalidSignature, UnsupportedAlgorithm, TypeError, ValueError):
+        return False
+    return True
+
+
 def expiry_of(certificate: Certificate) -> float:
     return certificate.not_valid_after_utc.timestamp()
+
+
+def is_current(certificate: Certificate) -> bool:
+    return certificate.not_valid_before_utc.timestamp() <= time.time() < expiry_of(certificate)
+
+
+def hosts_of(certificate: Certificate) -> list[str]:
+    """Return the host names and addresses of a certificate."""
+    from cryptography.x509 import DNSName, IPAddress, SubjectAlternativeName
+
+    return [str(name.value) for extension in certificate.extensions
+            if isinstance(extension.value, SubjectAlternativeName)
+            for name in extension.value if isinstance(name, (DNSName, IPAddress))]
 
 
 # ----------------------------------------------------------------------------------- other nodes
@@ -296,11 +354,16 @@ def hosts_in(certificate: Mapping[str, Any]) -> Iterator[str]:
 
 
 def is_for(certificate: Mapping[str, Any], host: str) -> bool:
-    """Return whether the certificate covers the host. A leading * matches one label."""
+    """Return whether a certificate returned by `getpeercert` covers the host."""
+    return covers(hosts_in(certificate), host)
+
+
+def covers(hosts: Iterable[str], host: str) -> bool:
+    """Return whether one of a certificate's hosts matches. A leading * matches one label."""
     wanted = {host.lower(), "*" + host[host.find("."):].lower() if "." in host else ""}
     with suppress(ValueError):
         wanted = {str(ip_address(host))}
-    return any(normalize_host(known) in wanted for known in hosts_in(certificate))
+    return any(normalize_host(known) in wanted for known in hosts)
 
 
 def normalize_host(known: str) -> str:
@@ -314,7 +377,9 @@ def identity_of(config: Config) -> Identity | None:
     settings, cluster = config.tls, config.cluster
     if not settings.certificate:
         return None
-    identity = Identity(settings, split_address(cluster.me.address)[0] if cluster.peers else "")
+    host = split_address(cluster.me.address)[0]
+    identity = Identity(settings, host if cluster.peers else "",
+                        dict.fromkeys((host, config.http.host, *config.http.names)))
     for key in {settings.key or settings.certificate,
                 settings.peer_key or settings.peer_certificate} - {""}:
         if os.stat(key).st_mode & 0o004:

@@ -7,7 +7,15 @@ from pathlib import Path
 
 import click
 
-from dengine._security.ca import AUTHORITY, AUTHORITY_DAYS, CertSpec, files, write_certificates
+from dengine._security.ca import (
+    AUTHORITY,
+    AUTHORITY_DAYS,
+    CertSpec,
+    files,
+    warnings_for,
+    with_existing_hosts,
+    write_certificates,
+)
 from dengine.config._schema import is_host
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
@@ -34,7 +42,8 @@ def certificates(nodes: tuple[str, ...], clients: tuple[str, ...], servers: tupl
     """Issue TLS certificates signed by a private CA.
 
     Each NODE gets a certificate for the HOSTs at which it is reached, or for its own name if no
-    HOST is given. The CA is created on the first run and reused afterwards.
+    HOST is given. A renewal without a HOST also keeps the hosts of the existing certificate. The CA
+    is created on the first run and reused afterwards.
     """
     if not nodes and not clients and not servers:
         raise click.UsageError("Specify the nodes, for example: dengine certificates n1 n2 n3")
@@ -53,6 +62,9 @@ def certificates(nodes: tuple[str, ...], clients: tuple[str, ...], servers: tupl
         use_cwd = has_authority(Path()) and not has_authority(DEFAULT_DIRECTORY)
         out = Path() if use_cwd else DEFAULT_DIRECTORY
     known = has_authority(out)
+    renewed = {text for text in (*nodes, *servers) if "=" not in text}
+    specs = [with_existing_hosts(out, each) if each.name in renewed else each for each in specs]
+    warnings = warnings_for(out, specs)
     for path in write_certificates(out, specs, days, force=force):
         click.echo(path)
     authority, secret = files(out, AUTHORITY)
@@ -60,14 +72,16 @@ def certificates(nodes: tuple[str, ...], clients: tuple[str, ...], servers: tupl
                f"\nCreated a new CA, {authority}. To sign with an existing CA, pass its directory "
                "with --out.", err=True)
     if nodes:
-        peer = files(out, names[0])
-        pairs = {"": files(out, names[len(nodes)]), "peer_": peer} if servers else {"": peer}
-        settings = {f"{prefix}{key}": path for prefix, pair in pairs.items()
-                    for key, path in zip(("certificate", "key"), pair, strict=True)}
         click.echo(f"Each node needs {authority} and its own files:\n\n[tls]", err=True)
-        for key, path in (settings | {"authority": authority}).items():
+        for key, path in zip(("certificate", "key", "authority"),
+                             (*files(out, names[0]), authority), strict=True):
             click.echo(f"{key} = {json.dumps(str(path), ensure_ascii=False)}", err=True)
+    if servers:
+        click.echo("\nReload a proxy to make it use its new certificate. A node that presents a "
+                   "--server certificate needs its own as tls.peer_certificate.", err=True)
     click.echo(f"\nKeep {secret} off the nodes: anyone who has it can impersonate them.", err=True)
+    for warning in warnings:
+        click.echo(f"warning: {warning}", err=True)
 
 
 def with_hosts(text: str, *, peer: bool) -> CertSpec:

@@ -99,9 +99,11 @@ def init(directory: str, *, yes: bool, force: bool, **chosen: Any) -> None:
     for name, text in texts.items():
         if name.endswith(".toml"):
             config.loads(text, name, {} if "node_id" in text else {"cluster.node_id": 1})
-    if plan.secure:
-        texts |= certificates(plan, outputs)
+    issued, warnings = certificates(plan, outputs) if plan.secure else ({}, [])
+    texts |= issued
     write(directory, texts, force=force)
+    for warning in warnings:
+        click.echo(f"warning: {warning}", err=True)
     for name, (flag, users) in ONLY_FOR.items():
         if name in flags and not {*users} & {*plan.targets}:
             click.echo(f"warning: {flag} has no effect without --for {' or '.join(users)}",
@@ -148,19 +150,33 @@ def split_list(text: str) -> tuple[str, ...]:
     return tuple(each.strip() for each in text.split(",") if each.strip())
 
 
-def certificates(plan: Plan, outputs: list[Target]) -> dict[str, str]:
-    """Return the certificate files to write, reusing the existing CA and usable certificates."""
-    from dengine._security.ca import CertSpec, is_usable, issue  # rarely needed
+def certificates(plan: Plan, outputs: list[Target]) -> tuple[dict[str, str], list[str]]:
+    """Return the certificate files to write, and warnings.
 
+    The existing CA and usable certificates are kept. Those that expire soon are renewed.
+    """
+    from dengine._security import ca  # rarely needed
+
+    directory = Path(plan.directory)
     hosts: dict[str, tuple[str, ...]] = {}
     for target in outputs:
         for name, own in target.hosts.items():
             hosts[name] = hosts.get(name, ()) + own
-    specs = [CertSpec(name, own + plan.names) for name, own in hosts.items()]
+    specs = [ca.CertSpec(name, own + plan.names) for name, own in hosts.items()]
     if plan.proxies:
-        specs.append(CertSpec("proxy", plan.proxy_hosts, peer=False))
-    missing = [each for each in specs if not is_usable(Path(plan.directory), each)]
-    return issue(Path(plan.directory), missing, CERTIFICATE_DAYS) if missing else {}
+        specs.append(ca.CertSpec("proxy", plan.proxy_hosts, peer=False))
+    needed, warnings = [], []
+    for spec in specs:
+        is_due = ca.is_due(directory, spec.name)
+        if is_due and ca.files(directory, ca.AUTHORITY)[1].exists():
+            needed.append(ca.with_existing_hosts(directory, spec))
+        elif not ca.is_usable(directory, spec):
+            needed.append(spec)
+        elif is_due:
+            warnings.append(f"{spec.name}.crt expires within {ca.RENEW_DAYS} days; to renew it, "
+                            "put ca.key back and run this command again")
+    return (ca.issue(directory, needed, CERTIFICATE_DAYS) if needed else {},
+            warnings + ca.warnings_for(directory, needed))
 
 
 def environment_step(plan: Plan) -> dict[str, list[str]]:

@@ -28,6 +28,7 @@ TLS = {"nginx": {"    upstream nodes ": """\
     proxy_ssl_protocols TLSv1.2 TLSv1.3;
     proxy_ssl_trusted_certificate ca.crt;
     proxy_ssl_verify on;
+    proxy_ssl_verify_depth 4;           # public CAs use several intermediates
     proxy_ssl_name localhost;           # every node certificate includes this name
 
 """}, "haproxy": {"    maxconn ": """\

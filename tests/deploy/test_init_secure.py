@@ -21,10 +21,16 @@ from typing import Any
 
 import pytest
 import yaml
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
 
 import dengine
+from dengine._security import ca
 from dengine._security.ca import CertSpec, is_usable, write_certificates
 from dengine.deploy import plan
+from dengine.deploy.proxies import PROXY_FILES
+from tests.security.test_certificates import new_ca, pem
 from tests.support.cluster import CONTEXTS, ROOT, eventually, free_ports, request
 from tests.support.deployments import (
     SBIN,
@@ -228,3 +234,46 @@ def test_proxy_verifies_node_certificates(kind: str, secured: tuple[Path, dict[s
     with proxy(kind, tmp_path, port):
         assert request(port, "GET", "/openapi.json").status in (502, 503)
         assert request(etcd, "GET", "/version").status in (502, 503)
+
+
+def write_public_certificate(folder: Path, host: str) -> bytes:
+    """Write public.crt, with two intermediates as public CAs have, and return the root."""
+    top = new_ca("root", 90)
+    upper = new_ca("upper", 90, top)
+    lower = new_ca("lower", 90, upper)
+    key = ec.generate_private_key(ec.SECP256R1())
+    builder = ca.new_builder(ca.common_name(host), lower.certificate.subject, key.public_key(), 90)
+    own = builder.add_extension(x509.SubjectAlternativeName([ca.host(host)]), False).sign(
+        lower.key, hashes.SHA256())
+    for name, text in ca.encoded("public", own, key).items():
+        (folder / name).write_text(text + pem(lower, upper).decode() * name.endswith(".crt"))
+    return pem(top)
+
+
+@pytest.mark.parametrize("kind", ["nginx", "haproxy"])
+def test_documented_move_to_a_public_certificate(kind: str, tmp_path: Path,
+                                                 monkeypatch: pytest.MonkeyPatch) -> None:
+    """The proxy presents it, and reaches the node both before and after that does too."""
+    http, health, raft, front = free_ports(4)
+    monkeypatch.setattr(plan.Plan, "proxy_ports", lambda *_: (front, 0))
+    run_init(tmp_path, "--secure", "--nodes", 1, "--proxy", kind, "--names", "kv.test",
+             "--port", http, "--health-port", health, "--raft-port", raft)
+    (tmp_path / "logs").mkdir()
+    top = write_public_certificate(tmp_path, "kv.test")
+    for suffix in ("crt", "key"):
+        shutil.copy(tmp_path / f"public.{suffix}", tmp_path / f"proxy.{suffix}")
+    (tmp_path / "both.crt").write_bytes((tmp_path / "ca.crt").read_bytes() + top)
+    file = tmp_path / PROXY_FILES[kind]
+    file.write_text(file.read_text().replace("ca.crt", "both.crt").replace("localhost", "kv.test"))
+    for port, trusted in ((front, top), (health, (tmp_path / "both.crt").read_bytes())):
+        monkeypatch.setitem(CONTEXTS, port, ssl.create_default_context(cadata=trusted.decode()))
+        CONTEXTS[port].check_hostname = False       # the test connects to 127.0.0.1
+    public = {f"DENGINE__TLS__{name}": value for name, value in {
+        "CERTIFICATE": "public.crt", "KEY": "public.key", "PEER_CERTIFICATE": "n1.crt",
+        "PEER_KEY": "n1.key"}.items()}
+    with proxy(kind, tmp_path, front):
+        for settings in ({}, public):
+            with running_node([sys.executable, "-m", "dengine", "serve", "n1.toml"], tmp_path,
+                              health, settings):
+                eventually("the proxy reaches the node", lambda: request(
+                    front, "GET", "/openapi.json").status == 200, WAIT_S)

@@ -18,7 +18,7 @@ from dengine import Client, config, errors
 from dengine import open as open_store
 from dengine._security import ca
 from dengine._security.ca import CertSpec, Signer, write_certificates
-from dengine._security.tls import Identity, peer_rejection
+from dengine._security.tls import Identity, hosts_of, identity_of, peer_rejection
 from dengine._system.tls_errors import explain_tls_error
 from dengine.cli import root
 from dengine.client._auth import Credentials
@@ -213,3 +213,92 @@ def test_config_check_detects_the_directory_of_another_node() -> None:
     open_store("db/n2").close()                 # a Store is always node 1
     done = dengine("config", "check", "n2.toml")
     assert (done.exit_code, "belongs to node 1, not to node 2" in done.stderr) == (2, True)
+
+
+# ------------------------------------------------------------------------------------ renewal
+def hosts(name: str) -> set[str]:
+    found = x509.load_pem_x509_certificate(Path(f"{name}.crt").read_bytes())
+    return {*hosts_of(found)} - {*ca.LOOPBACK}
+
+
+@pytest.mark.parametrize(("peer", "new", "days", "expected"), [
+    ("db1", ("n1", "kv.test"), 30, "not valid for 'db1'"),
+    ("db1", ("db1",), 30, "no longer valid for kv.test"),
+    ("", ("db1",), 30, "no longer valid for kv.test"),
+    ("", ("db1", "kv.test"), -0.5, "is valid only from")])
+def test_reload_keeps_a_certificate_that_works(peer: str, new: tuple[str, ...], days: int,
+                                               expected: str,
+                                               caplog: pytest.LogCaptureFixture) -> None:
+    write_certificates(Path(), [CertSpec("n1", ("db1", "kv.test", "unused"))], 30)
+    identity = Identity(config.Tls(**NODE_FILES), peer, ["kv.test", "::"])
+    before = identity.contexts
+    write_certificates(Path(), [CertSpec("n1", new)], days, force=True)
+    identity.reload()
+    assert (identity.contexts is before, expected in caplog.text) == (True, True)
+    write_certificates(Path(), [CertSpec("n1", ("db1", "*.test"))], 30, force=True)
+    identity.reload()
+    assert identity.contexts is not before
+
+
+def test_reload_protects_the_hosts_in_the_configuration() -> None:
+    dengine("init", "--secure", "--hosts", "db1", "--for", "local", "--names", "kv.test")
+    identity = identity_of(config.load("n1.toml"))
+    assert identity is not None
+    before = identity.contexts
+    for remaining in ("db1", "kv.test"):
+        dengine("certificates", "--force", f"n1={remaining}")
+        identity.reload()
+        assert identity.contexts is before
+
+
+def test_reload_replaces_a_certificate_that_does_not_work_either() -> None:
+    write_certificates(Path(), [CertSpec("n1", ("db1",))], -0.5)
+    identity = Identity(config.Tls(**NODE_FILES), "db1", ["db1"])
+    write_certificates(Path(), [CertSpec("n1", ("other",))], 30, force=True)
+    identity.reload()
+    assert days_left(identity)["n1.crt"] == 30
+
+
+def test_reload_needs_the_ca_of_a_new_certificate(caplog: pytest.LogCaptureFixture) -> None:
+    for folder in (".", "new"):
+        write_certificates(Path(folder), [CertSpec("n1", (HOST,))], 30)
+    identity = Identity(config.Tls(**NODE_FILES), HOST)
+    before = identity.contexts
+    for name in ("n1.key", "n1.crt", "ca.crt"):
+        assert identity.contexts is before
+        Path("new", name).replace(name)
+        identity.reload()
+    assert identity.contexts is not before
+    assert "nodes that still have the previous TLS files cannot connect" in caplog.text
+
+
+def test_renewal_keeps_the_hosts_or_names_those_that_it_drops() -> None:
+    dengine("certificates", "--out", ".", "n1=DB1,10.0.0.1,fd00:0::1", "--server", "proxy=kv.test")
+    done = dengine("certificates", "--force", "n1", "--server", "proxy")
+    assert hosts("n1") == {"n1", "DB1", "10.0.0.1", "fd00::1"}
+    assert hosts("proxy") == {"proxy", "kv.test"}
+    assert 'certificate = "n1.crt"' in done.stderr.splitlines()
+    assert ("proxy.crt" in done.stderr, "warning" in done.stderr) == (False, False)
+    done = dengine("certificates", "--force", "n1=db1,n1,fd00:0::1")
+    assert "warning: n1.crt is no longer valid for 10.0.0.1;" in done.stderr
+
+
+@pytest.mark.parametrize("days", [3, -0.5])
+def test_init_renews_certificates_that_are_due(days: int) -> None:
+    init = ("init", "--secure", "--hosts", "a,b,c", "--for", "local", "--force")
+    dengine(*init)
+    write_certificates(Path(), [CertSpec("n1", ("a", "kv.test"))], days, force=True)
+    other = Path("n2.crt").read_text()
+    done = dengine(*init)
+    assert (ca.is_due(Path(), "n1"), Path("n2.crt").read_text()) == (False, other)
+    assert (hosts("n1"), done.stderr) == ({"a", "kv.test"}, "")
+
+
+def test_init_warns_of_what_it_cannot_renew() -> None:
+    init = ("init", "--secure", "--hosts", HOST, "--for", "local", "--force")
+    sign_with(new_ca("old", 5))
+    assert "ca.crt expires within 30 days" in dengine(*init).stderr
+    write_certificates(Path(), [CertSpec("n1", (HOST,))], 3, force=True)
+    Path("ca.key").unlink()
+    done = dengine(*init)
+    assert (done.exit_code, "n1.crt expires within 30 days" in done.stderr) == (0, True)
