@@ -40,11 +40,13 @@ from dengine._system.dirlock import (
     FILE_MODE,
     Lock,
     make_dirs_durably,
+    owner_of,
     printable,
     sync_directory,
     unusable,
 )
 from dengine._system.logs import LogRateLimiter, with_count
+from dengine._system.ownership import chown_tree
 from dengine._system.unix import address_of
 from dengine.config._schema import FOLLOWER
 from dengine.errors import ConfigError, Error, StorageError, out_of_memory
@@ -197,10 +199,12 @@ class Directory:
         self.socket: socket.socket | None = None  # see `listen`
         self.socket_error = ""
         self._socket_file = os.path.join(self.path, SOCKET_FILE)
+        self._owner: tuple[int, int] | None = None  # set while root has another user's store open
         _instances.add(self)
         try:
             make_dirs_durably(self.path)
             self._lock.acquire()
+            self._owner = owner_of(self.path)
             make_dirs_durably(os.path.join(self.path, "log"))
             make_dirs_durably(os.path.join(self.path, "snapshot"))
             with contextlib.suppress(PermissionError):  # the parent may be execute-only
@@ -384,6 +388,9 @@ class Directory:
                 except BaseException as error:  # from a signal; keep the lock until it stops
                     interrupt = error
         self._close_socket(remove=True)
+        owner, self._owner = self._owner, None
+        if owner and (problem := chown_tree(self.path, owner)):
+            log.warning("%s", problem)
         if own not in self._threads.values():  # garbage collection may close from a snapshot thread
             self._lock.release()
         if interrupt is not None:
@@ -392,6 +399,7 @@ class Directory:
     def forked(self) -> None:
         """In a forked child, drop the parent's lock and threads."""
         self._closing = True
+        self._owner = None
         self._threads.clear()
         self._close_socket(remove=False)
         self._lock.release()

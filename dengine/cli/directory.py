@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import shutil
 import signal
-import stat
 import sys
 import threading
 from collections.abc import Iterator
@@ -19,13 +18,12 @@ import click
 from dengine._fsck.scan import lock_holder, scan_directory, total_bytes
 from dengine._fsck.verify import Verification
 from dengine._node.datadir import Directory, has_node
-from dengine._system.backend import PORTABLE
 from dengine._system.dirlock import ancestors
+from dengine._system.ownership import SUBDIRECTORIES, chown_tree
 from dengine.cli.output import print_error
 from dengine.cli.progress import Bar
 from dengine.errors import LockedError, StorageError
 
-SUBDIRECTORIES = ("log", "snapshot")
 UNREADABLE = 3  # exit status of the read-only commands
 
 
@@ -103,8 +101,9 @@ def writable(path: str, *, like: str = "") -> Iterator[Directory]:
             raise
         finally:
             directory.close()
-            if os.geteuid() == 0 and owner.st_uid != 0 and os.path.isdir(path):
-                chown_tree(path, new_directories, owner)
+            if os.geteuid() == 0 and owner.st_uid != 0 and os.path.isdir(path) and (
+                    problem := chown_tree(path, (owner.st_uid, owner.st_gid), new_directories)):
+                print_error(problem)
 
 
 def remove(parts: list[str], directories: list[str]) -> None:
@@ -116,48 +115,6 @@ def remove(parts: list[str], directories: list[str]) -> None:
     for directory in directories:
         with suppress(OSError):
             os.rmdir(directory)
-
-
-def chown_tree(path: str, new_directories: list[str], owner: os.stat_result) -> None:
-    """Transfer the files that root created to `owner`. On failure, print the chown command."""
-    try:
-        with descriptor(path) as top:
-            for name in filter(lambda name: name.startswith(("lock", "meta")), os.listdir(top)):
-                chown_entry(name, top, owner)
-            for name in {*SUBDIRECTORIES} & {*os.listdir(top)}:
-                chown_entry(name, top, owner)
-                with descriptor(name, top) as directory:
-                    if os.fstat(directory).st_uid == owner.st_uid:  # a symlink could point anywhere
-                        for file in os.listdir(directory):
-                            chown_entry(file, directory, owner)
-        for each in new_directories:
-            chown_entry(each, None, owner)
-    except OSError as error:
-        print_error(f"cannot change the owner of root's files in {path} ({error.strerror}); run "
-                    f"`chown -R {owner.st_uid}:{owner.st_gid} {path}` before starting the node")
-
-
-def chown_entry(name: str, directory: int | None, owner: os.stat_result) -> None:
-    """Change the owner of a file or directory that belongs to root.
-
-    Symbolic and hard links are skipped, because the directory's owner could have planted them.
-    """
-    access = os.O_RDONLY | os.O_NONBLOCK if PORTABLE else os.O_PATH
-    with descriptor(name, directory, access | os.O_NOFOLLOW) as fd:
-        found = os.fstat(fd)
-        if found.st_uid == 0 and (stat.S_ISDIR(found.st_mode) or (
-                stat.S_ISREG(found.st_mode) and found.st_nlink == 1)):
-            os.chown(fd if PORTABLE else f"/proc/self/fd/{fd}", owner.st_uid, owner.st_gid)
-
-
-@contextmanager
-def descriptor(name: str, directory: int | None = None,
-               flags: int = os.O_RDONLY | os.O_DIRECTORY) -> Iterator[int]:
-    fd = os.open(name, flags, dir_fd=directory)
-    try:
-        yield fd
-    finally:
-        os.close(fd)
 
 
 @contextmanager
