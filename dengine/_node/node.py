@@ -82,6 +82,8 @@ class Node:
         self._peers: dict[tuple[int, bool], Peer] = {}  # keyed by (node id, bulk)
         self._pending: set[Peer] = set()
         self._dialling: dict[tuple[int, bool], asyncio.Task[None]] = {}  # same keys
+        self._tried: dict[tuple[int, bool], str] = {}  # the address dialled last; same keys
+        self._reached: dict[int, str] = {}  # the address at which a node last responded
         self._raft_port = list(raft_port)
         self._servers: list[Listener | asyncio.Server] = []
         self._listening: asyncio.Task[None] | None = None
@@ -230,6 +232,8 @@ class Node:
     async def _reload_tls(self, identity: Identity) -> None:
         """Reload changed TLS files periodically. Uses a thread, because their disk may hang."""
         while True:
+            if len(self.members) > 1:  # the configuration may list no peers
+                identity.host = split_address(self.config.cluster.me.address)[0]
             try:
                 await asyncio.to_thread(identity.reload)
             except Exception:  # the next check may succeed
@@ -286,6 +290,7 @@ class Node:
                     self._dialling[node, bulk] = self.loop.create_task(self._dial(node, bulk))
         for key in [key for key in self._dialling if key[0] not in others]:
             self._dialling.pop(key).cancel()
+            self._reached.pop(key[0], None)
             self.diagnostics.reached(key[0])
         if others and not self._servers and self._listening is None:
             self._listening = self.loop.create_task(self._listen_now())
@@ -311,6 +316,15 @@ class Node:
         """Alternate between the address in the settings, which may be newer, and the cluster's."""
         candidates = [a for a in (self._configured.get(node), self.members.get(node)) if a]
         return candidates[attempt % len(candidates)] if candidates else ""
+
+    def _with_address_in_use(self, member: dict[str, Any]) -> dict[str, Any]:
+        """Replace the address that a member had when it was added with the one it has now."""
+        known = self._configured if member["id"] == self.id else self._reached
+        return member | {"address": known.get(member["id"], member["address"])}
+
+    def _has_two_addresses(self, node: int) -> bool:
+        """Return whether the settings and the cluster disagree, and neither has been confirmed."""
+        return node not in self._reached and self._address(node, 0) != self._address(node, 1)
 
     # ----------------------------------------------------------------------------- connections
     def _accept(self) -> Peer:
@@ -341,15 +355,15 @@ class Node:
         """Maintain one connection to a peer, with jittered backoff.
 
         The node with the lower id dials. The other one only dials after a delay, in case the first
-        does not know yet that it is a member.
+        does not know yet that it is a member, or to find out which of two addresses is right.
         """
         replication = self.config.raft.replication
         low, high = replication.reconnect_min_ms / 1000, replication.reconnect_max_ms / 1000
         wait, attempt = low, 0
         while True:
-            if node < self.id:
+            if node < self.id and not (bulk and self._has_two_addresses(node)):
                 await self._wait_disconnected(node, bulk)
-            address = self._address(node, attempt)
+            address = self._tried[node, bulk] = self._address(node, attempt)
             peer = Peer(self.driver, node, self._on_event, self._on_up, self._on_lost, bulk)
             lost = self._lost[peer] = asyncio.Event()
             try:
@@ -397,6 +411,8 @@ class Node:
         if old is not None:
             old.supersede()
         self._peers[peer.node, peer.bulk] = peer
+        if peer.dialled:
+            self._reached[peer.node] = self._tried[peer.node, peer.bulk]
         if not peer.bulk:
             self.diagnostics.reached(peer.node)
             self.diagnostics.change(f"connected to node {peer.node}", ("link", peer.node))
@@ -541,7 +557,8 @@ class Node:
 
     def overview(self) -> dict[str, Any]:
         """Return the data for /admin/status: the status, members, disk usage and recent events."""
+        members = [self._with_address_in_use(each) for each in status.members(self.driver)]
         return self.status() | {
-            "members": status.members(self.driver), "disk": status.disk(self.driver),
+            "members": members, "disk": status.disk(self.driver),
             "events": [{"at": at, "what": what} for at, what in self.diagnostics.events]}
 
