@@ -10,6 +10,7 @@ import threading
 import weakref
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
+from contextlib import suppress
 from inspect import isawaitable, iscoroutine, iscoroutinefunction
 from typing import TYPE_CHECKING, NamedTuple, Self
 
@@ -18,7 +19,7 @@ from dengine._model.types import Change, Event, public
 from dengine._recipes.interfaces import AsyncWatch, Watch
 
 if TYPE_CHECKING:
-    from asyncio import Future, Task
+    import asyncio
 
 RETRY_DELAY_S = 0.5  # delay after the cluster was unavailable
 CALLBACK_FAILED = "on_change raised an exception; the mirror keeps running"
@@ -300,25 +301,30 @@ class AsyncMirror(BaseMirror):
                  on_change: Callable[[Event], object] | None) -> None:
         super().__init__(on_change)
         self._read, self._watch = read, watch
-        self._waiting: list[Future[None]] = []
-        self._task: Task[None] | None = None
+        self._waiting: set[tuple[asyncio.AbstractEventLoop, asyncio.Event]] = set()
+        self._task: asyncio.Task[None] | None = None
 
     async def wait(self, revision: int, timeout: float | None = None) -> None:  # noqa: ASYNC109
         """Wait until the mirror reflects `revision`. Raise TimeoutError after `timeout` seconds."""
         import asyncio
 
         self._check_wait(revision, self._task is asyncio.current_task())
-        async with asyncio.timeout(timeout):
-            while self.revision < revision and self._error is None:
-                self._waiting.append(asyncio.get_running_loop().create_future())
-                await self._waiting[-1]
+        changed = asyncio.Event()
+        waiter = asyncio.get_running_loop(), changed
+        self._waiting.add(waiter)  # before the check, as the mirror may run in another thread
+        try:
+            async with asyncio.timeout(timeout):
+                while self.revision < revision and self._error is None:
+                    await changed.wait()
+                    changed.clear()
+        finally:
+            self._waiting.discard(waiter)
         self._current()
 
     def _notify(self) -> None:
-        waiting, self._waiting = self._waiting, []
-        for future in waiting:
-            if not future.done():  # it may have been cancelled
-                future.set_result(None)
+        for loop, changed in self._waiting.copy():
+            with suppress(RuntimeError):  # that loop is closed
+                loop.call_soon_threadsafe(changed.set)
 
     def _is_running(self) -> bool:
         return self._task is not None
@@ -336,11 +342,17 @@ class AsyncMirror(BaseMirror):
     async def aclose(self) -> None:
         """Stop updating the mirror. Later reads raise ClosedError."""
         self._end(errors.ClosedError(CLOSED))
-        from asyncio import current_task, wait
+        from asyncio import current_task, get_running_loop, wait
 
-        if self._task is not None and self._task is not current_task():
-            self._task.cancel()
-            await wait([self._task])
+        task = self._task
+        if task is None or task is current_task():
+            return
+        if task.get_loop() is get_running_loop():
+            task.cancel()
+            await wait([task])
+        else:
+            with suppress(RuntimeError):  # that loop is closed
+                task.get_loop().call_soon_threadsafe(task.cancel)
 
     async def _follow(self) -> None:
         events = self._watch(self.revision)

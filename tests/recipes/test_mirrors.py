@@ -88,3 +88,27 @@ def test_mirror_stops_when_unreferenced_or_its_store_closes(tmp_path: Path) -> N
     with pytest.raises(ClosedError, match="the store is closed"):
         len(mirror)
     assert not [t for t in threading.enumerate() if t.name == "dengine-mirror"]
+
+
+def test_async_mirror_is_awaited_and_closed_from_another_loop(tmp_path: Path) -> None:
+    """That loop has no timer, so only the mirror can wake it."""
+    waiting, done = threading.Event(), threading.Event()
+
+    async def elsewhere(mirror: dengine.AsyncMirror) -> None:
+        asyncio.get_running_loop().call_soon(waiting.set)
+        await mirror.wait(1)
+        await mirror.aclose()
+        done.set()
+
+    async def main() -> None:
+        async with Engine.open(tmp_path / "e") as e, e.mirror() as mirror:
+            thread = threading.Thread(target=asyncio.run, args=(elsewhere(mirror),), daemon=True)
+            thread.start()
+            await asyncio.to_thread(waiting.wait, 10)
+            await e.put("k", "v")
+            assert await asyncio.to_thread(done.wait, 10)
+            await asyncio.to_thread(thread.join)
+            with pytest.raises(ClosedError):
+                len(mirror)
+
+    run(main())
