@@ -30,13 +30,14 @@ from dengine._system.backend import fsync
 from dengine._system.dirlock import FILE_MODE, sync_directory
 from dengine._system.paths import user_path
 from dengine._system.unix import address_of
-from dengine.cli.admin import open_response, refuse_password, url_of
+from dengine.cli.admin import open_response, refuse_password, urls_of
 from dengine.cli.arguments import SECONDS
 from dengine.cli.attach import attached, directory_option
 from dengine.cli.directory import require_data_directory, signals_raise, writable
 from dengine.cli.output import print_error
 from dengine.cli.progress import Bar
 from dengine.cli.snapshot import request_snapshot
+from dengine.cli.transfer import PROBE_S
 
 CHUNK_BYTES = 1 << 20
 SNAPSHOT_POLL_S = 0.005  # poll interval while a snapshot is being written
@@ -48,7 +49,7 @@ URL = re.compile(r"\w+://.*|(\[[^/]+\]|[^/:]*):[0-9]+(/.*)?")
 
 
 @click.command()
-@click.argument("source", metavar="DIR|URL")
+@click.argument("source", metavar="DIR|URL[,URL...]")
 @click.argument("file", type=click.Path(), required=False, metavar="FILE")
 @directory_option
 @click.option("--timeout", default=300.0, show_default=True, metavar="SECONDS", type=SECONDS,
@@ -56,10 +57,12 @@ URL = re.compile(r"\w+://.*|(\[[^/]+\]|[^/:]*):[0-9]+(/.*)?")
 def backup(source: str, file: str | None, directory: str | None, timeout: float) -> None:
     """Save a backup of a node to FILE.
 
-    URL is the health endpoint of a running node. DIR, or --dir, is the data directory of a store
-    that is closed, open with shared=True, or served by `dengine serve`. FILE appears only after the
-    backup has been synced to disk and verified. If FILE is -, the backup is written to standard
-    output and verified on restore.
+    URL is the health endpoint of a running node. Of several, the first that has all acknowledged
+    writes is used. If none can confirm that, the newest is used, with a warning.
+
+    DIR, or --dir, is the data directory of a store that is closed, open with shared=True, or served
+    by `dengine serve`. FILE appears only after the backup has been synced to disk and verified. If
+    FILE is -, the backup is written to standard output and verified on restore.
     """
     if directory is not None:
         if file is not None:
@@ -83,7 +86,8 @@ def backup(source: str, file: str | None, directory: str | None, timeout: float)
 
 def require_source(source: str) -> None:
     """Raise StorageError unless the source is a directory or looks like a URL."""
-    if os.path.isdir(source) or (URL.fullmatch(source) and not os.path.lexists(source)):
+    if os.path.isdir(source) or (URL.fullmatch(source.partition(",")[0])
+                                 and not os.path.lexists(source)):
         return
     if not os.path.lexists(source) and re.match("[^/]*:[^/]*@", source):
         refuse_password(source)
@@ -159,6 +163,10 @@ def open_snapshot(directory: str) -> BinaryIO:
     """Take a snapshot and open it. Others can open the directory while the file is copied."""
     if is_shared(directory):
         with attached(directory) as shared:
+            try:
+                shared.count(limit=1)  # a linearizable read makes the node catch up
+            except errors.UnavailableError:
+                warn_stale(directory)
             return open(shared.snapshot(), "rb")
     with open_store(directory) as (data_dir, store):
         saving = SnapshotRequest(store.driver)
@@ -218,10 +226,10 @@ def chunks_of(source: str, timeout: float) -> Iterator[bytes]:
             yield chunk
 
 
-def download(url: str, timeout: float) -> Iterator[bytes]:
-    """Make the node take a snapshot, then yield the file in chunks."""
-    request_snapshot(url, timeout)
-    with open_response(f"{url_of(url)}/admin/snapshot", timeout) as response:
+def download(source: str, timeout: float) -> Iterator[bytes]:
+    """Make one of the nodes take a snapshot, then yield the file in chunks."""
+    url = take_snapshot(urls_of(source), timeout)
+    with open_response(f"{url}/admin/snapshot", timeout) as response:
         left = size = int(response.headers.get("Content-Length", 0))
         with Bar("backup", size) as bar:
             while chunk := response.read(CHUNK_BYTES):
@@ -231,6 +239,37 @@ def download(url: str, timeout: float) -> Iterator[bytes]:
     if left:
         raise errors.UnavailableError(f"connection to {url} lost with {left} of {size} bytes "
                                       "missing; the backup failed, retry it")
+
+
+def take_snapshot(urls: list[str], timeout: float) -> str:
+    """Ask the nodes for a snapshot until one has all acknowledged writes, and return its URL.
+
+    Otherwise return the newest one. That is no failure, as the quorum may be lost for good.
+    """
+    stale: dict[str, int] = {}  # revision by URL
+    for url in urls:
+        try:
+            if len(urls) > 1:  # so that a frozen node does not cost the whole timeout
+                with open_response(f"{url}/health", min(timeout, PROBE_S)):
+                    pass
+            info = request_snapshot(url, timeout)
+        except errors.Error as error:
+            if url is urls[-1] and not stale:
+                raise
+            print_error(f"warning: skipping {url}: {str(error).partition(';')[0]}")
+            continue
+        if info.get("up_to_date", info.get("leader") != 0):  # 0.3 does not check
+            return url
+        stale[url] = info.get("revision", 0)
+    newest = max(stale, key=stale.__getitem__)
+    warn_stale(newest)
+    return newest
+
+
+def warn_stale(source: str) -> None:
+    print_error(f"warning: the backup may be stale, because the node at {source} has no leader or "
+                "cannot catch up with it; see `dengine status`, and list the health ports of all "
+                "nodes, separated by commas")
 
 
 def fsync_file(file: str) -> None:
@@ -256,7 +295,7 @@ def restore(file: str, directory: str, min_timeout_ms: int | None) -> None:
 
     Reads FILE (- for standard input) and creates a single-node cluster in DIR, which must be empty
     or not exist. The cluster gets a new ID, so it cannot communicate with the nodes of the old one.
-    Its revision jumps by 1,000,000,000.
+    Its revision jumps by at least 1,000,000,000.
 
     To restore a multi-node cluster, restore only node 1 and leave the other directories empty.
     Start each node with `join = true` in [cluster], or with `role = 4` in its own entry of

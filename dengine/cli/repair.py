@@ -8,6 +8,7 @@ import itertools
 import os
 import shutil
 import tempfile
+import time
 from typing import Any
 
 import click
@@ -19,9 +20,12 @@ from dengine._fsck.findings import END, Severity
 from dengine._fsck.verify import Verification
 from dengine._node.datadir import Setup, setup_of
 from dengine._system.paths import user_path
-from dengine.cli.backup import fsync_file
+from dengine.cli.backup import fsync_file, open_store
 from dengine.cli.check import line
 from dengine.cli.directory import require_stopped, verify, writable
+
+JUMP_S = 30.0  # time to wait for the disk to store the revision jump
+POLL_S = 0.01
 
 
 @click.command()
@@ -32,7 +36,7 @@ def repair(directory: str, yes: bool) -> None:
 
     Reports which entries in DIR would be lost, and asks for confirmation. Discarded files are kept
     with the suffix .corrupt. A lost `meta` file is rebuilt from the log and snapshots. The revision
-    jumps by 1,000,000,000 at the next start.
+    jumps by at least 1,000,000,000.
 
     Nodes of a multi-node cluster do not need this, because they recover lost entries from their
     peers.
@@ -59,8 +63,24 @@ def repair(directory: str, yes: bool) -> None:
         if found.meta is None:
             restore.rejoin(os.fsencode(opened.path), setup, newest_term(found), 0)
         control.close(opened.open_driver(setup))
+    jump(directory)
     click.echo(f"{directory} is repaired and can be opened; run `dengine check {directory}` to see "
                "its contents")
+
+
+def jump(directory: str) -> None:
+    """Move the revision past all that were used. The constant jump of a recovering node may not,
+    because the lost entries can include earlier jumps."""
+    with open_store(directory) as (_, store):
+        until, before, proposed = time.monotonic() + JUMP_S, store.revision, False
+        while store.revision == before:
+            proposed = proposed or restore.propose_jump(store.driver)
+            if time.monotonic() > until:
+                raise errors.StorageError(
+                    f"{directory} is repaired, but the revision jump could not be written; check "
+                    "the disk, and use `dengine recover` if revisions must not repeat")
+            store.driver.run()
+            time.sleep(POLL_S)
 
 
 def newest_term(found: Verification) -> int:

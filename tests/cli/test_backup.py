@@ -21,8 +21,29 @@ from dengine.errors import CorruptionError, StorageError
 from examples.ledger import Ledger
 from tests.support.cluster import ROOT, Cluster
 from tests.support.fake_node import Handler, Peer, drop
+from tests.support.volumes import needs_mounts, run_on_volume
 
 JUMP = 10**9
+FULL_FOLLOWER = """
+import os, subprocess, sys
+from pathlib import Path
+from tests.cli.invoke import dengine
+from tests.support.cluster import Cluster, eventually
+
+volume, root = map(Path, sys.argv[1:])
+cluster = Cluster(root / "cluster", settings={"http.request_timeout_ms": 2000})
+cluster.nodes[1].data.symlink_to(volume)
+urls = [f"127.0.0.1:{node.health}" for node in cluster.nodes.values()]
+with cluster:
+    dengine("transfer", "--to", 2, "--health", ",".join(urls))
+    subprocess.run(["dd", "if=/dev/zero", f"of={volume}/other", "bs=4k"], stderr=subprocess.DEVNULL)
+    for n in range(80):
+        eventually("a write", lambda: cluster.put(2, f"k{n}", "v" * 500_000).status == 200, 20)
+    assert cluster.health(1)["keys"] < 80
+    alone = dengine("backup", urls[0], root / "alone")
+    assert alone.exit_code or "may be stale" in alone.stderr, alone.output
+    assert "80 keys" in dengine("backup", ",".join(urls), root / "any").stdout
+"""
 
 
 def run(*words: object) -> Result:
@@ -42,7 +63,9 @@ def test_backup_and_restore_round_trip(directory: Path, tmp_path: Path) -> None:
     assert "499 keys, revision 501" in run("backup", directory, tmp_path / "file").output
     done = run("restore", tmp_path / "file", tmp_path / "new")
     assert done.exit_code == 0, done.output
-    for revision in (JUMP + 501, JUMP + 502):  # also after a restart
+    first = int(done.output.split("revision ")[1].split(",")[0])
+    assert first >= JUMP + 501
+    for revision in (first, first + 1):  # also after a restart
         with dengine.open(tmp_path / "new") as store:
             assert store.revision == revision
             assert len(store) == 499
@@ -82,6 +105,37 @@ def test_backup_of_a_running_cluster(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "new") as store:
         assert len(store) == 200
         assert store["k0"] == b"v0" * 50
+
+
+def test_backup_avoids_unusable_nodes_and_warns_if_it_may_be_stale(tmp_path: Path) -> None:
+    def back_up(source: object) -> str:
+        (tmp_path / "file").unlink(missing_ok=True)
+        done = run("backup", source, tmp_path / "file")
+        assert done.exit_code == 0, done.output
+        return done.output
+
+    with Cluster(tmp_path, settings={"http.request_timeout_ms": 2000}) as cluster:
+        one, two, three = (f"127.0.0.1:{node.health}" for node in cluster.nodes.values())
+        assert cluster.put(1, "old", "v").status == 200
+        output = back_up(one)
+        assert ("1 keys" in output, "warning" in output) == (True, False)
+        cluster.terminate(1)
+        cluster.wait_leader()
+        assert cluster.put(2, "new", "v").status == 200
+        output = back_up(f"{one},{two},{three}")
+        assert f"skipping http://{one}" in output
+        assert ("2 keys" in output, "stale" in output) == (True, False)
+        cluster.terminate(3)
+        for source in (f"{one},{two},{three}", cluster.nodes[2].data):      # without a quorum
+            output = back_up(source)
+            assert ("2 keys" in output, "may be stale" in output) == (True, True)
+    assert run("backup", f"{one},{two}", tmp_path / "none").exit_code == 3
+
+
+@needs_mounts
+@pytest.mark.long
+def test_follower_that_is_behind_is_not_trusted_with_a_backup(tmp_path: Path) -> None:
+    run_on_volume(tmp_path, "tmpfs", 32, FULL_FOLLOWER, str(tmp_path))
 
 
 def test_invalid_sources_and_targets_are_refused(directory: Path, tmp_path: Path) -> None:
@@ -351,3 +405,22 @@ def test_files_written_by_root_get_the_owner_of_the_directory(directory: Path,
     (directory / "meta.soft").symlink_to(tmp_path / "file")
     assert run("upgrade", directory).exit_code == 0
     assert (tmp_path / "file").stat().st_uid == 0
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="chown requires root")
+def test_node_run_by_root_leaves_its_files_to_the_owner(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, n=1, settings={"access.required": True})
+    data = cluster.nodes[1].data
+    dengine.open(data).close()
+    for path in (data, *data.rglob("*")):
+        os.chown(path, 10001, 10002)
+    with dengine.open(data, count_downtime=True) as store:
+        store["k"] = "v"
+        store.snapshot()
+    assert {path.lstat().st_uid for path in data.rglob("*")} == {10001}
+    with cluster:
+        with dengine.open(data, shared=True) as store:
+            store["k"] = "w"
+        assert run("backup", data, tmp_path / "file").exit_code == 0
+    assert {path.lstat().st_uid for path in data.rglob("*")} == {10001}
+    assert "chown -R 10001:10002" in cluster.nodes[1].log.read_text()

@@ -1,5 +1,6 @@
 """`dengine recover`: start a new cluster from one node after the quorum is permanently lost."""
 
+import shutil
 from pathlib import Path
 
 import pytest
@@ -7,7 +8,8 @@ from click.testing import CliRunner, Result
 
 import dengine
 from dengine.cli import root
-from tests.support.cluster import Cluster
+from tests.cli.invoke import dengine as command
+from tests.support.cluster import Cluster, eventually
 
 JUMP = 1_000_000_000
 
@@ -52,8 +54,9 @@ def test_recover_copies_all_data_into_a_new_cluster(survivor: Path, tmp_path: Pa
     with dengine.open(tmp_path / "new") as store:
         assert dict(store.items()) == {
             b"k%d" % i: b"%d" % (i + 40 if i < 10 else i) for i in range(40)}
-        assert store.revision == JUMP + 50
-        assert store.put("more", "1") == JUMP + 51
+        revision = store.revision
+        assert revision >= JUMP + 50
+        assert store.put("more", "1") == revision + 1
 
 
 def test_damaged_log_is_recovered_up_to_the_damage(survivor: Path, tmp_path: Path) -> None:
@@ -83,3 +86,31 @@ def test_recover_asks_for_confirmation(survivor: Path, tmp_path: Path) -> None:
     result = run(survivor, tmp_path / "new", typed="n\n")
     assert result.exit_code == 1
     assert not (tmp_path / "new").exists()
+
+
+@pytest.mark.long
+def test_documented_procedure_rebuilds_the_cluster(tmp_path: Path) -> None:
+    """The survivor keeps its configuration, so it forms no new cluster if it loses its data."""
+    with Cluster(tmp_path) as cluster:
+        assert cluster.put(3, "k", "v").status == 200
+        cluster.kill(1, 2, 3)
+        survivor = cluster.nodes[3]
+        assert run(survivor.data, tmp_path / "new", "--yes").exit_code == 0
+        for node in cluster.nodes.values():
+            shutil.rmtree(node.data)
+            node.config.write_text(node.config.read_text().replace(
+                "cluster = { ", "cluster = { join = true, ", 1))
+        (tmp_path / "new").rename(survivor.data)
+        cluster.start(3)
+        health = ",".join(f"127.0.0.1:{node.health}" for node in cluster.nodes.values())
+        for node in (cluster.nodes[1], cluster.nodes[2]):
+            node.process = cluster.spawn(node.id)
+            added = command("member", "add", node.id, f"127.0.0.1:{node.raft}", "--promote",
+                            "--health", health)
+            assert added.exit_code == 0, added.output
+        assert f"127.0.0.1:{survivor.raft}" in command("member", "list", "--health", health).output
+        cluster.kill(3)
+        shutil.rmtree(survivor.data)
+        survivor.process = cluster.spawn(3)
+        assert command("member", "replace", 3, "--health", health).exit_code == 0
+        assert eventually("node 3 serves", lambda: cluster.get(3, "k").status == 200, 20)

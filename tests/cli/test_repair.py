@@ -102,7 +102,7 @@ def test_store_is_usable_after_repair(directory: Path, damage: Callable[[Path], 
             kept = dict(store.items())
             assert kept.keys() - {b"new"}
             assert kept.keys() <= original.keys() | {b"new"}
-            assert JUMP < store.revision < JUMP + revision + 5 * (again + 1)
+            assert store.revision > JUMP + revision
             store[b"new"] = b"%d" % again
     assert run("check", directory).exit_code < 2
 
@@ -201,7 +201,7 @@ def test_repair_rebuilds_meta(directory: Path, damage: Callable[[Path], None], s
     for _ in range(2):
         with dengine.open(directory) as store:
             assert dict(store.items()) == original
-            assert store.revision == JUMP + revision
+            assert store.revision >= JUMP + revision
     assert run("check", directory).exit_code == 0
 
 

@@ -2,6 +2,8 @@
 from collections.abc import Callable
 from typing import Any
 
+from dengine._core.node.driver import Driver
+
 def restore(file: bytes, directory: bytes, setup: object,
             progress: Callable[[int], None]) -> dict[str, int]:
     """Create the node of `setup` in the empty `directory` from the snapshot `file`."""
@@ -17,3 +19,9 @@ def recover(directory: bytes, names: list[str], snapshots: list[str], setup: obj
 def describe(directory: bytes, names: list[str], snapshots: list[str],
              setup: object) -> dict[str, Any]:
     """Describe what `recover` would use: the node, its last entry, commit index and voters."""
+
+def jump_from(revision: int) -> int:
+    """Return how far the revision must jump when older data is put back into service."""
+
+def propose_jump(driver: Driver) -> bool:
+    """Append a revision jump on a single node. Return False if the log has no space for it yet."""

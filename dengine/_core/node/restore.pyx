@@ -3,6 +3,8 @@
 A new directory holds a new single-node cluster. `meta` is written last, because a directory is only
 valid once that file exists.
 """
+from time import time_ns
+
 from libc.stdint cimport uint64_t
 from libc.string cimport memset
 
@@ -10,6 +12,7 @@ from dengine._core.base.interfaces cimport MEM_FIRST, Io
 from dengine._core.base.kernel cimport kernel
 from dengine._core.disk.hard_state cimport Meta
 from dengine._core.disk.log cimport Log
+from dengine._core.disk.record cimport ENTRY_NOOP
 from dengine._core.disk.recovery cimport RecoveredLog
 from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Driver
@@ -18,6 +21,7 @@ from dengine._core.raft.members cimport (VOTER, VOTER_OLD, Members, encode_membe
                                          members_decode)
 from dengine._core.snapshot.file cimport TOKENS, SnapshotHeader, SnapshotReader, SnapshotWriter
 from dengine._core.snapshot.metadata cimport engine_decode, engine_encode, format_of
+from dengine._core.store.command cimport encode_jump
 from dengine._core.store.kv cimport KV
 from dengine._core.store.machine cimport JUMP, Machine
 from dengine._core.store.writes cimport Writes
@@ -25,11 +29,40 @@ from dengine._core.store.writes cimport Writes
 cdef enum:
     MAX_UNSEEN_SAVES = 1 << 20  # upper bound on hard state saves that no peer has seen
 
+# After a jump, the revision is at least the number of steps since EPOCH_NS. Few clusters average
+# a write per step for long. The number has at most 14 digits until 2056, which is all that Lua's
+# JSON encoder keeps, and stays far below 2^52, so that lease IDs fit a double too.
+EPOCH_NS = 1_735_689_600 * 1_000_000_000        # 2025-01-01 UTC
+STEP_NS = 10_000
+
+
+def jump_from(revision: int) -> int:
+    """Return how far the revision must jump when older data is put back into service.
+
+    The data cannot tell which revisions were used since, perhaps after an earlier restore of the
+    same backup, but the wall clock can. A revision that is not well behind the clock jumps by JUMP
+    and a remainder, which still differs from one call to the next.
+    """
+    behind = (time_ns() - EPOCH_NS) // STEP_NS - revision
+    return max(behind, JUMP + behind % JUMP)
+
+
+def propose_jump(Driver driver not None) -> bool:
+    """Append a revision jump on a single node that has applied its log. Return False if the log has
+    no space for it yet."""
+    cdef Core core = driver.core
+    cdef bytes payload = encode_jump(jump_from(core.kv.revision))
+    if not core.log.can_append(len(payload), False):
+        return False
+    core.log.append(core.raft.term, ENTRY_NOOP, payload, len(payload))
+    core.raft.propose(1)
+    return True
+
 
 def restore(bytes file not None, bytes directory not None, setup, progress) -> dict:
     """Create the node of `setup` in the empty `directory` from the snapshot `file`.
 
-    The revision jumps by 10^9, so that no watcher can resume across the writes that were lost.
+    The revision jumps, so that no watcher can resume across the writes that were lost.
     """
     cdef const Io *io = kernel()
     cdef SnapshotReader reader = SnapshotReader()
@@ -69,7 +102,7 @@ cdef dict create_single_node(const Io *io, bytes directory, object setup, Machin
     machine.compacted = old.compacted
     machine.machine_log = old.machine_log
     machine.tokens = old.tokens
-    machine.skip_revisions(JUMP)
+    machine.skip_revisions(jump_from(kv.revision))
     memset(&m, 0, sizeof(m))
     fill_member(&m, 0, setup.node, setup.incarnation, VOTER, setup.members[0][1])
     m.count = 1
@@ -95,7 +128,7 @@ cdef dict create_single_node(const Io *io, bytes directory, object setup, Machin
 def recover(bytes directory not None, list names not None, list snapshots not None, setup,
             bytes to not None, fresh, progress) -> dict:
     """Create the single-node cluster `fresh` in the empty directory `to` from all entries in
-    `directory`, committed or not. The revision jumps by 10^9."""
+    `directory`, committed or not. The revision jumps."""
     cdef Driver driver = Driver()
     cdef Core core = driver.core
     cdef Machine machine

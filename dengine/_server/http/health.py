@@ -22,6 +22,7 @@ from dengine._server.http.admission import Admission
 from dengine._server.http.handler import Handler, Request, Response, as_json, problem_response
 from dengine._server.http.metrics import CONTENT_TYPE, Metrics, Requests, Status
 from dengine._server.http.page import Page
+from dengine._server.http.ranges import flag
 from dengine._server.http.routes import Routes, Table
 from dengine._server.http.tokens import Tokens
 from dengine.errors import Error, OutcomeUnknownError, RequestError
@@ -184,9 +185,9 @@ class Health:
             return Problem.NO_CHECK
         try:
             fields = request.parameters("id", "address", "promote")
+            promote = flag("promote", {"promote": fields.get("promote", "").encode() or b"0"})
             await self.node.change_members(action, parse_node_id("id", fields.get("id", "")),
-                                           fields.get("address", ""),
-                                           promote=fields.get("promote") == "1")
+                                           fields.get("address", ""), promote=promote)
             return as_json(self.node.overview()["members"])
         except RequestError as error:
             return problem_response(str(error), "bad_change", 400)
@@ -199,10 +200,19 @@ class Health:
         if request.query:
             return Problem.NO_CHECK
         try:
+            up_to_date = await self.catch_up()
             await self.node.take_snapshot()
-            return as_json(self.state(public=False))
+            return as_json(self.state(public=False) | {"up_to_date": up_to_date})
         except (Error, OSError) as error:
             return problem_response(str(error), "no_snapshot", 503)
+
+    async def catch_up(self) -> bool:
+        """Wait until this node has applied all acknowledged writes. Return False if it cannot."""
+        try:
+            await self.engine.pin(consistency="linearizable")
+        except Error:
+            return False
+        return True
 
     async def send_snapshot(self, request: Request) -> Response | Problem:
         """Stream the latest snapshot file."""
