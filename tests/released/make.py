@@ -97,9 +97,12 @@ def main(commit: str) -> None:
         names = ["content.json", *ALONE, "n1", "n2", "n3"]
         if level == 2:
             poison(where, released)
-            done = versions.run(released, CONTENT.with_name("level2.py"), "fill", where / "level2")
+            names.append("poisoned")
+        if level > 1:
+            name = f"level{level}"
+            done = versions.run(released, CONTENT.with_stem(name), "fill", where / name)
             assert done.returncode == 0, done.stderr
-            names += ["poisoned", "level2"]
+            names.append(name)
         subprocess.run(["tar", "-cJf", archive(commit), "--owner=0", "--group=0", *names],
                        cwd=where, check=True)
 

@@ -1,6 +1,6 @@
 """Prints the public surface of a version: settings, commands, options, functions and errors.
 
-    PYTHONPATH=TREE python surface.py > surface.json     for 0.1; surface-0.2.json for 0.2
+    PYTHONPATH=TREE python surface.py > surface.json     for 0.1; later surface-VERSION.json
 """
 import importlib
 import inspect
@@ -13,7 +13,7 @@ import dengine
 from dengine import client, config, errors
 from dengine.cli import root
 
-# The released versions have the schema at the top level.
+# Versions 0.1 and 0.2 have the schema at the top level.
 schema = importlib.import_module(
     "dengine.config._schema" if hasattr(config, "__path__") else "dengine.schema")
 
@@ -29,6 +29,27 @@ CALLABLES = {
         "put", "get", "entry", "delete", "close")},
     "config.load": config.load, "config.loads": config.loads, "config.single": config.single,
 }
+# Methods of the exported classes that are not in the reference.
+INTERNAL = {"after_fork", "again", "attach", "closed_error", "disable", "pin", "start_ticking",
+            "tick", "Engine.commit", "Store.commit"}
+
+
+def public_callables() -> dict[str, object]:
+    """Return every exported function, and every public method of an exported class."""
+    found: dict[str, object] = {}
+    for name in dengine.__all__:
+        exported = getattr(dengine, name)
+        if inspect.isclass(exported):
+            found |= {f"{name}.{method}": value for method, value in inspect.getmembers(exported)
+                      if not method.startswith("_") and not {method, f"{name}.{method}"} & INTERNAL}
+        else:
+            found[f"dengine.{name}"] = exported
+    return {name: value for name, value in found.items() if is_ours(value)}
+
+
+def is_ours(value: object) -> bool:
+    """Methods that are inherited from built-in types differ between Pythons, and do not count."""
+    return (getattr(value, "__module__", None) or "").startswith("dengine") and callable(value)
 
 
 def parameters(function: object) -> list[list[object]]:
@@ -65,8 +86,10 @@ def settings() -> dict[str, object]:
 def surface() -> dict[str, object]:
     kinds = {name: [base.__name__ for base in kind.__mro__] for name, kind in vars(errors).items()
              if isinstance(kind, type) and issubclass(kind, errors.Error)}
+    # The listings of 0.1 and 0.2 have only the functions of 0.1.
+    functions = CALLABLES | (public_callables() if hasattr(config, "__path__") else {})
     return {"names": sorted(dengine.__all__), "errors": kinds, "settings": settings(),
-            "functions": {name: parameters(f) for name, f in CALLABLES.items()},
+            "functions": {name: parameters(f) for name, f in functions.items()},
             "commands": commands(root)}
 
 

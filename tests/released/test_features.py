@@ -1,4 +1,4 @@
-"""Locks and state machines in a cluster mixed with version 0.2, before and after the upgrade."""
+"""Locks and state machines in a cluster mixed with 0.2 or 0.3, before and after the upgrade."""
 import shutil
 import subprocess
 import sys
@@ -21,11 +21,11 @@ for _ in range(30):
 """
 
 
-@pytest.fixture
-def old():
-    if not versions.is_built("72aac04"):
+@pytest.fixture(params=["72aac04", "5ba338b"])
+def old(request):
+    if not versions.is_built(request.param):
         pytest.skip("`make released` builds that version")
-    return versions.RELEASED["72aac04"]
+    return versions.RELEASED[request.param]
 
 
 @pytest.fixture
@@ -73,7 +73,7 @@ def test_old_and_new_clients_exclude_each_other(cluster, old):
 
 
 @pytest.mark.long
-def test_state_machine_agrees_across_versions_and_after_the_upgrade(cluster):
+def test_state_machine_agrees_across_versions_and_after_the_upgrade(cluster, old):
     def use(node):
         with Client(url(cluster, node), timeout=SOON_S) as client:
             calls = client.machine("ledger")
@@ -85,8 +85,9 @@ def test_state_machine_agrees_across_versions_and_after_the_upgrade(cluster):
             return calls.total(consistency="linearizable")[0]
 
     assert [use(node) for node in (1, 2, 3)] == [5, 10, 15]
-    eventually("the new node warns",
-               lambda: "run `dengine upgrade`" in cluster.nodes[2].log.read_text(), SOON_S)
+    if versions.LEVELS[old.name] < 3:           # failed commands are not recorded yet
+        eventually("the new node warns",
+                   lambda: "run `dengine upgrade`" in cluster.nodes[2].log.read_text(), SOON_S)
     upgrade(cluster)
     assert [use(node) for node in (1, 2, 3)] == [20, 25, 30]
     assert not [node for node in cluster.nodes.values() if "differ" in node.log.read_text()]

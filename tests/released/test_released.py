@@ -25,7 +25,8 @@ JUMP = 1_000_000_000
 HERE = Path(__file__).parent
 # Renamed positional parameters. `default` still accepts a read policy; see tests/client.
 RENAMED = {("Client.get", "default"): "consistency"}
-SURFACES = {"e12d8fd": HERE / "surface.json", "72aac04": HERE / "surface-0.2.json"}
+SURFACES = {"e12d8fd": HERE / "surface.json", "72aac04": HERE / "surface-0.2.json",
+            "5ba338b": HERE / "surface-0.3.json"}
 MIB = 1 << 20
 Known = dict[str, Any]
 
@@ -40,6 +41,13 @@ def released(commit: str) -> Path:
     if not versions.is_built(commit):
         pytest.skip("`make released` builds that version")
     return versions.RELEASED[commit]
+
+
+@pytest.fixture
+def older(commit: str, released: Path) -> Path:
+    if versions.LEVELS[commit] == versions.LEVEL:
+        pytest.skip("that version has the current cluster version")
+    return released
 
 
 def summary_of(tree: Path, directory: Path, strategy: str) -> tuple[Known, list[int]]:
@@ -122,8 +130,14 @@ def test_store_stays_at_cluster_version_2_until_upgraded(tmp_path: Path) -> None
     with pytest.raises(BatchFullError):
         batch_of_two_mib()
     done = versions.run(versions.THIS, "-m", "dengine", "upgrade", directory)
-    assert (done.returncode, done.stdout) == (0, "the store has level 3\n"), done.stderr
+    assert (done.returncode, done.stdout) == (0, f"the store has level {versions.LEVEL}\n"), done
     batch_of_two_mib()
+
+
+def test_directory_with_the_features_of_cluster_version_3_opens(tmp_path: Path) -> None:
+    directory = unpacked("5ba338b", tmp_path, "level3") / "level3"
+    done = versions.run(versions.THIS, HERE / "level3.py", "check", directory)
+    assert done.returncode == 0, done.stderr
 
 
 def test_directory_with_an_oversized_entry_opens(tmp_path: Path) -> None:
@@ -242,19 +256,20 @@ def test_rolling_upgrade_and_rollback_under_load(tmp_path: Path, commit: str,
         load = Load(cluster)
         for tree in (versions.THIS, released, versions.THIS):
             for node in (1, 2, 3):
-                if tree == versions.THIS and node > 1:
+                if tree == versions.THIS and node > 1 and level < versions.LEVEL:
                     refused = raise_cluster_version(cluster, node - 1)
                     assert (refused.status, refused.json["code"]) == (501, "not_upgraded")
                     assert "node 3 runs an older version of dengine" in refused.json["detail"]
                 restart_as(cluster, node, tree)
         assert {cluster.metrics(node)["level"] for node in (1, 2, 3)} == {level}
         done = raise_cluster_version(cluster, 2)
-        assert (done.status, done.json["level"], done.json["level_kept_by"]) == (200, 3, [])
+        assert (done.status, done.json["level"], done.json["level_kept_by"]) == (
+            200, versions.LEVEL, [])
         load.stop()
 
 
 @pytest.mark.long
-def test_older_version_cannot_rejoin_after_the_upgrade(tmp_path: Path, released: Path) -> None:
+def test_older_version_cannot_rejoin_after_the_upgrade(tmp_path: Path, older: Path) -> None:
     """It exits without changing its existing directory. With an empty directory, the other nodes
     reject it and give the reason."""
     cluster = versions.Mixed(tmp_path)
@@ -263,7 +278,7 @@ def test_older_version_cannot_rejoin_after_the_upgrade(tmp_path: Path, released:
         assert raise_cluster_version(cluster, cluster.wait_leader()).status == 200
         cluster.wait_caught_up(3)
         assert cluster.terminate(3) == 0
-        node, cluster.trees[3] = cluster.nodes[3], released
+        node, cluster.trees[3] = cluster.nodes[3], older
         for taken in range(2):
             files = contents(node.data)
             node.process = cluster.spawn(3)
@@ -285,13 +300,13 @@ def test_older_version_cannot_rejoin_after_the_upgrade(tmp_path: Path, released:
         assert cluster.get(3, "k").json == {"value": "w"}
 
 
-def test_older_version_rejects_a_backup_of_cluster_version_3(tmp_path: Path,
-                                                             released: Path) -> None:
+def test_older_version_rejects_a_backup_of_a_newer_cluster_version(tmp_path: Path,
+                                                                   older: Path) -> None:
     with dengine.open(tmp_path / "db") as store:
         store["k"] = "v"
     saved = tmp_path / "saved"
     done = versions.run(versions.THIS, "-m", "dengine", "backup", tmp_path / "db", saved)
     assert done.returncode == 0, done
-    done = versions.run(released, "-m", "dengine", "restore", saved, tmp_path / "old")
+    done = versions.run(older, "-m", "dengine", "restore", saved, tmp_path / "old")
     assert done.returncode == 1
-    assert "newer format, it has format 3: nothing was changed" in done.stderr
+    assert f"newer format, it has format {versions.LEVEL}: nothing was changed" in done.stderr

@@ -1,6 +1,7 @@
 """Runs one cell of the table, or the loss of the majority, and judges what the callers saw."""
 from __future__ import annotations
 
+import re
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterable
@@ -173,7 +174,7 @@ def is_clear(error: Exception) -> bool:
     """Return whether the error is a node's report that it is unavailable."""
     if isinstance(error, StatusError):
         return error.status in (503, 504) and bool(error.code)
-    return isinstance(error, errors.UnavailableError) and "502" not in str(error).split()
+    return isinstance(error, errors.UnavailableError) and not re.search(r"\b502\b", str(error))
 
 
 def wall_time(at: float) -> str:

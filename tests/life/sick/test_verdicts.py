@@ -1,0 +1,61 @@
+"""The campaign must notice each way of missing its goal."""
+from __future__ import annotations
+
+import pytest
+
+from dengine import Change, Event, errors
+from tests.chaos.changes import WatchLog
+from tests.chaos.http import Response
+from tests.check.history import Operation
+from tests.life.sick.callers import Callers
+from tests.life.sick.cells import Result, is_clear, judge_data, judge_requests
+from tests.life.sick.traffic import WATCHED, Request, StatusError, Traffic
+
+KEY = "watched/0"
+JSON = {"content-type": "application/problem+json"}
+
+
+def put(revision: int, due: float, seconds: float = 0.001) -> Request:
+    return Request("caller", due, Operation(
+        process=revision, kind="put", key=KEY, value=str(revision), revision=revision, outcome="ok",
+        start=int(due * 1e9), end=int((due + seconds) * 1e9)))
+
+
+@pytest.mark.parametrize(("due", "seconds", "count", "verdict"), [
+    (1, 3.9, 50, "ok"), (1, 4.1, 1, "MISS"), (11, 0.2, 1, "ok"), (11, 0.2, 2, "MISS")])
+def test_speed_is_judged_only_in_the_full_form(due, seconds, count, verdict) -> None:
+    result = judge_requests([put(1, 12)] * 100 + [put(1, due, seconds)] * count, struck=0)
+    assert (result.verdict(timed=True), result.verdict(timed=False)) == (verdict, "ok")
+
+
+def test_one_failure_is_a_miss() -> None:
+    failed = put(2, 7.5)
+    failed.error = StatusError(Response(502, {}, b"<html>"))
+    result = judge_requests([put(1, 5), failed], struck=5)
+    assert result.verdict(timed=False) == "MISS"
+    assert result.wrong == ["caller: 1 x 502 from the proxy, from 2.50 to 2.50 s"]
+
+
+@pytest.mark.parametrize(("revisions", "events", "complaint"), [
+    ([1, 2], [b"1", b"2"], ""),
+    ([2, 1], [b"1", b"2"], "not linearizable"),
+    ([1, 2], [b"1"], "missed 1 events"),
+    ([1, 2], [b"1", b"2", b"1"], "applied twice")])
+def test_history_and_watches_are_checked(revisions, events, complaint) -> None:
+    callers, log, result = object.__new__(Callers), WatchLog(WATCHED), Result()
+    callers.traffic, callers.watches = Traffic([], {}, 1), {"watcher": log}
+    callers.traffic.requests = [put(revision, due) for due, revision in enumerate(revisions, 1)]
+    for revision, value in enumerate(events, 1):
+        change = Change(KEY.encode(), value, revision, log.state.get(KEY.encode()))
+        log.take(Event(revision, [change]))
+    judge_data(result, callers)
+    assert len(result.wrong) == bool(complaint)
+    assert complaint in "".join(result.wrong)
+
+
+def test_only_a_node_gives_a_clear_error() -> None:
+    assert is_clear(StatusError(Response(503, JSON, b'{"code":"not_proposed"}')))
+    assert is_clear(errors.NotProposedError("http://127.0.0.1:15020: no leader"))
+    assert not is_clear(StatusError(Response(503, {}, b"<html>")))
+    assert not is_clear(errors.OutcomeUnknownError("http://127.0.0.1:15020: HTTP 502; retry"))
+    assert not is_clear(ConnectionResetError())
