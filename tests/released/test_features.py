@@ -64,9 +64,10 @@ def test_old_and_new_clients_exclude_each_other(cluster, old):
 
     with Client(url(cluster, 2), timeout=SOON_S) as client:
         all_count()
-        with pytest.raises(errors.LeaseLostError, match="its key was deleted"), \
-                client.lock("reports", ttl=3) as lock:
-            lock.wait_lost(client.delete_range("reports/") * SOON_S)
+        if versions.LEVELS[old.name] < 3:       # ordinary writes can still break a lock
+            with pytest.raises(errors.LeaseLostError, match="its key was deleted"), \
+                    client.lock("reports", ttl=3) as lock:
+                lock.wait_lost(client.delete_range("reports/") * SOON_S)
         upgrade(cluster)
         all_count()
         assert client.get("n", consistency="linearizable") == b"240"
