@@ -47,6 +47,8 @@ def flattened(table: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str,
 def options_of(config: configuration.Config, from_directory: bool,
                machines: Mapping[str, object] | None, health: list[Any] | None = None) -> Options:
     settings = configuration.as_table(config)
+    if config.limits.memory_bytes < 0:  # processes of 0.3 cannot read options with this key
+        del settings["limits"]["memory_bytes"]
     settings["machines"] = {**settings["machines"], **{
         name: import_path(name, machine) for name, machine in (machines or {}).items()}}
     try:

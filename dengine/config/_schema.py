@@ -283,6 +283,10 @@ class Limits(Section, frozen=True, kw_only=True):
     waiting_bytes: Annotated[int, _int(
         "bytes", 64 * KIB, 16 << 30, "Maximum total size of the keys and values of waiting writes")
     ] = 64 * MIB
+    memory_bytes: Annotated[int, _int(
+        "bytes", -1, 1 << 50, "Limit on the anonymous memory of the node's process. At about 75% "
+        "of it, the node has no room for new data. -1 uses the cgroup's limit, and 0 disables the "
+        "check")] = -1
 
 
 class Log(Section, frozen=True, kw_only=True):
