@@ -123,7 +123,7 @@ OUTCOMES: dict[str, OutcomeSpec] = {
     "DISK_FULL": OutcomeSpec(
         507, "no_space", "the disk is full on a majority of nodes, or on the only node",
         "delete keys or free disk space (a node reserves enough for one snapshot of its data),"
-        " then retry; no restart is needed",
+        " then retry; no restart is needed; if the disks have space, look for `memory_full`",
         error=NoSpaceError, wait_s=1, status="NO_SPACE"),
     "KEY_REUSED": OutcomeSpec(
         422, "idempotency_key_reused", "this Idempotency-Key was used for a different request",

@@ -31,7 +31,10 @@ def unpack_error(data: bytes) -> Error:
     if not issubclass(kind, Error):  # raised by a state machine's query
         plain = issubclass(RequestError, kind)
         kind = RequestError if plain else type(kind.__name__, (kind, RequestError), {})
-    error: Error = kind.__new__(kind)
+    try:
+        error: Error = kind.__new__(kind)
+    except TypeError:  # MemoryError cannot create a class of which it is only the second base
+        error = Error.__new__(kind)
     error.args = tuple(args)
     vars(error).update(attributes)
     return error

@@ -35,6 +35,7 @@ from dengine._core.node.open import last_intact_index, open_driver
 from dengine._core.node.status import HIGHEST_LEVEL
 from dengine._core.snapshot.file import SnapshotWriter, snapshot_name
 from dengine._model.names import SOCKET_FILE
+from dengine._system import cgroups
 from dengine._system.backend import PORTABLE, needs_linux
 from dengine._system.dirlock import (
     FILE_MODE,
@@ -98,6 +99,7 @@ class Setup:
     mmap: int = 1  # an index into MMAP
     first_level: int = HIGHEST_LEVEL  # version of a new cluster, if all members support it
     history_bytes: int = 0  # 0 disables the history, and therefore watches
+    memory_bytes: int = 0  # the setting limits.memory_bytes
     boot_id: bytes  # 16 bytes that change whenever the page cache is lost
     progress: Callable[[int], None] | None = None  # called with byte counts during recovery
     from_directory: bool = False  # take the identity and election timeout from the directory
@@ -122,6 +124,8 @@ def setup_of(config: Config, *, from_directory: bool = False, to_join: int = 0) 
     """
     if PORTABLE and config.log.mmap == "Always":
         raise ConfigError(needs_linux('log.mmap = "Always"') + '; use "Auto"')
+    if PORTABLE and config.limits.memory_bytes > 0:
+        raise ConfigError(needs_linux("limits.memory_bytes") + "; remove it")
     cluster, raft = config.cluster, config.raft
     first = [m for m in cluster.initial_cluster if m.role == FOLLOWER]
     ids = [m.id for m in first]
@@ -151,6 +155,7 @@ def setup_of(config: Config, *, from_directory: bool = False, to_join: int = 0) 
         idempotency_retention_ms=config.http.idempotency_retention_ms,
         mmap=MMAP.index(config.log.mmap),
         history_bytes=config.watch.history_bytes,
+        memory_bytes=0 if PORTABLE else config.limits.memory_bytes,
         boot_id=kernel_boot_id(),
         from_directory=from_directory,
         joins=joins,
@@ -267,6 +272,10 @@ class Directory:
         log.info("%s: %s", self._name, status.startup_summary(driver))
         driver.snapshots.on_snapshot = lambda work: self._start_work(driver, work)
         driver.core.transfer.has_space = lambda size: self._free_bytes() >= size
+        driver.core.memory.on_warning = lambda text: log.warning("%s", text)
+        if setup.memory_bytes:
+            driver.core.memory.enable(setup.memory_bytes, cgroups.memory_files(),
+                                      bytes(cgroups.PROC / "meminfo"))
         return driver
 
     def last_intact_index(self, setup: Setup) -> int:

@@ -105,6 +105,7 @@ class Node:
             except BaseException:
                 self.directory.close()
                 raise
+        self.driver.core.memory.on_warning = self.driver.core.notes.append
         self._machines = machines
         self._warned_of_level = False
         self._empty_checks = 0

@@ -22,7 +22,7 @@ from dengine.cache._entries import (
     read_deadline,
 )
 from dengine.cache._memoize import key_function, result_type
-from dengine.errors import ArgumentError, NoSpaceError, TooLargeError
+from dengine.errors import ArgumentError, NoMemoryError, NoSpaceError, TooLargeError
 
 log = logging.getLogger("dengine.cache")
 MAX_BYTES = 64 << 20
@@ -139,14 +139,14 @@ class BaseCache:
             payload = codec.encode(key, await call(self._store, function))
             try:
                 await self._set(key, payload, ttl)
-            except (TooLargeError, NoSpaceError) as error:
+            except (TooLargeError, NoSpaceError, NoMemoryError) as error:
                 log.warning("the result for %.200r is not cached: %s", key, error)
             return codec.decode(key, payload)  # so that a miss returns the same types as a hit
 
         try:
             return await exclusively(self._store, f"{self._entries.prefix}l/{digest(key)}", run,
                                      LOCK_TTL_S)
-        except NoSpaceError:
+        except (NoSpaceError, NoMemoryError):
             if has_started:
                 raise
         return await run()  # there is no space for the lock

@@ -24,7 +24,7 @@ from typing import Any
 from dengine._model.arguments import Duration, seconds
 from dengine._recipes.blocking import resolve
 from dengine._recipes.once import is_async
-from dengine.errors import ArgumentError, NoSpaceError, TooLargeError
+from dengine.errors import ArgumentError, NoMemoryError, NoSpaceError, TooLargeError
 
 HEADER = struct.Struct(">d8sc")  # deadline, ID, and a colon, which `has_header` needs
 HEADER_BYTES = HEADER.size
@@ -77,11 +77,11 @@ class Entries:
 
     async def commit(self, compare: list[Operation], then: list[Operation],
                      if_full: list[Operation] | None = None) -> bool:
-        """Return whether the comparisons held. On a full disk, commit the deletes `if_full`."""
+        """Return whether the comparisons held. In a full store, commit the deletes `if_full`."""
         try:
             outcome = self.store.txn(compare, then)
             succeeded: bool = (await outcome if self.is_async else outcome).succeeded
-        except NoSpaceError:
+        except (NoSpaceError, NoMemoryError):
             if not if_full:
                 raise
             return await self.commit(compare, if_full)

@@ -204,7 +204,7 @@ def sample_directory(directory: str, store: Any, timeout: float) -> list[dict[st
 
 
 def query(url: str, timeout: float) -> dict[str, Any]:
-    """Return a node's status plus `health`: ready, recovering, disk full, not ready or down."""
+    """Return a node's status plus `health`, such as ready, recovering, disk full or down."""
     where = admin.url_of(url)
     try:
         try:
@@ -219,7 +219,7 @@ def query(url: str, timeout: float) -> dict[str, Any]:
 
 
 def described(url: str, node: dict[str, Any]) -> dict[str, Any]:
-    words = ("recovering", "disk_full", "ready")
+    words = ("recovering", "disk_full", "memory_full", "ready")
     state = next((word for word in words if node.get(word)), "not ready")
     return {"url": url, "node": node.get("node_id"), "health": state.replace("_", " "), "level": 1,
             **node}

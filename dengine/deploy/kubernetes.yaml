@@ -111,6 +111,7 @@ spec:
             periodSeconds: 2
           resources:                # all keys and values are in memory
             requests: {cpu: 250m, memory: 512Mi}
+            # With `limits: {memory: 512Mi}`, a node refuses new data before it would be killed.
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

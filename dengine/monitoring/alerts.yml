@@ -50,6 +50,48 @@ groups:
             a restart."
           runbook: docs/troubleshooting.md#denginediskfull
 
+      - alert: DengineDiskLow
+        # The next snapshot and the log that it replaces are each about as large as the data.
+        expr: dengine_disk_free_bytes < 2 * dengine_data_bytes + 128 * 1024 * 1024
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} of {{ $labels.job }} has only
+            {{ $value | humanize1024 }}B free"
+          description: "Free some space or enlarge the volume."
+          runbook: docs/troubleshooting.md#denginedisklow
+
+      - alert: DengineMemoryFull
+        expr: dengine_memory_full == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "The memory of {{ $labels.instance }} of {{ $labels.job }} is full"
+          description: "Delete keys or raise the limit. New data is refused unless a majority of
+            the nodes has room, and this node may be killed if it has."
+          runbook: docs/troubleshooting.md#denginememoryfull
+
+      - alert: DengineMemoryHigh
+        expr: dengine_memory_bytes / (dengine_memory_limit_bytes > 0) > 0.65
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} uses
+            {{ $value | humanizePercentage }} of its memory limit"
+          description: "Delete keys or raise the limit. At about 75%, new data is refused."
+          runbook: docs/troubleshooting.md#denginememoryhigh
+
+      - alert: DengineDataGrowing
+        expr: dengine_memory_bytes + 86400 * (deriv(dengine_data_bytes[6h]) > 0)
+          > 0.75 * (dengine_memory_limit_bytes > 0)
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The data of {{ $labels.job }} will fill the memory of {{ $labels.instance }}
+            within a day"
+          description: "Find out what writes the new keys, or raise the memory limit."
+          runbook: docs/troubleshooting.md#denginedatagrowing
+
       - alert: DengineSnapshotFailing
         expr: increase(dengine_snapshots_failed_total[1h]) > 0
         labels: {severity: warning}

@@ -264,7 +264,7 @@ def open_store(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *
                machines: Mapping[str, Machine | type[Machine] | str] | None = None,
                shared: bool = False, cache_bytes: int | None = None,
                count_downtime: bool = False, health_port: int | None = None,
-               health_host: str = "127.0.0.1") -> Store:
+               health_host: str = "127.0.0.1", memory_bytes: int | None = None) -> Store:
     """Open the single-node store in `directory`, creating it if necessary.
 
     With `strategy="DiskFirst"`, the default, a write returns once it is on disk. With "MemFirst" it
@@ -275,6 +275,7 @@ def open_store(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *
     default). `mmap` is "Auto", "Always" or "Never", like the setting log.mmap. `machines` maps
     names to state machines that are persisted with the store; see `Store.machine`. With
     `count_downtime`, TTLs keep running by the wall clock while the store is closed.
+    `memory_bytes` replaces the cgroup's memory limit, like the setting limits.memory_bytes.
 
     With `shared=True`, any number of processes can have the store open. It survives `fork` and can
     be pickled. The first of them starts a helper process that runs the store, and the options that
@@ -287,7 +288,7 @@ def open_store(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *
     """
     path = user_path(directory, "store")
     is_member = shared and path.endswith(".toml") and not os.path.isdir(path)
-    given = {"log.mmap": None if mmap == "Auto" else mmap,
+    given = {"log.mmap": None if mmap == "Auto" else mmap, "limits.memory_bytes": memory_bytes,
              "cluster.count_downtime": count_downtime or None}
     if is_member:
         settings = configuration.load(path, {STRATEGY: strategy, FLUSH: flush_policy, **given})

@@ -105,6 +105,35 @@ tests:
           - {labels: '{alertname="DengineSnapshotFailing", instance="4"}', value: 1}
           - {labels: '{alertname="DengineCertificateExpires", instance="5"}', value: 1}
 
+  - name: memory and disk run low
+    interval: 1m
+    input_series:
+      # 1 is healthy, 2 is nearly full, 3 is full, 4 grows, and 5 grows without a limit.
+      - {series: 'dengine_memory_bytes{job="a", instance="1"}', values: '5e8x120'}
+      - {series: 'dengine_memory_limit_bytes{job="a", instance="1"}', values: '1e9x120'}
+      - {series: 'dengine_memory_full{job="a", instance="1"}', values: '0x120'}
+      - {series: 'dengine_data_bytes{job="a", instance="1"}', values: '4e8+1000x120'}
+      - {series: 'dengine_disk_free_bytes{job="a", instance="1"}', values: '1e9x120'}
+      - {series: 'dengine_memory_bytes{job="a", instance="2"}', values: '7e8x120'}
+      - {series: 'dengine_memory_limit_bytes{job="a", instance="2"}', values: '1e9x120'}
+      - {series: 'dengine_data_bytes{job="a", instance="2"}', values: '6e8x120'}
+      - {series: 'dengine_disk_free_bytes{job="a", instance="2"}', values: '1e9x120'}
+      - {series: 'dengine_memory_full{job="a", instance="3"}', values: '0x10 1x110'}
+      - {series: 'dengine_memory_bytes{job="a", instance="4"}', values: '5e7+1e6x120'}
+      - {series: 'dengine_memory_limit_bytes{job="a", instance="4"}', values: '1e9x120'}
+      - {series: 'dengine_data_bytes{job="a", instance="4"}', values: '0+1e6x120'}
+      - {series: 'dengine_memory_bytes{job="a", instance="5"}', values: '5e7+1e6x120'}
+      - {series: 'dengine_memory_limit_bytes{job="a", instance="5"}', values: '0x120'}
+      - {series: 'dengine_data_bytes{job="a", instance="5"}', values: '0+1e6x120'}
+    promql_expr_test:
+      - expr: 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 2h
+        exp_samples:
+          - {labels: '{alertname="DengineMemoryHigh", instance="2"}', value: 1}
+          - {labels: '{alertname="DengineDiskLow", instance="2"}', value: 1}
+          - {labels: '{alertname="DengineMemoryFull", instance="3"}', value: 1}
+          - {labels: '{alertname="DengineDataGrowing", instance="4"}', value: 1}
+
   - name: one fsync in five takes longer than 100 ms
     interval: 15s
     input_series:

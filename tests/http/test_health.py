@@ -58,7 +58,7 @@ class FakeNode:
         raise RequestError(f"node {to} is not a voter")
 
     def overview(self) -> dict[str, object]:
-        return self.status() | {"members": [], "events": []}
+        return self.status() | {"members": [], "events": [], "disk": {"free_bytes": 700}}
 
     async def resign(self) -> None:
         pass
@@ -70,6 +70,7 @@ class FakeNode:
         return {
             "node_id": 1, "role": self.role, "term": 7, "leader": 1, "commit": 9, "applied": 8,
             "first": 1, "last": 9, "snapshot": 0, "recovering": False, "disk_full": False,
+            "memory_full": False, "memory_bytes": 300, "memory_limit_bytes": 500, "data_bytes": 90,
             "revision": 5, "keys": 4, "diverged": False, "lease_ms": 400, "level": 1,
             "level_kept_by": [{"id": 3, "why": "is not connected"}],
             "connected": [2], "unreached": [{"id": 3, "why": "Connection refused"}],
@@ -246,6 +247,7 @@ def test_routes() -> None:
             assert "is not a valid node ID" in refused.json["detail"]
         assert (await fetch(request(b"POST", b"/admin/transfers"))).status == 404
         assert "dengine_lag 1.0" in metrics
+        assert "dengine_disk_free_bytes 700.0" in metrics
         assert "dengine_turns_total 3.0" in metrics
         assert "dengine_sync_us_total 1.5e+06\n" in metrics
         assert "dengine_sync_seconds_total 1.5\n" in metrics

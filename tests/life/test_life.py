@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.ground import missing
-from tests.life import closing, follow, handover, locks, once
+from tests.life import closing, follow, handover, locks, memory, once
 from tests.support.cluster import ROOT, Cluster, eventually, request
 
 CI = os.environ.get("DENGINE_CI") == "1"
@@ -56,6 +56,13 @@ def test_follow(tmp_path: Path) -> None:
     assert result["violations"] == []
     assert result["which told it"]
     assert result["acknowledged"]
+
+
+@pytest.mark.long
+def test_memory(tmp_path: Path) -> None:
+    result = memory.campaign(tmp_path, 256 << 20, [1_000_000, 2000])
+    assert result["violations"] == []
+    assert "6 transfer" in result
 
 
 @pytest.mark.long

@@ -39,6 +39,9 @@ class MetricsSource:
     def status(self) -> dict[str, object]:
         return status.report(self.store.driver) | {"unreached": []}
 
+    def overview(self) -> dict[str, object]:
+        return self.status() | {"disk": status.disk(self.store.driver)}
+
 
 def counters(store: Store) -> dict[str, int]:
     return status.report(store.driver)["counters"]

@@ -7,9 +7,11 @@ import pytest
 from tests.support.processes import child, finish
 
 LIMIT = """
-import asyncio, resource, sys
+import asyncio, logging, resource, sys
 import dengine
 from dengine.errors import NoMemoryError
+
+logging.disable(logging.WARNING)
 
 def leave(megabytes):
     used = int(open("/proc/self/statm").read().split()[0]) * resource.getpagesize()
@@ -129,3 +131,30 @@ def test_open_fails_cleanly_if_the_data_does_not_fit(tmp_path: Path, source: str
     assert "does not fit in this process" in message
     assert "are safe on disk" in message
     assert keys == "250"
+
+
+REFILL = LIMIT + """
+def fill(store, size):
+    try:
+        while True:
+            store.update({f"{size}/{len(store) + i}": bytes(size) for i in range(900_000 // size)})
+    except NoMemoryError:
+        resident, shared = map(int, open("/proc/self/statm").read().split()[1:3])
+        print(len(store) * size >> 20, (resident - shared) * resource.getpagesize() >> 20)
+
+with dengine.open(sys.argv[1], strategy="MemFirst", memory_bytes=256 << 20) as s:
+    for size in (500, 900_000, 20_000, 1000):
+        fill(s, size)
+        s.snapshot()
+        s.clear()
+"""
+
+
+@pytest.mark.long
+def test_deleted_values_make_room_for_values_of_any_size(tmp_path: Path) -> None:
+    code, out, err = finish(child(REFILL, tmp_path / "s"))
+    assert (code, err) == (0, "")
+    for line in out.splitlines():
+        data_mib, used_mib = map(int, line.split())
+        assert data_mib > 100, out
+        assert 180 < used_mib < 225, out

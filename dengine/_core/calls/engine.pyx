@@ -9,6 +9,7 @@ from libc.stdint cimport uint8_t, uint32_t
 
 from dengine._core.base.histogram cimport count_instant
 from dengine._core.base.interfaces cimport (CONFLICT, EVENTUAL, LEASE, LINEARIZABLE, MISSING, OK,
+                                            NOT_PROPOSED,
                                             STOPPED, Item, Outcome, unlikely)
 from dengine._core.base.stopwatch cimport coarse_us
 from dengine._core.calls.future cimport done_future, pending_future
@@ -202,7 +203,7 @@ cdef class ReadGroup(Waiter):
         cdef KV kv = core.kv
         try:
             if unlikely(kv.torn):
-                raise error_of(core, STOPPED)
+                raise error_of(core, NOT_PROPOSED if core.failed is None else STOPPED)
             for i in range(n):                  # the GIL is held until all values are copied
                 future = <PendingFuture>self.futures[i]
                 kv.seek(PyBytes_AS_STRING(future.key), PyBytes_GET_SIZE(future.key), &lookups[i])
@@ -291,7 +292,8 @@ cdef class EngineBase:
 
     cdef int check(self) except -1:
         if unlikely(not self.usable or self.core.failed is not None or self.core.kv.torn):
-            raise self.closed_error()
+            # While it is open, the store is only torn as a snapshot is loaded in its place.
+            raise error_of(self.core, NOT_PROPOSED) if self.is_open else self.closed_error()
         return 0
 
     cdef Mailbox mailbox(self):

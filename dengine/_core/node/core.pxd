@@ -9,6 +9,7 @@ from dengine._core.disk.hard_state cimport Meta
 from dengine._core.disk.log cimport Log
 from dengine._core.disk.preallocation cimport Preallocator
 from dengine._core.disk.worker cimport Worker
+from dengine._core.node.memory_limit cimport MemoryLimit
 from dengine._core.node.reads cimport Reads
 from dengine._core.raft.members cimport Members
 from dengine._core.raft.raft cimport Raft
@@ -38,6 +39,7 @@ cdef class Core:
     cdef readonly Meta meta
     cdef Log log
     cdef Preallocator prealloc              # the log's preallocation and free space
+    cdef readonly MemoryLimit memory
     cdef Worker flusher
     cdef Worker background
     cdef readonly Checkpoint checkpoint

@@ -1,3 +1,4 @@
+from dengine._core.node.memory_limit import MemoryLimit
 from dengine._core.raft.raft import Raft
 from dengine._core.snapshot.transfer import Transfer
 from dengine._core.store.kv import KV
@@ -8,6 +9,8 @@ class Core:
 
     @property
     def kv(self) -> KV: ...
+    @property
+    def memory(self) -> MemoryLimit: ...
     @property
     def raft(self) -> Raft: ...
     @property

@@ -9,6 +9,7 @@ from dengine._core.raft.wire cimport Outbox
 
 cdef class Core:
     def __cinit__(self):
+        self.memory = MemoryLimit()
         self.reads = Reads()
         self.results = Results()
         self.watchers = Watchers()

@@ -156,6 +156,8 @@ cdef class Driver:
             self.schedule()
         if unlikely(len(self.snapshots.unstarted) != 0):
             self.snapshots.start_threads()
+        if unlikely(core.memory.has_news):
+            core.memory.report()
         return 0
 
     @cython.final
@@ -210,8 +212,10 @@ cdef class Driver:
             self.reap_background(now_us)
         if unlikely(self.core.checkpoint.writer is not None and self.core.checkpoint.writer.ended):
             self.end_snapshot(now_us)
-        if unlikely(self.core.transfer.loader is not None and self.core.transfer.loader.ended):
-            self.snapshots.install(now_us)
+        if unlikely(self.core.transfer.loader is not None):
+            self.core.transfer.loader.only_verify |= self.core.memory.critical
+            if self.core.transfer.loader.ended:
+                self.snapshots.install(now_us)
         return self.count_durable(now_us) if self.core.raft.durable < self.core.log.written else 0
 
     cdef int reap_flusher(self, uint64_t now_us) except -1:
@@ -630,6 +634,9 @@ cdef class Driver:
         cdef int n = 0
         if unlikely(machine.machine_log.backlog_bytes > MAX_BACKLOG_BYTES):
             return False                        # the state machine runner will call resume()
+        if unlikely(core.memory.critical) and core.raft.role != LEADER and (
+                core.checkpoint.writer is not None):
+            return False                        # the snapshot would keep every replaced value
         assert end <= core.raft.commit, "applied an uncommitted entry"
         if machine.applied == end:
             return False

@@ -407,7 +407,7 @@ cdef object on_forward(Driver driver, int slot, const Frame *f, uint64_t now):
     cdef uint32_t n, _, size
     cdef const char *command
     cdef bint accepts = (core.raft.role == LEADER and not core.raft.begin
-                         and not core.raft.transfer_target and not driver.requests.short_of_memory
+                         and not core.raft.transfer_target
                          and (core.raft.commit < core.raft.noop or core.raft.accepts_writes(now)))
     cdef list refused = []
     cdef size_t total = 0
@@ -467,7 +467,7 @@ cdef object on_refused(Driver driver, const Frame *f):
     """Handle writes that the leader did not propose.
 
     They are retried, unless the leader is out of space and no earlier leader can have proposed
-    them. In that case they fail with NO_SPACE.
+    them. In that case they fail with NO_SPACE or NO_MEMORY.
     """
     cdef Reader r
     cdef uint32_t n, _
@@ -479,7 +479,7 @@ cdef object on_refused(Driver driver, const Frame *f):
             break
         waiter = driver.core.writes.refused(take_u64(&r), f.flags & DISK_FULL)
         if waiter != NULL:
-            driver.core.results.add(waiter, NO_SPACE, 0)
+            driver.core.results.add(waiter, driver.requests.refusal(), 0)
     return "malformed REFUSED frame" if r.bad or r.at != r.end else None
 
 

@@ -30,9 +30,6 @@ cdef class Requests:
     cdef readonly ClusterVersion cluster_version
     cdef size_t backlog_bytes               # total size of the commands in the backlog
     cdef public size_t value_bytes          # maximum value size
-    cdef uint64_t checked_bytes             # log.bytes_written at the last memory check
-    # Writes that need more memory are refused. True until the first step has checked.
-    cdef readonly bint short_of_memory
     cdef size_t waiting_writes              # limits: backlog length, backlog bytes, pending reads
     cdef size_t waiting_bytes
     cdef size_t waiting_reads
@@ -62,8 +59,9 @@ cdef class Requests:
     cdef int drain(self, int status) except -1                  # fail all pending requests
     # Refuse the writes in the backlog that need this cluster version or a higher one.
     cdef int refuse_level(self, uint8_t level, int status) except -1
-    # Return whether the members' disks allow a leader to append this command, ignoring its size.
+    # Return whether the members have room for a leader to append this command, ignoring its size.
     cdef bint has_space_for(self, const char *command, size_t n) noexcept
+    cdef int refusal(self) noexcept         # the Status for a write that they have no room for
     # Return OK, WAITING or NO_SPACE for n bytes of deletes when the full log has no segment left.
     cdef int check_space_for_deletes(self, size_t n) except -1
     cdef bint fits_budget(self, size_t n) noexcept              # n bytes fit in the disk budget
@@ -83,8 +81,7 @@ cdef class Requests:
     cdef bint fits(self, bytes command) except -1
     cdef int refuse(self, Waiter waiter, int status) except -1
     cdef int request_level(self, uint64_t now_us) except -1
-    cdef int check_memory(self) noexcept
-    cdef int refuse_growth(self) except -1
+    cdef bint refuses_data(self) noexcept
     cdef int resend_if_needed(self, uint64_t link) except -1
     cdef Waiter take_next(self)
     cdef int propose(self, Waiter waiter) except -1

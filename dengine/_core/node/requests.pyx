@@ -9,7 +9,7 @@ from dengine._core.base.interfaces cimport (LEASE, LEVEL2_COMMAND, MALFORMED, MA
                                             MAX_VALUE, NO_MEMORY, NO_SPACE, NOT_PROPOSED, OK,
                                             OVERLOADED, RENEWAL, TOO_LARGE, UNAVAILABLE, UNKNOWN,
                                             likely, unlikely)
-from dengine._core.base.memory cimport HEADROOM, can_allocate, has_reserve
+from dengine._core.base.memory cimport can_allocate
 from dengine._core.disk.log cimport SMALL, fits_in_active, has_file_for, space_for
 from dengine._core.disk.record cimport ENTRY_COMMAND, ENTRY_TICK
 from dengine._core.node.cluster_version cimport WAITING
@@ -25,13 +25,11 @@ from dengine._core.store.command cimport (GET, IN_SESSION, KEYED, LEVEL, MACHINE
                                           UPGRADE, Command, carries_time, command_decode,
                                           encode_register, encode_tick, level_of, only_deletes,
                                           stamp_time)
-from dengine._core.store.tree cimport bytes_unused
 
 cdef enum:
     EXPIRE_US = 50000           # interval between deadline checks
     REGISTER_US = 500000        # retry interval for session registration
     READ_US = 1000000           # time allowed for draining the sockets after a pause
-    MEMORY_CHECK_BYTES = 1 << 20    # log bytes written between memory checks
     COPIES = 4                  # in-memory copies of a large command: log, item, frames to peers
     FULL_TICK_US = 10000000     # tick interval on a full disk while nothing expires
 
@@ -47,7 +45,6 @@ cdef class Requests:
         self.renewals = Renewals()
         self.value_bytes = MAX_VALUE
         self.cluster_version = ClusterVersion(core)
-        self.short_of_memory = True
 
     def __dealloc__(self):
         queue_free(&self.inbox)
@@ -56,9 +53,10 @@ cdef class Requests:
     cdef int take_inbox(self, uint64_t now_us) except -1:
         cdef Core core = self.core
         cdef Waiter waiter
-        if unlikely(core.log.bytes_written - self.checked_bytes >= MEMORY_CHECK_BYTES
-                    or self.short_of_memory):
-            self.check_memory()
+        if unlikely(core.log.bytes_written >= core.memory.due_bytes
+                    or now_us >= core.memory.due_us):
+            core.memory.check(core.io, core.kv, core.log.bytes_written, now_us)
+            core.raft.set_memory_full(core.memory.full)
         while self.inbox.count:
             waiter = pop(&self.inbox)
             if waiter.begun_us == 0:
@@ -113,7 +111,9 @@ cdef class Requests:
             return TOO_LARGE if n > MAX_COMMAND else MALFORMED
         if unlikely(c.value_size > self.value_bytes) and c.op != MACHINE_COMMAND and c.op != TOKEN:
             return TOO_LARGE
-        if unlikely(n > LEVEL2_COMMAND) and not can_allocate(COPIES * n):
+        if unlikely(n > LEVEL2_COMMAND) and not (can_allocate(COPIES * n) and (
+                self.core.memory.fits(COPIES * n)
+                or only_deletes(PyBytes_AS_STRING(waiter.command), n, True))):
             return NO_MEMORY
         waiter.level = LEVEL if unlikely(c.op == UPGRADE) else level_of(&c, n)
         return OK
@@ -268,8 +268,6 @@ cdef class Requests:
         cdef int slot
         if not self.may_propose(now_us):
             return 0
-        if unlikely(self.short_of_memory):
-            self.refuse_growth()
         if core.raft.role == LEADER:
             if core.writes.id:                  # session 0 never needs to resend
                 self.resend_if_needed(0)
@@ -281,7 +279,7 @@ cdef class Requests:
         return 0
 
     cdef int propose_own(self) except -1:
-        """Append the leader's own writes in order, and refuse those that have no disk space."""
+        """Append the leader's own writes in order, and refuse those that there is no room for."""
         cdef Core core = self.core
         cdef uint64_t proposed = 0
         cdef int status
@@ -302,7 +300,7 @@ cdef class Requests:
         return core.raft.propose(proposed) if proposed else 0
 
     cdef bint is_fast_path(self) noexcept:
-        """Return whether no disk is full and the next write fits in the active segment."""
+        """Return whether no node is full and the next write fits in the active segment."""
         cdef PyObject *next = front(&self.backlog)
         return (not self.core.prealloc.full and self.core.raft.full_slots == 0
                 and self.core.writes.unsent == self.core.writes.next
@@ -310,7 +308,7 @@ cdef class Requests:
                                    space_for(PyBytes_GET_SIZE((<Waiter>next).command))))
 
     cdef int check_space(self) except -1:
-        """Return OK, WAITING or NO_SPACE for the next write."""
+        """Return OK, WAITING, NO_SPACE or NO_MEMORY for the next write."""
         cdef Core core = self.core
         cdef bytes command = oldest(&self.backlog).command
         if not self.fits_budget(PyBytes_GET_SIZE(command)):
@@ -323,7 +321,7 @@ cdef class Requests:
                 and only_deletes(command, len(command), True)):
             return self.check_space_for_deletes(len(command))
         # If its disk became full just now, the leader may still step down for a node with space.
-        return NO_SPACE if core.raft.no_space() else WAITING
+        return self.refusal() if self.refuses_data() else WAITING
 
     cdef bint fits_budget(self, size_t n) noexcept:
         return n <= LEVEL2_COMMAND or self.core.prealloc.can_afford(space_for(n),
@@ -342,28 +340,24 @@ cdef class Requests:
                 and self.core.log.can_append(space_for(n), False))
 
     cdef bint has_space_for(self, const char *command, size_t n) noexcept:
-        """Deletes are accepted even on full disks, because only they can free space."""
+        """Deletes are accepted even by full nodes, because only they can free space."""
         cdef Core core = self.core
         if likely(not core.prealloc.full and core.raft.full_slots == 0):
             return True
-        return not (core.prealloc.full or core.raft.no_space()) or only_deletes(command, n, True)
+        return not (core.prealloc.full or self.refuses_data()) or only_deletes(command, n, True)
 
-    cdef int check_memory(self) noexcept:
-        self.checked_bytes = self.core.log.bytes_written
-        self.short_of_memory = is_short_of_memory()
-        return 0
+    cdef bint refuses_data(self) noexcept:
+        """A leader that alone is short of memory goes on, as it would have to as a follower.
 
-    cdef int refuse_growth(self) except -1:
-        """Refuse all writes except deletes. Running out of memory in a step would stop the node."""
-        cdef Waiter waiter
-        cdef size_t _
-        for _ in range(self.backlog.count):
-            waiter = pop(&self.backlog)
-            if only_deletes(waiter.command, len(waiter.command), False):
-                push(&self.backlog, waiter)
-            else:
-                self.refuse(waiter, NO_MEMORY)
-        return 0
+        The exception is the time of a snapshot, which keeps every value that is overwritten.
+        """
+        cdef Core core = self.core
+        return core.raft.no_space() or (core.memory.critical and core.checkpoint.writer is not None)
+
+    cdef int refusal(self) noexcept:
+        """Peers do not say whether their disk or their memory is full, but have the same data."""
+        return NO_MEMORY if self.core.memory.nearly_full and not self.core.prealloc.full else (
+            NO_SPACE)
 
     cdef int resend_if_needed(self, uint64_t link) except -1:
         """Resend unacknowledged writes if the leader or the connection to it has changed."""
@@ -525,7 +519,3 @@ cdef class Requests:
             box.end()
             core.raft.want(slot, g.index)
         return 0
-
-
-cdef bint is_short_of_memory() noexcept:
-    return not (has_reserve() and (can_allocate(HEADROOM) or bytes_unused() >= HEADROOM))

@@ -5,6 +5,7 @@ from libc.stdint cimport uint32_t, uint64_t
 from dengine._core.base.interfaces cimport Job, Work
 from dengine._core.node.core cimport Core
 from dengine._core.node.membership cimport Membership
+from dengine._core.snapshot.transfer cimport Loader
 
 
 cdef class Snapshots:
@@ -40,3 +41,4 @@ cdef class Snapshots:
     cdef int begin_load(self) except -1
     cdef int start_threads(self) except -1
     cdef int install(self, uint64_t now_us) except -1
+    cdef int load_in_place(self, Loader loader) except -1

@@ -19,9 +19,10 @@ from dengine._core.snapshot.leases cimport LEASE_BYTES
 from dengine._core.snapshot.metadata cimport engine_decode, engine_encode, format_of
 from dengine._core.snapshot.transfer cimport Loader, Offer, Piece, Source
 from dengine._core.store.changes cimport invalidate_all
-from dengine._core.store.idempotency cimport CachedResult
-from dengine._core.store.kv cimport KV, free_detached_kv
+from dengine._core.store.idempotency cimport CachedResult, Idempotency
+from dengine._core.store.kv cimport KV, DetachedKV, free_detached_kv
 from dengine._core.store.leases cimport Leases, free_detached_leases
+from dengine._core.store.tree cimport trim
 
 from dengine.errors import StorageError
 
@@ -342,6 +343,10 @@ cdef class Snapshots:
             if not core.flusher.is_drained() or not core.background.has_slots(SLOTS):
                 core.flusher.hurry()
                 return 0
+            if loader.kv is None and core.checkpoint.writer is not None:
+                return 0                        # its pin keeps the old store in memory
+            if loader.kv is None:
+                self.load_in_place(loader)
             leases = core.machine.leases
             config = engine_decode(loader.reader, core.machine)
             assert o.index > core.raft.commit, "snapshot is older than the commit index"
@@ -369,3 +374,30 @@ cdef class Snapshots:
             if loader.kv is not None and core.background.has_slots(1):
                 core.background.release(loader.kv.detach_storage(), free_detached_kv)
         return core.transfer.on_loaded(loader.complete, now_us)
+
+    cdef int load_in_place(self, Loader loader) except -1:
+        """Free the old state before loading the new one, because memory does not hold both.
+
+        This blocks the step for as long as a restart would take, so only other threads can see the
+        gap, and `torn` turns them away. If loading fails, the node stops with the file in place.
+        """
+        cdef Core core = self.core
+        cdef Leases old = core.machine.leases
+        cdef DetachedKV *storage
+        cdef KV empty = KV()
+        core.notes.append(f"paused to load the snapshot at entry {loader.index} in place of the "
+                          "old data, because memory does not hold both")
+        empty.torn = True
+        empty.revision = core.kv.revision
+        storage = core.kv.detach_storage()
+        core.kv = core.machine.kv = empty
+        core.machine.idempotency = Idempotency()
+        core.machine.leases = Leases()
+        core.machine.leases.expired, core.machine.leases.renewed = old.expired, old.renewed
+        core.machine.history.reset(empty.revision)
+        old = None
+        loader.reader = None
+        with nogil:
+            free_detached_kv(storage)
+            trim()
+        return loader.load()

@@ -27,7 +27,7 @@ cdef enum MessageFlags:
     RECOVERING = 4              # MSG_VOTED: the voter may have lost acknowledged entries
     REJECTED = 8                # MSG_HEARD: prev did not match; index and index_term are a hint
     DIVERGED = 16               # MSG_HEARD: same (index, term) but a different CRC
-    FULL = 32                   # MSG_HEARD: the disk is full except for the reserve
+    FULL = 32                   # MSG_HEARD: no room for new data, on disk or in memory
     DROPPED = 64                # MSG_HEARD: the reserve is used up too, so entries were dropped
     # MSG_VOTE: the previous leader gave up its lease, so voters need not wait for the minimum
     # election timeout (dissertation 3.10).

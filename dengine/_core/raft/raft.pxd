@@ -53,7 +53,8 @@ cdef class Raft:
     cdef bint excluded                      # the latest configuration removes this node
     cdef DiskSpace disk_space               # free space on the local disk
     cdef bint dropping                      # entries were dropped for lack of space; sets DROPPED
-    cdef uint32_t full_slots                # members with a full disk, including this node
+    cdef bint memory_full                   # reported like a full disk, but no reason to step down
+    cdef uint32_t full_slots                # members with a full disk or memory, this node included
 
     # The hard state (term, vote, recovering) is on disk when `saved` equals `version`.
     cdef uint64_t version
@@ -157,7 +158,8 @@ cdef class Raft:
     cdef bint has_valid_lease(self, uint64_t now_us) noexcept
     # Return whether the no-op is committed, a quorum is in contact and no transfer is in progress.
     cdef bint accepts_writes(self, uint64_t now_us) noexcept
-    # Return whether this disk is full, or too many others are for a quorum. Proposals then stop.
+    cdef int set_memory_full(self, bint full) except -1
+    # Return whether this disk is full, or too many nodes are for a quorum. Proposals then stop.
     cdef bint no_space(self) noexcept
     cdef uint64_t best_transfer_target(self) noexcept       # 0: none
     cdef bint is_removed(self) noexcept                     # this node's removal is committed

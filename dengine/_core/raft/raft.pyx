@@ -414,7 +414,7 @@ cdef class Raft:
         self.reset_election(now_us)
         reply.term = self.term
         reply.round = m.round
-        if unlikely(self.disk_space != SPACE_AMPLE):
+        if unlikely(self.disk_space != SPACE_AMPLE or self.memory_full):
             reply.flags = FULL | (DROPPED if self.dropping else 0)
         if m.flags & DIVERGED:
             self.diverged = True
@@ -449,7 +449,7 @@ cdef class Raft:
         for i in range(self.config.count):
             begin_term(&self.peers[i], self.last + 1)
         self.full_slots = 0
-        if self.disk_space != SPACE_AMPLE:
+        if self.disk_space != SPACE_AMPLE or self.memory_full:
             self.full_slots = <uint32_t>1 << slot_of(&self.config, self.opt.id)
 
     cdef void set_config(self, const Config *config) noexcept:
@@ -574,8 +574,12 @@ cdef class Raft:
         self.dropping = self.dropping and full
         if slot >= 0:
             self.full_slots &= ~(<uint32_t>1 << slot)
-            self.full_slots |= <uint32_t>full << slot
+            self.full_slots |= <uint32_t>(full or self.memory_full) << slot
         return 0
+
+    cdef int set_memory_full(self, bint full) except -1:
+        self.memory_full = full
+        return self.set_disk_space(self.disk_space)
 
     cdef bint no_space(self) noexcept:
         return self.full_slots != 0 and (

@@ -4,7 +4,8 @@
 # time, after writing the previous one, so a transfer can resume after either side restarts. It
 # stays with the same file for as long as the leader has it open, because on a slow connection new
 # snapshots appear faster than one can be sent. The received file is verified and loaded into a new
-# store while the old one remains in use. Roles and sockets are handled elsewhere.
+# store while the old one remains in use, or after it is freed if memory does not hold both. Roles
+# and sockets are handled elsewhere.
 #
 # Data is received into snapshot/<index>.snap.part, which loses its suffix once it is verified.
 from libc.stdint cimport int64_t, uint32_t, uint64_t
@@ -55,8 +56,11 @@ cdef class Loader(Work):
     cdef Offer offer
     cdef SnapshotReader reader
     cdef KV kv                              # complete after the last step, like the reader
+    cdef bint only_verify                   # may be set at any time; `kv` then ends up as None
 
+    cdef int load(self) except -1           # load the verified file at once, if `kv` is None
     cdef int begin(self) except -1
+    cdef int abandon_store(self) except -1
     cdef int discard(self) except -1
     cdef int publish(self) except -1
     cdef int check(self, int error, str what) except -1

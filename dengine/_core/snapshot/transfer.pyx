@@ -8,6 +8,7 @@ from dengine._core.base.fault cimport FAILPOINT
 from dengine._core.base.interfaces cimport JOB_READ, JOB_SYNC, JOB_WRITE, PAGE
 from dengine._core.raft.wire cimport PIECE
 from dengine._core.snapshot.file cimport SNAPSHOT_RETRY_US, SNAPSHOT_SYNC, SnapshotHeader
+from dengine._core.store.kv cimport DetachedKV, free_detached_kv
 
 import re
 from os import fsdecode
@@ -35,6 +36,8 @@ cdef enum:
 
 cdef class Loader(Work):
     cpdef bint step(self) except -1:
+        if self.only_verify and self.kv is not None:
+            self.abandon_store()
         if self.reader is None:
             self.begin()
             return True
@@ -55,7 +58,7 @@ cdef class Loader(Work):
         cdef SnapshotReader reader = SnapshotReader()
         cdef SnapshotHeader *h = &reader.header
         cdef int error = 0
-        self.kv = KV()
+        self.kv = None if self.only_verify else KV()
         try:
             reader.open(self.io, self.temporary, self.kv)
             self.reader = reader
@@ -73,6 +76,28 @@ cdef class Loader(Work):
         except CorruptionError:
             self.discard()
             raise
+        return 0
+
+    cdef int abandon_store(self) except -1:
+        """Free what was loaded so far, and start over."""
+        cdef DetachedKV *storage = self.kv.detach_storage()
+        self.close()
+        self.kv = None
+        self.reader = None
+        with nogil:
+            free_detached_kv(storage)
+        return 0
+
+    cdef int load(self) except -1:
+        self.kv = KV()
+        self.reader = SnapshotReader()
+        self.reader.open(self.io, self.directory + b"/" + snapshot_name(self.offer.index).encode(),
+                         self.kv)
+        try:
+            while self.reader.step():
+                pass
+        finally:
+            self.reader.close()
         return 0
 
     cdef int discard(self) except -1:

@@ -15,6 +15,7 @@
 #include <stdint.h>
 #include <stdlib.h>
 #include <sys/mman.h>
+#include <unistd.h>
 #include "native.h"
 #include "system.h"
 
@@ -31,6 +32,8 @@ static inline void *slab_alloc(size_t n) { return malloc(n); }
 static inline void slab_free(void *p, size_t n) { (void)n; free(p); }
 static inline uint64_t slab_blocks(void) { return 0; }
 static inline uint64_t slab_unused(void) { return 0; }
+static inline uint64_t slab_reusable(void) { return 0; }
+static inline void slab_trim(void) {}
 #else
 
 typedef struct slab_link { struct slab_link *next, *prev; } slab_link;     /* circular list */
@@ -41,6 +44,7 @@ typedef struct slab {           /* at the start of each slab: one cache line */
     uint32_t size, used;        /* block size in bytes, blocks in use */
     uint32_t fresh;             /* offset of the first never-used block */
     uint32_t empty;             /* an arena's first slab only: bitmap of its unused slabs */
+    uint32_t trimmed;           /* an arena's first slab only: those of them that use no memory */
     slab_link arena;            /* an arena's first slab only: list of arenas with unused slabs */
 } __attribute__((aligned(64))) slab;
 
@@ -50,6 +54,7 @@ static slab_link slab_arenas;
 static uint8_t *slab_map;                   /* bitmap of the address ranges that are arenas */
 static uint64_t slab_arena_count, slab_idle_count;      /* idle: has no blocks; at most one */
 static uint64_t slab_block_count, slab_used;            /* used: bytes of blocks in arenas */
+static uint64_t slab_count;                 /* slabs that have blocks */
 static int slab_huge_pages;
 
 static void slab_lock(void) { pthread_mutex_lock(&slab_mutex); }
@@ -117,6 +122,8 @@ static slab *slab_new(size_t n) {
     i = __builtin_ctz(first->empty);
     slab_idle_count -= first->empty == ~0u;
     first->empty &= first->empty - 1;
+    first->trimmed &= first->empty;
+    slab_count++;
     if (!first->empty)
         slab_list_remove(&first->arena);
     s = (slab *)((char *)first + i * SLAB_BYTES);
@@ -177,6 +184,7 @@ static void slab_free(void *p, size_t n) {
     *(void **)p = s->free_list;
     s->free_list = p;
     if (--s->used == 0) {
+        slab_count--;
         slab_list_remove(&s->link);
         if (first->empty)
             slab_list_remove(&first->arena);
@@ -212,5 +220,32 @@ static uint64_t slab_unused(void) {
     n = slab_arena_count * ARENA_BYTES - slab_used;
     slab_unlock();
     return n;
+}
+
+/* Return the free bytes in slabs that have blocks. Only blocks of the same sizes can use them. */
+static uint64_t slab_reusable(void) {
+    uint64_t n;
+    slab_lock();
+    n = slab_count * SLAB_BYTES - slab_used;
+    slab_unlock();
+    return n;
+}
+
+/* Return the memory of unused slabs to the kernel. One remaining block keeps an arena mapped. */
+static void slab_trim(void) {
+    size_t page = (size_t)getpagesize();
+    slab_lock();
+    for (slab_link *x = slab_arenas.next; x != &slab_arenas; x = x->next) {
+        slab *first = slab_of(x, ARENA_BYTES);
+        uint32_t left = first->empty & ~first->trimmed;
+        if (left && slab_huge_pages)        /* or the kernel would fill the holes again */
+            madvise(first, ARENA_BYTES, MADV_NOHUGEPAGE);
+        for (; left; left &= left - 1) {
+            size_t i = (size_t)__builtin_ctz(left), kept = i ? 0 : page;    /* the arena's header */
+            madvise((char *)first + i * SLAB_BYTES + kept, SLAB_BYTES - kept, MADV_DONTNEED);
+        }
+        first->trimmed = first->empty;
+    }
+    slab_unlock();
 }
 #endif

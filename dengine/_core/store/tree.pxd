@@ -75,4 +75,6 @@ cdef void *allocate(size_t n) noexcept nogil
 cdef void release(void *p, size_t n) noexcept nogil     # `n` as allocated; ignores NULL
 cdef uint64_t blocks_in_use() noexcept nogil            # across all stores; see slabs.h
 cdef uint64_t bytes_unused() noexcept nogil             # free slab bytes, reusable for small items
+cdef uint64_t bytes_reusable() noexcept nogil           # those of them that `trim` cannot return
+cdef void trim() noexcept nogil                         # return freed memory to the kernel
 cdef int64_t allowance          # allocations until one fails; only tests lower it

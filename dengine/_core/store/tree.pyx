@@ -14,6 +14,18 @@ cdef extern from "slabs.h" nogil:
     void slab_free(void *p, size_t n)
     uint64_t slab_blocks()
     uint64_t slab_unused()
+    uint64_t slab_reusable()
+    void slab_trim()
+
+cdef extern from * nogil:
+    """
+    #ifdef __GLIBC__
+    #include <malloc.h>
+    #else
+    #define malloc_trim(keep) ((void)0)     /* other allocators return memory by themselves */
+    #endif
+    """
+    void malloc_trim(size_t keep)
 
 cdef extern from "native.h" nogil:
     int32_t add_relaxed(int32_t *at, int32_t x)
@@ -503,3 +515,12 @@ cdef uint64_t blocks_in_use() noexcept nogil:
 
 cdef uint64_t bytes_unused() noexcept nogil:
     return slab_unused()
+
+
+cdef uint64_t bytes_reusable() noexcept nogil:
+    return slab_reusable()
+
+
+cdef void trim() noexcept nogil:
+    slab_trim()
+    malloc_trim(0)

@@ -8,6 +8,7 @@ from dengine.errors import (
     CompactedError,
     Error,
     LeaseLostError,
+    NoMemoryError,
     NoSpaceError,
     NotProposedError,
     OutcomeUnknownError,
@@ -81,7 +82,7 @@ def to_etcd_error(error: Exception) -> EtcdError:
         return compacted()
     if isinstance(error, TooLargeError):
         return too_large(str(error))
-    if isinstance(error, NoSpaceError):
+    if isinstance(error, (NoSpaceError, NoMemoryError)):
         return EtcdError(EXHAUSTED, "etcdserver: mvcc: database space exceeded")
     if isinstance(error, OverloadedError):
         return too_many_requests()

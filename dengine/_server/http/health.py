@@ -32,7 +32,7 @@ TIMEOUT_MS = 5000           # for the whole connection, excluding the time in /a
 PIECE = 1 << 20             # bytes of a snapshot read at once
 STALLED_MS = 60_000         # for a client that stops reading a response
 PUBLIC = ("node_id", "role", "term", "leader", "commit", "applied", "formed", "ready", "recovering",
-          "disk_full", "level", "version")
+          "disk_full", "memory_full", "level", "version")
 CHANGES = ("add", "promote", "remove", "replace")       # membership changes
 
 
@@ -53,8 +53,6 @@ class Node(Status, Protocol):
 
     async def change_members(self, action: str, node: int, address: str = "", *,
                              promote: bool = False) -> None: ...
-
-    def overview(self) -> dict[str, object]: ...
 
 
 class Health:

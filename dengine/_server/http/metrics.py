@@ -32,6 +32,10 @@ GAUGES = {
     "snapshot": "Last log index covered by the latest snapshot, or 0 if there is none.",
     "revision": "Current revision of the store.",
     "keys": "Number of keys in the store.",
+    "data_bytes": "Total size of the keys and values in the store.",
+    "memory_bytes": "Anonymous memory that counts against the limit.",
+    "memory_limit_bytes": "Memory limit, from the cgroup or the settings, or 0 if there is none.",
+    "memory_full": "1 while there is no memory for new data.",
     "recovering": "1 while this node may have lost entries that it acknowledged.",
     "disk_full": "1 while there is no disk space for the next log segment.",
     "diverged": "1 if this node's log has diverged from the leader's.",
@@ -119,6 +123,8 @@ class Status(Protocol):
 
     def status(self) -> dict[str, object]: ...
 
+    def overview(self) -> dict[str, Any]: ...
+
 
 class Metrics(Collector):
     """The collector for one node. `text()` returns the body of GET /metrics."""
@@ -137,7 +143,7 @@ class Metrics(Collector):
         return []
 
     def collect(self) -> Iterator[Metric]:
-        status = self.node.status()
+        status = self.node.overview()
         counters = status["counters"]
         assert isinstance(counters, dict)
         yield labelled("build_info", "1 for the running version.", {(VERSION,): 1}, "version")
@@ -147,6 +153,9 @@ class Metrics(Collector):
             yield GaugeMetricFamily(f"dengine_{name}", help_text, value=number(status[name]))
         lag = number(status["commit"]) - number(status["applied"])
         yield GaugeMetricFamily("dengine_lag", "Entries committed but not yet applied.", value=lag)
+        if (free := status["disk"]["free_bytes"]) is not None:
+            yield GaugeMetricFamily("dengine_disk_free_bytes",
+                                    "Free space on the disk of the data directory.", value=free)
         yield from members(status)
         for name, value in counters.items():
             if name in CURRENT:

@@ -91,7 +91,8 @@ def headline(state: State, stopping: bool) -> tuple[str, str]:
         return f"Node {node} must be replaced", "bad"
     if not leader:
         return "No leader is known", "bad"
-    return f"Node {leader} is the leader", "bad" if state["disk_full"] else "good"
+    is_full = state["disk_full"] or state["memory_full"]
+    return f"Node {leader} is the leader", "bad" if is_full else "good"
 
 
 def describe_role(state: State) -> str:
@@ -126,6 +127,8 @@ def warnings_of(state: State) -> Iterator[str]:
     if state["disk_full"]:
         yield ("The disk is full: there is no space for the next log segment, so writes are "
                f"rejected. Free space: {size(disk['free_bytes'])}.")
+    if state["memory_full"]:
+        yield "Memory is full: new data is rejected unless a majority of the nodes has room."
     if disk["busy_s"] > SLOW_S:
         yield (f"The disk is slow: an fsync has taken {disk['busy_s']:.0f} s so far. This node "
                "cannot acknowledge writes until it completes.")
