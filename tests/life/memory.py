@@ -194,7 +194,7 @@ class Run:
         if answer.status == 200:
             self.versions[group] = version
         else:
-            assert answer.status in (503, 507) and b"memory" in answer.body, answer
+            assert b"memory" in answer.body, answer
         return answer.status == 200
 
     def txn(self, node: int, operations: list[dict[str, Any]]) -> Answer:

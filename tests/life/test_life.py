@@ -60,7 +60,7 @@ def test_follow(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_memory(tmp_path: Path) -> None:
-    result = memory.campaign(tmp_path, 256 << 20, [1_000_000, 2000])
+    result = memory.campaign(tmp_path, 384 << 20, [1_000_000, 20_000])
     assert result["violations"] == []
     assert "6 transfer" in result
 

@@ -18,7 +18,8 @@ pytestmark = pytest.mark.skipif(PORTABLE, reason="needs Linux")
 MIB, LIMIT = 1 << 20, 64 << 30  # far more than the test's own process uses
 V1_NONE = 9223372036854771712
 V2 = "30 20 0:26 {root} {at} rw,nosuid shared:4 - cgroup2 cgroup2 rw,nsdelegate\n"
-V1 = ("31 20 0:27 / /nowhere rw - cgroup cgroup rw,cpu\n32 20 0:28 / /nowhere rw - cgroup2 none rw\n"
+V1 = ("31 20 0:27 / /nowhere rw - cgroup cgroup rw,cpu\n"
+      "32 20 0:28 / /nowhere rw - cgroup2 none rw\n"
       "33 20 0:29 {root} {at} rw - cgroup cgroup rw,memory\n")
 
 

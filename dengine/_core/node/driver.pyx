@@ -156,8 +156,6 @@ cdef class Driver:
             self.schedule()
         if unlikely(len(self.snapshots.unstarted) != 0):
             self.snapshots.start_threads()
-        if unlikely(core.memory.has_news):
-            core.memory.report()
         return 0
 
     @cython.final
@@ -190,6 +188,8 @@ cdef class Driver:
                 delivered += core.watchers.wake_all()
         if delivered and self.on_results is not None:
             self.on_results()
+        if unlikely(core.memory.has_news):
+            core.memory.report()
         return 0
 
     cpdef bint is_cut_off(self) noexcept:

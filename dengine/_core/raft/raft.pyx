@@ -568,18 +568,17 @@ cdef class Raft:
             p.dropping = False
 
     cdef int set_disk_space(self, DiskSpace disk_space) except -1:
-        cdef int slot = slot_of(&self.config, self.opt.id)
-        cdef bint full = disk_space != SPACE_AMPLE
         self.disk_space = disk_space
-        self.dropping = self.dropping and full
-        if slot >= 0:
-            self.full_slots &= ~(<uint32_t>1 << slot)
-            self.full_slots |= <uint32_t>(full or self.memory_full) << slot
-        return 0
+        self.dropping = self.dropping and disk_space != SPACE_AMPLE
+        return self.set_memory_full(self.memory_full)
 
     cdef int set_memory_full(self, bint full) except -1:
+        cdef int slot = slot_of(&self.config, self.opt.id)
         self.memory_full = full
-        return self.set_disk_space(self.disk_space)
+        if slot >= 0:
+            self.full_slots &= ~(<uint32_t>1 << slot)
+            self.full_slots |= <uint32_t>(full or self.disk_space != SPACE_AMPLE) << slot
+        return 0
 
     cdef bint no_space(self) noexcept:
         return self.full_slots != 0 and (
