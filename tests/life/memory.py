@@ -246,7 +246,7 @@ class Run:
 
 def campaign(root: Path, limit: int, sizes: Sequence[int]) -> dict[str, Any]:
     settings = {"limits.memory_bytes": limit, "raft.snapshot.keep_bytes": 0,
-                "log.segment_bytes": min(64 << 20, limit // 8)}
+                "log.segment_bytes": (64 if limit >= 512 << 20 else 16) << 20}
     with closing(Sampler()) as sampler, Cluster(root, settings=settings) as cluster:
         sampler.watch(cluster)
         run = Run(cluster, limit, sampler)

@@ -260,6 +260,7 @@ cdef class Driver:
     cdef int end_snapshot(self, uint64_t now_us) except -1:
         cdef Core core = self.core
         core.checkpoint.end(now_us)
+        core.memory.trim_due_us = 0             # the values that only it kept are free now
         core.prealloc.budget.refresh()
         if core.prealloc.full or not core.prealloc.budget.fits_two_snapshots(
                 self.snapshots.next_snapshot(), self.snapshots.segment_size()):
