@@ -14,6 +14,7 @@ cdef enum:
 
 cdef class Core:
     def __cinit__(self):
+        self.memory = MemoryLimit()
         self.reads = Reads()
         self.results = Results()
         self.watchers = Watchers()

@@ -415,7 +415,7 @@ cdef class Raft:
         self.reset_election(now_us)
         reply.term = self.term
         reply.round = m.round
-        if unlikely(self.disk_space != SPACE_AMPLE):
+        if unlikely(self.disk_space != SPACE_AMPLE or self.memory_full):
             reply.flags = FULL | (DROPPED if self.dropping else 0)
         if m.flags & DIVERGED:
             self.diverged = True
@@ -458,7 +458,7 @@ cdef class Raft:
         for i in range(self.config.count):
             begin_term(&self.peers[i], self.last + 1)
         self.full_slots = 0
-        if self.disk_space != SPACE_AMPLE:
+        if self.disk_space != SPACE_AMPLE or self.memory_full:
             self.full_slots = <uint32_t>1 << slot_of(&self.config, self.opt.id)
 
     cdef void set_config(self, const Config *config) noexcept:
@@ -577,13 +577,16 @@ cdef class Raft:
             p.dropping = False
 
     cdef int set_disk_space(self, DiskSpace disk_space) except -1:
-        cdef int slot = slot_of(&self.config, self.opt.id)
-        cdef bint full = disk_space != SPACE_AMPLE
         self.disk_space = disk_space
-        self.dropping = self.dropping and full
+        self.dropping = self.dropping and disk_space != SPACE_AMPLE
+        return self.set_memory_full(self.memory_full)
+
+    cdef int set_memory_full(self, bint full) except -1:
+        cdef int slot = slot_of(&self.config, self.opt.id)
+        self.memory_full = full
         if slot >= 0:
             self.full_slots &= ~(<uint32_t>1 << slot)
-            self.full_slots |= <uint32_t>full << slot
+            self.full_slots |= <uint32_t>(full or self.disk_space != SPACE_AMPLE) << slot
         return 0
 
     cdef bint no_space(self) noexcept:

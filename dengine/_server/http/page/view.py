@@ -93,7 +93,8 @@ def headline(state: State, stopping: bool) -> tuple[str, str]:
         return "No leader is known", "bad"
     if state["unavailable"]:
         return f"Node {node} is unavailable because {state['unavailable']}", "bad"
-    return f"Node {leader} is the leader", "bad" if state["disk_full"] else "good"
+    is_full = state["disk_full"] or state["memory_full"]
+    return f"Node {leader} is the leader", "bad" if is_full else "good"
 
 
 def describe_role(state: State) -> str:
@@ -128,6 +129,8 @@ def warnings_of(state: State) -> Iterator[str]:
     if state["disk_full"]:
         yield ("The disk is full: there is no space for the next log segment, so writes are "
                f"rejected. Free space: {size(disk['free_bytes'])}.")
+    if state["memory_full"]:
+        yield "Memory is full: new data is rejected unless a majority of the nodes has room."
     if disk["busy_s"] > SLOW_S:
         yield (f"The disk is slow: an fsync has taken {disk['busy_s']:.0f} s so far. This node "
                "cannot acknowledge writes until it completes.")
