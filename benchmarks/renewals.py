@@ -81,7 +81,7 @@ def keep_alive(server: Dengine, count: int) -> list[str]:
                 stream.next()
             sent += len(due)
         entries = server.metrics(leader)["commit"] - before
-        alive = sum(lease.ID <= count for lease in channel("LeaseLeases").leases)
+        alive = len(channel("LeaseLeases").leases)
     return [f"{count:,}", f"{alive:,}", f"{sent / elapsed:,.0f}", f"{entries / elapsed:,.0f}"]
 
 

@@ -84,6 +84,17 @@ def test_follower_that_cannot_store_entries(stage, why):
     converge(c)
 
 
+@pytest.mark.parametrize("node", [0, 1], ids=["leader", "follower"])
+def test_no_write_fails_when_only_the_leader_is_full(stage, node):
+    c = stage(3, segment_bytes=16 << 10)
+    c.fill(0, 0)
+    while c.leader() == 0:
+        puts = [c.put(node, b"k", b"x" * 1000) for _ in range(5)]
+        c.run_for(MS)
+        assert {put.status for put in c.clients} <= {-1, Status.OK}
+    assert Status.NO_SPACE not in wait_for(c, *puts)
+
+
 def test_full_majority_stays_available(stage):
     c = stage(3, segment_bytes=16 << 10)
     for node in range(3):

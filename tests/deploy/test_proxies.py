@@ -281,7 +281,8 @@ def test_requests_that_a_node_cannot_serve_go_to_the_next(
 ) -> None:
     with proxy(name, fakes.ports, tmp_path) as front:
         fakes.nodes[0].status = status          # before its health check fails
-        for method, path in [("PUT", "/kv/a"), ("POST", "/txn"), ("GET", "/kv/a"), ("GET", "/watch")]:
+        for method, path in [("PUT", "/kv/a"), ("POST", "/txn"), ("GET", "/kv/a"),
+                             ("GET", "/watch")]:
             assert {request(front, method, path, b"").status for _ in range(6)} == {200}
 
 

@@ -70,6 +70,7 @@ class FakeNode:
         return {
             "node_id": 1, "role": self.role, "term": 7, "leader": 1, "commit": 9, "applied": 8,
             "first": 1, "last": 9, "snapshot": 0, "recovering": False, "disk_full": False,
+            "unavailable": None,
             "memory_full": False, "memory_bytes": 300, "memory_limit_bytes": 500, "data_bytes": 90,
             "revision": 5, "keys": 4, "diverged": False, "lease_ms": 400, "level": 1,
             "level_kept_by": [{"id": 3, "why": "is not connected"}],

@@ -27,7 +27,7 @@ MARKUP = "<script>alert(1)</script> & <b data-text='x'>"
 STATE: dict[str, Any] = {
     "node_id": 2, "cluster_id": "c0ffee", "term": 7, "leader": 1, "commit": 1000, "applied": 990,
     "revision": 900, "keys": 12, "formed": True, "diverged": False, "disk_full": False,
-    "memory_full": False,
+    "memory_full": False, "unavailable": None,
     "recovering": False, "ready": True, "version": "1.2.3", "level": 2, "level_kept_by": [],
     "cluster_name": "shop", "tls": None, "access_required": False,
     "unreached": [], "events": [{"at": 0.0, "what": MARKUP}],
@@ -59,6 +59,8 @@ def test_follower_names_the_leader() -> None:
     ({"unreached": [UNREACHABLE]}, LEADER, "warn",
      "10.0.0.3:9081 has been unreachable for 12 s: Connection refused"),
     ({"disk_full": True}, LEADER, "bad", "The disk is full"),
+    ({"unavailable": "its disk is full", "disk_full": True},
+     "Node 2 is unavailable because its disk is full", "bad", "The disk is full"),
     ({"memory_full": True}, LEADER, "bad", "Memory is full"),
     ({"recovering": True}, LEADER, "warn", "its vote does not count"),
     ({"disk": {**STATE["disk"], "busy_s": 3.0}}, LEADER, "warn", "has taken 3 s so far"),

@@ -49,6 +49,7 @@ class Lease:
 
     def __init__(self, store: Store, id: int, expires_after: int) -> None:
         self.store, self.id, self.expires_after = store, id, expires_after
+        self._id = id
         self.ttl, self.why, self.remaining = 10.0, "", 5.0
 
     @property
@@ -84,6 +85,12 @@ class Store:
         self.revision += 1
         self.keys.append((KeyValue(key, value.encode(), self.revision), lease))
         return self.revision
+
+    def _lock_entry(self, key: bytes, timeout: float) -> KeyValue | None:
+        return next((seen for seen, _ in self.keys if seen.key == key), None)
+
+    def _revoke(self, id: int, timeout: float | None) -> None:
+        self.keys = [each for each in self.keys if each[1] != id]
 
     def _lock_position(self, prefix: bytes, key: bytes, token: int,
                        timeout: float) -> locks.QueuePosition:

@@ -211,8 +211,7 @@ cdef class Session:
             fields = struct.pack("<3Q", self.number + 1, self.sequence, 0)
             x.command = encode_in_session(x.command, len(x.command), fields)
         self.current = x
-        x.session = self
-        x.can_fail_over = self.number % 2 == 1      # like a client over HTTP
+        x.session, x.can_fail_over = self, self.number % 2     # odd ones are like HTTP clients
         c.submit(x)
         if x.keyed and c.draw(20) == 0:         # a concurrent duplicate, as from a proxy
             x.repeated = True

@@ -8,9 +8,8 @@ from cpython.object cimport PyObject
 from libc.stdint cimport uint8_t, uint32_t
 
 from dengine._core.base.histogram cimport count_instant
-from dengine._core.base.interfaces cimport (CONFLICT, EVENTUAL, LEASE, LINEARIZABLE, MISSING, OK,
-                                            NOT_PROPOSED,
-                                            STOPPED, Item, Outcome, unlikely)
+from dengine._core.base.interfaces cimport (CONFLICT, EVENTUAL, LEASE, LINEARIZABLE, MISSING,
+                                            NOT_PROPOSED, OK, STOPPED, Item, Outcome, unlikely)
 from dengine._core.base.stopwatch cimport coarse_us
 from dengine._core.calls.future cimport done_future, pending_future
 from dengine._core.node.queue cimport Queue, newest

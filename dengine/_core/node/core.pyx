@@ -50,6 +50,8 @@ cdef class Core:
             self.unavailable = "its disk is full"
         elif self.raft.stalled:
             self.unavailable = "its disk has stalled"
+        elif self.memory.critical:
+            self.unavailable = "its memory is full"
         else:
             self.unavailable = "it is behind the leader"
         return was_available and self.unavailable is not None

@@ -6,7 +6,7 @@ acknowledgements from an incarnation that is not in the configuration, and malfo
 from os import fsdecode
 
 from cpython.ref cimport PyObject
-from libc.stdint cimport uint8_t, uint32_t, uint64_t
+from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memcpy
 
 from dengine._core.base.fields cimport Reader, padded, read_from, take_bytes, take_u32, take_u64
@@ -18,7 +18,7 @@ from dengine._core.node.cluster_version cimport WAITING, level_in
 from dengine._core.node.core cimport Core
 from dengine._core.node.queue cimport oldest
 from dengine._core.node.reads cimport TICKET_BITS
-from dengine._core.node.requests cimport RETRY_DELAY_US
+from dengine._core.node.requests cimport RETRY_DELAY_US, is_delete
 from dengine._core.raft.members cimport VOTER
 from dengine._core.raft.messages cimport DIVERGED, LEADER, REJECTED, RUNS, TERM_MAX, Message, Run
 from dengine._core.raft.quorum cimport Config, config_from
@@ -369,10 +369,6 @@ cdef bint is_delete_blocked(Driver driver, size_t size) except -1:
     return driver.requests.backlog.count != 0 and is_delete(oldest(&driver.requests.backlog))
 
 
-cdef bint is_delete(Waiter waiter) except -1:
-    return only_deletes(waiter.command, len(waiter.command), True)
-
-
 cdef int append_accepted(Driver driver, const char *records, const Message *m) except -1:
     """Write the entries that Raft accepted to the log, after truncating any conflict."""
     cdef Core core = driver.core
@@ -450,12 +446,16 @@ cdef object on_forward(Driver driver, int slot, const Frame *f, uint64_t now):
     if taken:
         core.raft.propose(taken)
         core.raft.want(slot, core.raft.last)
-    return refuse(driver, slot, 0 if status == WAITING else DISK_FULL, refused) if refused else None
+    return refuse(driver, slot, status != WAITING, refused) if refused else None
 
 
-cdef object refuse(Driver driver, int slot, uint8_t why, list sequences):
-    cdef Outbox box = <Outbox>driver.core.boxes[slot]
-    box.begin(FRAME_REFUSED, why, driver.core.raft.term)
+cdef object refuse(Driver driver, int slot, bint no_space, list sequences):
+    """The follower retries unless there is no space, and not just for a moment on this leader."""
+    cdef Core core = driver.core
+    cdef Outbox box = <Outbox>core.boxes[slot]
+    if (core.prealloc.full or driver.requests.refuses_data()) and not core.raft.is_majority_full():
+        no_space = False
+    box.begin(FRAME_REFUSED, DISK_FULL if no_space else 0, core.raft.term)
     box.put_u32(<uint32_t>len(sequences))
     for sequence in sequences:
         box.put_u64(sequence)

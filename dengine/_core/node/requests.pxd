@@ -22,6 +22,9 @@ cdef enum:
     LOCAL_SLOT = 0xFF           # the request originated on this node
 
 
+cdef bint is_delete(Waiter waiter) except -1
+
+
 cdef class Requests:
     cdef Core core
     cdef Queue inbox                        # any thread may push

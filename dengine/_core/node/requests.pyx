@@ -91,9 +91,8 @@ cdef class Requests:
         cdef Core core = self.core
         if waiter.op == GET:
             return waiter.can_fail_over and waiter.policy != EVENTUAL
-        if (core.raft.dropping and core.raft.leader
-                and core.prealloc.budget.free > 2 * SMALL + core.dropped_bytes
-                and only_deletes(waiter.command, len(waiter.command), True)):
+        if (core.raft.dropping and core.raft.leader and is_delete(waiter)
+                and core.prealloc.budget.free > 2 * SMALL + core.dropped_bytes):
             waiter.can_fail_over = False        # it can catch up; see inbound.is_delete_blocked
         return waiter.can_fail_over
 
@@ -320,12 +319,18 @@ cdef class Requests:
         """Append the leader's own writes in order, and refuse those that there is no room for."""
         cdef Core core = self.core
         cdef uint64_t proposed = 0
+        cdef PyObject *waiter
         cdef int status
         while unlikely(core.writes.unsent != core.writes.next) and core.writes.has_unsent():
-            if not self.fits((<Waiter>core.writes.waiting(core.writes.unsent)).command):
+            waiter = core.writes.waiting(core.writes.unsent)
+            if self.fits((<Waiter>waiter).command):
+                self.propose(core.writes.next_unsent())
+                proposed += 1
+            elif (core.raft.is_majority_full() and not is_delete(<Waiter>waiter)
+                  and core.writes.refused(core.writes.unsent, True) != NULL):
+                core.results.add(waiter, self.refusal(), 0)
+            else:
                 break                           # cannot refuse: an earlier leader may have it
-            self.propose(core.writes.next_unsent())
-            proposed += 1
         while self.has_next():
             status = OK if likely(self.is_fast_path()) else self.check_space()
             if status == OK:
@@ -358,7 +363,8 @@ cdef class Requests:
         if (core.prealloc.full and core.writes.unsent == core.writes.next
                 and only_deletes(command, len(command), True)):
             return self.check_space_for_deletes(len(command))
-        # If its disk became full just now, the leader may still step down for a node with space.
+        if core.prealloc.full and not core.raft.is_majority_full():
+            return WAITING                      # it is about to step down for a node with space
         return self.refusal() if self.refuses_data() else WAITING
 
     cdef bint fits_budget(self, size_t n) noexcept:
@@ -559,6 +565,10 @@ cdef class Requests:
             box.end()
             core.raft.want(slot, g.index)
         return 0
+
+
+cdef bint is_delete(Waiter waiter) except -1:
+    return only_deletes(waiter.command, len(waiter.command), True)
 
 
 cdef void end_deadline(PyObject *waiter) noexcept:

@@ -166,6 +166,7 @@ cdef class Raft:
     cdef int set_memory_full(self, bint full) except -1
     # Return whether this disk is full, or too many nodes are for a quorum. Proposals then stop.
     cdef bint no_space(self) noexcept
+    cdef bint is_majority_full(self) noexcept               # so no other leader would have space
     cdef uint64_t best_transfer_target(self) noexcept       # 0: none
     cdef bint is_removed(self) noexcept                     # this node's removal is committed
     cdef bint conflicts(self, const Message *m) noexcept    # accepting m would truncate the log

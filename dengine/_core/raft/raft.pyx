@@ -590,8 +590,10 @@ cdef class Raft:
         return 0
 
     cdef bint no_space(self) noexcept:
-        return self.full_slots != 0 and (
-            self.disk_space != SPACE_AMPLE or not quorum_has(&self.config, ~self.full_slots))
+        return self.full_slots != 0 and (self.disk_space != SPACE_AMPLE or self.is_majority_full())
+
+    cdef bint is_majority_full(self) noexcept:
+        return not quorum_has(&self.config, ~self.full_slots)
 
     cdef bint has_successor_with_space(self) noexcept:
         """Return whether another voter is fully caught up and has free disk space."""

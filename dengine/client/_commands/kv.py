@@ -65,7 +65,7 @@ class Request(NamedTuple, Generic[T]):
         if type(error) is errors.RequestError and NOT_FROM_NODE in str(error):
             path = unquote(self.path.partition("?")[0])
             what = ("a NUL byte (%00 in the path)" if "\0" in path else
-                    "'..', which the proxy resolves as in a path" if ".." in path.split("/") else "")
+                    "'..', which it resolves as in a path" if ".." in path.split("/") else "")
             if what:
                 return errors.RequestError(
                     f"a proxy has refused the key because it contains {what}: nothing was "
