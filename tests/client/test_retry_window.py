@@ -49,6 +49,10 @@ def test_nginx_retries_within_the_window() -> None:
     last = (seconds("nginx.conf", "proxy_next_upstream_timeout")
             + seconds("nginx.conf", "proxy_connect_timeout"))
     assert last * 1000 <= idempotency.PROXY_MS
+    again = re.search(r'request_time !~ "\^\\d\\\."\).*?proxy_next_upstream_timeout (\d+)s', (
+        ROOT / "config/nginx.conf").read_text(), re.S)
+    assert again is not None, "the second round starts only while the seconds have one digit"
+    assert 10 + int(again[1]) <= seconds("nginx.conf", "proxy_next_upstream_timeout")
     assert seconds("nginx.conf", "proxy_read_timeout") * 1000 > HTTP.request_timeout_ms
     kept = re.search(r"upstream nodes \{.*?keepalive_timeout (\d+)s", (
         ROOT / "config/nginx.conf").read_text(), re.S)

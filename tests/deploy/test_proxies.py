@@ -301,6 +301,7 @@ def test_proxy_keeps_working_while_all_nodes_refuse(
             response = request(front, "POST", path, b"x", {"Idempotency-Key": "mine"})
             headers = {name.lower(): value for name, value in response.headers.items()}
             assert (response.status, headers["idempotency-key"]) == (503, "mine")
+            assert "content-type" not in headers, "the response is a node's, with its reason"
         fakes.nodes[2].status = 200
         assert {get(front, "a").status for _ in range(12)} == {200}
 
