@@ -659,4 +659,10 @@ MUTANTS = {
     413: Mutant("touch can detach a lock's key from its lease",
         "Time, leases and locks",
         ("tests/contract/test_values.py::test_touch_cannot_detach_a_lock",)),
+    414: Mutant("a node that hears its leader counts as available, however far behind it is",
+        "Node",
+        ("tests/core/test_availability.py::test_follower_that_cannot_store_entries",)),
+    415: Mutant("an unavailable node fails the requests of callers that have no other node",
+        "Node",
+        ("tests/core/test_availability.py::test_node_that_is_cut_off",)),
 }
