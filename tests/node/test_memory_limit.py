@@ -55,6 +55,15 @@ def test_only_a_full_majority_refuses_data(tmp_path: Path) -> None:
         assert [cluster.put(i, "k", "v").status for i in cluster.nodes] == [503, 503, 507]
 
 
+def test_history_cannot_fill_the_memory(tmp_path: Path) -> None:
+    """With the etcd port, the history is 256 MiB by default."""
+    limit = 192 << 20
+    with Cluster(tmp_path, 1, settings={"limits.memory_bytes": limit,
+                                        "watch.history_bytes": 256 << 20}) as cluster:
+        assert {cluster.put(1, "k", "x" * 500_000).status for _ in range(250)} == {200}
+        assert limit // 16 < cluster.metrics(1)["history_bytes"] <= limit // 8
+
+
 def with_leader(cluster: Cluster, to: int) -> None:
     def transfer() -> bool:
         if (leader := cluster.wait_leader()) != to:

@@ -63,6 +63,7 @@ cdef class History:
     cdef readonly uint64_t base         # all changes after this revision are present
     cdef size_t extra                   # total size of the extra chunks
     cdef size_t extra_limit
+    cdef size_t ceiling                 # for all chunks, if the node has a memory limit; else 0
     cdef size_t current_bytes           # size of the chunks started by `current_revision`
     cdef uint64_t current_revision
     cdef uint64_t last                  # revision of the newest Edit

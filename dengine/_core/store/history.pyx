@@ -81,7 +81,8 @@ cdef class History:
 
     cdef bint add_chunk(self, uint64_t revision, size_t n) noexcept:
         """Add a chunk with space for `n` bytes. Return False if this revision cannot be kept."""
-        cdef size_t size = max(max(self.limit // CHUNKS_PER_LIMIT, <size_t>MIN_CHUNK_BYTES),
+        cdef size_t limit = min(self.limit, self.ceiling or self.limit)
+        cdef size_t size = max(max(limit // CHUNKS_PER_LIMIT, <size_t>MIN_CHUNK_BYTES),
                                sizeof(Chunk) + n)
         cdef size_t extra = 0
         cdef Chunk *newest
@@ -147,6 +148,8 @@ cdef class History:
                 self.gap = revision
 
     cdef bint fits(self, size_t size, size_t extra) noexcept:
+        if 0 < self.ceiling < self.bytes + size or self.next - self.first == MAX_CHUNKS:
+            return False
         return self.bytes + size <= self.limit + min(self.extra + extra, self.extra_limit)
 
     # ------------------------------------------------------------------------------------ reading

@@ -64,7 +64,8 @@ class Members:
             raise EtcdError(UNIMPLEMENTED, "etcdserver: alarms cannot be changed; NOSPACE ends by "
                             "itself once the disk has space")
         alarm = {"memberID": self.config.cluster.node_id, "alarm": NOSPACE}
-        return {"alarms": [alarm] if self.node.status()["disk_full"] else []}
+        status = self.node.status()
+        return {"alarms": [alarm] if status["disk_full"] or status["memory_full"] else []}
 
 
 def configured_urls(config: Config, members: list[int], scheme: str) -> dict[int, str]:
