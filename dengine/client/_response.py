@@ -93,6 +93,8 @@ def describe(response: Response) -> str:
         return f"status {response.status}"
     if response.status == 413:
         return "status 413 from a proxy; raise its limit on the size of request bodies"
+    if response.status == 414:
+        return "status 414 from a proxy; raise its limit on the size of URLs, or use shorter bounds"
     to = response.headers.get(b"location", "")
     return (f"status {response.status}{to and f', to {to}'}, but {NOT_FROM_NODE}; use the HTTP "
             "port of a dengine node")

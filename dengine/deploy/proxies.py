@@ -53,6 +53,8 @@ def proxy(kind: str, plan: Plan) -> str:
         text = text.replace("proxy_pass http:", "proxy_pass https:")
         for line, added in TLS[kind].items():
             text = text.replace(line, added + line, 1)
+        # Each of HAProxy's checks is a TLS handshake, which must also finish within the interval.
+        text = text.replace("150 ms between", "500 ms between").replace("150ms", "500ms")
     lines: list[str] = []
     for line in text.splitlines():
         if NODE_1.search(line):

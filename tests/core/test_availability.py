@@ -108,6 +108,18 @@ def test_full_majority_stays_available(stage):
     assert wait_for(c, c.delete(1, b"k").fail_over()) == [Status.OK]
 
 
+def test_retry_of_an_applied_write_needs_no_commit(stage):
+    c = stage(3)
+    first = c.put(0, b"k", b"v", idempotency=b"key")
+    assert wait_for(c, first) == [Status.OK]
+    c.run_for(200 * MS)
+    for node in range(3):
+        c.stall(node, SECOND)
+    retry, other = (c.put(1, b"k", value, idempotency=b"key") for value in (b"v", b"other"))
+    assert wait_for(c, retry, other, within_us=MS) == [Status.OK, Status.MISMATCH]
+    assert retry.revision == first.revision
+
+
 def test_node_that_is_not_a_member_yet(make):
     c = make(settle=False)
     c.start([0])

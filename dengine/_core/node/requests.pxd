@@ -80,6 +80,7 @@ cdef class Requests:
     cdef int take_write(self, Waiter waiter, uint64_t now_us) except -1
     cdef int propose_backlog(self, uint64_t now_us) except -1
     cdef int leader_slot(self, uint64_t now_us) noexcept        # -1: no connected leader
+    cdef bint replay_result(self, Waiter waiter) except -1
     cdef int admit(self, Waiter waiter) noexcept
     cdef bint has_next(self) noexcept
     cdef int propose_own(self) except -1

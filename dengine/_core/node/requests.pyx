@@ -1,14 +1,14 @@
 """Queues client requests until a leader accepts them. See requests.pxd."""
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
-from cpython.ref cimport PyObject
+from cpython.ref cimport Py_INCREF, PyObject
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
 from dengine._core.base.interfaces cimport (EVENTUAL, LEASE, LEVEL2_COMMAND, MALFORMED,
                                             MAX_COMMAND, MAX_VALUE, NO_MEMORY, NO_SPACE,
                                             NOT_PROPOSED, OK, OVERLOADED, RENEWAL, TOO_LARGE,
-                                            UNAVAILABLE, UNKNOWN, likely, unlikely)
+                                            UNAVAILABLE, UNKNOWN, Outcome, likely, unlikely)
 from dengine._core.base.memory cimport can_allocate
 from dengine._core.disk.log cimport SMALL, fits_in_active, has_file_for, space_for
 from dengine._core.disk.record cimport ENTRY_COMMAND, ENTRY_TICK
@@ -30,6 +30,7 @@ cdef enum:
     EXPIRE_US = 50000           # interval between deadline checks
     REGISTER_US = 500000        # retry interval for session registration
     READ_US = 1000000           # time allowed for draining the sockets after a pause
+    HISTORY_SHARE = 8           # the history takes at most this fraction of a memory limit
     COPIES = 4                  # in-memory copies of a large command: log, item, frames to peers
     FULL_TICK_US = 10000000     # tick interval on a full disk while nothing expires
 
@@ -57,6 +58,8 @@ cdef class Requests:
                     or now_us >= core.memory.due_us):
             core.memory.check(core.io, core.kv, core.log.bytes_written, now_us)
             core.raft.set_memory_full(core.memory.full)
+            # Deletes add to the history, so it must not be able to fill the memory.
+            core.machine.history.ceiling = core.memory.limit // HISTORY_SHARE
         while self.inbox.count:
             waiter = pop(&self.inbox)
             if waiter.begun_us == 0:
@@ -104,6 +107,9 @@ cdef class Requests:
         if unlikely(now_us < self.stale_us) and (
                 PyBytes_AS_STRING(waiter.command)[0] & (KEYED | IN_SESSION) == KEYED):
             return self.core.results.add_status(waiter, NOT_PROPOSED)
+        if PyBytes_AS_STRING(waiter.command)[0] & (KEYED | IN_SESSION) == KEYED and (
+                self.replay_result(waiter)):
+            return 0
         if unlikely(self.backlog.count >= self.waiting_writes
                     or self.backlog_bytes >= self.waiting_bytes
                     or (n > LEVEL2_COMMAND and self.backlog_bytes       # keep space for small ones
@@ -112,6 +118,20 @@ cdef class Requests:
         push(&self.backlog, waiter)
         self.backlog_bytes += n
         return 0
+
+    cdef bint replay_result(self, Waiter waiter) except -1:
+        """Complete a retry whose first attempt is applied here. Return False for any other write.
+
+        With a commit of its own, no retry would succeed if a commit outlasts the proxy's timeout.
+        """
+        cdef Command c
+        cdef Outcome outcome
+        command_decode(PyBytes_AS_STRING(waiter.command), PyBytes_GET_SIZE(waiter.command), &c)
+        if not self.core.machine.cached_result(&c, &outcome):
+            return False
+        Py_INCREF(waiter)
+        self.core.results.add_outcome(<PyObject *>waiter, &outcome)
+        return True
 
     cdef int admit(self, Waiter waiter) noexcept:
         """Validate a write and set the cluster version that it needs. Return OK or an error Status.

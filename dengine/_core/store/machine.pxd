@@ -72,6 +72,8 @@ cdef class Machine:
     cdef int apply_entry(self, const DecodedEntry *e, Results to) except -1
     # The caller sets `out.number` to 0.
     cdef int execute(self, const Command *c, const Lookup *at, Outcome *out) except -1
+    # Return whether there is a result for the command's Idempotency-Key, and copy it to `out`.
+    cdef bint cached_result(self, const Command *c, Outcome *out) noexcept
     cdef int execute_once(self, const Command *c, const Lookup *at, Outcome *out) except -1
     cdef int execute_in_session(self, const Command *c, const Lookup *at, Outcome *out) except -1
     cdef int execute_extended(self, const Command *c, Outcome *out) except -1

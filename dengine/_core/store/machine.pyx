@@ -219,20 +219,12 @@ cdef class Machine:
 
     cdef int execute_once(self, const Command *c, const Lookup *at, Outcome *out) except -1:
         """Execute a command with an Idempotency-Key. A retry only gets the cached result."""
-        cdef const CachedResult *before
         cdef CachedResult k
         out.revision = 0
         self.txn.reset()
         if c.in_session:
             return self.execute_in_session(c, at, out)
-        before = self.idempotency.find(c)
-        if before != NULL:
-            if before.fingerprint != c.fingerprint:
-                out.status = MISMATCH
-                return 0
-            out.revision = before.revision
-            out.number = before.number
-            out.status = <int>before.status
+        if self.cached_result(c, out):
             return 0
         if not self.idempotency.has_room():
             out.status = KEYS_FULL
@@ -247,6 +239,18 @@ cdef class Machine:
         k.clock_ms = self.clock.now_ms
         self.idempotency.add(&k)
         return 0
+
+    cdef bint cached_result(self, const Command *c, Outcome *out) noexcept:
+        cdef const CachedResult *before = self.idempotency.find(c)
+        if before == NULL:
+            return False
+        if before.fingerprint != c.fingerprint:
+            out.status, out.revision, out.number = MISMATCH, 0, 0
+            return True
+        out.revision = before.revision
+        out.number = before.number
+        out.status = <int>before.status
+        return True
 
     cdef int execute_in_session(self, const Command *c, const Lookup *at, Outcome *out) except -1:
         cdef list earlier = []
