@@ -41,7 +41,7 @@ cdef class Core:
             self.target, self.target_us = commit, contact_us
         if self.raft.diverged:
             self.unavailable = "its log has diverged from the leader's"
-        elif now_us <= self.current_us + self.election_us() or self.alone:
+        elif now_us <= self.current_us + self.election_us():
             self.unavailable = None
         elif now_us > contact_us + self.raft.opt.timeout_us:
             self.unavailable = ("it has no leader" if self.raft.config_index

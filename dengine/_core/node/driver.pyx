@@ -156,7 +156,8 @@ cdef class Driver:
             self.skip_ticks -= 1
         elif self.last_us and now_us - self.last_us > self.core.raft.opt.timeout_us // 2:
             self.skip_ticks = 0 if self.core.alone else SKIP_TICKS
-            self.core.current_us += now_us - self.last_us       # its peers may have paused too
+            if self.core.current_us:            # its peers may have been paused too
+                self.core.current_us += now_us - self.last_us
 
     @cython.final
     cdef int serve_peers(self, uint64_t now_us) except -1:
@@ -179,8 +180,7 @@ cdef class Driver:
         """Deliver results, and notify state machines and watchers."""
         cdef Core core = self.core
         cdef size_t delivered
-        cdef bint became_unavailable = (not core.alone or core.unavailable is not None) and (
-            core.update_availability(self.last_us))
+        cdef bint became_unavailable = not core.alone and core.update_availability(self.last_us)
         FAILPOINT(b"turn.tell")
         if unlikely(core.kv.torn):
             core.results.refuse_reads(STOPPED)

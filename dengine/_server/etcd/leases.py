@@ -44,12 +44,12 @@ class Leases:
             raise no_lease()
         return {}
 
-    async def keep_alive(self, request: Any) -> dict[str, Any]:
-        """Renew a lease. A response without a TTL means that the lease no longer exists."""
-        if request.ID > 0 and not await leases.renew(self.engine, [request.ID]):
-            ttl = await granted(self.engine, request.ID)
-            return {"ID": request.ID, "TTL": ttl}
-        return {"ID": request.ID}
+    async def keep_alive(self, requests: list[Any]) -> list[dict[str, Any]]:
+        """Renew leases. A response without a TTL means that the lease no longer exists."""
+        ids = {request.ID for request in requests if request.ID > 0}
+        ids.difference_update(await leases.renew(self.engine, ids))
+        return [{"ID": each.ID, "TTL": await granted(self.engine, each.ID)} if each.ID in ids
+                else {"ID": each.ID} for each in requests]
 
     async def time_to_live(self, request: Any) -> dict[str, Any]:
         found = None

@@ -5,7 +5,6 @@ JSON, Protocol Buffers or HTTP.
 """
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from enum import Enum, auto
@@ -26,6 +25,7 @@ from dengine._server.etcd.kv import Keys, read_policy
 from dengine._server.etcd.leases import Leases
 from dengine._server.etcd.locks import Locks
 from dengine._server.etcd.permissions import authorize_message
+from dengine.errors import Error
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
@@ -50,7 +50,7 @@ class Method(NamedTuple):
     grpc_path: str
     json_path: str
     message: str
-    handler: Callable[[Any], Awaitable[Fields]] | None = None
+    handler: Callable[[Any], Awaitable[Any]] | None = None      # REPEATED: from a list to a list
     kind: Kind = Kind.UNARY
 
 
@@ -102,7 +102,7 @@ class Operations:
         ]
 
     async def call(self, method: Method, request: Any, caller: Caller) -> Fields:
-        """Return the response to a request of a UNARY, BLOCKING or REPEATED method."""
+        """Return the response to a request of a UNARY or BLOCKING method."""
         assert method.handler is not None
         if caller is not UNRESTRICTED and method is not self.login:
             await authorize_message(self.engine, caller, method.message, request)
@@ -111,14 +111,19 @@ class Operations:
     async def call_each(self, method: Method, requests: Sequence[Any],
                         caller: Caller) -> AsyncGenerator[Fields, None]:
         """Run requests of a REPEATED method together, and yield their responses in order."""
-        if len(requests) == 1:
-            yield await self.call(method, requests[0], caller)
-            return
-        for found in await asyncio.gather(*(self.call(method, each, caller) for each in requests),
-                                          return_exceptions=True):
-            if isinstance(found, BaseException):
-                raise found
-            yield found
+        assert method.handler is not None
+        allowed, denial = [], None
+        try:
+            for request in requests:
+                if caller is not UNRESTRICTED:
+                    await authorize_message(self.engine, caller, method.message, request)
+                allowed.append(request)
+        except Error as error:                  # the requests before it still get their responses
+            denial = error
+        for found in await method.handler(allowed):
+            yield self.with_header(found)
+        if denial is not None:
+            raise denial
 
     async def observe(self, request: Any, caller: Caller) -> AsyncGenerator[Fields, None]:
         """Check the caller's permission, and return the responses of the OBSERVE method."""
