@@ -28,7 +28,7 @@ def test_retry_through_any_node_gets_the_same_result(make, strategy, nodes):
         retry = keyed_put(c, node)
         assert (retry.status, retry.revision) == (OK, 1)
     assert c.states()[0]["revision"] == 2
-    assert converge(c).again == nodes
+    assert converge(c).again == 0, "a node that has the result appends no entry"
 
 
 def test_concurrent_retries_through_all_nodes(make):
