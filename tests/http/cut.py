@@ -75,6 +75,7 @@ def nginx(network: Network, root: Path, i: int) -> list[str]:
     for name, seconds in (("proxy_send_timeout", 0.6), ("proxy_read_timeout", 0.6),
                           ("proxy_next_upstream_timeout", 1.3)):
         text = re.sub(rf"\b{name} [\d.]+s;", f"{name} {int(seconds * 1000)}ms;", text)
+    text = re.sub(r" *server .* backup .*\n", "", text)
     text = re.sub(r"server 127.0.0.1:8081 ", f"server {network.address(i)}:{HTTP} ", text)
     text = re.sub(r"server 127.0.0.1:8082 ", f"server {network.address(REACHABLE)}:{HTTP} backup ",
                   text)
@@ -89,8 +90,8 @@ def nginx(network: Network, root: Path, i: int) -> list[str]:
 
 def haproxy(network: Network, root: Path, i: int) -> list[str]:
     """Return an HAProxy command line, configured to treat node i as the leader."""
-    text = (ROOT / "config" / "haproxy.cfg").read_text().replace("timeout server 6s",
-                                                                 "timeout server 600ms")
+    text = re.sub(r"timeout server \ds", "timeout server 600ms",
+                  (ROOT / "config" / "haproxy.cfg").read_text())
     text = text.replace("GET /primary", "GET /health").replace("8090", str(BALANCER + i))
     for port, node in ((8081, i), (8082, REACHABLE), (8083, REACHABLE)):
         text = text.replace(f"127.0.0.1:{port}", f"{network.address(node)}:{HTTP}")
@@ -172,6 +173,8 @@ def main(root: Path) -> None:
         for i in (1, 2, 3):
             stack.enter_context(running(node(network, root, i), root / f"log{i}"))
         for i in (GUARDED, UNGUARDED):
+            eventually(f"node {i} serves, so that Nginx does not skip it", lambda i=i: send(
+                network.address(i), HTTP, "PUT", "x", "x")[0] == 200, START_S)
             stack.enter_context(running(nginx(network, root, i), root / f"nginx{i}.log"))
             stack.enter_context(running(haproxy(network, root, i), root / f"haproxy{i}.log"))
         print(json.dumps(run_scenario(network)))

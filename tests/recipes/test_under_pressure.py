@@ -214,7 +214,7 @@ def test_node_without_a_quorum_reports_stale_watches_and_mirrors(tmp_path):
             leader, (follower, other) = others(engines)
             async with follower.watch("k") as watch, follower.mirror("k") as mirror:
                 await asyncio.gather(leader.close(), other.close())
-                with pytest.raises(errors.UnavailableError, match="lost contact with the leader"):
+                with pytest.raises(errors.UnavailableError, match="has no leader"):
                     await anext(watch)
                 await until("the mirror is stale", lambda: mirror.stale)
 
