@@ -20,7 +20,7 @@ cdef extern from "slabs.h" nogil:
 cdef extern from * nogil:
     """
     #ifdef __GLIBC__
-    #include <malloc.h>
+    int malloc_trim(size_t keep);           /* <malloc.h> clashes with the macros of live.h */
     #else
     #define malloc_trim(keep) ((void)0)     /* other allocators return memory by themselves */
     #endif
