@@ -31,6 +31,7 @@
 /* The portable backend does without these. */
 #define is_portable() 1
 #define MADV_HUGEPAGE MADV_NORMAL
+#define MADV_NOHUGEPAGE MADV_NORMAL
 #define SIOCOUTQ 0
 #define pthread_mutexattr_setrobust(attributes, robust) ENOTSUP
 #define sem_init(semaphore, shared, value) ((void)0)

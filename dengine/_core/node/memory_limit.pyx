@@ -11,7 +11,9 @@ from dengine._core.base.memory cimport HEADROOM, can_allocate, has_reserve
 from dengine._core.store.tree cimport bytes_reusable, bytes_unused, trim
 
 cdef extern from "<unistd.h>":
-    int getpagesize()
+    enum:
+        _SC_PAGESIZE
+    long sysconf(int name)
 
 cdef enum:
     CHECK_US = 10000            # interval between checks; replaying a log adds 10 MB in this time
@@ -150,7 +152,7 @@ cdef int64_t anonymous_bytes() noexcept:
     if not read_file(b"/proc/self/statm", text) or (
             sscanf(text, b"%*s %lld %lld", &resident, &shared) != 2):
         return -1
-    return (resident - shared) * getpagesize()
+    return (resident - shared) * sysconf(_SC_PAGESIZE)
 
 
 cdef bint read_file(const char *path, char *text) noexcept:

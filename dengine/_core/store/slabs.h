@@ -233,7 +233,7 @@ static uint64_t slab_reusable(void) {
 
 /* Return the memory of unused slabs to the kernel. One remaining block keeps an arena mapped. */
 static void slab_trim(void) {
-    size_t page = (size_t)getpagesize();
+    size_t page = (size_t)sysconf(_SC_PAGESIZE);
     slab_lock();
     for (slab_link *x = slab_arenas.next; x != &slab_arenas; x = x->next) {
         slab *first = slab_of(x, ARENA_BYTES);
