@@ -146,7 +146,7 @@ def plan(seed: int, **fixed: Any) -> Plan:
             p.faults.append(Fault(at, "promote", -1, r.randrange(1 << 20), 0))
     p.faults.sort(key=lambda f: f.at_ms)
     p.options["mmap"] = r.choice((0, 1, 1))
-    p.options["first_level"] = r.choice((1, 1, 3))
+    p.options["first_level"] = r.choice((1, 1, 4))
     p.old_level = r.choice((1, 2))
     p.session_percent, p.touches = r.choice(((0, False), (0, False), (0, True), (60, True)))
     return p

@@ -1,6 +1,6 @@
 # The snapshot file: one generation of the store plus the engine's replicated state.
 #
-# Layout of snapshot/<last included index, 16 hex digits>.snap, little-endian, formats 1 to 3:
+# Layout of snapshot/<last included index, 16 hex digits>.snap, little-endian, formats 1 to 4:
 #   header   page 0: SnapshotHeader, padded with zeros
 #   frames   each a SnapshotFrame followed by `stored` bytes. With the LZ4 flag they are an lz4
 #            block of `raw` bytes; incompressible frames are stored uncompressed. In this order:
@@ -42,7 +42,7 @@ cdef enum:
     SNAPSHOT_RETRY_US = 10000000    # delay after a failure; the disk may stay full for long
 
 cdef enum:
-    SNAPSHOT_FORMAT = 3         # the latest format
+    SNAPSHOT_FORMAT = 4         # the latest format
 
 cdef enum FrameKind:
     ENGINE = 1

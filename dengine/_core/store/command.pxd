@@ -63,8 +63,8 @@ cdef enum:
 cdef enum:
     # The highest cluster version that this release supports; Machine.level is the current one.
     # 1 is release 0.1. 2 (release 0.2) adds ops 6 to 15, and 3 adds commands above 1 MiB and
-    # client sessions.
-    LEVEL = 3
+    # client sessions. 4 (release 0.4) is described in docs/upgrading.md.
+    LEVEL = 4
 
 cdef enum Compare:
     IS_REVISION = 0             # the key's mod_revision equals `revision`; 0: it does not exist
