@@ -2,34 +2,29 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from functools import cache, partial, wraps
-from inspect import iscoroutinefunction
+from collections.abc import Iterable
+from functools import partial
 from time import time
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from dengine._model.arguments import MAX_KEYS, Duration, check_key_list
 from dengine._model.codecs import Codec, CodecName, codec_of
 from dengine._model.types import public
 from dengine._recipes.blocking import resolve, run_blocking
-from dengine._recipes.once import call, exclusively, is_async
+from dengine._recipes.once import is_async
 from dengine.cache._entries import (
     HEADER_BYTES,
     Entries,
     deadline_after,
-    digest,
     is_live,
     read_deadline,
 )
-from dengine.cache._memoize import key_function, result_type
-from dengine.errors import ArgumentError, NoMemoryError, NoSpaceError, TooLargeError
+from dengine.cache._memoize import AsyncMemoizeMethod, MemoizeMethod
+from dengine.errors import TooLargeError
 
 log = logging.getLogger("dengine.cache")
 MAX_BYTES = 64 << 20
-LOCK_TTL_S = 10  # how long other callers wait for a process that died while computing a result
 MISSING: Any = object()
-P = ParamSpec("P")
-R = TypeVar("R")
 
 
 class BaseCache:
@@ -42,11 +37,7 @@ class BaseCache:
                             f"AsyncClient; {type(self).__name__} got {type(store).__name__}")
         self._store, self._entries = store, Entries(store, prefix, max_bytes)
         self._codec_name = codec
-        self._codec = self._codec_for(Any)
-
-    def _codec_for(self, kind: Any) -> Codec:
-        name = self._codec_name
-        return name if isinstance(name, Codec) else codec_of(name, kind)
+        self._codec = codec if isinstance(codec, Codec) else codec_of(codec)
 
     def __reduce__(self) -> tuple[Any, ...]:
         return partial(type(self), max_bytes=self._entries.max_bytes, codec=self._codec_name), (
@@ -116,41 +107,6 @@ class BaseCache:
             if await self._entries.replace(name, old, self._codec.encode(key, total), deadline):
                 return total
 
-    def _prepare(self, function: Callable[..., Any], ttl: Duration | None,
-                 key: Callable[..., str] | None) -> tuple[Callable[..., str], Callable[[], Codec]]:
-        """Return the key function and the codec, which is made late to allow forward references."""
-        deadline_after(ttl)
-        if iscoroutinefunction(function) and not is_async(self._store):
-            raise ArgumentError("the function is async; memoize it with an AsyncCache")
-        is_typed = self._codec_name in ("json", "msgpack")
-        return key or key_function(function), cache(
-            lambda: self._codec_for(result_type(function) if is_typed else Any))
-
-    async def _compute(self, key: str, function: Callable[[], Any], codec: Codec,
-                       ttl: Duration | None) -> Any:
-        has_started = False
-
-        async def run() -> Any:
-            nonlocal has_started
-            has_started = True
-            value = value_of(key, await self._entries.read(self._entries.key(key)), codec, MISSING)
-            if value is not MISSING:
-                return value
-            payload = codec.encode(key, await call(self._store, function))
-            try:
-                await self._set(key, payload, ttl)
-            except (TooLargeError, NoSpaceError, NoMemoryError) as error:
-                log.warning("the result for %.200r is not cached: %s", key, error)
-            return codec.decode(key, payload)  # so that a miss returns the same types as a hit
-
-        try:
-            return await exclusively(self._store, f"{self._entries.prefix}l/{digest(key)}", run,
-                                     LOCK_TTL_S)
-        except (NoSpaceError, NoMemoryError):
-            if has_started:
-                raise
-        return await run()  # there is no space for the lock
-
 
 def value_of(key: str, entry: bytes | None, codec: Codec, default: Any) -> Any:
     """Return the value of an entry, or `default` if it is missing, expired or unreadable."""
@@ -163,7 +119,7 @@ def value_of(key: str, entry: bytes | None, codec: Codec, default: Any) -> Any:
 
 
 @public
-class Cache(BaseCache):
+class Cache(BaseCache, MemoizeMethod):
     """A cache of Python values under `prefix` in a Store or Client, shared by all its processes.
 
     Its entries take at most `max_bytes`, so give every process the same number. A full cache evicts
@@ -211,39 +167,12 @@ class Cache(BaseCache):
         """Delete all entries of this cache, and no other keys."""
         run_blocking(self._entries.clear())
 
-    def memoize(self, *, ttl: Duration | None = None,
-                key: Callable[..., str] | None = None) -> Callable[[Callable[P, R]],
-                                                                   Callable[P, R]]:
-        """Return a decorator that caches results. Concurrent callers wait for one computation.
-
-        Results are decoded to the function's annotated result type. Exceptions are not cached. The
-        key consists of the function's name and arguments, unless you pass a function `key` that
-        maps the arguments to a str. Methods need that, as do closures that differ only in captured
-        objects other than functions, numbers and strings. It also lets you `delete` a result.
-        """
-        def decorate(function: Callable[P, R]) -> Callable[P, R]:
-            key_of, codec = self._prepare(function, ttl, key)
-            get, stored_key = self._store.get, self._entries.key
-
-            @wraps(function)
-            def memoized(*args: P.args, **named: P.kwargs) -> R:
-                name = key_of(*args, **named)
-                value: R = value_of(name, get(stored_key(name)), codec(), MISSING)
-                if value is MISSING:
-                    value = run_blocking(self._compute(name, partial(function, *args, **named),
-                                                       codec(), ttl))
-                return value
-
-            return memoized
-
-        return decorate
-
     def __contains__(self, key: str) -> bool:
         return is_live(self._store.get(self._entries.key(key)))
 
 
 @public
-class AsyncCache(BaseCache):
+class AsyncCache(BaseCache, AsyncMemoizeMethod):
     """A cache in an Engine or AsyncClient. It has the arguments and methods of `Cache`, awaited."""
 
     async def get(self, key: str, default: Any = None) -> Any:
@@ -278,23 +207,3 @@ class AsyncCache(BaseCache):
     async def clear(self) -> None:
         """Delete all entries of this cache, and no other keys."""
         await self._entries.clear()
-
-    def memoize(self, *, ttl: Duration | None = None, key: Callable[..., str] | None = None,
-                ) -> Callable[[Callable[P, Awaitable[R]]], Callable[P, Coroutine[Any, Any, R]]]:
-        """Return a decorator that caches the results of an async function. See `Cache.memoize`."""
-        def decorate(function: Callable[P, Awaitable[R]]) -> Callable[P, Coroutine[Any, Any, R]]:
-            key_of, codec = self._prepare(function, ttl, key)
-
-            @wraps(function)
-            async def memoized(*args: P.args, **named: P.kwargs) -> R:
-                name = key_of(*args, **named)
-                entry = await self._store.get(self._entries.key(name))
-                value: R = value_of(name, entry, codec(), MISSING)
-                if value is MISSING:
-                    value = await self._compute(name, partial(function, *args, **named), codec(),
-                                                ttl)
-                return value
-
-            return memoized
-
-        return decorate
