@@ -1,10 +1,8 @@
 """Cache and AsyncCache: a bounded cache of Python values in any store or client."""
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterable
 from functools import partial
-from time import time
 from typing import Any
 
 from dengine._model.arguments import MAX_KEYS, Duration, check_key_list
@@ -12,17 +10,11 @@ from dengine._model.codecs import Codec, CodecName, codec_of
 from dengine._model.types import public
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.once import is_async
-from dengine.cache._entries import (
-    HEADER_BYTES,
-    Entries,
-    deadline_after,
-    is_live,
-    read_deadline,
-)
+from dengine.cache._entries import LONG_KEY, Entries, deadline_after
+from dengine.cache._layout import HEADER_BYTES, is_live, read_header
 from dengine.cache._memoize import AsyncMemoizeMethod, MemoizeMethod
 from dengine.errors import TooLargeError
 
-log = logging.getLogger("dengine.cache")
 MAX_BYTES = 64 << 20
 MISSING: Any = object()
 
@@ -52,8 +44,10 @@ class BaseCache:
             part = names[start:start + MAX_KEYS]
             entries = await self._read_many([self._entries.key(key) for key in part])
             for key, entry in zip(part, entries, strict=True):
-                if (value := value_of(key, entry, self._codec, MISSING)) is not MISSING:
+                value = self._entries.value_of(key, entry, self._codec, MISSING)
+                if value is not MISSING:
                     found[key] = value
+        await self._entries.record_if_due()
         return found
 
     async def _read_many(self, names: list[str]) -> list[bytes | None]:
@@ -66,10 +60,7 @@ class BaseCache:
         return await self._read_many(names[:half]) + await self._read_many(names[half:])
 
     async def _set(self, key: str, payload: bytes, ttl: Duration | None) -> None:
-        name, deadline = self._entries.key(key), deadline_after(ttl)
-        while not await self._entries.replace(name, await self._entries.read(name), payload,
-                                              deadline):
-            pass
+        await self._entries.set(self._entries.key(key), payload, deadline_after(ttl))
 
     async def _delete(self, key: str) -> bool:
         name = self._entries.key(key)
@@ -96,26 +87,17 @@ class BaseCache:
         name = self._entries.key(key)
         while True:
             old = await self._entries.read(name)
-            value = value_of(key, old, self._codec, MISSING)
+            value = self._entries.value_of(key, old, self._codec, MISSING)
             if old is not None and value is not MISSING:
-                deadline = read_deadline(old)[0]
+                deadline = read_header(old)[0]
             elif default is None:
                 raise KeyError(key)
             else:
                 value, deadline = default, deadline_after(ttl)
             total: int = value + n
             if await self._entries.replace(name, old, self._codec.encode(key, total), deadline):
+                await self._entries.record_if_due()
                 return total
-
-
-def value_of(key: str, entry: bytes | None, codec: Codec, default: Any) -> Any:
-    """Return the value of an entry, or `default` if it is missing, expired or unreadable."""
-    try:
-        if entry is not None and read_deadline(entry)[0] > time():
-            return codec.loads(entry[HEADER_BYTES:])
-    except Exception as error:  # usually the value's class has changed
-        log.warning("ignoring the cached value of %.200r: %s", key, error)
-    return default
 
 
 @public
@@ -123,8 +105,8 @@ class Cache(BaseCache, MemoizeMethod):
     """A cache of Python values under `prefix` in a Store or Client, shared by all its processes.
 
     Its entries take at most `max_bytes`, so give every process the same number. A full cache evicts
-    the entries that expire soonest, and then the oldest of those without a TTL. An entry is never
-    returned after its deadline, which is measured by the wall clock.
+    expired entries, and then approximately the least recently used. An entry is never returned
+    after its deadline, which is measured by the wall clock.
 
     `codec` is "msgpack", "json" or "pickle". Writing raises ArgumentError for a value that cannot
     be encoded, and TooLargeError for one that exceeds `max_bytes` or the store's limit. An entry
@@ -133,7 +115,9 @@ class Cache(BaseCache, MemoizeMethod):
 
     def get(self, key: str, default: Any = None) -> Any:
         """Return the key's value, or `default` if it is missing or has expired."""
-        return value_of(key, self._store.get(self._entries.key(key)), self._codec, default)
+        entries = self._entries
+        name = entries.short + key if type(key) is str and len(key) < LONG_KEY else entries.key(key)
+        return entries.value_of(key, self._store.get(name), self._codec, default)
 
     def get_many(self, keys: Iterable[str]) -> dict[str, Any]:
         """Return the values of those keys that are present."""
@@ -165,7 +149,7 @@ class Cache(BaseCache, MemoizeMethod):
 
     def clear(self) -> None:
         """Delete all entries of this cache, and no other keys."""
-        run_blocking(self._entries.clear())
+        run_blocking(self._entries.index.clear())
 
     def __contains__(self, key: str) -> bool:
         return is_live(self._store.get(self._entries.key(key)))
@@ -177,7 +161,10 @@ class AsyncCache(BaseCache, AsyncMemoizeMethod):
 
     async def get(self, key: str, default: Any = None) -> Any:
         """Return the key's value, or `default` if it is missing or has expired."""
-        return value_of(key, await self._store.get(self._entries.key(key)), self._codec, default)
+        entries = self._entries
+        value = entries.value_of(key, await self._store.get(entries.key(key)), self._codec, default)
+        await entries.record_if_due()
+        return value
 
     async def get_many(self, keys: Iterable[str]) -> dict[str, Any]:
         """Return the values of those keys that are present."""
@@ -206,4 +193,4 @@ class AsyncCache(BaseCache, AsyncMemoizeMethod):
 
     async def clear(self) -> None:
         """Delete all entries of this cache, and no other keys."""
-        await self._entries.clear()
+        await self._entries.index.clear()

@@ -1,41 +1,77 @@
-"""The entries of a cache in a store, and their eviction.
+"""Reads and writes the entries of a cache, and does the work that this defers.
 
-    PREFIX k/KEY       header and payload. A long key is hashed, and stored under h/
-    PREFIX i/HEADER    the index: the entry's size and the key above
-    PREFIX used        the sum of the sizes in the index, plus ZERO
+A read only notes the entry's ID, and a write leaves the record of the entry that it overwrites.
+Later calls pass both to the index in batches. Losing them costs some precision or, until a cleanup
+finds the records, some room. The same goes for the results that a deduplicated retry lacks.
 
-A header is the wall-clock deadline and a random ID, so the index is in order of eviction. The index
-and the sum change together, and a write requires that the sum leaves room for it. So the bound
-holds for any number of processes, wherever one of them dies. The store's TTL frees an expired
-entry; its record in the index stays until eviction, which takes it first. A record also stays if
-its entry is deleted on a full disk, where the sum cannot be written.
-
-The coroutines suspend only on an async store; see _recipes/blocking.py. They rely on no results of
-a transaction, which a deduplicated retry lacks.
+The coroutines suspend only on an async store; see _recipes/blocking.py.
 """
 from __future__ import annotations
 
+import logging
 import os
-import struct
-from hashlib import blake2b
-from time import time
+from contextlib import suppress
+from time import monotonic, time
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from dengine._model.arguments import Duration, seconds
-from dengine._recipes.blocking import resolve
+from dengine._model.codecs import Codec
+from dengine._recipes.blocking import run_blocking
 from dengine._recipes.once import is_async
-from dengine.errors import ArgumentError, NoMemoryError, NoSpaceError, TooLargeError
+from dengine.cache._digest import blake2b
+from dengine.cache._index import SAMPLE, SPARE_SHARE, Index
+from dengine.cache._layout import (
+    HEADER,
+    HEADER_BYTES,
+    ID_BYTES,
+    USE,
+    Operation,
+    Record,
+    has_header,
+    read_header,
+    size_of,
+)
+from dengine.errors import ArgumentError, Error, TooLargeError
 
-HEADER = struct.Struct(">d8sc")  # deadline, ID, and a colon, which `has_header` needs
-HEADER_BYTES = HEADER.size
-read_deadline = struct.Struct(">d").unpack_from
+log = logging.getLogger("dengine.cache")
 NEVER = 1e11  # the deadline of an entry without a TTL is this plus the time of writing
 MAX_TTL_S = 100 * 365 * 86400
-ZERO = 5 * 10**18  # keeps the number of digits constant, as the store compares values as text
-OVERHEAD_BYTES = 256  # the store's memory for an entry, beyond its key and value
 LONG_KEY = 500  # characters, of up to four bytes each
-EVICTED_AT_ONCE = 128
-Operation = dict[str, Any]
+BATCH_BYTES = 512 << 10  # of `set_many`; a server accepts that by default
+MAX_OVERWRITTEN, MAX_OVERWRITTEN_BYTES = 32, 64 << 10
+RECORD_S, RECORD_AFTER_ERROR_S = 0.5, 30  # between the reads that record the others
+CLEANUP_S = 10
+CLEANUP_PREFIXES = 16  # that one cleanup visits
+MAX_RECORDED = 1 << 15
+MAX_PREFIXES = 1024  # with deferred work, for each store
+
+
+class Deferred:
+    """One process's deferred work. Threads share it without a lock, so copy before iterating."""
+
+    def __init__(self) -> None:
+        self.reads: dict[int, float] = {}  # ID: deadline
+        self.recorded: dict[int, float] = {}  # ID: a time of use that the store has
+        self.recorded_at = self.record_at = 0.0  # on the wall clock, which a read needs anyway
+        self.retry_at = self.cleanup_at = 0.0  # monotonic
+        self.overwritten: list[Record] = []
+        self.overwritten_bytes = 0
+        self.next_sibling = b""
+
+
+# By store and prefix, as a program may make a Cache for each request.
+_deferred: WeakKeyDictionary[Any, dict[str, Deferred]] = WeakKeyDictionary()
+
+
+def deferred_for(store: Any, prefix: str) -> Deferred:
+    try:
+        prefixes = _deferred.setdefault(store, {})
+    except TypeError:  # a wrapper that cannot be hashed or weakly referenced
+        return Deferred()
+    if len(prefixes) > MAX_PREFIXES:
+        prefixes.clear()
+    return prefixes.setdefault(prefix, Deferred())
 
 
 def deadline_after(ttl: Duration | None) -> float:
@@ -46,12 +82,8 @@ def deadline_after(ttl: Duration | None) -> float:
     return time() + (NEVER if ttl is None or ttl > MAX_TTL_S else max(ttl, -1))
 
 
-def is_live(entry: bytes | None) -> bool:
-    return entry is not None and len(entry) >= HEADER_BYTES and read_deadline(entry)[0] > time()
-
-
 def digest(text: str) -> str:
-    return blake2b(text.encode(), digest_size=20).hexdigest()
+    return blake2b(text.encode(), 20).hex()
 
 
 class Entries:
@@ -63,121 +95,194 @@ class Entries:
         if not isinstance(max_bytes, int) or not 0 < max_bytes < 1 << 60:
             raise ArgumentError(f"max_bytes must be a positive integer, not {max_bytes!r}")
         self.store, self.prefix, self.max_bytes = store, prefix, max_bytes
-        self.is_async = is_async(store)
-        self.short, self.index, self.used = f"{prefix}k/", f"{prefix}i/".encode(), f"{prefix}used"
+        self.is_async, self.short = is_async(store), f"{prefix}k/"
+        self.index, self.deferred = Index(store, prefix), deferred_for(store, prefix)
+        self.max_overwritten_bytes = min(MAX_OVERWRITTEN_BYTES, max_bytes // SPARE_SHARE)
+        self.parent = b""  # if set, every PARENT NAME/ is a cache, which this one cleans up too
 
     def key(self, key: str) -> str:
         if not isinstance(key, str):
             raise TypeError(f"the key must be a str, not {type(key).__name__}")
         return self.short + key if len(key) < LONG_KEY else f"{self.prefix}h/{digest(key)}"
 
+    # ------------------------------------------------------------------------------------- reads
     async def read(self, key: str) -> bytes | None:
         entry: bytes | None = await self.store.get(key) if self.is_async else self.store.get(key)
         return entry
 
-    async def commit(self, compare: list[Operation], then: list[Operation],
-                     if_full: list[Operation] | None = None) -> bool:
-        """Return whether the comparisons held. In a full store, commit the deletes `if_full`."""
-        try:
-            outcome = self.store.txn(compare, then)
-            succeeded: bool = (await outcome if self.is_async else outcome).succeeded
-        except (NoSpaceError, NoMemoryError):
-            if not if_full:
-                raise
-            return await self.commit(compare, if_full)
-        return succeeded
+    def value_of(self, key: str, entry: bytes | None, codec: Codec, default: Any) -> Any:
+        """Return the value of an entry, or `default` if it is missing, expired or unreadable.
 
-    async def replace(self, key: str, old: bytes | None, payload: bytes, deadline: float) -> bool:
+        This counts as a use. On an async store, await `record_if_due` afterwards.
+        """
+        if entry is None:
+            return default
+        try:
+            deadline, id = read_header(entry)
+            if deadline <= (now := time()):
+                return default
+            value = codec.loads(entry[HEADER_BYTES:])
+        except Exception as error:  # usually the value's class has changed
+            log.warning("ignoring the cached value of %.200r: %s", key, error)
+            return default
+        deferred = self.deferred
+        deferred.reads[id] = deadline
+        if not (deferred.recorded_at <= now < deferred.record_at or self.is_async):
+            run_blocking(self.record_reads())
+        return value
+
+    async def record_if_due(self) -> None:
+        deferred = self.deferred
+        if deferred.reads and not deferred.recorded_at <= time() < deferred.record_at:
+            await self.record_reads()
+
+    async def record_reads(self) -> None:
+        """Record the reads of entries that are in the older half of a cache that is half full."""
+        deferred, index, now = self.deferred, self.index, time()
+        deferred.recorded_at, deferred.record_at = now, now + RECORD_S
+        reads, deferred.reads = deferred.reads, {}
+        try:
+            if not reads or monotonic() < deferred.retry_at or (
+                    await index.size() or 0) < self.max_bytes // 2:
+                return
+            median, recorded, then = await index.median_use(), deferred.recorded, []
+            if len(recorded) > MAX_RECORDED:
+                recorded.clear()
+            ids = [id for id in list(reads) if recorded.get(id, 0) <= median][:SAMPLE]
+            headers = [HEADER.pack(reads[id], id.to_bytes(ID_BYTES), b":") for id in ids]
+            for id, header, use in zip(ids, headers, await index.last_uses(headers), strict=True):
+                recorded[id] = use if use > median else now
+                if use <= median:
+                    then.append(index.set_use(header, now))
+            if then:
+                await index.commit([], then)
+        except Error:  # a read needs no quorum for writes, no free space and no right to write
+            deferred.retry_at = monotonic() + RECORD_AFTER_ERROR_S
+
+    # ------------------------------------------------------------------------------------ writes
+    async def set(self, key: str, payload: bytes, deadline: float) -> None:
+        """Write an entry, or delete it if the deadline has passed."""
+        if deadline > time() and await self.overwrite({key: payload}, deadline):
+            return
+        while not await self.replace(key, await self.read(key), payload, deadline, is_full=True):
+            pass
+
+    async def set_many(self, payloads: dict[str, bytes], deadline: float) -> list[str]:
+        """Write entries in batches, and return the keys of those that are too large."""
+        keys = list(payloads)
+        size = sum(size_of(key, HEADER_BYTES + len(payloads[key])) for key in keys)
+        with suppress(TooLargeError):
+            if len(keys) <= 1 or deadline <= time():
+                for key in keys:
+                    await self.set(key, payloads[key], deadline)
+                return []
+            if size <= min(BATCH_BYTES, self.max_bytes // 8):  # as old and new entries must fit
+                while not await self.overwrite(payloads, deadline):
+                    await self.make_room(size)
+                return []
+        if not (half := len(keys) // 2):
+            return keys
+        return (await self.set_many({key: payloads[key] for key in keys[:half]}, deadline)
+                + await self.set_many({key: payloads[key] for key in keys[half:]}, deadline))
+
+    async def overwrite(self, payloads: dict[str, bytes], deadline: float) -> bool:
+        """Write entries without reading them first. Return False if there is no room."""
+        index, deferred, size = self.index, self.deferred, 0
+        then: list[Operation] = [{"get": {"key": key}} for key in payloads]
+        for key, payload in payloads.items():
+            size += self.add_puts(then, key, payload, deadline)
+        then.append({"add": {"key": index.used, "n": size}})
+        outcome = self.store.txn(index.is_at_most(self.max_bytes - size), then)
+        succeeded, _, results = await outcome if self.is_async else outcome
+        if not succeeded:
+            return False
+        for key, old in zip(payloads, results or (), strict=False):
+            if old is not None:
+                deferred.overwritten_bytes += (size := size_of(key, len(old)))
+                deferred.overwritten.append((index.records + old[:HEADER_BYTES],
+                                             f"{size} {key}".encode()))
+        await self.after_write()
+        return True
+
+    async def replace(self, key: str, old: bytes | None, payload: bytes, deadline: float,
+                      is_full: bool = False) -> bool:
         """Replace the entry `old`, or delete it if the deadline has passed.
 
-        Return False if the key has changed or room had to be made. The caller then reads it again.
+        Return False if the key has changed or there was no room. The caller then reads it again.
         """
-        compare, growth = has_header(key, old), 0
+        index, compare, growth = self.index, has_header(key, old), 0
         then: list[Operation] = []
+        deletes: list[Operation] = []
         if old is not None:
             growth = -size_of(key, len(old))
-            then.append({"delete": {"key": self.index + old[:HEADER_BYTES]}})
-        if (left := deadline - time()) <= 0:
-            then.append({"delete": {"key": key}})
-        elif (size := size_of(key, HEADER_BYTES + len(payload))) > self.max_bytes:
-            raise TooLargeError(f"the entry takes {size} bytes, but the cache has max_bytes="
-                                f"{self.max_bytes}; nothing was changed")
+            then += index.removal(index.records + old[:HEADER_BYTES])
+        if deadline <= time():
+            then += (deletes := [{"delete": {"key": key}}])
         else:
-            growth += size
-            header = HEADER.pack(deadline, os.urandom(8), b":")
-            then += [{"put": {"key": key, "value": header + payload,
-                              "ttl": None if deadline > NEVER else left + 0.001}},
-                     {"put": {"key": self.index + header, "value": f"{size} {key}"}}]
+            growth += self.add_puts(then, key, payload, deadline)
         if growth:
-            then.append({"add": {"key": self.used, "n": growth}})
+            then.append({"add": {"key": index.used, "n": growth}})
         if growth > 0:
-            room = b"%d" % (ZERO + self.max_bytes - growth + 1)
-            compare += [{"key": self.used, "value": {">": b"5"}},  # at least ZERO
-                        {"key": self.used, "value": {"<": room}}]
-        if await self.commit(compare, then, [{"delete": {"key": key}}] if left <= 0 else None):
+            compare += index.is_at_most(self.max_bytes - growth)
+            if is_full:
+                await self.make_room(growth)
+        if await index.commit(compare, then, deletes):
+            await self.after_write()
             return True
-        if growth > 0:
+        if growth > 0 and not is_full:
             await self.make_room(growth)
         return False
 
+    def add_puts(self, then: list[Operation], key: str, payload: bytes, deadline: float) -> int:
+        """Append the operations that write an entry, and return its size."""
+        if (size := size_of(key, HEADER_BYTES + len(payload))) > self.max_bytes:
+            raise TooLargeError(f"the entry takes {size} bytes, but the cache has max_bytes="
+                                f"{self.max_bytes}; nothing was changed")
+        id, now = os.urandom(ID_BYTES), time()
+        header = HEADER.pack(deadline, id, b":")
+        ttl = None if deadline > NEVER else max(deadline - now, 0) + 0.001
+        then += ({"put": {"key": key, "value": header + payload, "ttl": ttl}},
+                 {"put": {"key": self.index.records + header, "value": f"{size} {key}"}},
+                 {"put": {"key": self.index.uses + id, "value": USE.pack(now, deadline)}})
+        return size
+
     async def make_room(self, size: int) -> None:
-        """Evict some entries unless `size` more bytes fit.
+        await self.release_overwritten()
+        if (used := await self.index.size()) is None or used + size > self.max_bytes:
+            await self.record_reads()
+            await self.index.shrink(self.max_bytes - size)
 
-        Expired entries go first. Otherwise up to 1% of the cache is freed, to serve many writes.
-        """
-        used = await self.read(self.used) or b""
-        is_valid = len(used) == len(str(ZERO)) and used.isdigit() and int(used) >= ZERO
-        excess = int(used) - ZERO + size - self.max_bytes if is_valid else self.max_bytes
-        if excess <= 0:
-            return
-        records = (await resolve(self.store.scan(self.index, limit=EVICTED_AT_ONCE))).items
-        if not records:  # a new cache, or its keys were changed from outside
-            await self.commit([{"prefix": self.index, "exists": False}],
-                              [{"put": {"key": self.used, "value": b"%d" % ZERO}}])
-            return
-        victims = [record for record in records if not is_live(record[0][len(self.index):])]
-        if not victims:
-            excess += self.max_bytes // 100
-            for record in records:
-                victims.append(record)
-                if (excess := excess - int(record[1].partition(b" ")[0])) <= 0:
-                    break
-        await self.evict(victims)
+    # ----------------------------------------------------------------------------------- cleanup
+    async def after_write(self) -> None:
+        deferred = self.deferred
+        is_due = monotonic() >= deferred.cleanup_at
+        if (is_due or len(deferred.overwritten) >= MAX_OVERWRITTEN
+                or deferred.overwritten_bytes > self.max_overwritten_bytes):
+            if is_due:
+                deferred.cleanup_at = monotonic() + CLEANUP_S
+            with suppress(Error):  # the write itself has succeeded
+                await self.release_overwritten()
+                if is_due and (await self.index.remove_expired()
+                               or await self.index.remove_orphans() or await self.clean_siblings()):
+                    deferred.cleanup_at = 0  # the next write continues
 
-    async def clear(self) -> None:
-        """Evict all entries. Those that are written meanwhile may stay."""
-        last = (await resolve(self.store.scan(self.index, limit=1, reverse=True))).items
-        start = self.index if last else None
-        while start is not None:
-            page = await resolve(self.store.scan(self.index, start, end=last[0][0] + b"\0",
-                                                 limit=EVICTED_AT_ONCE))
-            await self.evict(page.items)
-            start = page.next
+    async def release_overwritten(self) -> None:
+        deferred = self.deferred
+        records, deferred.overwritten, deferred.overwritten_bytes = deferred.overwritten, [], 0
+        await self.index.release(records.copy())
 
-    async def evict(self, records: list[tuple[bytes, bytes]]) -> None:
-        """Remove records of the index and their entries, unless another process was faster."""
-        then: list[Operation] = []
-        deletes: list[Operation] = []
-        for name, record in records:
-            size, _, key = record.partition(b" ")
-            deletes.append({"delete": {"key": key}})
-            then += [
-                {"txn": {"compare": [{"key": name, "exists": True}], "then": [
-                    {"delete": {"key": name}}, {"add": {"key": self.used, "n": -int(size)}}]}},
-                {"txn": {"compare": has_header(key, name[len(self.index):]), "then": deletes[-1:]}}]
-        await self.commit([], then, deletes)
-
-
-def size_of(key: str, entry_bytes: int) -> int:
-    """Return what an entry counts towards the bound. The index and the TTL repeat its key."""
-    return 3 * len(key.encode()) + entry_bytes + OVERHEAD_BYTES
-
-
-def has_header(key: str | bytes, entry: bytes | None) -> list[Operation]:
-    """Return the comparisons that hold if the key still has this entry, without sending it."""
-    if entry is None:
-        return [{"key": key, "exists": False}]
-    if entry[HEADER_BYTES - 1:HEADER_BYTES] != b":":  # not written by a cache
-        return [{"key": key, "value": entry}]
-    stem = entry[:HEADER_BYTES - 1]
-    return [{"key": key, "value": {">": stem}}, {"key": key, "value": {"<": stem + b";"}}]
+    async def clean_siblings(self) -> bool:
+        """Clean up caches that may have no writer left, and return whether there is more to do."""
+        deferred = self.deferred
+        for _ in range(CLEANUP_PREFIXES if self.parent else 0):
+            if not (first := await self.index.scan(self.parent, deferred.next_sibling, limit=1)):
+                deferred.next_sibling = b""
+                break
+            name = self.parent + first[0][0][len(self.parent):].partition(b"/")[0]
+            sibling = Index(self.store, name.decode(errors="replace") + "/")
+            if sibling.used != self.index.used and await sibling.size() is not None:
+                if await sibling.remove_expired():
+                    return True
+                await sibling.remove_if_empty()
+            deferred.next_sibling = name + b"0"  # follows "/"
+        return False

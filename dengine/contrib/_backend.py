@@ -1,15 +1,76 @@
-"""What the backends have in common."""
+"""What the backends have in common, above all one connection for each URL and process."""
 from __future__ import annotations
 
+import logging
+import os
 import struct
+from collections.abc import Callable
 from functools import cache
+from pathlib import Path
+from time import monotonic
 from typing import Any
 from urllib.parse import quote
+from weakref import WeakSet
 
 from dengine._connect import Url, connect, parse
+from dengine.errors import ClosedError, StorageError
 
-# Returns this process's store or client for a URL, which stays open until the process exits.
-store_at: Any = cache(connect)
+log = logging.getLogger("dengine.contrib")
+CHECK_S = 1.0  # between checks of whether a directory is still there
+
+
+class Connection:
+    """A store or client. It stays open until its last user closes it, or the process exits.
+
+    Users that are merely dropped leave it open, as Django may make a backend for each request.
+    """
+
+    def __init__(self, url: Url) -> None:
+        self.url = url
+        self.users: WeakSet[Backend] = WeakSet()
+        self.current: Any = None  # None while closed
+        self._directory: Url | None = None  # as an absolute URL
+        self._check_at = 0.0
+
+    def store(self) -> Any:
+        if self.current is not None and monotonic() >= self._check_at:
+            self.reopen_if_removed()
+        if (store := self.current) is None:
+            self._directory = absolute(self.url)
+            store = self._open(None)
+        return store
+
+    def reopen_if_removed(self) -> None:
+        self._check_at = monotonic() + CHECK_S
+        if self._directory is not None and (store := self.current) is not None:
+            try:
+                store.get(b"\0")  # usually from this process's read cache
+            except (StorageError, ClosedError) as error:
+                log.warning("opening the store again: %s", error)
+                self._open(store)
+                store.close()
+
+    def _open(self, old: Any) -> Any:
+        store = connect(self._directory or self.url)
+        if (other := self.current) is not old and other is not None:  # another thread was faster
+            store.close()
+            return other
+        self.current = store
+        return store
+
+    def leave(self, user: Backend) -> None:
+        self.users.discard(user)
+        if not self.users and (store := self.current) is not None:
+            self.current = None
+            store.close()
+
+
+connection_to: Callable[[Url], Connection] = cache(Connection)
+
+
+def store_at(url: Url) -> Any:
+    """Return the store or client that this process's backends use for a URL."""
+    return connection_to(url).store()
 
 
 class Backend:
@@ -21,7 +82,32 @@ class Backend:
 
     @property
     def store(self) -> Any:
-        return store_at(self.url)
+        """The store or client. Do not keep it, as it changes if its directory is removed."""
+        connection = connection_to(self.url)
+        connection.users.add(self)
+        return connection.store()
+
+    def disconnect(self) -> None:
+        """Close the store, unless other backends of this process use it. A call opens it again."""
+        connection_to(self.url).leave(self)
+
+    def close(self) -> None:
+        """The same as `disconnect`."""
+        self.disconnect()
+
+
+def absolute(url: Url) -> Url | None:
+    """Return the URL of a directory in a form that survives `chdir`, or None for a cluster."""
+    directory, _, options = parse(url)
+    if not directory:
+        return None
+    path = os.path.abspath(directory)
+    return f"file:{quote(path)}?{str(url).partition('?')[2]}" if options else Path(path)
+
+
+@cache
+def warn_once(message: str) -> None:
+    log.warning("%s", message)
 
 
 def segment(name: str) -> str:

@@ -7,7 +7,7 @@ import pytest
 
 import dengine
 from dengine import errors
-from dengine.cache._entries import ZERO
+from dengine.cache._layout import ZERO
 from tests.support.cluster import eventually
 from tests.support.volumes import needs_mounts, run_on_volume
 

@@ -1,0 +1,11 @@
+"""The hash in stored keys, which is the same on a machine that allows only FIPS 140 algorithms."""
+import hashlib
+
+
+def blake2b(data: bytes, size: int) -> bytes:
+    try:
+        return hashlib.blake2b(data, digest_size=size, usedforsecurity=False).digest()
+    except (AttributeError, TypeError, ValueError):  # it is missing, replaced or disabled
+        from dengine._core.base.digest import hashed  # lazy, as a client may lack the core
+
+        return hashed(data, size)
