@@ -1,14 +1,13 @@
-"""A cachelib cache, for Flask-Caching and Flask-Session.
+"""A cachelib cache, for Flask-Session and others. For Flask-Caching, see flask_caching.py.
 
-    app.config["CACHE_TYPE"] = "dengine.contrib.cachelib.DengineCache"
-    app.config["CACHE_OPTIONS"] = {"url": "./data"}
     app.config["SESSION_CACHELIB"] = DengineCache("./data", key_prefix="sessions")
 """
 from __future__ import annotations
 
 import logging
+import sys
 from datetime import timedelta
-from functools import cached_property
+from functools import partial
 from typing import Any
 
 from cachelib import BaseCache
@@ -16,77 +15,96 @@ from cachelib.serializers import BaseSerializer
 
 from dengine._connect import Url
 from dengine._model.codecs import Codec
-from dengine.cache import MAX_BYTES, Cache
-from dengine.contrib._backend import Backend, segment
-from dengine.errors import ArgumentError, TooLargeError
+from dengine.cache import MAX_BYTES
+from dengine.contrib._backend import warn_once
+from dengine.contrib._cache import CacheBackend, FrameworkCache
+from dengine.errors import ArgumentError
 
 log = logging.getLogger("dengine.cache")
+FLASK_CLASS = "dengine.contrib.flask_caching.DengineCache"
 Timeout = int | timedelta | None
 
 
-class DengineCache(Backend, BaseCache):
+class DengineCache(CacheBackend, BaseCache):
     """Pickles values unless you replace `serializer`. Each `key_prefix` is a separate cache."""
 
     serializer = BaseSerializer()
 
     def __init__(self, url: Url, default_timeout: int | timedelta = 300,
-                 ignore_delete_many_errors: bool = True, *, key_prefix: str = "",
+                 ignore_delete_many_errors: bool = True, *excess: object, key_prefix: str = "",
                  max_bytes: int = MAX_BYTES) -> None:
+        if excess:  # Flask-Caching passes four to a class that it does not know
+            raise TypeError("too many positional arguments; a class for CACHE_TYPE must derive "
+                            f"from {FLASK_CLASS}")
+        # Flask-Caching withholds its settings from any class with "cachelib" in its path.
+        caller = sys._getframe(1)
+        if caller.f_globals.get("__name__") == "flask_caching" and flask_key_prefix(
+                caller.f_locals.get("config", {})):
+            warn_once(f"CACHE_KEY_PREFIX has no effect unless CACHE_TYPE is {FLASK_CLASS}")
         BaseCache.__init__(self, default_timeout, ignore_delete_many_errors)
-        Backend.__init__(self, url)
+        CacheBackend.__init__(self, url)
         self.key_prefix, self._max_bytes = key_prefix, max_bytes
 
-    @cached_property
-    def _cache(self) -> Cache:
-        return Cache(self.store, f"cachelib/{segment(self.key_prefix)}", max_bytes=self._max_bytes,
-                     codec=Codec(self._dumps, lambda data: self.serializer.loads(data)))
-
-    def __getstate__(self) -> dict[str, Any]:
-        """Leave out the connection. A copy connects on first use."""
-        return {name: value for name, value in vars(self).items() if name != "_cache"}
+    def _new_cache(self) -> FrameworkCache:
+        return FrameworkCache(self.store, "cachelib/", self.key_prefix, max_bytes=self._max_bytes,
+                              codec=Codec(self._dumps, lambda data: self.serializer.loads(data)))
 
     def _dumps(self, value: Any) -> bytes:
         if (data := self.serializer.dumps(value)) is None:
             raise ValueError("the serializer rejected it")
         return data
 
+    def _payload(self, key: str, value: Any) -> bytes | None:
+        try:
+            return self._dumps(value)
+        except Exception as error:
+            self._call(FrameworkCache.reject, key, error)
+            return None
+
     def _ttl(self, timeout: Timeout) -> int | None:
         return self._normalize_timeout(timeout) or None
 
     def get(self, key: str) -> Any:
-        return self._cache.get(key)
+        return self._call(FrameworkCache.get, key)
 
     def get_many(self, *keys: str) -> list[Any]:
-        return list(map(self._cache.get_many(keys).get, keys))
+        return list(map(self._call(FrameworkCache.get_many, keys).get, keys))
 
     def has(self, key: str) -> bool:
-        return key in self._cache
+        return self._call(FrameworkCache.__contains__, key)
 
     def set(self, key: str, value: Any, timeout: Timeout = None) -> bool:
-        try:
-            self._cache.set(key, value, ttl=self._ttl(timeout))
-        except (ArgumentError, TooLargeError) as error:
-            log.warning("%.200r is not cached: %s", key, error)
-            self._cache.delete(key)  # the old value is out of date
-            return False
-        return True
+        ttl, payload = self._ttl(timeout), self._payload(key, value)
+        return payload is not None and self._call(FrameworkCache.try_set, key, payload, ttl)
+
+    def set_many(self, mapping: dict[str, Any], timeout: Timeout = None) -> list[Any]:
+        payloads = {key: payload for key, value in mapping.items()
+                    if (payload := self._payload(key, value)) is not None}
+        failed = {*self._call(FrameworkCache.try_set_many, payloads, self._ttl(timeout))}
+        return [key for key in payloads if key not in failed]
 
     def add(self, key: str, value: Any, timeout: Timeout = None) -> bool:
         try:
-            return self._cache.add(key, value, ttl=self._ttl(timeout))
-        except (ArgumentError, TooLargeError) as error:
+            return self._call(FrameworkCache.try_add, key, value, self._ttl(timeout))
+        except ArgumentError as error:
             log.warning("%.200r is not cached: %s", key, error)
             return False
 
     def delete(self, key: str) -> bool:
-        return self._cache.delete(key)
+        return self._call(FrameworkCache.delete, key)
 
     def clear(self) -> bool:
-        self._cache.clear()
+        self._call(FrameworkCache.clear)
         return True
 
     def inc(self, key: str, delta: int = 1) -> int:
-        return self._cache.incr(key, delta, ttl=self._ttl(None))
+        return self._call(partial(FrameworkCache.incr, ttl=self._ttl(None)), key, delta)
 
     def dec(self, key: str, delta: int = 1) -> int:
         return self.inc(key, -delta)
+
+
+def flask_key_prefix(config: dict[str, Any]) -> str:
+    """Return CACHE_KEY_PREFIX. Its default stands for none, which is where 0.3 has its entries."""
+    prefix: str = config.get("CACHE_KEY_PREFIX") or ""
+    return "" if prefix == "flask_cache_" else prefix

@@ -6,94 +6,157 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
-from functools import cached_property
-from typing import Any
+import pickle
+import threading
+import time
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import partial
+from typing import Any, TypeVar
 
 from asgiref.sync import sync_to_async
-from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LENGTH, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
-from dengine._connect import Url
-from dengine.cache import MAX_BYTES, Cache
-from dengine.contrib._backend import Backend, segment
-from dengine.errors import ArgumentError, ConfigError, TooLargeError
+from dengine._connect import Url, parse
+from dengine._model.codecs import Codec
+from dengine.cache import MAX_BYTES
+from dengine.contrib._backend import connection_to, segment, warn_once
+from dengine.contrib._cache import CacheBackend, FrameworkCache
+from dengine.errors import (
+    ArgumentError,
+    ConfigError,
+    Error,
+    FatalError,
+    NoSpaceError,
+    OverloadedError,
+    UnavailableError,
+)
 
 log = logging.getLogger("dengine.cache")
+OPTIONS = ("MAX_BYTES", "IGNORE_EXCEPTIONS")
+PICKLE = Codec(partial(pickle.dumps, protocol=5), pickle.loads)
+TIMEOUT_S = 1  # of a cluster's client with IGNORE_EXCEPTIONS; enough for a normal election
+PROBE_S = 0.1
+T = TypeVar("T")
+_probes: dict[Url, threading.Thread] = {}  # each runs for as long as its store is unavailable
 
 
-class DengineCache(Backend, BaseCache):
-    """Pickles values. Each KEY_PREFIX is a separate cache of OPTIONS["MAX_BYTES"]."""
+class DengineCache(CacheBackend, BaseCache):
+    """Pickles values. Each KEY_PREFIX is a separate cache of OPTIONS["MAX_BYTES"].
+
+    With OPTIONS["IGNORE_EXCEPTIONS"], reads miss and writes are dropped while the store fails.
+    """
 
     def __init__(self, location: Url, params: dict[str, Any]) -> None:
         BaseCache.__init__(self, params)
+        options = params.get("OPTIONS", {})
+        for name in options.keys() - OPTIONS:
+            warn_once(f"the cache option {name} has no effect; use {' or '.join(OPTIONS)}")
+        self._max_bytes = options.get("MAX_BYTES", MAX_BYTES)
+        self._ignores_errors = options.get("IGNORE_EXCEPTIONS", False)
         try:
-            Backend.__init__(self, location)
+            if self._ignores_errors and (url := parse(location)).endpoints and not url.options:
+                location = f"{str(location).removesuffix('?')}?timeout={TIMEOUT_S}"
+            CacheBackend.__init__(self, location)
         except ConfigError as error:
             raise ImproperlyConfigured(f"LOCATION of the cache: {error}") from None
-        self._max_bytes = params.get("OPTIONS", {}).get("MAX_BYTES", MAX_BYTES)
 
-    @cached_property
-    def _cache(self) -> Cache:
-        return Cache(self.store, f"django/{segment(str(self.key_prefix))}", codec="pickle",
-                     max_bytes=self._max_bytes)
+    def _new_cache(self) -> FrameworkCache:
+        return FrameworkCache(self.store, "django/", str(self.key_prefix), codec=PICKLE,
+                              max_bytes=self._max_bytes)
+
+    def _call_or(self, fallback: Any, method: Callable[..., T], *arguments: Any) -> T:
+        """Call a method of the cache. With IGNORE_EXCEPTIONS, a failure returns `fallback`."""
+        if not self._ignores_errors:
+            return self._call(method, *arguments)
+        result: T = fallback
+        try:
+            if not is_down(self.url):
+                result = self._call(method, *arguments)
+        except (NoSpaceError, OverloadedError) as error:  # these come at once, and reads go on
+            log.warning("ignoring an error of the cache: %s", error)
+        except (UnavailableError, FatalError) as error:
+            if not is_down(self.url):
+                log.warning("bypassing the cache until its store is available: %s", error)
+                _probes[self.url] = probe = threading.Thread(
+                    target=self._wait_for_store, name="dengine-cache-probe", daemon=True)
+                probe.start()
+        return result
+
+    def _wait_for_store(self) -> None:
+        connection = connection_to(self.url)
+        with suppress(Error):  # the next call reports it
+            while connection.users:
+                with suppress(UnavailableError, FatalError):
+                    # A write, since a node may serve reads without a quorum.
+                    connection.store().delete(f"django/{segment(str(self.key_prefix))}probe")
+                    return
+                time.sleep(PROBE_S)
 
     def _ttl(self, timeout: Any) -> Any:
         return self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
 
-    def _write(self, write: Any, key: str, value: Any, timeout: Any) -> bool:
-        """Return False for an oversized value, as memcached does. Raise pickle's own errors."""
-        try:
-            return write(key, value, ttl=self._ttl(timeout)) is not False
-        except ArgumentError as error:
-            raise error.__cause__ or error from None
-        except TooLargeError as error:
-            log.warning("%.200r is not cached: %s", key, error)
-            return False
+    def validate_key(self, key: str) -> None:
+        """Skip Django's check for keys that pass it, as it takes as long as a read."""
+        if len(key) > MEMCACHE_MAX_KEY_LENGTH or " " in key or not key.isprintable():
+            super().validate_key(key)
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
-        return self._cache.get(self.make_and_validate_key(key, version), default)
+        key = self.make_and_validate_key(key, version)
+        if self._ignores_errors:
+            return self._call_or(default, FrameworkCache.get, key, default)
+        return self._call(FrameworkCache.get, key, default)
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         names = {self.make_and_validate_key(key, version): key for key in keys}
-        return {names[name]: value for name, value in self._cache.get_many(names).items()}
+        found = self._call_or({}, FrameworkCache.get_many, names)
+        return {names[name]: value for name, value in found.items()}
 
     def has_key(self, key: Any, version: int | None = None) -> bool:
-        return self.make_and_validate_key(key, version) in self._cache
-
-    def _set(self, key: Any, value: Any, timeout: Any, version: int | None) -> bool:
         key = self.make_and_validate_key(key, version)
-        if not (stored := self._write(self._cache.set, key, value, timeout)):
-            self._cache.delete(key)  # the old value is out of date
-        return stored
+        return self._call_or(False, FrameworkCache.__contains__, key)
 
     def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT,
             version: int | None = None) -> None:
-        self._set(key, value, timeout, version)
+        key = self.make_and_validate_key(key, version)
+        self._call_or(False, FrameworkCache.try_set, key, PICKLE.dumps(value), self._ttl(timeout))
 
     def set_many(self, data: dict[Any, Any], timeout: Any = DEFAULT_TIMEOUT,
                  version: int | None = None) -> list[Any]:
-        return [key for key, value in data.items() if not self._set(key, value, timeout, version)]
+        names = {self.make_and_validate_key(key, version): key for key in data}
+        payloads = {name: PICKLE.dumps(data[key]) for name, key in names.items()}
+        failed = self._call_or(names, FrameworkCache.try_set_many, payloads, self._ttl(timeout))
+        return [names[name] for name in failed]
 
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT,
             version: int | None = None) -> bool:
-        return self._write(self._cache.add, self.make_and_validate_key(key, version), value,
-                           timeout)
+        key = self.make_and_validate_key(key, version)
+        try:
+            return self._call_or(False, FrameworkCache.try_add, key, value, self._ttl(timeout))
+        except ArgumentError as error:  # Django expects pickle's own errors
+            raise error.__cause__ or error from None
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
-        return self._cache.touch(self.make_and_validate_key(key, version), self._ttl(timeout))
+        key = self.make_and_validate_key(key, version)
+        return self._call_or(False, FrameworkCache.touch, key, self._ttl(timeout))
 
     def incr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
+        """An ignored failure returns None, as in django-redis."""
         try:
-            return self._cache.incr(self.make_and_validate_key(key, version), delta, default=None)
+            return self._call_or(None, partial(FrameworkCache.incr, default=None),
+                                 self.make_and_validate_key(key, version), delta)
         except KeyError:
             raise ValueError(f"Key '{key}' not found") from None
 
     def delete(self, key: Any, version: int | None = None) -> bool:
-        return self._cache.delete(self.make_and_validate_key(key, version))
+        return self._call_or(False, FrameworkCache.delete, self.make_and_validate_key(key, version))
 
     def clear(self) -> None:
-        self._cache.clear()
+        self._call_or(None, FrameworkCache.clear)
+
+    def close(self, **_: Any) -> None:
+        """Do nothing, as Django calls this after every request. See `disconnect`."""
 
     # BaseCache runs the other async methods in a thread too, but builds these from several calls.
     async def aincr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
@@ -105,3 +168,8 @@ class DengineCache(Backend, BaseCache):
     async def aset_many(self, data: dict[Any, Any], timeout: Any = DEFAULT_TIMEOUT,
                         version: int | None = None) -> list[Any]:
         return await sync_to_async(self.set_many)(data, timeout, version)
+
+
+def is_down(url: Url) -> bool:
+    """A forked child has no probe, and finds out for itself."""
+    return url in _probes and _probes[url].is_alive()

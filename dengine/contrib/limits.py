@@ -13,7 +13,6 @@ Windows follow the wall clock. TTLs only remove keys that no longer matter.
 """
 from __future__ import annotations
 
-from hashlib import blake2b
 from math import floor
 from time import time
 from typing import Any
@@ -22,7 +21,8 @@ from limits.errors import ConfigurationError
 from limits.storage import MovingWindowSupport, SlidingWindowCounterSupport, Storage
 from limits.storage.base import TimestampedSlidingWindow
 
-from dengine.contrib._backend import Backend, segment, unchanged
+from dengine.cache._digest import blake2b
+from dengine.contrib._backend import Backend, segment, unchanged, warn_once
 from dengine.errors import ConfigError, Error
 
 SCHEMES = ["dengine+file", "dengine+http", "dengine+https", "dengine+unix"]
@@ -36,7 +36,9 @@ class DengineStorage(Backend, Storage, MovingWindowSupport, SlidingWindowCounter
     STORAGE_SCHEME = SCHEMES
 
     def __init__(self, uri: str, wrap_exceptions: bool = False, key_prefix: str = "",
-                 **_: Any) -> None:
+                 **others: Any) -> None:
+        for name in others:
+            warn_once(f"the storage option {name} has no effect; use key_prefix or wrap_exceptions")
         Storage.__init__(self, uri, wrap_exceptions)
         try:
             Backend.__init__(self, uri.removeprefix("dengine+"))
@@ -50,7 +52,7 @@ class DengineStorage(Backend, Storage, MovingWindowSupport, SlidingWindowCounter
 
     def _key(self, kind: str, key: str) -> str:
         """Hash the key, which contains text from requests, of any length."""
-        digest = blake2b(key.encode(errors="surrogatepass"), digest_size=16).hexdigest()
+        digest = blake2b(key.encode(errors="surrogatepass"), 16).hex()
         return f"{self.prefix}{kind}/{digest}"
 
     def check(self) -> bool:

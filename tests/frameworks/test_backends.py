@@ -91,7 +91,7 @@ def test_django_async_calls(url):
 
 def test_flask_caching(url):
     app, calls = Flask(__name__), []
-    cache = FlaskCache(app, config={"CACHE_TYPE": "dengine.contrib.cachelib.DengineCache",
+    cache = FlaskCache(app, config={"CACHE_TYPE": "dengine.contrib.flask_caching.DengineCache",
                                     "CACHE_OPTIONS": {"url": url}})
 
     @cache.memoize()
