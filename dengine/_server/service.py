@@ -34,9 +34,9 @@ from dengine._server.health_port import (
     create_engine,
     host_names,
 )
-from dengine._server.http.application import routes
 from dengine._server.http.idempotency import HANDSHAKES, safe_timeouts
 from dengine._server.http.routes import Routes
+from dengine._server.route_table import client_routes
 from dengine._server.shared import SharedServer
 from dengine._shared.launch import reserve
 from dengine._shared.options import options_of
@@ -351,7 +351,7 @@ def application_server(config: Config, engine: "EngineBase", runner: "AsyncRunne
                        admission: "Admission | None", limit: int, max_watches: int,
                        spans: "Spans | None" = None) -> HttpServer:
     """Build the server of the HTTP API."""
-    router = Routes(routes(engine, config, max_watches, runner), admission=admission)
+    router = Routes(client_routes(engine, config, max_watches, runner, admission), None, admission)
     return http_server(config, limit, router.find, engine.driver,
                        None if admission is None else admission.guard, spans)
 

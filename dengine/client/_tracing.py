@@ -9,13 +9,14 @@ from collections.abc import Callable
 from functools import cache
 from typing import TYPE_CHECKING, TypeVar
 
-from dengine._model.names import route_of
 from dengine.version import VERSION
 
 if TYPE_CHECKING:
     from dengine.client._retry import RetryLoop, Steps
 
 T = TypeVar("T")
+TEMPLATES = {"/kv/": "/kv/{key}", "/item/": "/item/{key}", "/leases/": "/leases/{id}",
+             "/machines/": "/machines/{machine}/{method}"}
 
 
 def is_active() -> bool:
@@ -39,6 +40,12 @@ def _probe() -> Callable[[], bool]:
 def steps(loop: RetryLoop[T]) -> Steps[T]:
     """Return the steps of a request, inside a span that is propagated to the node if tracing."""
     return _traced(loop) if is_active() else loop.steps()
+
+
+def route_of(target: str) -> str:
+    """Return the path without its key or ID, which has too many values to group traces by."""
+    path = target.partition("?")[0]
+    return path if path == "/leases/renew" else TEMPLATES.get(path[:path.find("/", 1) + 1], path)
 
 
 def _traced(loop: RetryLoop[T]) -> Steps[T]:

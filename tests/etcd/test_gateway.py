@@ -17,6 +17,7 @@ from click.testing import CliRunner
 
 from dengine import Client, Engine, config
 from dengine._core.calls import leases
+from dengine._core.http.access import UNRESTRICTED
 from dengine._server.etcd.cluster import configured_urls
 from dengine.cli import root
 from dengine.errors import UnavailableError
@@ -196,11 +197,11 @@ def test_failed_lock_request_does_not_release_the_held_lock(
             await engine.wait_leader(timeout=WITHIN_S)
             locks, params = locks_of(engine), SimpleNamespace(name=b"n", lease=0)
             params.lease = await leases.grant(engine, 60_000)
-            held = await locks.lock(params)
+            held = await locks.lock(params, UNRESTRICTED)
             monkeypatch.setattr(locks, "wait_until_oldest", no_leader)
             for lease in (params.lease, 0):
                 with pytest.raises(UnavailableError):
-                    await locks.lock(SimpleNamespace(name=b"n", lease=lease))
+                    await locks.lock(SimpleNamespace(name=b"n", lease=lease), UNRESTRICTED)
             await engine.put("barrier", "wait for the cleanup")
             assert await engine.keys(b"n/") == [held["key"]]
 

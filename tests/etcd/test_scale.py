@@ -19,6 +19,7 @@ import pytest
 
 from dengine import Engine, config
 from dengine._core.calls import leases
+from dengine._core.http.access import UNRESTRICTED
 from dengine._server.etcd import gateway as gateways
 from dengine._server.etcd.cluster import Members
 from dengine._server.etcd.errors import EtcdError
@@ -253,7 +254,8 @@ async def handover_seconds(engine: Engine, waiters: int) -> float:
     """Pass the lock through all waiters; return the median CPU time of the first handovers."""
     locks = locks_of(engine)
     ids = await asyncio.gather(*(leases.grant(engine, 600_000) for _ in range(waiters)))
-    tasks = [asyncio.create_task(locks.lock(SimpleNamespace(name=b"n", lease=id))) for id in ids]
+    tasks = [asyncio.create_task(locks.lock(SimpleNamespace(name=b"n", lease=id), UNRESTRICTED))
+             for id in ids]
     held, times = await tasks[0], []
     for position, task in enumerate(tasks[1:], 1):
         assert not task.done(), position

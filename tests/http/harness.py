@@ -14,9 +14,9 @@ import uvloop
 from dengine import config
 from dengine._core.calls.engine import EngineBase
 from dengine._core.http.server import HttpServer
-from dengine._server.http.application import routes
 from dengine._server.http.handler import Handler
 from dengine._server.http.routes import Routes
+from dengine._server.route_table import client_routes
 from tests.sim.fake_driver import FakeDriver
 
 TIMEOUT_S = 10             # a test that waits longer fails
@@ -86,7 +86,7 @@ class Server:
         self.gate.attach(self.driver, asyncio.get_running_loop(), TIMEOUT_S, "eventual")
         # Tests can add their own handlers.
         self.table: dict[str, Mapping[str, Handler]] = {
-            **routes(self.gate, config.single("unused"))}
+            **client_routes(self.gate, config.single("unused"))}
         self.http = HttpServer(self.driver, find=Routes(self.table).find,
                                **{"default_policy": 2, **limits})
         self.transports: list[asyncio.Transport] = []

@@ -11,7 +11,7 @@ from hypothesis import HealthCheck, Phase, given, seed, settings
 from schemathesis import Case
 from schemathesis.checks import positive_data_acceptance
 
-from dengine._server.http.openapi import description
+from dengine._server.route_table import description
 from tests.support.cluster import Cluster
 
 EXAMPLES = 40

@@ -7,9 +7,10 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind, StatusCode
 
-from dengine._model.names import FIXED_ROUTES, ROUTES, route_of
 from dengine._server.http.handler import Response
 from dengine._server.http.tracing import Spans
+from dengine._server.route_table import TEMPLATES, template_of
+from dengine.client._tracing import route_of
 from tests.http.harness import Server, get, request, serving
 
 TRACE, PARENT = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"
@@ -124,15 +125,12 @@ def test_server_errors_and_disconnects_mark_the_span_as_failed() -> None:
 
 
 def test_every_path_maps_to_a_route_without_its_key() -> None:
-    async def test(server: Server) -> None:
-        for path in server.table:
-            target = path if path in FIXED_ROUTES else f"{path}x?y=/"
-            assert route_of(target) in {*ROUTES.values(), path}
-
-    assert [route_of(path) for path in ("/kv/a%2Fb", "/kv/a/b", "/leases/renew", "/leases/7", "/x",
-                                        "/", "", "kv")] == [
+    for start, template in TEMPLATES.items():
+        path = start if start == template else f"{start}x"
+        assert template_of(path) == route_of(f"{path}?y=/") == template
+    assert [template_of(path) for path in ("/kv/a%2Fb", "/kv/a/b", "/leases/renew", "/leases/7",
+                                           "/x", "/", "", "kv")] == [
         "/kv/{key}", "/kv/{key}", "/leases/renew", "/leases/{id}", "", "", "", ""]
-    serving(test)
 
 
 def test_multiple_tracestate_headers_are_combined() -> None:

@@ -1,26 +1,21 @@
 """Check every route in docs/reference/routes.md against nodes with and without access control."""
 from __future__ import annotations
 
-import asyncio
 import http.client
 import json
 import re
 from base64 import b64encode
 from collections.abc import Iterator
 from itertools import count
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
 
-from dengine import Engine
-from dengine._machines.async_runner import AsyncRunner
-from dengine._server.etcd.gateway import Gateway
-from dengine._server.http import application
-from dengine._server.http.admission import REQUIRED
-from dengine._server.http.health import Health
-from dengine._server.http.openapi import description
-from examples.ledger import Ledger
+from dengine._core.http.access import Caller, Permission
+from dengine._security.permissions import OPERATIONS, authorize_txn
+from dengine._server.http.handler import Response
+from dengine._server.route_table import HEALTH, RULES, protected
+from dengine.errors import AccessError
 from tests.security.harness import KEY, PERMISSIONS, SecuredNode, run_node
 from tests.support.cluster import ROOT
 
@@ -125,28 +120,22 @@ def test_route_requires_its_documented_permission(route: Route, secured: Secured
         assert status == (missing_token if who is None else 403), who
 
 
-def test_reference_lists_every_route(tmp_path: Path) -> None:
-    """Compare each port's routing table with the reference, ignoring path parameters."""
-    async def main() -> None:
-        async with Engine.open(tmp_path / "e", loop="current") as engine:
-            runner = AsyncRunner({"n": Ledger()})
-            node = engine._node
-            routes = {"HTTP": application.routes(engine, engine.config, 1, runner),
-                      "health": Health(node, None, engine=engine).routes()}
-            for port, table in routes.items():
-                for path, methods in table.items():
-                    documented = {route.line.split(" ")[0] for route in documented_routes()
-                                  if route.port == port and base_path(route) == path}
-                    assert documented, path
-                    assert {*methods} - {"*"} <= documented, path
-            described = {re.sub("{.*", "", path) for path in json.loads(description())["paths"]}
-            assert {*routes["HTTP"]} <= described
-            gateway = Gateway(engine, node, engine.config, 1)
-            assert {f"/v3/{path}" for path in gateway.calls} <= {
-                base_path(route) for route in documented_routes()}
+def test_reference_lists_every_route() -> None:
+    assert {(route.port, f"{route.line.split()[0]} {base_path(route)}")
+            for route in documented_routes() if "/kv/lease/" not in route.line} == set(RULES)
 
-    asyncio.run(main())
-    assert {*REQUIRED} <= {base_path(route) for route in documented_routes()}
+
+def test_handler_without_a_row_is_not_served() -> None:
+    with pytest.raises(KeyError):
+        protected(HEALTH, {"/ready": {"DELETE": lambda _: Response()}}, None)
+
+
+def test_operation_without_a_row_is_denied(monkeypatch: pytest.MonkeyPatch) -> None:
+    caller = Caller("web", Permission.READ | Permission.WRITE, (b"",))
+    authorize_txn(caller, then=[{"touch": {"key": KEY}}])
+    monkeypatch.delitem(OPERATIONS, "touch")
+    with pytest.raises(AccessError):
+        authorize_txn(caller, then=[{"touch": {"key": KEY}}])
 
 
 def base_path(route: Route) -> str:

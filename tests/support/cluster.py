@@ -176,6 +176,8 @@ class Node:
 class Cluster:
     """`n` nodes under `root`. `settings` apply to each: {"http.request_timeout_ms": 500}."""
 
+    prelude = ""                # Python statements that each node runs before it starts
+
     def __init__(
         self,
         root: Path,
@@ -266,7 +268,9 @@ class Cluster:
         node = self.nodes[i]
         environment = {k: v for k, v in os.environ.items() if not k.startswith("DENGINE__")}
         environment["PYTHONPATH"] = str(ROOT)
-        command = [sys.executable, "-m", "dengine", "serve", "--config-path", str(node.config)]
+        program = ("-m", "dengine") if not self.prelude else (
+            "-c", f"{self.prelude}; import runpy; runpy.run_module('dengine', run_name='__main__')")
+        command = [sys.executable, *program, "serve", "--config-path", str(node.config)]
         with node.log.open("ab") as log:
             return subprocess.Popen(
                 command, cwd=node.directory, env=environment, stdout=log, stderr=log,

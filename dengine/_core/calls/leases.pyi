@@ -20,15 +20,11 @@ def grant(
 ) -> asyncio.Future[int]:
     """Grant a lease and resolve to its ID. `idempotency` is the request's Idempotency-Key."""
 
-def revoke(
-    engine: EngineBase,
-    lease: int,
-    *,
-    idempotency: bytes | None = None,
-    timeout: float | None = None,
-) -> asyncio.Future[bool]:
-    """Revoke a lease and delete its keys. Resolves to whether the lease existed."""
-
+def revoke(engine: EngineBase, lease: int, *,
+           timeout: float | None = None) -> asyncio.Future[bool]: ...
+def revocation(lease: int, idempotency: bytes | None) -> bytes: ...
+def submit_revocation(engine: EngineBase, command: bytes) -> asyncio.Future[bool]: ...
+def ended(engine: EngineBase, ids: Iterable[int]) -> list[int]: ...
 def renew(
     engine: EngineBase, ids: Iterable[int], *, timeout: float | None = None
 ) -> asyncio.Future[list[int]]:

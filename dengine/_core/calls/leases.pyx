@@ -187,12 +187,25 @@ def grant(EngineBase engine not None, uint64_t ttl_ms, *, uint64_t lease=0, byte
     return engine.begin(call, timeout)
 
 
-def revoke(EngineBase engine not None, uint64_t lease, *, bytes idempotency=None, timeout=None):
+def revoke(EngineBase engine not None, uint64_t lease, *, timeout=None):
     """Revoke a lease and delete its keys. Resolves to whether the lease existed."""
+    return engine.write(DELETE, encode_revoke(lease), timeout)
+
+
+def revocation(uint64_t lease, bytes idempotency) -> bytes:
+    """Return the command of `revoke`, for `submit_revocation`."""
     cdef bytes command = encode_revoke(lease)
-    if idempotency is not None:
-        command = with_idempotency_key(idempotency, command)
-    return engine.write(DELETE, command, timeout)
+    return command if idempotency is None else with_idempotency_key(idempotency, command)
+
+
+def submit_revocation(EngineBase engine not None, bytes command not None):
+    return engine.write(DELETE, command, None)
+
+
+def ended(EngineBase engine not None, ids) -> list[int]:
+    """Return the IDs whose leases this node does not have."""
+    engine.check()
+    return ended_leases(engine.core.machine, pack_ids(ids))
 
 
 def renew(EngineBase engine not None, ids, *, timeout=None):

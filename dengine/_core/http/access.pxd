@@ -27,12 +27,15 @@ cdef class Caller:
     cdef bint equals(self, Caller other) except -1
     # Check the permission for all keys in [low, high); a `high` of None is unbounded.
     cpdef bint may_all(self, uint8_t permission, bytes low, bytes high) except -1
-    # Check the permission for every key attached to the lease, in the locally applied state. The
-    # cost does not depend on the number of keys.
+    # Check the permission for every key attached to the lease, in the locally applied state.
     cpdef bint may_lease(self, uint8_t permission, uint64_t id) except -1
+    # For writes that may name leases; see access.pyi.
+    cpdef bint must_catch_up(self, bytes command) except -1
+    cpdef uint64_t denied_lease(self, bytes command) except? 0
+    cpdef bytes restrict(self, bytes command)
     # Return the detail of the 403 for a single-key request, or None if it is allowed. `lock` is
-    # the lock that fences the write and `lease` the lease to attach the key to; either may be None.
-    cdef str denial(self, uint8_t permission, bytes key, bytes lock, object lease)
+    # the lock that fences the write, or None.
+    cdef str denial(self, uint8_t permission, bytes key, bytes lock)
 
 
 @cython.final

@@ -18,10 +18,12 @@ from ipaddress import ip_address
 
 cimport cython
 
-from dengine._core.base.interfaces cimport MAX_KEY
 from dengine._core.http.response cimport BAD_HOST, BAD_ORIGIN, NONE
+from dengine._core.store.scope cimport (SCOPE_LEVEL, is_within, leases_in, with_scope,
+                                        without_unknown_leases)
 
 from dengine._model.outcomes import OUTCOMES
+from dengine.errors import InvariantError
 
 port = re.compile(r":[0-9]*$")
 # Outsiders cannot register names under these suffixes, or names without a dot.
@@ -67,28 +69,33 @@ cdef class Caller:
         return False
 
     cpdef bint may_lease(self, uint8_t permission, uint64_t id) except -1:
-        cdef bytes prefix, above = b""
-        cdef list keys
-        if self.may_all(permission, b"", None):
-            return True
-        if not self.permissions & permission or self.driver is None:
-            return False
-        while keys := self.driver.core.machine.leases.list_keys(id, above, 1):
-            for prefix in self.prefixes:
-                if keys[0].startswith(prefix):
-                    above = prefix.ljust(MAX_KEY, b"\xff")      # skips all keys with this prefix
-                    break
-            else:
-                return False
-        return True
+        return self.may_all(permission, b"", None) or (
+            self.permissions & permission and self.driver is not None
+            and is_within(self.driver.core.machine.leases, id, self.prefixes))
 
-    cdef str denial(self, uint8_t permission, bytes key, bytes lock, object lease):
+    cpdef bint must_catch_up(self, bytes command) except -1:
+        if not leases_to_check(self, command):
+            return False
+        return self.driver.core.machine.level < SCOPE_LEVEL or self.denied_lease(command) != 0
+
+    cpdef uint64_t denied_lease(self, bytes command) except? 0:
+        for id in leases_to_check(self, command):
+            if not self.may_lease(WRITE, id):
+                return id
+        return 0
+
+    cpdef bytes restrict(self, bytes command):
+        if not leases_to_check(self, command):
+            return command
+        if self.driver.core.machine.level >= SCOPE_LEVEL:
+            return with_scope(command, self.prefixes)
+        return without_unknown_leases(command, self.driver.core.machine.leases)
+
+    cdef str denial(self, uint8_t permission, bytes key, bytes lock):
         if not self.may(permission, key):
             what = self.denial_message(permission, quoted(key))
         elif lock is not None and not self.may(READ | WRITE, lock + WAITERS):
             what = self.denial_message(WRITE, f"the lock {quoted(lock)}")
-        elif type(lease) is int and 0 < lease < 2**63 and not self.may_lease(WRITE, lease):
-            what = self.denial_message(WRITE, f"the keys of lease {lease}")
         else:
             return None
         return OUTCOMES["FORBIDDEN"].detail(what)
@@ -98,6 +105,14 @@ cdef class Caller:
         name = Permission(permission).name.lower()
         return (f"permission denied: token '{self.name}' lacks '{name}'"
                 + (f" on {what}" if what else ""))
+
+
+cdef object leases_to_check(Caller caller, bytes command):
+    if caller.may_all(WRITE, b"", None):
+        return ()
+    if caller.driver is None:
+        raise InvariantError("the caller was not authenticated by this node")
+    return set(leases_in(command).values())
 
 
 def quoted(bytes key not None) -> str:

@@ -292,7 +292,7 @@ cdef class RequestReader:
             r.problem = NONE
             self.key = None
         elif self.key is not None and not r.problem:
-            self.detail = caller.denial(READ if r.kind == GET_KEY else WRITE, self.key, None, None)
+            self.detail = caller.denial(READ if r.kind == GET_KEY else WRITE, self.key, None)
             if self.detail is not None:
                 r.problem = FORBIDDEN
         return 0
@@ -435,7 +435,7 @@ cdef class RequestReader:
             r.problem = EMPTY_KEY
         elif unlikely(post is not None and self.auth.guard is not None):
             self.key = key
-            self.detail = self.auth.current_caller().denial(WRITE, key, None, None)
+            self.detail = self.auth.current_caller().denial(WRITE, key, None)
             if self.detail is not None:
                 r.problem = FORBIDDEN
         if unlikely(<size_t>PyBytes_GET_SIZE(key) > self.limits.key_bytes
@@ -471,8 +471,7 @@ cdef class RequestReader:
             if (b"lock" in params) != (b"token" in params):
                 raise RequestError("lock and token must be given together; nothing was changed")
             if self.auth.guard is not None:
-                self.detail = self.auth.current_caller().denial(WRITE, key, params.get(b"lock"),
-                                                                params.get(b"lease"))
+                self.detail = self.auth.current_caller().denial(WRITE, key, params.get(b"lock"))
                 if self.detail is not None:
                     r.problem = FORBIDDEN
                     return None

@@ -50,6 +50,7 @@ cdef class Slot(Waiter):
     # Writes then also have `key` set.
     cdef bytes authorization
     cdef dict records
+    cdef Caller caller          # according to those records
     cdef tuple conditions       # (If-Match, If-None-Match) of a read; None if it has neither
     cdef tuple head             # RequestReader.head, for tracing; None if not traced
     cdef Shape shape
@@ -140,6 +141,9 @@ cdef class Connection(RequestSink):
     cdef int queue_response(self, bytes response) except -1
     cdef int begin(self) except -1
     cdef int start(self, Slot slot) except -1
+    cdef int submit(self, Slot slot) except -1
+    # Submit a write that may name a lease. `caught_up`: a linearizable read has just succeeded.
+    cdef int submit_restricted(self, Slot slot, bint caught_up) except -1
     cdef uint64_t deadline(self, Slot slot) noexcept
     cdef int handler_done(self, Slot slot, bytes last) except -1
     cdef int fail_queued_writes(self) except -1

@@ -37,6 +37,7 @@ from dengine._core.store.command cimport DELETE, GET, KEYED, PUT, TXN
 
 from dengine._core.http.access import UNRESTRICTED
 from dengine._core.http.response import title
+from dengine._model.outcomes import OUTCOMES
 from dengine._system.backend import PORTABLE
 
 cdef extern from "<sys/ioctl.h>" nogil:
@@ -78,6 +79,21 @@ cdef class Slot(Waiter):
 cdef class Probe(Waiter):
     cdef int done(self, const Outcome *outcome) except -1:
         return self.server.probe_done(self, outcome.status == OK or outcome.status == MISSING)
+
+
+@cython.final
+cdef class CatchUp(Waiter):
+    """The linearizable read before a write whose lease is authorized on this node's state."""
+    cdef Slot slot
+
+    cdef int done(self, const Outcome *outcome) except -1:
+        cdef Connection connection = self.slot.connection
+        if connection is None:
+            return 0
+        connection.server.mark_dirty(connection)
+        if outcome.status != OK:
+            return connection.finish(self.slot, NOT_PROPOSED, 0)
+        return connection.submit_restricted(self.slot, True)
 
 
 # ------------------------------------------------------------------------------ for handlers
@@ -544,6 +560,7 @@ cdef class Connection(RequestSink):
         if unlikely(self.server.guard is not None):
             slot.authorization = self.reader.auth.authorization
             slot.records = self.reader.auth.records
+            slot.caller = self.reader.auth.caller
         if unlikely(self.reader.head is not None and state == QUEUED):
             slot.head = self.reader.head
             self.record_origin()
@@ -599,12 +616,35 @@ cdef class Connection(RequestSink):
                 slot.deadline_us = self.deadline(slot)
                 if unlikely(slot.deadline_us <= now):
                     return self.finish(slot, NOT_PROPOSED, 0)
+            if unlikely(slot.op == TXN and server.guard is not None):
+                return self.submit_restricted(slot, False)
+        return self.submit(slot)
+
+    cdef int submit(self, Slot slot) except -1:
         try:
-            server.driver.submit(slot)
-        except Exception as error:
-            logger.error("could not submit a request: %s", error)
+            self.server.driver.submit(slot)
+        except Exception:
+            logger.exception("could not submit a request")
             self.finish(slot, STOPPED, 0)
         return 0
+
+    cdef int submit_restricted(self, Slot slot, bint caught_up) except -1:
+        cdef size_t before = self.server.out.size
+        cdef CatchUp read
+        cdef bytes command
+        if not caught_up and slot.caller.must_catch_up(slot.command):
+            read = CatchUp.__new__(CatchUp)
+            read.slot, read.key, read.deadline_us = slot, slot.key, slot.deadline_us
+            read.op, read.policy, read.can_fail_over = GET, LINEARIZABLE, True
+            return self.server.driver.submit(read)
+        if id := slot.caller.denied_lease(slot.command):
+            self.server.put_error(slot.shape, FORBIDDEN, OUTCOMES["FORBIDDEN"].detail(
+                slot.caller.denial_message(WRITE, f"the keys of lease {id}")))
+            return self.complete(slot, FORBIDDEN, before)
+        command = slot.caller.restrict(slot.command)
+        self.buffered += len(command) - len(slot.command)
+        slot.command = command
+        return self.submit(slot)
 
     cdef bint may_start(self, Slot slot) except -1:
         cdef int problem
@@ -623,24 +663,20 @@ cdef class Connection(RequestSink):
     cdef int reauthorize(self, Slot slot) except -1:
         """The tokens may have changed since the request's head was parsed."""
         cdef Guard guard = self.server.guard
-        cdef Caller caller
         if slot.records is guard.driver.core.machine.tokens.records:
             return NONE
         slot.records = guard.driver.core.machine.tokens.records
-        caller = guard.authenticate(slot.authorization, self.reader.auth.certificate)
-        if not caller.name:
+        slot.caller = guard.authenticate(slot.authorization, self.reader.auth.certificate)
+        if not slot.caller.name:
             return NO_TOKEN
-        return NONE if caller.may(READ if slot.op == GET else WRITE, slot.key) else FORBIDDEN
+        return NONE if slot.caller.may(READ if slot.op == GET else WRITE, slot.key) else FORBIDDEN
 
     cdef int deny(self, Slot slot, int problem) except -1:
         cdef Out *out = &self.server.out
         cdef size_t before = out.size
-        cdef Caller caller
         if problem == FORBIDDEN:
-            caller = self.server.guard.authenticate(slot.authorization,
-                                                    self.reader.auth.certificate)
             put_detailed(out, slot.shape, problem,
-                         caller.denial(READ if slot.op == GET else WRITE, slot.key, None, None))
+                         slot.caller.denial(READ if slot.op == GET else WRITE, slot.key, None))
         else:
             put_problem(out, slot.shape, problem, 0)
         return self.complete(slot, problem, before)

@@ -7,7 +7,8 @@ from dengine._core.base.fields cimport (Reader, Writer, put_bytes, put_u8, put_u
 from dengine._core.base.interfaces cimport LEVEL2_VALUE, MAX_COMMAND, MAX_KEY, MAX_VALUE, unlikely
 from dengine._core.store.leases cimport LEASE_TTL_MAX, is_valid_custom_id
 from dengine._core.store.tokens cimport MAX_NAME, MAX_TOKEN, TOKEN_DIGEST
-from dengine._core.store.txn_codec cimport TIME_BYTES, check_parts, parts_only_delete
+from dengine._core.store.txn_codec cimport (TIME_BYTES, Parts, check_parts, parts_only_delete,
+                                            take_parts)
 
 from dengine.errors import RequestError, RevisionError, TooLargeError
 
@@ -54,12 +55,31 @@ cdef int take_changes(Reader *r, Command *out) noexcept nogil:
 
 
 cdef int take_txn(Reader *r, Command *out) noexcept nogil:
+    cdef Parts parts
+    cdef Reader body
     if r.end - r.at < TIME_BYTES:
         return -1
     r.end -= TIME_BYTES
     memcpy(&out.time_ms, r.end, TIME_BYTES)
-    out.changes = r[0]
-    return check_parts(r, &out.value_size)
+    body = r[0]
+    take_parts(r, &parts)
+    if not r.bad:
+        body.end = r.at
+    out.changes = body
+    return check_parts(&body, &out.value_size) or take_scope(r, out)
+
+
+cdef inline int take_scope(Reader *r, Command *out) noexcept nogil:
+    """Decode the rest of a command as its scope, if it has one: see scope.pxd."""
+    cdef uint32_t size
+    if unlikely(r.at != r.end):
+        out.key = <const char *>r.at
+        out.key_size = <uint32_t>(r.end - r.at)
+    while r.at != r.end and not r.bad:
+        size = take_u32(r)
+        take_bytes(r, size)
+        r.bad |= size == 0 or size > MAX_KEY
+    return -1 if r.bad else 0
 
 
 cdef int command_decode(const char *p, size_t n, Command *out) noexcept nogil:
@@ -116,13 +136,15 @@ cdef int take_fields(const char *p, size_t n, Command *out) noexcept nogil:
             out.value_size = take_u32(&r)
             out.value = take_bytes(&r, out.value_size)
         r.bad |= out.key_size == 0 or out.key_size > MAX_KEY or out.value_size > MAX_VALUE
-    elif op == GRANT or op == REVOKE:
+    elif op == GRANT:
         out.lease = take_u64(&r)
-        if op == GRANT:
-            out.ttl = take_u64(&r)
-            out.time_ms = take_u64(&r)
-            r.bad |= (out.ttl == 0 or out.ttl > LEASE_TTL_MAX
-                      or (out.lease != 0 and not is_valid_custom_id(out.lease)))
+        out.ttl = take_u64(&r)
+        out.time_ms = take_u64(&r)
+        r.bad |= (out.ttl == 0 or out.ttl > LEASE_TTL_MAX
+                  or (out.lease != 0 and not is_valid_custom_id(out.lease)))
+    elif op == REVOKE:
+        out.lease = take_u64(&r)
+        return take_scope(&r, out)
     elif op == COMPACT:
         out.revision = take_u64(&r)
     elif op == MACHINE_COMMAND:

@@ -6,8 +6,9 @@ from libc.string cimport memcpy
 
 from dengine._core.base.fault cimport FAILPOINT
 from dengine._core.base.fields cimport Reader, padded
-from dengine._core.base.interfaces cimport (CONFLICT, KEYS_FULL, LOCK_KEY, MAX_KEY, MISMATCH,
-                                            MISSING, OK, RECORD_HEADER, Item, Waiter, unlikely)
+from dengine._core.base.interfaces cimport (CONFLICT, KEYS_FULL, LEASE_GONE, LOCK_KEY, MAX_KEY,
+                                            MISMATCH, MISSING, OK, RECORD_HEADER, Item, Waiter,
+                                            unlikely)
 from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP, ENTRY_RENEWAL,
                                         ENTRY_TICK, Record, is_switch)
 from dengine._core.store.changes cimport invalidate, invalidate_all
@@ -20,6 +21,7 @@ from dengine._core.store.history cimport NONE, Edit, History
 from dengine._core.store.idempotency cimport CachedResult
 from dengine._core.store.leases cimport id_of, keys_of
 from dengine._core.store.locks cimport is_lock_key
+from dengine._core.store.scope cimport is_in_scope
 from dengine._core.store.sessions cimport Session, WriteResult
 from dengine._core.store.txn cimport LEVEL2_RESULT_BYTES, LEVEL3_RESULT_BYTES
 
@@ -278,6 +280,9 @@ cdef class Machine:
         """Execute any command other than a single-key put or delete."""
         if c.op == BATCH:
             return self.execute_batch(c, out)
+        if unlikely(c.key_size) and c.op in (TXN, REVOKE) and not is_in_scope(self.leases, c):
+            out.status, out.revision = LEASE_GONE, self.kv.revision
+            return self.txn.reset()
         if c.op == TXN:
             self.clock.advance(c.time_ms)
             self.txn.has_locks = self.level >= 3 and self.leases.locks != 0

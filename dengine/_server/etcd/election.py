@@ -18,6 +18,7 @@ from dengine._server.etcd.ranges import BATCH, BATCH_BYTES, key_value
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
     from dengine._core.calls.history import Row
+    from dengine._core.http.access import Caller
     from dengine._server.etcd.kv import Keys
     from dengine._server.etcd.locks import Locks
 
@@ -30,28 +31,29 @@ class Elections:
         self.keys = keys
         self.locks = locks
 
-    async def campaign(self, request: Any) -> dict[str, Any]:
-        key, created, lease = await self.locks.acquire(request, request.value)
+    async def campaign(self, request: Any, caller: Caller) -> dict[str, Any]:
+        key, created, lease = await self.locks.acquire(request, caller, request.value)
         return {"leader": {"name": request.name, "key": key, "rev": created + 1, "lease": lease}}
 
-    async def proclaim(self, request: Any) -> dict[str, Any]:
+    async def proclaim(self, request: Any, caller: Caller) -> dict[str, Any]:
         leader = leader_of(request)
         put = new("PutRequest", key=leader.key, value=request.value, lease=leader.lease)
-        found = await self.if_leading(leader, request_put=put)
+        found = await self.if_leading(leader, caller, request_put=put)
         if not found["succeeded"]:
             raise EtcdError(UNKNOWN, "election: not leader")
         return {"header": found["header"]}
 
-    async def resign(self, request: Any) -> dict[str, Any]:
+    async def resign(self, request: Any, caller: Caller) -> dict[str, Any]:
         leader = leader_of(request)
         delete = new("DeleteRangeRequest", key=leader.key)
-        return {"header": (await self.if_leading(leader, request_delete_range=delete))["header"]}
+        found = await self.if_leading(leader, caller, request_delete_range=delete)
+        return {"header": found["header"]}
 
-    async def if_leading(self, leader: Any, **operation: Any) -> dict[str, Any]:
+    async def if_leading(self, leader: Any, caller: Caller, **operation: Any) -> dict[str, Any]:
         """Run the operation if the leader's key still exists."""
         exists = new("Compare", key=leader.key, target=BY_CREATE, create_revision=leader.rev or -1)
         return await self.keys.txn(new("TxnRequest", compare=[exists],
-                                       success=[new("RequestOp", **operation)]))
+                                       success=[new("RequestOp", **operation)]), caller)
 
     async def leader(self, request: Any) -> dict[str, Any]:
         revision, row = await self.oldest(request.name + b"/")

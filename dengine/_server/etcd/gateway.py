@@ -28,6 +28,7 @@ from dengine._server.etcd.permissions import authorize_watch
 from dengine._server.etcd.watch import Watches, WatchStream
 from dengine._server.http.handler import Request, Response, body_of, offload
 from dengine._server.http.routes import run
+from dengine._server.route_table import ETCD, protected
 from dengine.errors import ClosedError, Error
 
 if TYPE_CHECKING:
@@ -59,6 +60,8 @@ class Gateway:
         self.watches = Watches(self.operations, max_watches)
         self.calls = {method.json_path: method for method in self.operations.methods}
         self.calls |= {f"kv/{path}": self.calls[path] for path in ALSO_UNDER_KV}
+        self.pages = protected(ETCD, {"/version": {"GET": self.version},
+                                      "/health": {"GET": self.health}}, admission)
         self.blocking = tuple(f"/{path}" for path, method in self.calls.items()
                               if method.kind is Kind.BLOCKING)
 
@@ -71,10 +74,10 @@ class Gateway:
 
     def handler(self, method: str, path: str) -> Callable[[Request], Any]:
         """Return the handler for this method and path."""
-        if path in ("/version", "/health"):
+        if path in self.pages:
             if method not in ("GET", "HEAD"):
                 return plain("Method Not Allowed", 405)
-            return self.version if path == "/version" else self.health
+            return self.pages[path]["GET"]
         route = next((path.removeprefix(each) for each in VERSIONS if path.startswith(each)), None)
         if route is None:
             return plain("404 page not found", 404)
@@ -100,9 +103,9 @@ class Gateway:
     async def handle(self, method: Method, request: Request) -> Response | Problem:
         try:
             caller = UNRESTRICTED
-            if self.admission is not None and method is not self.operations.login:
+            if self.admission is not None:
                 stale = not self.admission.guard.is_current and await is_serializable(request)
-                caller = await self.operations.identify(request, stale=stale)
+                caller = await self.operations.admit(method, request, stale=stale)
             if method.kind is Kind.WATCH:
                 return await self.watch(request, caller)
             if method.kind is Kind.REPEATED:

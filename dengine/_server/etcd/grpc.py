@@ -75,8 +75,8 @@ class Grpc:
     async def unary(self, call: Call, method: Method) -> None:
         name, caller = method.message, UNRESTRICTED
         request = await call.receive(f"{name}Request", required=True)
-        if self.operations.admission is not None and method is not self.operations.login:
-            caller = await self.identify(call, stale=is_serializable(name, request))
+        if self.operations.admission is not None:
+            caller = await self.admit(call, method, stale=is_serializable(name, request))
         if method.kind is Kind.BLOCKING:
             call.mark_endless()
         if name in AT_ONCE and (name != "Range" or request.range_end):
@@ -92,7 +92,7 @@ class Grpc:
         call.mark_endless()
         call.stream.start()                     # some clients wait for the headers
         if self.operations.admission is not None:
-            caller = await self.identify(call, stale=False)
+            caller = await self.admit(call, method, stale=False)
         if method.kind is Kind.WATCH:
             watches = WatchStream(self.watches, caller, partial(call.poll, "WatchRequest"),
                                   call.room)
@@ -126,12 +126,12 @@ class Grpc:
                 yield found
 
     # ---------------------------------------------------------------------------- authentication
-    async def identify(self, call: Call, *, stale: bool) -> Caller:
+    async def admit(self, call: Call, method: Method, *, stale: bool) -> Caller:
         token = call.stream.authorization
         headers = {} if token is None else {"authorization": token.decode("latin-1")}
         request = Request("POST", "", "", headers, b"",
                           current_caller=partial(self.current_caller, call))
-        caller = call.caller = await self.operations.identify(request, stale=stale)
+        caller = call.caller = await self.operations.admit(method, request, stale=stale)
         return caller
 
     def current_caller(self, call: Call) -> Caller:

@@ -13,11 +13,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dengine._core.calls import history, writes
 from dengine._core.calls.writes import TxnResult, Write
+from dengine._core.http.access import UNRESTRICTED, Caller
 from dengine._core.store.scan import Part
 from dengine._core.store.txn import MAX_READ_BYTES, MAX_READ_KEYS, evaluate
 from dengine._core.store.txn_builder import check_put, check_puts
 from dengine._model.outcomes import failure
 from dengine._recipes.locks import is_lock_key
+from dengine._security.permissions import restricted
 from dengine._server.etcd.errors import (
     INVALID,
     UNAVAILABLE,
@@ -75,29 +77,36 @@ class Keys:
     def range(self, request: Any) -> Awaitable[dict[str, Any]]:
         return read_range(self.engine, request)
 
-    async def put(self, request: Any) -> dict[str, Any]:
+    async def put(self, request: Any, caller: Caller) -> dict[str, Any]:
         if request.prev_kv or request.ignore_value or request.ignore_lease or not request.key:
-            return await self.run_single("put", request)
+            return await self.run_single("put", request, caller)
         if request.lease < 0:
             raise no_lease()
         check_put(len(request.key), len(request.value), self.limits.key_bytes,
                   self.limits.value_bytes)
-        revision = await self.engine.put(request.key, request.value, lease=request.lease or None)
+        if request.lease:
+            command, result = writes.put(request.key, request.value, lease=request.lease)
+            revision = await self.engine.commit(
+                Write(await restricted(self.engine, caller, command), result))
+        else:
+            revision = await self.engine.put(request.key, request.value)
         return {"header": {"revision": revision + 1}}
 
-    async def delete(self, request: Any) -> dict[str, Any]:
-        return await self.run_single("delete_range", request)
+    async def delete(self, request: Any, caller: Caller) -> dict[str, Any]:
+        return await self.run_single("delete_range", request, caller)
 
-    async def txn(self, request: Any, *, single: bool = False) -> dict[str, Any]:
+    async def txn(self, request: Any, caller: Caller, *, single: bool = False) -> dict[str, Any]:
         operations = list(flatten(request))
         size = OPERATION_BYTES * sum(
             1 + (len(each.request_txn.compare) if each.request_txn else 0) for each in operations)
         await pace()
         await offload(size, check, request)
+        if not any(each.request_put and each.request_put.lease for each in operations):
+            caller = UNRESTRICTED               # with ignore_lease, a key only keeps its lease
         for _ in range(ATTEMPTS):
             plan = Plan(self.engine, self.limits, read_policy(request), single=single)
             await plan.prepare(operations)
-            if (found := await plan.run(request, size)) is not None:
+            if (found := await plan.run(request, size, caller)) is not None:
                 return found
         raise EtcdError(UNAVAILABLE, "etcdserver: a key with ignore_value or ignore_lease kept "
                         "being modified concurrently; nothing was changed, try again")
@@ -109,9 +118,9 @@ class Keys:
             raise compacted() if why == 1 else future_revision()
         return {}
 
-    async def run_single(self, kind: str, request: Any) -> dict[str, Any]:
+    async def run_single(self, kind: str, request: Any, caller: Caller) -> dict[str, Any]:
         """Run one operation as a transaction without comparisons."""
-        found = await self.txn(single_txn(kind, request), single=True)
+        found = await self.txn(single_txn(kind, request), caller, single=True)
         return {**found["responses"][0][f"response_{kind}"], "header": found["header"]}
 
 
@@ -293,9 +302,10 @@ class Plan:
         check_puts(command, self.limits.key_bytes, self.limits.value_bytes)
         return command, branches
 
-    async def run(self, txn: Any, size: int) -> dict[str, Any] | None:
+    async def run(self, txn: Any, size: int, caller: Caller) -> dict[str, Any] | None:
         """Return the response fields, or None, without writing, if `current_rows` are stale."""
         command, branches = await offload(size, self.command, txn)
+        command = await restricted(self.engine, caller, command)
         try:
             found: TxnResult = (
                 TxnResult(*evaluate(self.engine.driver.core.kv, command)) if self.policy

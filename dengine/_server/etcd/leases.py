@@ -1,14 +1,23 @@
 """The Lease service, with TTLs in whole seconds as in etcd."""
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls import leases
+from dengine._security.permissions import (
+    WRITE,
+    forbidden_lease,
+    read_lease,
+    renew_leases,
+    revoke_lease,
+)
 from dengine._server.etcd.errors import INVALID, OUT_OF_RANGE, PRECONDITION, EtcdError, no_lease
 from dengine.errors import ConflictError
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
+    from dengine._core.http.access import Caller
 
 MIN_TTL_S = 2               # etcd's minimum TTL with its default settings
 MAX_TTL_S = 9_000_000_000
@@ -39,22 +48,27 @@ class Leases:
             raise EtcdError(PRECONDITION, "etcdserver: lease already exists") from None
         return {"ID": id, "TTL": ttl}
 
-    async def revoke(self, request: Any) -> dict[str, Any]:
-        if request.ID <= 0 or not await leases.revoke(self.engine, request.ID):
+    async def revoke(self, request: Any, caller: Caller) -> dict[str, Any]:
+        if request.ID <= 0 or not await revoke_lease(self.engine, caller, request.ID):
             raise no_lease()
         return {}
 
-    async def keep_alive(self, requests: list[Any]) -> list[dict[str, Any]]:
+    async def keep_alive(self, requests: list[Any],
+                         caller: Caller) -> AsyncIterator[dict[str, Any]]:
         """Renew leases. A response without a TTL means that the lease no longer exists."""
         ids = {request.ID for request in requests if request.ID > 0}
-        ids.difference_update(await leases.renew(self.engine, ids))
-        return [{"ID": each.ID, "TTL": await granted(self.engine, each.ID)} if each.ID in ids
-                else {"ID": each.ID} for each in requests]
+        gone, denied = await renew_leases(self.engine, caller, list(ids))
+        ids.difference_update(gone)
+        for each in requests:
+            if each.ID in denied:
+                raise forbidden_lease(caller, WRITE, each.ID)
+            yield ({"ID": each.ID, "TTL": await granted(self.engine, each.ID)} if each.ID in ids
+                   else {"ID": each.ID})
 
-    async def time_to_live(self, request: Any) -> dict[str, Any]:
+    async def time_to_live(self, request: Any, caller: Caller) -> dict[str, Any]:
         found = None
         if request.ID > 0:
-            found = await leases.lease(self.engine, request.ID, consistency="linearizable")
+            found = await read_lease(self.engine, caller, request.ID, "linearizable")
         if found is None:
             return {"ID": request.ID, "TTL": -1}
         id, ttl, left, keys = found

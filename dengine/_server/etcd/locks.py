@@ -14,11 +14,13 @@ from dengine._core.calls import leases, writes
 from dengine._core.calls.watch import TaskWatcher
 from dengine._core.store.scan import Part
 from dengine._core.store.txn_builder import check_put
+from dengine._security.permissions import restricted
 from dengine._server.etcd.errors import no_key, no_lease
 from dengine.errors import CompactedError, UnavailableError
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
+    from dengine._core.http.access import Caller
     from dengine._server.etcd.cluster import Quorum
     from dengine.config._schema import Limits
 
@@ -36,11 +38,11 @@ class Locks:
         self.limits = limits
         self.queues: dict[bytes, Queue] = {}    # by prefix, while this node has waiters
 
-    async def lock(self, request: Any) -> dict[str, Any]:
-        key, _, _ = await self.acquire(request, b"")
+    async def lock(self, request: Any, caller: Caller) -> dict[str, Any]:
+        key, _, _ = await self.acquire(request, caller, b"")
         return {"key": key}
 
-    async def acquire(self, request: Any, value: bytes) -> tuple[bytes, int, int]:
+    async def acquire(self, request: Any, caller: Caller, value: bytes) -> tuple[bytes, int, int]:
         """Queue under the request's name. Return the key, its create revision and its lease."""
         if not request.name:
             raise no_key()
@@ -54,8 +56,9 @@ class Locks:
         try:
             put = {"put": {"key": key, "value": value, "lease": lease}}
             update = {"txn": {"compare": [{"key": key, "value": {"!=": value}}], "then": [put]}}
-            created_key = await self.engine.commit(writes.txn(
-                [{"key": key, "version": 0}], [put], [update] if value else []))
+            write = writes.txn([{"key": key, "version": 0}], [put], [update] if value else [])
+            created_key = await self.engine.commit(
+                write._replace(command=await restricted(self.engine, caller, write.command)))
             remove |= created_key.succeeded
             created = await self.wait_until_oldest(request.name + b"/", key)
             remove = False

@@ -5,7 +5,7 @@ JSON, Protocol Buffers or HTTP.
 """
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -24,8 +24,8 @@ from dengine._server.etcd.errors import (
 from dengine._server.etcd.kv import Keys, read_policy
 from dengine._server.etcd.leases import Leases
 from dengine._server.etcd.locks import Locks
-from dengine._server.etcd.permissions import authorize_message
-from dengine.errors import Error
+from dengine._server.etcd.permissions import CHECKS
+from dengine._server.route_table import ETCD, RULES
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
@@ -34,6 +34,9 @@ if TYPE_CHECKING:
     from dengine.config import Config
 
 Fields = dict[str, Any]
+# The handlers of these messages also take the caller, to authorize the leases that they use.
+TAKES_CALLER = frozenset(("Put", "DeleteRange", "Txn", "LeaseRevoke", "LeaseTimeToLive", "Lock",
+                          "Campaign", "Proclaim", "Resign"))
 
 
 class Kind(Enum):
@@ -50,7 +53,7 @@ class Method(NamedTuple):
     grpc_path: str
     json_path: str
     message: str
-    handler: Callable[[Any], Awaitable[Any]] | None = None      # REPEATED: from a list to a list
+    handler: Callable[..., Any] | None = None   # REPEATED: takes a list, and yields the responses
     kind: Kind = Kind.UNARY
 
 
@@ -69,8 +72,6 @@ class Operations:
         self.elections = elections = Elections(engine, keys, locks)
         members = Members(node, config)
         kv, lease, election = "/etcdserverpb.KV", "/etcdserverpb.Lease", "/v3electionpb.Election"
-        self.login = Method("/etcdserverpb.Auth/Authenticate", "auth/authenticate", "Authenticate",
-                            self.authenticate)
         self.methods = [
             Method(f"{kv}/Range", "kv/range", "Range", keys.range),
             Method(f"{kv}/Put", "kv/put", "Put", keys.put),
@@ -98,32 +99,27 @@ class Operations:
             Method("/etcdserverpb.Maintenance/Status", "maintenance/status", "Status",
                    members.status),
             Method("/etcdserverpb.Maintenance/Alarm", "maintenance/alarm", "Alarm", members.alarms),
-            self.login,
+            Method("/etcdserverpb.Auth/Authenticate", "auth/authenticate", "Authenticate",
+                   self.authenticate),
         ]
+        self.rules = {method.json_path: RULES[ETCD, f"POST /v3/{method.json_path}"]
+                      for method in self.methods}
 
     async def call(self, method: Method, request: Any, caller: Caller) -> Fields:
         """Return the response to a request of a UNARY or BLOCKING method."""
         assert method.handler is not None
-        if caller is not UNRESTRICTED and method is not self.login:
-            await authorize_message(self.engine, caller, method.message, request)
+        if caller is not UNRESTRICTED and self.rules[method.json_path].by_key:
+            CHECKS[method.message](caller, request)
+        if method.message in TAKES_CALLER:
+            return self.with_header(await method.handler(request, caller))
         return self.with_header(await method.handler(request))
 
     async def call_each(self, method: Method, requests: Sequence[Any],
                         caller: Caller) -> AsyncGenerator[Fields, None]:
         """Run requests of a REPEATED method together, and yield their responses in order."""
         assert method.handler is not None
-        allowed, denial = [], None
-        try:
-            for request in requests:
-                if caller is not UNRESTRICTED:
-                    await authorize_message(self.engine, caller, method.message, request)
-                allowed.append(request)
-        except Error as error:                  # the requests before it still get their responses
-            denial = error
-        for found in await method.handler(allowed):
+        async for found in method.handler(requests, caller):
             yield self.with_header(found)
-        if denial is not None:
-            raise denial
 
     async def observe(self, request: Any, caller: Caller) -> AsyncGenerator[Fields, None]:
         """Check the caller's permission, and return the responses of the OBSERVE method."""
@@ -132,7 +128,7 @@ class Operations:
                 async for found in leaders:
                     yield self.with_header(found)
 
-        await authorize_message(self.engine, caller, "Leader", request)
+        CHECKS["Leader"](caller, request)
         return responses()
 
     def with_header(self, found: Fields) -> Fields:
@@ -144,14 +140,17 @@ class Operations:
         return found
 
     # ---------------------------------------------------------------------------- authentication
-    async def identify(self, request: Request, *, stale: bool) -> Caller:
-        """Return the caller, or raise EtcdError. For `stale`, see `Admission.identify`."""
-        if self.admission is None:
+    async def admit(self, method: Method, request: Request, *, stale: bool) -> Caller:
+        """Return the caller if it meets the method's rule, or raise EtcdError or AccessError. For
+        `stale`, see `Admission.identify`."""
+        rule = self.rules[method.json_path]
+        if self.admission is None or rule.public:
             return UNRESTRICTED
         caller = await self.admission.identify(request, stale=stale)
         if caller is None:
             raise no_leader()
         if caller.name:
+            rule.check(caller)
             return caller
         if "authorization" not in request.headers:
             raise EtcdError(INVALID, "etcdserver: user name is empty")

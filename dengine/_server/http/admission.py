@@ -1,21 +1,22 @@
-"""Access control for Python handlers: the permissions needed for each path and key.
+"""Admits requests to Python handlers: identifies the caller, and applies the route's rule.
 
-Compiled code (_core/http/access.pyx) applies the same rules to single-key requests. Tokens are
-looked up in dengine/_security/tokens.py. With access control off, every request is allowed.
+Compiled code (_core/http/access.pyx) does the same for single keys. Tokens are looked up in
+dengine/_security/tokens.py. With access control off, every request is allowed.
 """
 from __future__ import annotations
 
 import asyncio
 import hmac
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 from inspect import isawaitable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from dengine._core.http.access import Caller, Guard, Permission, prefix_end, quoted
+from dengine._core.http.access import Caller, Guard
 from dengine._core.http.response import Problem
-from dengine._model.outcomes import OUTCOMES, failure
+from dengine._model.outcomes import OUTCOMES
 from dengine._security.callers import OPERATOR, find_caller, parse_authorization
+from dengine._security.permissions import forbidden
 from dengine._security.tokens import OPERATOR_NAME, hashed, token_error
 from dengine._server.http.handler import (
     Handler,
@@ -31,17 +32,28 @@ if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
     from dengine._core.http.server import ResponseWriter
 
-PUBLIC, ANY_TOKEN = 0, -1  # in addition to the permissions: no token needed; any valid token
-# By path or parent path. Other paths need the admin permission on the health port, and a valid
-# token on the other ports, whose handlers then check the keys involved.
-REQUIRED = {
-    "/primary": PUBLIC, "/replica": PUBLIC, "/ready": PUBLIC, "/health": PUBLIC,
-    "/openapi.json": PUBLIC, "/version": PUBLIC, "/v3/auth/authenticate": PUBLIC,
-    "/": ANY_TOKEN, "/page/": ANY_TOKEN, "/metrics": ANY_TOKEN, "/admin/members": ANY_TOKEN,
-    "/admin/status": ANY_TOKEN, "/limits": ANY_TOKEN, "/admin/snapshot": Permission.BACKUP,
-}  # fmt: skip
 BARRIER_S = 1.0  # timeout of the read that refreshes the token records
-WRITES = ("put", "delete", "delete_range", "add", "touch")  # other transaction operations read
+
+
+class Rule(NamedTuple):
+    """What a route needs: a token with `permission`, on all keys unless its handler authorizes them
+    `by_key` (dengine/_security/permissions.py)."""
+
+    permission: int
+    by_key: bool = False
+    public: bool = False
+
+    def check(self, caller: Caller) -> None:
+        """Raise AccessError unless this known caller meets the rule."""
+        if self.permission and not caller.may_all(self.permission, b"", None):
+            if not caller.permissions & self.permission:
+                raise forbidden(caller, self.permission)
+            if not self.by_key:
+                raise forbidden(caller, self.permission, "all keys")
+
+
+PUBLIC, ANY_TOKEN = Rule(0, public=True), Rule(0)
+BY_OPERATION = Rule(0, by_key=True)             # the request names its operations
 
 
 class Admission:
@@ -61,32 +73,24 @@ class Admission:
             return OPERATOR
         return find_caller(records, authorization, certificate)
 
-    def required(self, path: str, default: int) -> int:
-        return REQUIRED.get(path, REQUIRED.get(path[:path.rfind("/") + 1], default)
-                            if path.count("/") > 1 else default)
-
-    def protect(self, path: str, handler: Handler, default: int) -> Handler:
-        """Wrap the handler with the check that this path requires."""
-        required = self.required(path, default)
-
+    def protect(self, rule: Rule, handler: Handler, stale: bool) -> Handler:
+        """Wrap the handler with its route's rule. For `stale`, see `identify`."""
         async def admit(request: Request) -> Response | Problem:
-            if required != PUBLIC:
-                # On the health port, an operator must be able to inspect a node without a leader.
-                caller = await self.identify(
-                    request, stale=default == Permission.ADMIN or self.is_stale_read(request))
-                if caller is None:
-                    return no_leader(request)
-                if not caller.name:
-                    return unknown(request)
-                request = replace(request, caller=caller)
-            if required > 0 and not request.caller.may_all(required, b"", None):
-                return error_response(forbidden(request.caller, required), "forbidden")
-            response = handler(request)
+            caller = await self.identify(request, stale=stale or self.is_stale_read(request))
+            if caller is None:
+                return no_leader(request)
+            if not caller.name:
+                return unknown(request)
+            try:
+                rule.check(caller)
+            except AccessError as error:
+                return error_response(error, "forbidden")
+            response = handler(replace(request, caller=caller))
             if isawaitable(response):
                 response = await response
             return response
 
-        return admit
+        return handler if rule.public else admit
 
     async def identify(self, request: Request, *, stale: bool) -> Caller | None:
         """Return the caller, whose name is empty if it is unknown, or None if the node cannot tell
@@ -182,86 +186,3 @@ def names_of(transport: asyncio.BaseTransport) -> tuple[str, ...]:
               if name == "commonName"]
     names = [*common, *(name for _, name in certificate.get("subjectAltName", ()))]
     return tuple(dict.fromkeys(name for name in names if name))
-
-
-# ----------------------------------------------------------------------------- permission checks
-def require(caller: Caller, permission: int, prefix: bytes = b"", start: bytes = b"",
-            end: bytes | None = b"") -> None:
-    """Raise AccessError unless the caller has the permission on the whole range."""
-    low, high = max(prefix, start), prefix_end(prefix)
-    if end and (high is None or end < high):
-        high = end
-    if not caller.may_all(permission, low, high):
-        end_text = "the end" if high is None else quoted(high)
-        raise forbidden(caller, permission, f"the keys from {quoted(low)} to {end_text}"
-                        if low or high else "all keys")
-
-
-def require_keys(caller: Caller, permission: int, keys: Iterable[bytes]) -> None:
-    """Raise AccessError unless the caller has the permission on each of the keys."""
-    for key in keys:
-        if not caller.may(permission, key):
-            raise forbidden(caller, permission, quoted(key))
-
-
-def require_any(caller: Caller, permission: int) -> None:
-    """Raise AccessError unless the caller has the permission on at least some keys."""
-    if not caller.permissions & (permission | Permission.ADMIN):
-        raise forbidden(caller, permission)
-
-
-def require_lease(caller: Caller, permission: int, id: int) -> None:
-    """Raise AccessError unless the caller has the permission on every key attached to the lease.
-    Renewing a lease, revoking it and attaching a key to it need WRITE."""
-    require_any(caller, permission)
-    if 0 < id < 2**63 and not caller.may_lease(permission, id):
-        raise forbidden_lease(caller, permission, id)
-
-
-async def require_lease_now(engine: EngineBase, caller: Caller, permission: int, id: int) -> None:
-    """Like `require_lease`, but first catch up on keys attached through other nodes."""
-    require_any(caller, permission)
-    if not caller.may_all(permission, b"", None):
-        await engine.pin(consistency="linearizable")
-        require_lease(caller, permission, id)
-
-
-def authorize_txn(caller: Caller, compare: Any, then: Any, otherwise: Any) -> None:
-    """Raise AccessError unless the caller may run every comparison and both branches. The
-    transaction must already have been validated."""
-    if caller.permissions & Permission.ADMIN:
-        return
-    for each in compare or ():
-        authorize_operation(caller, Permission.READ, each)
-    for operation in [*(then or ()), *(otherwise or ())]:
-        (name, fields), = operation.items()
-        if name == "txn":
-            authorize_txn(caller, *(fields.get(part) for part in ("compare", "then", "otherwise")))
-        else:
-            authorize_operation(caller, Permission.WRITE if name in WRITES else Permission.READ,
-                                fields)
-            if name == "add":  # returns the resulting value
-                authorize_operation(caller, Permission.READ, fields)
-            if fields.get("lease") is not None:
-                require_lease(caller, Permission.WRITE, fields["lease"])
-
-
-def authorize_operation(caller: Caller, permission: int, fields: Mapping[str, Any]) -> None:
-    bounds = {name: value.encode() if isinstance(value, str) else bytes(value)
-              for name in ("key", "prefix", "start", "end")
-              if (value := fields.get(name)) is not None}
-    if "key" in bounds:
-        require_keys(caller, permission, [bounds["key"]])
-    else:
-        require(caller, permission, **bounds)
-
-
-def forbidden_lease(caller: Caller, permission: int, id: int) -> AccessError:
-    """Return the error for a lease, without naming its keys, which the caller may not see."""
-    return forbidden(caller, permission, f"the keys of lease {id}")
-
-
-def forbidden(caller: Caller, permission: int, what: str = "") -> AccessError:
-    error = failure("FORBIDDEN", what=caller.denial_message(permission, what))
-    assert isinstance(error, AccessError)
-    return error

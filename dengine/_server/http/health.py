@@ -12,7 +12,6 @@ from inspect import isawaitable
 from typing import Protocol
 
 from dengine._core.calls.engine import EngineBase, upgrade_cluster
-from dengine._core.http.access import Permission
 from dengine._core.http.response import Problem, title
 from dengine._core.http.server import Connection, HttpServer
 from dengine._security.audit import Audit
@@ -25,6 +24,7 @@ from dengine._server.http.page import Page
 from dengine._server.http.ranges import flag
 from dengine._server.http.routes import Routes, Table
 from dengine._server.http.tokens import Tokens
+from dengine._server.route_table import HEALTH, protected
 from dengine.errors import Error, OutcomeUnknownError, RequestError
 
 REQUEST_BYTES = 8192        # limit for a whole request; health checks are much smaller
@@ -71,8 +71,8 @@ class Health:
         self.stopping = False           # if set, of the checks only /health returns 200
         self.page = Page(self.overview, lambda: self.stopping)
         self.server = HttpServer(
-            None, find=Routes(self.routes(), Problem.NO_CHECK, admission, Permission.ADMIN,
-                              self.audited).find,
+            None, find=Routes(protected(HEALTH, self.routes(), admission), Problem.NO_CHECK,
+                              admission, self.audited).find,
             guard=None if admission is None else admission.guard, single_request=True, names=names,
             max_connections=CONNECTIONS, idle_timeout_ms=TIMEOUT_MS, header_timeout_ms=TIMEOUT_MS,
             stalled_timeout_ms=STALLED_MS, max_header_bytes=REQUEST_BYTES,

@@ -13,12 +13,12 @@ from dengine._core.calls.engine import EngineBase
 from dengine._core.http.access import Permission
 from dengine._core.http.body import without_bom
 from dengine._model.arguments import check_ttl
-from dengine._server.http.admission import (
+from dengine._security.permissions import (
+    authorize,
     forbidden_lease,
-    require,
-    require_any,
-    require_keys,
-    require_lease_now,
+    read_lease,
+    renew_leases,
+    revoke_lease,
 )
 from dengine._server.http.handler import Request, Response, idempotency_key, problem_response
 from dengine._server.http.ranges import abbreviated, consistency, number, text_of
@@ -74,7 +74,6 @@ class Leases:
 
     async def grant(self, request: Request) -> Response:
         request.parameters()
-        require_any(request.caller, Permission.WRITE)
         ttl = check_ttl(fields(request, "ttl")["ttl"])
         id = await leases.grant(self.engine, round(ttl * 1000),
                                 idempotency=idempotency_key(request))
@@ -83,7 +82,6 @@ class Leases:
     async def renew(self, request: Request) -> Response:
         """Renew leases. This is always safe to retry, so Idempotency-Key is ignored."""
         request.parameters()
-        require_any(request.caller, Permission.WRITE)
         ids = fields(request, "ids")["ids"]
         if isinstance(ids, list):               # in JSON, 3.0 is the number 3
             ids = [int(id) if type(id) is float and id.is_integer() else id for id in ids]
@@ -92,39 +90,29 @@ class Leases:
             raise RequestError('ids must be a list of lease IDs; send {"ids": [N, …]} with the '
                                "IDs returned by POST /leases")
         # Clients renew all their leases at once, so one forbidden lease must not fail the others.
-        allowed = ids
-        denied: list[int] = []
-        if not request.caller.may_all(Permission.WRITE, b"", None):
-            allowed = []
-            for id in ids:
-                (allowed if request.caller.may_lease(Permission.WRITE, id) else denied).append(id)
-        if denied and not allowed:
+        gone, denied = await renew_leases(self.engine, request.caller, ids)
+        if denied and len(denied) == len(ids):
             raise forbidden_lease(request.caller, Permission.WRITE, denied[0])
-        gone = await leases.renew(self.engine, allowed) + denied
+        gone += denied
         return self.respond(Renewal(len(ids) - len(gone), gone))
 
     async def get(self, request: Request) -> Response:
         params = request.raw_parameters("consistency")
-        require_any(request.caller, Permission.READ)
-        found = await leases.lease(self.engine, id_of(request), consistency=consistency(params))
+        found = await read_lease(self.engine, request.caller, id_of(request), consistency(params))
         if found is None:
             return missing("lease", self.engine)
         id, ttl, left, keys = found
-        if not all(request.caller.may(Permission.READ, key) for key in keys):
-            raise forbidden_lease(request.caller, Permission.READ, id)
         return self.respond(LeaseInfo(id, seconds(ttl), seconds(left), [text(key) for key in keys]))
 
     async def revoke(self, request: Request) -> Response:
         request.parameters()
-        await require_lease_now(self.engine, request.caller, Permission.WRITE, id_of(request))
-        ended = await leases.revoke(self.engine, id_of(request),
-                                    idempotency=idempotency_key(request))
+        ended = await revoke_lease(self.engine, request.caller, id_of(request),
+                                   idempotency_key(request))
         return self.respond(Revocation(ended))
 
     async def all(self, request: Request) -> Response:
         params = {name: value for name, value in request.raw_parameters(
             "start", "limit", "consistency").items() if value}
-        require(request.caller, Permission.READ)
         start = number("start", params, 2**63 - 1) or 1
         limit = number("limit", params, MAX_PAGE)
         limit = PAGE if limit is None else limit
@@ -140,7 +128,7 @@ class Leases:
         key = unquote_to_bytes(request.path.removeprefix("/item/"))
         if not key:
             raise RequestError("key must not be empty; use /item/KEY")
-        require_keys(request.caller, Permission.READ, [key])
+        authorize(request.caller, "get", key)
         found = await leases.item(self.engine, key, consistency=consistency(params))
         if found is None:
             return missing("key", self.engine)

@@ -7,9 +7,8 @@ from urllib.parse import quote
 import msgspec
 
 from dengine._core.calls.leases import predecessor
-from dengine._core.http.access import Permission
 from dengine._recipes.locks import WAITERS
-from dengine._server.http.admission import require
+from dengine._security.permissions import authorize
 from dengine._server.http.handler import Request, Response, error_response
 from dengine._server.http.ranges import number
 from dengine.errors import Error, RequestError
@@ -41,7 +40,7 @@ class Waiters:
             if not (name and separator and token):
                 raise RequestError("key and token are required; send ?key=NAME/lock@ID&token=N")
             prefix = name + separator
-            require(request.caller, Permission.READ, prefix)
+            authorize(request.caller, "keys", prefix=prefix)
             pin = await self.engine.pin(consistency="linearizable")
         except Error as error:
             return error_response(error, "bad_query")

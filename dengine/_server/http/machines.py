@@ -11,11 +11,10 @@ from urllib.parse import unquote
 import msgspec
 
 from dengine._core.base.digest import hashed
-from dengine._core.http.access import Permission
 from dengine._core.http.body import without_bom
 from dengine._model.names import MSGPACK
 from dengine._model.outcomes import failure
-from dengine._server.http.admission import require
+from dengine._security.permissions import authorize
 from dengine._server.http.handler import (
     Request,
     Response,
@@ -58,7 +57,7 @@ class Machines:
         try:
             policy = consistency(request.raw_parameters("consistency"))
             changes = self.changes(machine, name)
-            require(request.caller, Permission.WRITE if changes else Permission.READ)
+            authorize(request.caller, "command" if changes else "query")
             if self.engine.driver.core.unavailable:     # the runner would wait, as in an Engine
                 if changes:
                     raise failure("PROPOSED_NOTHING")

@@ -1,26 +1,20 @@
-"""The operations of the application port, and their OpenAPI document (GET /openapi.json).
+"""Builds the OpenAPI document of the client port from the rows of ../route_table.py.
 
-application.py builds its routes from OPERATIONS. Schemas come from the msgspec structs that the
-handlers use, and error responses from the outcome table. Only JSON that is parsed or written
-without a struct is spelled out here. A test checks a running node against the document.
+Schemas come from the msgspec structs that the handlers use, and error responses from the outcome
+table. Only JSON that is parsed or written without a struct is spelled out. A test checks a running
+node against the document.
 """
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import cache
 from typing import Any
 
 import msgspec
 
-from dengine._core.http.body import Post
 from dengine._model.arguments import CONSISTENCIES
 from dengine._model.outcomes import OUTCOMES
-from dengine._server.http import leases, ranges, txn, watch
-from dengine._server.http.handler import Request, Response
-from dengine._server.http.limits import NodeLimits
-from dengine._server.http.locks import QueuePosition
 from dengine.version import VERSION
 
 Spec = dict[str, Any]
@@ -50,8 +44,6 @@ TXN_OPERATIONS = array(OBJECT | {"minProperties": 1, "maxProperties": 1,
                                  "additionalProperties": OBJECT})
 WRITTEN = fields("revision", revision=NUMBER)
 DELETED = fields("revision deleted", revision=NUMBER, deleted=NUMBER)
-STRUCTS = (Post, leases.LeaseInfo, leases.LeasePage, leases.Renewal, leases.Revocation, NodeLimits,
-           QueuePosition)
 SCHEMAS = {
     "Problem": fields("type title status code detail", type=TEXT, title=TEXT, status=NUMBER,
                       code=TEXT, detail=TEXT, revision=NUMBER),
@@ -94,7 +86,7 @@ PARAMETERS: dict[str, tuple[Spec, str]] = {
 class Operation:
     """One method on one path. Bodies map content types to schemas."""
 
-    route: str                              # "METHOD /path/{parameter}"
+    name: str
     summary: str
     returns: str                            # description of the 200 response
     response: Mapping[str, Spec]
@@ -107,96 +99,13 @@ class Operation:
     overrides: Mapping[str, tuple[Spec, str]] = field(default_factory=dict)
 
 
-NO_KEY, NO_MACHINES = "The key does not exist.", "This node has no state machines."
-OPERATIONS = {
-    "getKey": Operation(
-        "GET /kv/{key}", "Read a key", "The value, as JSON or raw bytes depending on `Accept`.",
-        {JSON: fields(value=TEXT, value_base64=TEXT), BYTES: TEXT}, ["consistency"],
-        not_found=NO_KEY),
-    "putKey": Operation(
-        "PUT /kv/{key}", "Write a key", "The revision of the write.", {JSON: WRITTEN},
-        ["ttl", "lease", "lock", "token"], {BYTES: TEXT}, errors=[412, 415]),
-    "deleteKey": Operation(
-        "DELETE /kv/{key}", "Delete a key", "The revision, and 1 if the key existed or else 0.",
-        {JSON: DELETED}, ["lock", "token"], errors=[412, 415]),
-    "getRange": Operation(
-        "GET /kv", "Read a range of keys",
-        "A page of items and the `next` key, a count, or with NDJSON one item per line.",
-        {JSON: fields(items=array(ref("Item")), revision=NUMBER, next={"type": ["string", "null"]},
-                      next_base64=TEXT, count=NUMBER), ranges.LINES: TEXT}, ranges.PARAMETERS),
-    "deleteRange": Operation(
-        "DELETE /kv", "Delete a range of keys", "The revision and the number of keys deleted.",
-        {JSON: DELETED}, txn.BOUNDS,
-        overrides={"limit": (LEASE | {"maximum": 10**18}, "Delete at most this many keys.")}),
-    "postKey": Operation(
-        "POST /kv", "Write a key and value given as JSON", "The revision of the write.",
-        {JSON: WRITTEN}, body={JSON: ref("Post")}, errors=[412, 415]),
-    "transact": Operation(
-        "POST /txn", "Run a transaction",
-        "Whether the comparisons held, and the results of the branch that ran.",
-        {JSON: ref("Outcome")}, body={JSON: fields(
-            closed=True, compare=array(OBJECT), then=TXN_OPERATIONS, otherwise=TXN_OPERATIONS)}),
-    "listLeases": Operation(
-        "GET /leases", "List leases", "A page of leases.", {JSON: ref("LeasePage")},
-        ["start", "limit", "consistency"],
-        overrides={"start": (NUMBER, "The lowest lease ID to return.")}),
-    "grantLease": Operation(
-        "POST /leases", "Grant a lease with a TTL in seconds", "The new lease.",
-        {JSON: ref("LeaseInfo")}, body={JSON: fields(
-            "ttl", closed=True, ttl={"type": "number", "minimum": 1, "maximum": 1e9})}),
-    "renewLeases": Operation(
-        "POST /leases/renew", "Renew leases", "How many were renewed, and which are gone.",
-        {JSON: ref("Renewal")}, body={JSON: fields("ids", closed=True, ids=array(LEASE))},
-        idempotency_key=False),
-    "getLease": Operation(
-        "GET /leases/{id}", "Read a lease", "The lease and its keys.", {JSON: ref("LeaseInfo")},
-        ["consistency"], not_found="The lease does not exist."),
-    "revokeLease": Operation(
-        "DELETE /leases/{id}", "Revoke a lease and delete its keys", "Whether the lease existed.",
-        {JSON: ref("Revocation")}),
-    "getItem": Operation(
-        "GET /item/{key}", "Read a key with its metadata",
-        "The value with its revisions, version, lease and remaining TTL.", {JSON: ref("Item")},
-        ["consistency"], not_found=NO_KEY),
-    "watch": Operation(
-        "GET /watch", "Watch a key or a range", "Server-sent events, one per revision.",
-        {watch.EVENTS: TEXT}, watch.PARAMETERS,
-        overrides={"key": (TEXT, "Watch this single key instead of a range.")}),
-    "getLimits": Operation(
-        "GET /limits", "Read this node's size limits", "The limits and the cluster version.",
-        {JSON: ref("NodeLimits")}),
-    "getWaiter": Operation(
-        "GET /waiter", "Read a waiter's position in a lock's queue",
-        "Whether it is queued, and behind which key.", {JSON: ref("QueuePosition")},
-        ["key", "token"], overrides={"key": (TEXT, "The waiter's key, `NAME/lock@ID`."),
-                                     "token": (NUMBER, "The waiter's fencing token.")}),
-    "listMachines": Operation(
-        "GET /machines", "List the state machines", "Each machine's commands and queries by name.",
-        {JSON: OBJECT | {"additionalProperties": OBJECT | {
-            "additionalProperties": fields("takes changes", changes=BOOL)}}},
-        not_found=NO_MACHINES),
-    "callMachine": Operation(
-        "POST /machines/{machine}/{method}", "Call a state machine's command or query",
-        "The return value.", {JSON: fields("result", result={})}, ["consistency"],
-        {JSON: {"type": ["object", "array"], "description": "The arguments, by name or position."}},
-        optional_body=True, errors=[406], not_found=NO_MACHINES),
-    "getOpenApi": Operation(
-        "GET /openapi.json", "Read this document", "An OpenAPI 3.1 document.", {JSON: OBJECT}),
-}
-
-
-def describe(_: Request) -> Response:
-    return Response(description())
-
-
-@cache
-def description() -> bytes:
-    """Return the OpenAPI 3.1 document as JSON."""
+def document(operations: Mapping[str, Operation], types: Sequence[type]) -> bytes:
+    """Return the OpenAPI 3.1 document for operations by route, and the structs that they name."""
     paths: Spec = {}
-    for name, operation in OPERATIONS.items():
-        method, path = operation.route.split()
-        paths.setdefault(path, {})[method.lower()] = {"operationId": name, **render(operation)}
-    _, structs = msgspec.json.schema_components(STRUCTS, ref_template=REF)
+    for route, operation in operations.items():
+        method, path = route.split()
+        paths.setdefault(path, {})[method.lower()] = render(route, operation)
+    _, structs = msgspec.json.schema_components(types, ref_template=REF)
     return msgspec.json.encode({
         "openapi": "3.1.0",
         "info": {"title": "dengine", "version": VERSION, "description": (
@@ -205,18 +114,18 @@ def description() -> bytes:
         "paths": paths, "components": {"schemas": SCHEMAS | structs}})
 
 
-def render(operation: Operation) -> Spec:
+def render(route: str, operation: Operation) -> Spec:
     """Return the OpenAPI Operation Object."""
-    is_write = not operation.route.startswith("GET")
+    is_write = not route.startswith("GET")
     keyed = is_write and operation.idempotency_key
     known = {**PARAMETERS, **operation.overrides}
-    locations = {"path": re.findall(r"{(\w+)}", operation.route),
+    locations = {"path": re.findall(r"{(\w+)}", route),
                  "header": ["Idempotency-Key"] if keyed else [], "query": operation.query}
     errors = error_codes(is_write, *operation.errors, *((409, 422) if keyed else ()))
     if operation.not_found:
         errors[404] = operation.not_found
     spec: Spec = {
-        "summary": operation.summary,
+        "operationId": operation.name, "summary": operation.summary,
         "parameters": [{"name": name, "in": location, "required": location == "path",
                         "schema": known[name][0], "description": known[name][1]}
                        for location, names in locations.items() for name in names],

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, cast
 import msgspec
 
 from dengine._core.calls.engine import EngineBase
-from dengine._core.http.access import Permission
 from dengine._core.http.listing import listing
 from dengine._core.http.response import Problem
 from dengine._core.store.kv import Pin
@@ -21,7 +20,7 @@ from dengine._core.store.scan import Part, Scan
 from dengine._local.ranges import Range
 from dengine._model.arguments import CONSISTENCIES
 from dengine._model.types import MAX_PAGE_ITEMS, PAGE_BYTES, PAGE_ITEMS
-from dengine._server.http.admission import require
+from dengine._security.permissions import authorize
 from dengine._server.http.handler import Request, Response, error_response
 from dengine.errors import Error, OverloadedError, RequestError, UnavailableError
 
@@ -55,7 +54,7 @@ class Ranges:
     async def __call__(self, request: Request) -> Response | Problem:
         try:
             query = parse_query(request)
-            require(request.caller, Permission.READ, *query.range[:3])
+            authorize(request.caller, "items", None, *query.range[:3])
             pin = await self.engine.pin(consistency=query.consistency)
         except RequestError as error:
             return error_response(error, "bad_query")

@@ -21,11 +21,10 @@ class Routes:
     """A port's routes. HttpServer calls `find` for requests that compiled code does not serve."""
 
     def __init__(self, table: Table, missing: Problem | None = None,
-                 admission: Admission | None = None, required: int = ANY_TOKEN,
+                 admission: Admission | None = None,
                  audited: Callable[[str, str, Handler], Handler] | None = None) -> None:
         self.table = table
-        self.admission = admission  # None if access control is off
-        self.required = required        # permission for paths without a rule of their own
+        self.admission = admission      # for 404 and 405; the table's handlers have their own
         self.audited = audited          # wraps a handler with audit logging
         self.missing = missing      # for unknown paths; None leaves them to compiled code
 
@@ -36,8 +35,6 @@ class Routes:
         handler = self.handler(method.decode(), path)
         if handler is None:
             return None
-        if self.admission is not None:
-            handler = self.admission.protect(path, handler, self.required)
         if self.audited is not None:
             handler = self.audited(method.decode(), path, handler)
         return partial(run, handler, method.decode(), path, query, fields)
@@ -48,9 +45,13 @@ class Routes:
             path = path[:path.rstrip("/").rfind("/") + 1]
             methods = self.table.get(path)
         if methods is None:
-            return None if self.missing is None else constant(self.missing)
-        return (methods.get("GET" if method == "HEAD" else method) or methods.get("*")
-                or constant(wrong_method(methods)))
+            return None if self.missing is None else self.refusal(constant(self.missing))
+        return (methods.get("GET" if method == "HEAD" else method)
+                or self.refusal(methods.get("*") or constant(wrong_method(methods))))
+
+    def refusal(self, handler: Handler) -> Handler:
+        """Tell only known callers which paths and methods exist."""
+        return self.admission.protect(ANY_TOKEN, handler, True) if self.admission else handler
 
 
 async def run(handler: Handler, method: str, path: str, query: str,

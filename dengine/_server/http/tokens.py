@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 
 from dengine._core.calls import tokens
-from dengine._core.calls.engine import upgrade_cluster
 from dengine._core.http.body import without_bom
 from dengine._core.node.status import level
 from dengine._security.tokens import (
@@ -126,7 +125,8 @@ class Tokens:
     async def prepare(self, record: Record) -> None:
         """Raise the cluster version if older nodes would not honor the record."""
         if "backup" in record.rights and level(self.engine.driver) < NEW_LEVEL:
-            await upgrade_cluster(self.engine)
+            # This changes nothing, but needs exactly that version.
+            await tokens.swap(self.engine, OPERATOR_NAME.encode(), b"", b"")
 
     async def revoke(self, request: Request) -> Response:
         name = token_name(request)

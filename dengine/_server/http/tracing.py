@@ -17,7 +17,7 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor
 from opentelemetry.util.types import AttributeValue
 
-from dengine._model.names import route_of
+from dengine._server.route_table import template_of
 from dengine._system.logs import LogRateLimiter, with_count
 from dengine.version import VERSION
 
@@ -86,7 +86,7 @@ class Spans:
             key, text = field.decode("latin-1").lower(), value.decode("latin-1").strip()
             headers[key] = f"{headers[key]},{text}" if key in headers else text
         url = urlsplit(target.decode("latin-1"))
-        verb, route = method.decode(), route_of(url.path)
+        verb, route = method.decode(), template_of(url.path)
         name = f"{verb if verb in METHODS else 'HTTP'} {route}".rstrip()
         span = self.tracer.start_span(
             name, propagate.extract(headers), trace.SpanKind.SERVER,

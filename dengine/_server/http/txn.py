@@ -14,11 +14,10 @@ from msgspec.json import encode
 from dengine._core.calls import writes
 from dengine._core.calls.engine import EngineBase
 from dengine._core.calls.writes import TxnResult, Write
-from dengine._core.http.access import Permission
 from dengine._core.http.body import from_base64, without_bom
 from dengine._core.store.txn_builder import check_puts, with_idempotency_key
 from dengine._model.outcomes import OUTCOMES, partial_delete_error, sentence
-from dengine._server.http.admission import authorize_txn, require
+from dengine._security.permissions import authorize, authorize_txn, restricted
 from dengine._server.http.handler import (
     Request,
     Response,
@@ -91,8 +90,8 @@ class Deletions:
             check_conditions(request, "use POST /txn to delete a range conditionally")
             data = request.raw_parameters(*BOUNDS)
             fields = {name: value for name, value in data.items() if value}
-            require(request.caller, Permission.WRITE,
-                    *(fields.get(name, b"") for name in BOUNDS[:3]))
+            authorize(request.caller, "delete_range", None,
+                      *(fields.get(name, b"") for name in BOUNDS[:3]))
             for index, part in enumerate(writes.chunk_limits(number("limit", fields, 10**18))):
                 result = await commit(self.engine, request, writes.clear(
                     fields.get("prefix"), fields.get("start"), fields.get("end"), part), index)
@@ -119,6 +118,7 @@ async def commit(engine: EngineBase, request: Request, write: Write[Any],
     key, command = idempotency_key(request), write.command
     if key is not None:
         command = with_idempotency_key(command, key + (b"\0%d" % index if index else b""))
+    command = await restricted(engine, request.caller, command)
     return await engine.commit(Write(command, lambda result: result))
 
 

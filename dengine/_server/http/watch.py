@@ -9,13 +9,12 @@ from typing import TypedDict
 import msgspec
 
 from dengine._core.calls.engine import EngineBase
-from dengine._core.http.access import Caller, Permission
 from dengine._core.http.changes import event_text
 from dengine._core.http.response import Problem
 from dengine._local.watches import EngineWatch
 from dengine._model.outcomes import sentence
 from dengine._model.types import Event
-from dengine._server.http.admission import require, require_keys
+from dengine._security.permissions import authorize
 from dengine._server.http.handler import Request, Response, error_response, problem_response
 from dengine._server.http.ranges import abbreviated, check, flag, number, problem_of
 from dengine.errors import ClosedError, CompactedError, Error, RequestError, UnavailableError
@@ -58,7 +57,8 @@ class WatchHandler:
                 "again, and watch from the revision of that read.", "compacted", 410)
         try:
             query = parse_query(request)
-            authorize_watch(request.caller, query)
+            authorize(request.caller, "watch", query["key"], query["prefix"] or b"",
+                      query["start"] or b"", query["end"])
             watchers = self.engine.driver.core.watchers
             if watchers.count >= self.limit and watchers.count_native() >= self.limit:
                 return Problem.TOO_MANY_WATCHES
@@ -136,14 +136,6 @@ class Heartbeats:
 
 
 # ---------------------------------------------------------------------------------- the query
-def authorize_watch(caller: Caller, query: WatchQuery) -> None:
-    if query["key"]:
-        require_keys(caller, Permission.WATCH, [query["key"]])
-    else:
-        require(caller, Permission.WATCH, query["prefix"] or b"", query["start"] or b"",
-                query["end"])
-
-
 def parse_query(request: Request) -> WatchQuery:
     """Parse the query, or raise RequestError. Empty parameters are ignored, as in GET /kv, but
     an empty key does not select all keys."""

@@ -1,0 +1,242 @@
+"""Every route of the client, health and etcd ports, with the permission that it needs.
+
+A port does not start if it has a handler without a row here. A row of the client port also names
+its handler and describes it for /openapi.json; compiled code serves those without a handler. A gRPC
+method has the row of its JSON path.
+"""
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import cache, partial
+from typing import TYPE_CHECKING, NamedTuple
+
+from dengine._core.http.access import Permission
+from dengine._core.http.body import Post
+from dengine._core.http.response import Problem
+from dengine._server.http import ranges, txn, watch
+from dengine._server.http.admission import ANY_TOKEN, BY_OPERATION, PUBLIC, Admission, Rule
+from dengine._server.http.handler import Handler, Response, with_problems
+from dengine._server.http.leases import LeaseInfo, LeasePage, Leases, Renewal, Revocation, only_post
+from dengine._server.http.limits import Limits, NodeLimits
+from dengine._server.http.locks import QueuePosition, Waiters
+from dengine._server.http.machines import Machines
+from dengine._server.http.openapi import (
+    BOOL,
+    BYTES,
+    DELETED,
+    JSON,
+    LEASE,
+    NUMBER,
+    OBJECT,
+    TEXT,
+    TXN_OPERATIONS,
+    WRITTEN,
+    Operation,
+    array,
+    document,
+    fields,
+    ref,
+)
+
+if TYPE_CHECKING:
+    from dengine._core.calls.engine import EngineBase
+    from dengine._machines.async_runner import AsyncRunner
+    from dengine._server.http.routes import Table
+    from dengine.config._schema import Config
+
+CLIENT, HEALTH, ETCD = "HTTP", "health", "etcd"
+READ, WRITE = Rule(Permission.READ, by_key=True), Rule(Permission.WRITE, by_key=True)
+WATCH = Rule(Permission.WATCH, by_key=True)
+READ_ALL, BACKUP, ADMIN = Rule(Permission.READ), Rule(Permission.BACKUP), Rule(Permission.ADMIN)
+
+
+class Node(NamedTuple):
+    """What the handlers of the client port are built from."""
+
+    engine: EngineBase
+    config: Config
+    max_watches: int
+    machines: Machines | None
+
+
+class Route(NamedTuple):
+    port: str
+    line: str                   # "METHOD /path/{parameter}"
+    needs: Rule
+    handler: Callable[[Node], Handler | None] | None = None
+    operation: Operation | None = None
+
+
+def on_leases(method: Callable[..., Awaitable[Response]]) -> Callable[[Node], Handler]:
+    return lambda node: with_problems(partial(method, Leases(node.engine)), "bad_lease")
+
+
+STRUCTS = Post, LeaseInfo, LeasePage, Renewal, Revocation, NodeLimits, QueuePosition
+NO_KEY, NO_MACHINES = "The key does not exist.", "This node has no state machines."
+ROUTES = (
+    Route(CLIENT, "GET /kv/{key}", READ, None, Operation(
+        "getKey", "Read a key", "The value, as JSON or raw bytes depending on `Accept`.",
+        {JSON: fields(value=TEXT, value_base64=TEXT), BYTES: TEXT}, ["consistency"],
+        not_found=NO_KEY)),
+    Route(CLIENT, "PUT /kv/{key}", WRITE, None, Operation(
+        "putKey", "Write a key", "The revision of the write.", {JSON: WRITTEN},
+        ["ttl", "lease", "lock", "token"], {BYTES: TEXT}, errors=[412, 415])),
+    Route(CLIENT, "DELETE /kv/{key}", WRITE, None, Operation(
+        "deleteKey", "Delete a key", "The revision, and 1 if the key existed or else 0.",
+        {JSON: DELETED}, ["lock", "token"], errors=[412, 415])),
+    Route(CLIENT, "GET /kv", READ, lambda node: ranges.Ranges(node.engine), Operation(
+        "getRange", "Read a range of keys",
+        "A page of items and the `next` key, a count, or with NDJSON one item per line.",
+        {JSON: fields(items=array(ref("Item")), revision=NUMBER, next={"type": ["string", "null"]},
+                      next_base64=TEXT, count=NUMBER), ranges.LINES: TEXT}, ranges.PARAMETERS)),
+    Route(CLIENT, "DELETE /kv", WRITE, lambda node: txn.Deletions(node.engine), Operation(
+        "deleteRange", "Delete a range of keys", "The revision and the number of keys deleted.",
+        {JSON: DELETED}, txn.BOUNDS,
+        overrides={"limit": (LEASE | {"maximum": 10**18}, "Delete at most this many keys.")})),
+    Route(CLIENT, "POST /kv", WRITE, None, Operation(
+        "postKey", "Write a key and value given as JSON", "The revision of the write.",
+        {JSON: WRITTEN}, body={JSON: ref("Post")}, errors=[412, 415])),
+    Route(CLIENT, "POST /txn", BY_OPERATION,
+          lambda node: txn.Transactions(node.engine, node.config.limits), Operation(
+        "transact", "Run a transaction",
+        "Whether the comparisons held, and the results of the branch that ran.",
+        {JSON: ref("Outcome")}, body={JSON: fields(
+            closed=True, compare=array(OBJECT), then=TXN_OPERATIONS, otherwise=TXN_OPERATIONS)})),
+    Route(CLIENT, "GET /leases", READ_ALL, on_leases(Leases.all), Operation(
+        "listLeases", "List leases", "A page of leases.", {JSON: ref("LeasePage")},
+        ["start", "limit", "consistency"],
+        overrides={"start": (NUMBER, "The lowest lease ID to return.")})),
+    Route(CLIENT, "POST /leases", WRITE, on_leases(Leases.grant), Operation(
+        "grantLease", "Grant a lease with a TTL in seconds", "The new lease.",
+        {JSON: ref("LeaseInfo")}, body={JSON: fields(
+            "ttl", closed=True, ttl={"type": "number", "minimum": 1, "maximum": 1e9})})),
+    Route(CLIENT, "POST /leases/renew", WRITE, on_leases(Leases.renew), Operation(
+        "renewLeases", "Renew leases", "How many were renewed, and which are gone.",
+        {JSON: ref("Renewal")}, body={JSON: fields("ids", closed=True, ids=array(LEASE))},
+        idempotency_key=False)),
+    Route(CLIENT, "GET /leases/{id}", READ, on_leases(Leases.get), Operation(
+        "getLease", "Read a lease", "The lease and its keys.", {JSON: ref("LeaseInfo")},
+        ["consistency"], not_found="The lease does not exist.")),
+    Route(CLIENT, "DELETE /leases/{id}", WRITE, on_leases(Leases.revoke), Operation(
+        "revokeLease", "Revoke a lease and delete its keys", "Whether the lease existed.",
+        {JSON: ref("Revocation")})),
+    Route(CLIENT, "GET /item/{key}", READ, on_leases(Leases.item), Operation(
+        "getItem", "Read a key with its metadata",
+        "The value with its revisions, version, lease and remaining TTL.", {JSON: ref("Item")},
+        ["consistency"], not_found=NO_KEY)),
+    Route(CLIENT, "GET /watch", WATCH,
+          lambda node: watch.WatchHandler(node.engine, node.max_watches), Operation(
+        "watch", "Watch a key or a range", "Server-sent events, one per revision.",
+        {watch.EVENTS: TEXT}, watch.PARAMETERS,
+        overrides={"key": (TEXT, "Watch this single key instead of a range.")})),
+    Route(CLIENT, "GET /limits", ANY_TOKEN,
+          lambda node: Limits(node.engine, node.config), Operation(
+        "getLimits", "Read this node's size limits", "The limits and the cluster version.",
+        {JSON: ref("NodeLimits")})),
+    Route(CLIENT, "GET /waiter", READ, lambda node: Waiters(node.engine), Operation(
+        "getWaiter", "Read a waiter's position in a lock's queue",
+        "Whether it is queued, and behind which key.", {JSON: ref("QueuePosition")},
+        ["key", "token"], overrides={"key": (TEXT, "The waiter's key, `NAME/lock@ID`."),
+                                     "token": (NUMBER, "The waiter's fencing token.")})),
+    Route(CLIENT, "GET /machines", ANY_TOKEN,
+          lambda node: node.machines and node.machines.all, Operation(
+        "listMachines", "List the state machines", "Each machine's commands and queries by name.",
+        {JSON: OBJECT | {"additionalProperties": OBJECT | {
+            "additionalProperties": fields("takes changes", changes=BOOL)}}},
+        not_found=NO_MACHINES)),
+    Route(CLIENT, "POST /machines/{machine}/{method}", BY_OPERATION,
+          lambda node: node.machines and node.machines.call, Operation(
+        "callMachine", "Call a state machine's command or query",
+        "The return value.", {JSON: fields("result", result={})}, ["consistency"],
+        {JSON: {"type": ["object", "array"], "description": "The arguments, by name or position."}},
+        optional_body=True, errors=[406], not_found=NO_MACHINES)),
+    Route(CLIENT, "GET /openapi.json", PUBLIC,
+          lambda node: lambda _: Response(description()), Operation(
+        "getOpenApi", "Read this document", "An OpenAPI 3.1 document.", {JSON: OBJECT})),
+
+    Route(HEALTH, "GET /primary", PUBLIC),
+    Route(HEALTH, "GET /replica", PUBLIC),
+    Route(HEALTH, "GET /ready", PUBLIC),
+    Route(HEALTH, "GET /health", PUBLIC),
+    Route(HEALTH, "GET /", ANY_TOKEN),
+    Route(HEALTH, "GET /page/{file}", ANY_TOKEN),
+    Route(HEALTH, "GET /page/live", ANY_TOKEN),
+    Route(HEALTH, "GET /metrics", ANY_TOKEN),
+    Route(HEALTH, "GET /admin/status", ANY_TOKEN),
+    Route(HEALTH, "GET /admin/members", ANY_TOKEN),
+    Route(HEALTH, "GET /admin/snapshot", BACKUP),
+    Route(HEALTH, "POST /admin/snapshot", BACKUP),
+    Route(HEALTH, "POST /admin/transfer", ADMIN),
+    Route(HEALTH, "POST /admin/upgrade", ADMIN),
+    Route(HEALTH, "POST /admin/member/{change}", ADMIN),
+    Route(HEALTH, "GET /admin/tokens", ADMIN),
+    Route(HEALTH, "PUT /admin/tokens/{name}", ADMIN),
+    Route(HEALTH, "POST /admin/tokens/{name}", ADMIN),
+    Route(HEALTH, "DELETE /admin/tokens/{name}", ADMIN),
+
+    Route(ETCD, "GET /version", PUBLIC),
+    Route(ETCD, "GET /health", PUBLIC),
+    Route(ETCD, "POST /v3/auth/authenticate", PUBLIC),
+    Route(ETCD, "POST /v3/cluster/member/list", ANY_TOKEN),
+    Route(ETCD, "POST /v3/maintenance/status", ANY_TOKEN),
+    Route(ETCD, "POST /v3/maintenance/alarm", ANY_TOKEN),
+    Route(ETCD, "POST /v3/kv/range", READ),
+    Route(ETCD, "POST /v3/kv/put", WRITE),
+    Route(ETCD, "POST /v3/kv/deleterange", WRITE),
+    Route(ETCD, "POST /v3/kv/txn", BY_OPERATION),
+    Route(ETCD, "POST /v3/watch", BY_OPERATION),
+    Route(ETCD, "POST /v3/kv/compaction", ADMIN),
+    Route(ETCD, "POST /v3/lease/grant", WRITE),
+    Route(ETCD, "POST /v3/lease/revoke", WRITE),
+    Route(ETCD, "POST /v3/lease/keepalive", WRITE),
+    Route(ETCD, "POST /v3/lease/timetolive", READ),
+    Route(ETCD, "POST /v3/lease/leases", READ_ALL),
+    Route(ETCD, "POST /v3/lock/lock", WRITE),
+    Route(ETCD, "POST /v3/lock/unlock", WRITE),
+    Route(ETCD, "POST /v3/election/campaign", WRITE),
+    Route(ETCD, "POST /v3/election/proclaim", WRITE),
+    Route(ETCD, "POST /v3/election/resign", WRITE),
+    Route(ETCD, "POST /v3/election/leader", READ),
+    Route(ETCD, "POST /v3/election/observe", READ),
+)
+# These two are keyed by the path up to its first parameter, like a routing table.
+RULES = {(route.port, route.line.partition("{")[0]): route.needs for route in ROUTES}
+TEMPLATES = {path.partition("{")[0]: path
+             for path in (route.line.split()[1] for route in ROUTES if route.port == CLIENT)}
+
+
+def client_routes(engine: EngineBase, config: Config, max_watches: int = 1024,
+                  runner: AsyncRunner | None = None, admission: Admission | None = None) -> Table:
+    """Return the routing table of the client port. `runner` enables /machines."""
+    node = Node(engine, config, max_watches, None if runner is None else Machines(engine, runner))
+    table: dict[str, dict[str, Handler]] = {}
+    for route in ROUTES:
+        if route.handler and (handler := route.handler(node)):
+            method, path = route.line.partition("{")[0].split()
+            table.setdefault(path, {})[method] = handler
+    table = protected(CLIENT, table, admission)
+    table["/kv"]["*"] = lambda _: Problem.METHOD_KV
+    table["/leases/renew"]["*"] = only_post
+    return table
+
+
+def protected(port: str, table: Table,
+              admission: Admission | None) -> dict[str, dict[str, Handler]]:
+    """Put each handler behind the rule of its route. Raise KeyError if it has none."""
+    def protect(rule: Rule, handler: Handler) -> Handler:
+        # On the health port, an operator must be able to inspect a node without a leader.
+        return handler if admission is None else admission.protect(rule, handler, port == HEALTH)
+
+    return {path: {method: protect(RULES[port, f"{method} {path}"], handler)
+                   for method, handler in methods.items()} for path, methods in table.items()}
+
+
+def template_of(path: str) -> str:
+    """Return a path of the client port without its key or ID, or "" if it is unknown."""
+    return TEMPLATES.get(path) or TEMPLATES.get(path[:path.find("/", 1) + 1], "")
+
+
+@cache
+def description() -> bytes:
+    """Return the OpenAPI document of the client port."""
+    return document({route.line: route.operation for route in ROUTES if route.operation}, STRUCTS)
