@@ -34,7 +34,7 @@ from dengine._server.etcd.gateway import Gateway
 from dengine._server.etcd.messages import ENUMS, MESSAGES
 from dengine._server.http.handler import Request, Response
 from dengine._server.http.txn import Transactions
-from dengine.config._schema import Limits
+from dengine.config._schema import Etcd, Limits
 
 INPUTS = 300                # per round
 HEADER = 25                 # bytes of a command that the node fills in
@@ -146,7 +146,7 @@ def message(rng: random.Random, kind: Any, depth: int = 0) -> Any:
 async def etcd(rng: random.Random, engine: Engine) -> bool:
     node = SimpleNamespace(status=lambda: {"cluster_id": "1"})
     config = SimpleNamespace(cluster=SimpleNamespace(node_id=1), limits=LIMITS,
-                             tls=SimpleNamespace(certificate=""))
+                             tls=SimpleNamespace(certificate=""), etcd=Etcd())
     gateway = Gateway(engine, node, config, 100)        # type: ignore[arg-type]
     kinds = {path: f"{call.message}Request" for path, call in gateway.calls.items()
              if path.startswith(("kv/", "lease/", "lock/"))} | {"watch": "WatchRequest"}

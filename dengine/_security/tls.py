@@ -184,7 +184,7 @@ class Identity:
         settings = self.settings
         peer = "peer_" if settings.peer_certificate else ""
         clients = self._client_context("http/1.1")
-        http2 = self._client_context("http/1.1", "h2")  # JSON clients that offer both get the first
+        http2 = self._client_context("h2", "http/1.1")  # a gRPC proxy may offer both
         peers = self._context(ssl.PROTOCOL_TLS_SERVER, peer, "authority")
         outgoing = self._context(ssl.PROTOCOL_TLS_CLIENT, peer, "authority")
         found = {name: certificates_in(path, name) for name, path in self.files().items()

@@ -239,7 +239,7 @@ class Service:
                 servers.append(port.EtcdPort(
                     create_engine(self.node, self.config, ETCD_S, can_fail_over=True), self.node,
                     self.config, partial(http_server, self.config, limit, guard=guard), limit,
-                    max_watches, admission, health_port.health.metrics.registry))
+                    max_watches, admission, health_port.health))
                 listeners.append(await listen(each, servers[-1], self.node.identity,
                                               backlog=BACKLOG, http2=True))
                 logger.info("serving the etcd API on port %d", each.getsockname()[1])

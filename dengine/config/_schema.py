@@ -331,6 +331,9 @@ class Etcd(Section, frozen=True, kw_only=True):
     max_streams: Annotated[int, _int(
         "", 2, 1 << 20, "Maximum number of gRPC calls in progress, and of gRPC watches. One "
         "connection may use half of the calls")] = 20_000
+    max_txn_ops: Annotated[int, _int(
+        "", 1, 10_000, "Maximum number of comparisons in a transaction, and of operations in each "
+        "branch, like etcd's `--max-txn-ops`")] = 128
 
 
 class Tls(Section, frozen=True, kw_only=True):

@@ -29,12 +29,15 @@ SERVICES = {
     "etcdserverpb.Cluster": "MemberList MemberAdd",
     "etcdserverpb.Maintenance": "Status Alarm Snapshot",
     "etcdserverpb.Auth": "Authenticate UserAdd",
+    "grpc.health.v1.Health": "Check",
     "v3lockpb.Lock": "Lock Unlock",
     "v3electionpb.Election": "Campaign Proclaim Leader Observe Resign",
 }
 PATHS = {name: f"/{service}/{name}" for service, names in SERVICES.items()
          for name in names.split()}
-MESSAGES = {"Compact": "Compaction", "Observe": "Leader"}       # if not named after the method
+WATCH_HEALTH = "/grpc.health.v1.Health/Watch"
+MESSAGES = {"Compact": "Compaction", "Observe": "Leader",       # if not named after the method
+            "Check": "HealthCheck", WATCH_HEALTH: "HealthCheck"}
 needs_grpc = pytest.mark.skipif(
     not find_spec("dengine._core.http.http2") and os.environ.get("DENGINE_CI") != "1",
     reason="built without gRPC (apt install libnghttp2-dev)")
@@ -82,9 +85,9 @@ class Channel:
         call.write(framed(CODECS[f"{call.message}Request"].encode(fields)), end=True)
         return call
 
-    def open(self, method: str) -> Call:
+    def open(self, method: str, verb: str = "POST") -> Call:
         id = self.h2.get_next_available_stream_id()
-        self.h2.send_headers(id, [(":method", "POST"), (":scheme", "http"), (":authority", "test"),
+        self.h2.send_headers(id, [(":method", verb), (":scheme", "http"), (":authority", "test"),
                                   (":path", PATHS.get(method, method)), *self.metadata.items()])
         self.calls[id] = call = Call(self, id, MESSAGES.get(method, method))
         return call

@@ -16,7 +16,7 @@ from aetcd.rpc import kv_pb2, rpc_pb2
 
 from dengine._server.etcd.messages import FIELD_NUMBERS, MESSAGES
 from tests.etcd.clients.gateways import Gateways
-from tests.etcd.grpc_client import Call, Channel, framed, needs_grpc
+from tests.etcd.grpc_client import WATCH_HEALTH, Call, Channel, framed, needs_grpc
 from tests.etcd.harness import WITHIN_S, b64, call
 from tests.support.cluster import ROOT, eventually, request
 
@@ -51,6 +51,38 @@ def test_field_numbers_are_those_of_etcd() -> None:
                 if (field := theirs[message].fields_by_name.get(name))]
     assert len(compared) > 130
     assert not [each for each in compared if each[0] != each[1]]
+
+
+def test_content_type_with_a_parameter(channel: Channel) -> None:
+    channel.metadata["content-type"] = "application/grpc; charset=utf-8"
+    assert channel("Status").leader
+
+
+def test_cancelling_thousands_of_calls_keeps_the_connection(channel: Channel) -> None:
+    for _ in range(3000):
+        channel.open("Watch").reset()
+    assert channel("Status").leader
+    assert channel.goaway is None
+
+
+def test_lock_request_leaves_the_queue_at_its_deadline(channel: Channel) -> None:
+    channel("Lock", name=b"deadline")
+    queue = watch(channel, key=b"deadline/", range_end=b"deadline0")
+    channel.metadata["grpc-timeout"] = "1000m"
+    assert channel.start("Lock", name=b"deadline").error() == (4, "context deadline exceeded")
+    assert [queue.next().events[0].type for _ in range(2)] == [0, 1]
+    channel.metadata["grpc-timeout"] = "soon"
+    assert channel.open("Watch").error()[0] == 13
+
+
+def test_health_check_follows_the_quorum(tmp_path: Path) -> None:
+    with Gateways(tmp_path, 2) as pair, Channel(pair.ports[1]) as channel:
+        eventually("it serves", lambda: channel("Check").status == 1, WITHIN_S)
+        assert channel.start("Check", service="other").error()[0] == 5
+        stream = channel.start(WATCH_HEALTH)
+        assert stream.next().status == 1
+        pair.kill(2)
+        assert stream.next().status == channel("Check").status == 2
 
 
 def test_aetcd(cluster: Gateways) -> None:

@@ -17,19 +17,21 @@ from tests.etcd.grpc_client import Channel, framed, needs_grpc
 from tests.etcd.harness import WITHIN_S, call
 from tests.etcd.test_grpc import watch
 from tests.security.harness import create_token, token_request
-from tests.support.cluster import ROOT, eventually
+from tests.support.cluster import ROOT, eventually, request
 
 pytestmark = needs_grpc
 MIB = 1 << 20
 TOO_LARGE = 3, "etcdserver: request is too large"
 TOO_MANY = 8, "etcdserver: too many requests"
 STREAMS = 400
+OPERATIONS = 2500
 
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Gateways]:
     settings = {"etcd.max_streams": STREAMS, "http.max_connections": 8, "watch.max_connections": 1,
                 "limits.waiting_bytes": 5 * MIB, "http.idle_timeout_ms": 60_000,
+                "etcd.max_txn_ops": OPERATIONS,
                 "http.header_timeout_ms": 60_000, "http.idempotency_retention_ms": 300_000}
     with Gateways(tmp_path_factory.mktemp("limits"), 1, settings=settings) as opened:
         yield opened
@@ -66,16 +68,37 @@ def test_size_limit(channel: Channel) -> None:
     assert len(channel("Range", key=b"big").kvs[0].value) == 3 * MIB // 2
     for size in (3 * MIB // 2 + 1, 3 * MIB):
         assert channel.start("Put", key=b"big", value=bytes(size)).error() == TOO_LARGE
-    assert channel.start("Txn", compare=[{}] * 40_000).error() == TOO_LARGE
 
 
-def test_other_requests_over_http2(node: Gateways) -> None:
-    with Channel(node.ports[1], **{"content-type": "application/json"}) as channel:
-        stream = channel.open("/v3/kv/range")
-        stream.error()
-        assert stream.headers == {":status": "415"}
-    with Channel(node.ports[1], token="t" * 20_000) as channel, pytest.raises(ConnectionError):
-        channel("Status")
+def test_limits_that_etcd_lacks_are_named(channel: Channel) -> None:
+    def refusal(method: str, **fields: object) -> str:
+        code, message = channel.start(method, **fields).error()
+        assert code == 3
+        return message
+
+    lease = channel("LeaseGrant", TTL=600).ID
+    puts = [{"request_put": {"key": b"many/%d" % n, "lease": lease}} for n in range(10_001)]
+    assert "too many operations" in refusal("Txn", success=puts[:OPERATIONS + 1])
+    for first in range(0, 10_000, OPERATIONS):
+        channel("Txn", success=puts[first:first + OPERATIONS])
+    for message in (refusal("Put", key=b"k", lease=lease), refusal("Txn", success=puts[-1:]),
+                    refusal("Lock", name=b"k", lease=lease)):
+        assert "a lease can have at most 10,000 keys" in message
+    channel("Put", key=b"many/more")
+    assert "10,000 keys" in refusal("DeleteRange", key=b"many/", range_end=b"many0")
+    assert "limits.key_bytes" in refusal("Put", key=bytes(4097))
+    assert "30000 elements" in refusal("Txn", compare=[{}] * 40_000)
+    channel("LeaseRevoke", ID=lease)
+    assert channel.start("Put", key=b"k", lease=lease).error()[0] == 5
+
+
+def test_large_metadata_fails_only_its_call(channel: Channel) -> None:
+    stream, usual = watch(channel, key=b"metadata"), channel.metadata
+    channel.metadata = {"baggage": "t" * 20_000, **usual}
+    assert "http.max_header_bytes" in channel.start("Status").error()[1]
+    channel.metadata = usual
+    channel("Put", key=b"metadata")
+    assert stream.next().events
 
 
 def test_protocol_is_recognized_from_single_bytes(node: Gateways) -> None:
@@ -209,6 +232,10 @@ def test_tokens_and_prefixes(tmp_path: Path) -> None:
             "rights": ["read", "write", "watch"], "prefixes": ["app/"]})
         with Channel(port) as anonymous, Channel(port, token="web.wrong") as wrong:
             assert anonymous.start("Status").error() == (3, "etcdserver: user name is empty")
+            assert anonymous("Check").status == 1
+            assert request(port, "GET", "/metrics").status == 401
+            assert b"dengine_grpc_streams" in request(
+                port, "GET", "/metrics", headers={"Authorization": f"Bearer {token}"}).body
             assert anonymous.open("Watch").error()[0] == 3
             assert wrong.start("Status").error() == (16, "etcdserver: invalid auth token")
             assert anonymous.start("Authenticate", name="web", password="wrong").error()[0] == 3

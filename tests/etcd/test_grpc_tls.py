@@ -11,6 +11,7 @@ from dengine._security.ca import CertSpec, write_certificates
 from tests.etcd.clients.gateways import Gateways
 from tests.etcd.grpc_client import Channel, needs_grpc
 from tests.etcd.harness import WITHIN_S, b64
+from tests.etcd.test_json_over_http2 import fetch
 from tests.security.harness import token_request
 from tests.support.cluster import CONTEXTS, request
 
@@ -35,7 +36,7 @@ def test_alpn_and_client_certificates(tmp_path: Path, monkeypatch: pytest.Monkey
     cluster.encrypt(certs, access__required=True)
     with cluster:
         node, port = cluster.nodes[1], cluster.ports[1]
-        assert (chosen(port, "h2"), chosen(port, "h2", "http/1.1")) == ("h2", "http/1.1")
+        assert chosen(port, "h2") == chosen(port, "http/1.1", "h2") == "h2"
         assert chosen(node.http, "h2") is None
         operator = (node.data / "admin.token").read_text().strip()
         assert token_request(node.health, operator, "PUT", "web", {
@@ -47,7 +48,9 @@ def test_alpn_and_client_certificates(tmp_path: Path, monkeypatch: pytest.Monkey
             channel("Put", key=b"app/a", value=bytes(1 << 20))
             assert len(channel("Range", key=b"app/a").kvs[0].value) == 1 << 20
             assert channel.start("Put", key=b"other").error()[0] == 7
-        monkeypatch.setitem(CONTEXTS, port, context("h2", "http/1.1"))
+            assert [fetch(channel, "/v3/kv/put", key=b64(key))[0]
+                    for key in ("app/b", "other")] == [200, 403]
+        monkeypatch.setitem(CONTEXTS, port, context("http/1.1"))
         body = b'{"key":"%b","count_only":true}' % b64("app/a").encode()
         response = request(port, "POST", "/v3/kv/range", body, {"Authorization": operator})
         assert response.json["count"] == "1"

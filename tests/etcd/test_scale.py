@@ -27,7 +27,7 @@ from dengine._server.etcd.json_encoding import decode_message
 from dengine._server.etcd.kv import check
 from dengine._server.http.handler import INLINE_BYTES, Request
 from dengine._server.service import set_client_timeouts
-from dengine.config._schema import Limits
+from dengine.config._schema import Etcd, Limits
 from tests.etcd.clients.gateways import Gateways
 from tests.etcd.harness import WITHIN_S, Stream, b64, call, locks_of
 from tests.support.cluster import eventually, request, shipped_with
@@ -42,7 +42,7 @@ class Port:
         node: Any = SimpleNamespace(status=lambda: {"cluster_id": "1"}, driver=engine.driver)
         config: Any = SimpleNamespace(cluster=SimpleNamespace(node_id=1),
                                       limits=Limits(value_bytes=1 << 20),
-                                      tls=SimpleNamespace(certificate=""))
+                                      tls=SimpleNamespace(certificate=""), etcd=Etcd())
         self.gateway = gateways.Gateway(engine, node, config, 10)
 
     async def handle(self, path: str, body: bytes) -> Any:
@@ -232,7 +232,7 @@ def test_large_transaction_does_not_block_the_loop(tmp_path: Path, end: str) -> 
 def test_put_and_delete_of_the_same_key_are_rejected() -> None:
     def is_refused(*operations: Any) -> bool:
         try:
-            check(decode_message("TxnRequest", {"success": list(operations)}))
+            check(decode_message("TxnRequest", {"success": list(operations)}), 128)
         except EtcdError:
             return True
         return False

@@ -16,7 +16,7 @@ class Usage:
     unsent: int
 
 class Stream:
-    """One gRPC call. Once it is closed, its methods do nothing."""
+    """One gRPC call, or another request. Once it is closed, its methods do nothing."""
 
     call: Any
     """For the user of this class; None at first."""
@@ -25,6 +25,15 @@ class Stream:
     @property
     def authorization(self) -> bytes | None:
         """The `token` or `authorization` metadata."""
+    @property
+    def timeout(self) -> bytes | None:
+        """The `grpc-timeout` header."""
+    @property
+    def headers(self) -> list[tuple[bytes, bytes]] | None:
+        """The headers except `:path`, or None for a gRPC call."""
+    @property
+    def oversized(self) -> bool:
+        """Whether the headers exceeded the limit, so that some were dropped."""
     @property
     def requires_leader(self) -> bool:
         """Whether the client sent etcd's `hasleader: true`."""
@@ -48,12 +57,19 @@ class Stream:
 
         Raises CompressedError and OversizedError.
         """
-    def start(self) -> None:
-        """Send the response headers without waiting for the first message."""
+    def read_body(self) -> bytes:
+        """Return the bytes received, regardless of messages, and allow the client to send more."""
+    def start(self, headers: tuple[tuple[bytes, bytes], ...] | None = None) -> None:
+        """Send the response headers (default: gRPC's) without waiting for the first message."""
+    def write_body(self, data: bytes) -> None:
+        """Send bytes as they are."""
     def write(self, pieces: list[bytes]) -> None:
         """Send one message. Raises OversizedError if it has 4 GiB or more."""
     def finish(self, code: int = 0, message: bytes = b"") -> None:
-        """Send the status after the messages written so far. `message` must be percent-encoded."""
+        """Send the status after the messages written so far. `message` must be percent-encoded.
+
+        Outside gRPC, an error is a 503, or a reset if the response has started.
+        """
     def reset(self) -> None:
         """Cancel the stream, dropping unsent messages."""
 

@@ -1,7 +1,8 @@
 """The server side of an HTTP/2 connection that carries gRPC, without I/O.
 
 libnghttp2 does the framing, header compression and flow control. This module adds gRPC's message
-framing and trailers. It is built only if the library's headers are installed.
+framing and trailers, and passes other requests on as they are. It is built only if the library's
+headers are installed.
 
 Callbacks only record what happened, so no other code runs while the library is active.
 """
@@ -13,16 +14,30 @@ from libc.string cimport memcmp, memcpy
 
 from dengine._core.http cimport nghttp2 as ng
 
+cdef extern from *:
+    """
+    /* Added in 1.57 and backported by distributions, so the version does not tell if it exists. */
+    extern void nghttp2_option_set_stream_reset_rate_limit(nghttp2_option *, uint64_t, uint64_t)
+        __attribute__((weak));
+    static void allow_resets(nghttp2_option *options, uint64_t burst, uint64_t per_second) {
+        if (nghttp2_option_set_stream_reset_rate_limit)
+            nghttp2_option_set_stream_reset_rate_limit(options, burst, per_second);
+    }
+    """
+    void allow_resets(ng.nghttp2_option *options, size_t burst, size_t per_second)
+
 cdef enum:
     PREFIX_BYTES = 5            # before each message: whether it is compressed, and its length
     STREAM_WINDOW = 256 << 10   # bytes that a client may send ahead of what its call has read
     CONNECTION_WINDOW = 4 << 20
     FIELD_OVERHEAD = 32         # bytes that each header counts in addition (RFC 9113, 6.5.2)
-    MAX_FIELDS = 4              # in a response's headers or trailers
+    MAX_FIELDS = 16             # in a response's headers or trailers
+    MAX_EXCESS = 1 << 20        # bytes of headers above the limit that fail only their own stream
+    MIN_RESETS = 1000           # per second, however few streams are allowed
 
 cdef tuple RESPONSE = ((b":status", b"200"), (b"content-type", b"application/grpc"))
 cdef tuple SUCCESS = ((b"grpc-status", b"0"),)
-cdef tuple NOT_GRPC = ((b":status", b"415"),)
+cdef tuple UNAVAILABLE = ((b":status", b"503"),)
 
 
 class ProtocolError(Exception):
@@ -51,11 +66,13 @@ cdef class Stream:
     cdef int32_t id
     cdef readonly bytes path
     cdef readonly bytes authorization
+    cdef readonly bytes timeout
+    cdef readonly list headers  # None for gRPC
+    cdef readonly bint oversized
     cdef readonly bint requires_leader
     cdef readonly bint ended    # the client has sent its last message
     cdef readonly size_t sent   # bytes of responses passed on so far
     cdef public object call
-    cdef bint is_grpc
     cdef bint announced         # its headers are complete, so `changes` returns it
     cdef bint queued            # in session.changed
     cdef bint responding        # the response headers have been submitted
@@ -93,10 +110,15 @@ cdef class Stream:
                 del self.inbox[:PREFIX_BYTES + size]
                 self.session.usage.received -= PREFIX_BYTES + size
                 return message
-        if self.unconsumed and not self.ended:
-            check(ng.nghttp2_session_consume_stream(self.session.raw, self.id, self.unconsumed))
-            self.unconsumed = 0
+        self.open_window()
         return None
+
+    def read_body(self):
+        cdef bytes data = bytes(self.inbox)
+        if self.session is not None:
+            self.discard_input()
+            self.open_window()
+        return data
 
     def write(self, list pieces not None):
         cdef uint8_t prefix[PREFIX_BYTES]
@@ -112,34 +134,47 @@ cdef class Stream:
         self.enqueue(<const char *>prefix, PREFIX_BYTES)
         for piece in pieces:
             self.enqueue(PyBytes_AS_STRING(piece), PyBytes_GET_SIZE(piece))
-        self.respond()
+        self.respond(RESPONSE)
 
-    def start(self):
+    def write_body(self, bytes data not None):
         if self.session is not None and self.trailers is None:
-            self.respond()
+            self.enqueue(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
+            self.respond(RESPONSE)
+
+    def start(self, tuple headers=None):
+        if self.session is not None and self.trailers is None:
+            self.respond(headers or RESPONSE)
 
     def finish(self, int code=0, bytes message not None=b""):
         if self.session is None or self.trailers is not None:
             return
-        self.trailers = SUCCESS if code == 0 else (
+        self.trailers = () if self.headers is not None else SUCCESS if code == 0 else (
             (b"grpc-status", b"%d" % code), (b"grpc-message", message))
         self.discard_input()
-        if self.responding:
-            self.respond()
+        if not self.responding:
+            self.submit_headers(RESPONSE + self.trailers if self.trailers else UNAVAILABLE, NULL)
+        elif code and not self.trailers:
+            self.reset()
         else:
-            self.submit_headers(RESPONSE + self.trailers, NULL)
+            self.respond(RESPONSE)
 
     def reset(self):
         if self.session is not None:
             check(ng.nghttp2_submit_rst_stream(self.session.raw, ng.NGHTTP2_FLAG_NONE, self.id,
                                                ng.NGHTTP2_CANCEL))
 
+    cdef int open_window(self) except -1:
+        if self.unconsumed and not self.ended:
+            check(ng.nghttp2_session_consume_stream(self.session.raw, self.id, self.unconsumed))
+            self.unconsumed = 0
+        return 0
+
     cdef int enqueue(self, const char *data, size_t size) except -1:
         append(self.outbox, data, size)
         self.session.usage.unsent += size
         return 0
 
-    cdef int respond(self) except -1:
+    cdef int respond(self, tuple headers) except -1:
         """Make the library send the headers, or continue with the messages and trailers."""
         cdef ng.nghttp2_data_provider provider
         if self.responding:
@@ -147,7 +182,7 @@ cdef class Stream:
             return 0
         provider.source.ptr = NULL
         provider.read_callback = on_writable
-        return self.submit_headers(RESPONSE, &provider)
+        return self.submit_headers(headers, &provider)
 
     cdef int submit_headers(self, tuple fields, const ng.nghttp2_data_provider *body) except -1:
         cdef ng.nghttp2_nv pairs[MAX_FIELDS]
@@ -192,6 +227,8 @@ cdef class Session:
             ng.nghttp2_settings_entry(ng.NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS, max_streams),
             ng.nghttp2_settings_entry(ng.NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, STREAM_WINDOW),
             ng.nghttp2_settings_entry(ng.NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE, max_header_bytes)]
+        # A client may cancel all its calls once a second. More is taken for a flood.
+        allow_resets(options, 2 * max_streams + MIN_RESETS, max_streams + MIN_RESETS)
         check(ng.nghttp2_session_server_new2(&self.raw, callbacks, <void *>self, options))
         check(ng.nghttp2_submit_settings(self.raw, ng.NGHTTP2_FLAG_NONE, settings, 3))
         check(ng.nghttp2_session_set_local_window_size(self.raw, ng.NGHTTP2_FLAG_NONE, 0,
@@ -266,6 +303,7 @@ cdef int on_begin_headers(ng.nghttp2_session *raw, const ng.nghttp2_frame *frame
         stream.session = <Session>session
         stream.id = frame.hd.stream_id
         stream.path = b""
+        stream.headers = []
         stream.inbox = bytearray()
         stream.outbox = bytearray()
         stream.session.streams[stream.id] = stream
@@ -279,19 +317,26 @@ cdef int on_header(ng.nghttp2_session *raw, const ng.nghttp2_frame *frame, const
     if stream is None:
         return 0
     stream.header_bytes += name_size + size + FIELD_OVERHEAD
-    if stream.header_bytes > stream.session.max_header_bytes:
+    if stream.header_bytes > stream.session.max_header_bytes + MAX_EXCESS:
         raise ProtocolError("the headers are too large")
     if stream.announced:                        # trailers
         return 0
-    if equals(name, name_size, b":path"):
+    stream.oversized = stream.header_bytes > stream.session.max_header_bytes
+    if equals(name, name_size, b"content-type") and is_grpc(value, size):
+        stream.headers = None
+    elif stream.oversized:
+        return 0
+    elif equals(name, name_size, b":path"):
         stream.path = value[:size]
-    elif equals(name, name_size, b"content-type"):
-        stream.is_grpc = (equals(value, size, b"application/grpc")
-                          or equals(value, size, b"application/grpc+proto"))
+        return 0
+    elif equals(name, name_size, b"grpc-timeout"):
+        stream.timeout = value[:size]
     elif equals(name, name_size, b"token") or equals(name, name_size, b"authorization"):
         stream.authorization = value[:size]
     elif equals(name, name_size, b"hasleader"):
         stream.requires_leader = equals(value, size, b"true")
+    if stream.headers is not None:
+        stream.headers.append((name[:name_size], value[:size]))
     return 0
 
 
@@ -316,10 +361,6 @@ cdef int on_frame(ng.nghttp2_session *raw, const ng.nghttp2_frame *frame,
     if stream.trailers is not None:
         return 0
     stream.announced = True
-    if not stream.is_grpc:
-        stream.trailers = NOT_GRPC
-        stream.announced = False
-        stream.submit_headers(NOT_GRPC, NULL)
     return stream.report()
 
 
@@ -335,9 +376,11 @@ cdef ssize_t on_writable(ng.nghttp2_session *raw, int32_t id, uint8_t *to, size_
     stream.sent += size
     if PyByteArray_GET_SIZE(stream.outbox):
         return size
-    if stream.trailers is not None:
+    if stream.trailers:
         flags[0] |= ng.NGHTTP2_DATA_FLAG_EOF | ng.NGHTTP2_DATA_FLAG_NO_END_STREAM
         check(ng.nghttp2_submit_trailer(raw, id, pairs, to_pairs(stream.trailers, pairs)))
+    elif stream.trailers is not None:
+        flags[0] |= ng.NGHTTP2_DATA_FLAG_EOF
     elif size == 0:
         return ng.NGHTTP2_ERR_DEFERRED
     else:
@@ -348,7 +391,8 @@ cdef ssize_t on_writable(ng.nghttp2_session *raw, int32_t id, uint8_t *to, size_
 cdef int on_sent(ng.nghttp2_session *raw, const ng.nghttp2_frame *frame, void *session) except -902:
     """After the last frame of a response, tell a client that is still sending to stop."""
     cdef Stream stream
-    if frame.hd.type == ng.NGHTTP2_HEADERS and frame.hd.flags & ng.NGHTTP2_FLAG_END_STREAM:
+    if (frame.hd.type in (ng.NGHTTP2_HEADERS, ng.NGHTTP2_DATA)
+            and frame.hd.flags & ng.NGHTTP2_FLAG_END_STREAM):
         stream = find(session, frame.hd.stream_id)
         if stream is not None and not stream.ended:
             check(ng.nghttp2_submit_rst_stream(raw, ng.NGHTTP2_FLAG_NONE, stream.id,
@@ -372,6 +416,12 @@ cdef inline bint equals(const uint8_t *data, size_t size, bytes text) noexcept:
     return size == <size_t>PyBytes_GET_SIZE(text) and not memcmp(data, <const char *>text, size)
 
 
+cdef bint is_grpc(const uint8_t *content_type, size_t size) except -1:
+    return equals(content_type, size, b"application/grpc") or (
+        content_type[:size].partition(b";")[0].strip().lower()
+        in (b"application/grpc", b"application/grpc+proto"))
+
+
 cdef int append(bytearray buffer, const char *data, size_t size) except -1:
     cdef size_t before = PyByteArray_GET_SIZE(buffer)
     PyByteArray_Resize(buffer, before + size)
@@ -383,6 +433,8 @@ cdef size_t to_pairs(tuple fields, ng.nghttp2_nv *pairs) except 0:
     """Point `pairs` at the names and values, and return their number."""
     cdef bytes name, value
     cdef size_t n = 0
+    if len(fields) > MAX_FIELDS:
+        raise ValueError("the response has too many headers")
     for name, value in fields:
         pairs[n] = ng.nghttp2_nv(<uint8_t *>PyBytes_AS_STRING(name),
                                  <uint8_t *>PyBytes_AS_STRING(value), len(name), len(value), 0)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 from collections import Counter, deque
 from collections.abc import Callable, Coroutine, Iterator
 from string import punctuation
@@ -43,6 +44,9 @@ NO_INPUT = memoryview(b"")
 UNESCAPED = " " + punctuation.replace("%", "")      # in grpc-message
 WAKES = 256                 # handlers cancelled, or told of room, per iteration of the loop
 CANCELLED = EtcdError(errors.CANCELLED, "context canceled")
+EXPIRED = EtcdError(errors.DEADLINE, "context deadline exceeded")
+TIMEOUT = re.compile(rb"(\d{1,8})([HMSmun])")       # the format of grpc-timeout
+UNITS_S = {b"H": 3600, b"M": 60, b"S": 1, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 
 logger = logging.getLogger("dengine.http")
 
@@ -51,13 +55,14 @@ class Call:
     """One call, as its handler sees it."""
 
     __slots__ = ("caller", "connection", "endless", "finished", "held", "method", "on_change",
-                 "receiving", "sent", "server", "stalled", "stream", "task", "waiter")
+                 "receiving", "sent", "server", "stalled", "stream", "task", "timer", "waiter")
 
     def __init__(self, connection: Connection, stream: Stream) -> None:
         self.connection = connection
         self.server = connection.server
         self.stream = stream
         self.task: asyncio.Task[None] | None = None
+        self.timer: asyncio.TimerHandle | None = None       # for the client's deadline
         self.finished = False
         self.endless = False
         self.method = "unknown"                 # for metrics; set by the handler, like the next two
@@ -138,9 +143,15 @@ class Call:
             await pace()
 
     def mark_endless(self) -> None:
-        """Have the call end as soon as the server stops."""
+        """Have the call end when the server stops or the client's deadline passes. Other calls end
+        within seconds anyway."""
         if self.server.drained is not None:
             raise stopped()
+        if self.stream.timeout is not None and not self.finished:
+            if not (match := TIMEOUT.fullmatch(self.stream.timeout)):
+                raise EtcdError(errors.INTERNAL, "grpc: malformed grpc-timeout")
+            self.timer = self.server.loop.call_later(int(match[1]) * UNITS_S[match[2]], self.abort,
+                                                     EXPIRED)
         self.endless = True
         self.connection.mark()
 
@@ -153,11 +164,14 @@ class Call:
         if self.finished:
             return
         self.finished, self.task = True, None
+        if self.timer is not None:
+            self.timer.cancel()
         if error is None:
             self.stream.finish()
         else:
             self.stream.finish(error.code, quote(error.message, UNESCAPED).encode())
-        self.server.counts[self.method, error.code if error else 0] += 1
+        if self.stream.headers is None:
+            self.server.counts[self.method, error.code if error else 0] += 1
         self.connection.mark()
 
     def abort(self, error: EtcdError) -> None:

@@ -17,10 +17,12 @@ from dengine.errors import (
     UnavailableError,
 )
 
-CANCELLED, UNKNOWN, INVALID, NOT_FOUND, DENIED, EXHAUSTED, PRECONDITION = 1, 2, 3, 5, 7, 8, 9
+CANCELLED, UNKNOWN, INVALID, DEADLINE, NOT_FOUND = 1, 2, 3, 4, 5
+DENIED, EXHAUSTED, PRECONDITION = 7, 8, 9
 OUT_OF_RANGE, UNIMPLEMENTED, INTERNAL, UNAVAILABLE, UNAUTHENTICATED = 11, 12, 13, 14, 16
 CODE_NAMES = {
     0: "OK", CANCELLED: "Canceled", UNKNOWN: "Unknown", INVALID: "InvalidArgument",
+    DEADLINE: "DeadlineExceeded",
     NOT_FOUND: "NotFound", DENIED: "PermissionDenied", EXHAUSTED: "ResourceExhausted",
     PRECONDITION: "FailedPrecondition", OUT_OF_RANGE: "OutOfRange", UNIMPLEMENTED: "Unimplemented",
     INTERNAL: "Internal", UNAVAILABLE: "Unavailable", UNAUTHENTICATED: "Unauthenticated"}
@@ -48,6 +50,11 @@ def no_leader() -> EtcdError:
 
 def too_large(detail: str) -> EtcdError:
     return EtcdError(INVALID, "etcdserver: request is too large", detail)
+
+
+def over_limit(limit: str) -> EtcdError:
+    """Return the error for a limit that etcd does not have, so no client expects a fixed text."""
+    return EtcdError(INVALID, f"etcdserver: request is too large: {limit}", limit)
 
 
 def too_many_requests() -> EtcdError:
@@ -81,7 +88,7 @@ def to_etcd_error(error: Exception) -> EtcdError:
     if isinstance(error, CompactedError):
         return compacted()
     if isinstance(error, TooLargeError):
-        return too_large(str(error))
+        return (too_large if error.outcome == "VALUE_TOO_LARGE" else over_limit)(str(error))
     if isinstance(error, (NoSpaceError, NoMemoryError)):
         return EtcdError(EXHAUSTED, "etcdserver: mvcc: database space exceeded")
     if isinstance(error, OverloadedError):

@@ -1,7 +1,8 @@
 """etcd's gRPC API: routes calls to the operations, and authenticates them."""
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
+import asyncio
+from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from functools import partial
 from itertools import islice
@@ -20,8 +21,9 @@ from dengine._server.etcd.operations import (
     invalid_token,
     is_serializable,
 )
-from dengine._server.etcd.pacing import Slots
+from dengine._server.etcd.pacing import Slots, pace
 from dengine._server.etcd.protobuf_encoding import pieces
+from dengine._server.etcd.relay import Relay
 from dengine._server.etcd.watch import Watches, WatchStream
 from dengine._server.http.admission import names_of
 from dengine._server.http.handler import Request
@@ -34,6 +36,9 @@ if TYPE_CHECKING:
 AT_ONCE = {"Range": 16, "Txn": 256, "DeleteRange": 256, "LeaseLeases": 4, "LeaseTimeToLive": 64}
 MAX_REPEATED = 1000         # requests of one stream that run together
 TOKENS_S = 0.25             # between checks for changed tokens
+HEALTH_S = 1.0              # between checks for a client that watches the node's health
+CHECK_HEALTH, WATCH_HEALTH = b"/grpc.health.v1.Health/Check", b"/grpc.health.v1.Health/Watch"
+SERVING, NOT_SERVING, SERVICE_UNKNOWN = 1, 2, 3
 # What to use instead of the methods that are not implemented, by the start of their path.
 ALTERNATIVES = {
     "/etcdserverpb.Auth/": "use `dengine token`",
@@ -46,9 +51,12 @@ ALTERNATIVES = {
 
 
 class Grpc:
-    """Handles the calls of the etcd port's gRPC connections."""
+    """Handles the calls of the etcd port's gRPC connections. `http` serves other requests."""
 
-    def __init__(self, operations: Operations, config: Config, max_connections: int) -> None:
+    def __init__(self, operations: Operations, config: Config, max_connections: int,
+                 http: Callable[[], asyncio.Protocol], is_ready: Callable[[], bool]) -> None:
+        self.http = http
+        self.is_ready = is_ready
         self.operations = operations
         self.methods = {method.grpc_path.encode(): method for method in operations.methods}
         self.watches = Watches(operations, config.etcd.max_streams)
@@ -59,14 +67,20 @@ class Grpc:
 
     async def handle(self, call: Call) -> None:
         try:
-            method = self.methods.get(call.stream.path)
-            if method is None:
-                raise unimplemented(call.stream.path)
-            call.method = method.grpc_path
-            if method.kind is Kind.UNARY or method.kind is Kind.BLOCKING:
-                await self.unary(call, method)
+            stream = call.stream
+            if stream.headers is not None:
+                await pace()
+                await Relay(call, self.http()).run()
+            elif stream.oversized:
+                raise errors.over_limit("its metadata exceeds http.max_header_bytes")
+            elif method := self.methods.get(stream.path):
+                call.method = method.grpc_path
+                is_unary = method.kind is Kind.UNARY or method.kind is Kind.BLOCKING
+                await (self.unary(call, method) if is_unary else self.streaming(call, method))
+            elif stream.path in (CHECK_HEALTH, WATCH_HEALTH):
+                await self.health(call, watch=stream.path == WATCH_HEALTH)
             else:
-                await self.streaming(call, method)
+                raise unimplemented(stream.path)
         except Exception as error:
             call.finish(to_etcd_error(error))
         else:
@@ -124,6 +138,24 @@ class Grpc:
             requests = [first, *islice(iter(partial(call.poll, message), None), MAX_REPEATED - 1)]
             async for found in self.operations.call_each(method, requests, caller):
                 yield found
+
+    async def health(self, call: Call, *, watch: bool) -> None:
+        """Serve gRPC's standard health check. Like /ready, it needs no token."""
+        call.method, sent = "Health", 0
+        service = (await call.receive("HealthCheckRequest", required=True)).service
+        if watch:
+            call.mark_endless()
+        elif service:
+            raise EtcdError(errors.NOT_FOUND, "unknown service")
+        while True:
+            status = SERVICE_UNKNOWN if service else SERVING if self.is_ready() else NOT_SERVING
+            if status != sent:
+                sent = status
+                await call.send(pieces("HealthCheckResponse", {"status": status}))
+            if not watch:
+                return
+            await asyncio.sleep(HEALTH_S)
+            await pace()
 
     # ---------------------------------------------------------------------------- authentication
     async def admit(self, call: Call, method: Method, *, stale: bool) -> Caller:

@@ -31,7 +31,7 @@ from dengine._server.etcd.errors import (
     no_lease,
     to_etcd_error,
 )
-from dengine._server.etcd.leases import granted
+from dengine._server.etcd.leases import attach_error, granted
 from dengine._server.etcd.messages import new
 from dengine._server.etcd.pacing import pace
 from dengine._server.etcd.ranges import (
@@ -47,7 +47,7 @@ from dengine._server.etcd.ranges import (
     select,
 )
 from dengine._server.http.handler import offload
-from dengine.errors import RequestError
+from dengine.errors import LeaseLostError, RequestError
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Consistency, EngineBase
@@ -56,7 +56,6 @@ if TYPE_CHECKING:
 
     Read = Callable[["Results"], dict[str, Any]]
 
-MAX_OPERATIONS = 128                # operations in each list of a transaction
 OPERATION_BYTES = 100       # one operation costs about as much work as this many bytes of JSON
 ATTEMPTS = 100              # for a put with ignore_value or ignore_lease that races with others
 EQUAL, GREATER, LESS, NOT_EQUAL = range(4)
@@ -70,9 +69,10 @@ NEVER = {"key": b"0", "version": {"<": 0}}
 class Keys:
     """The operations of the KV service."""
 
-    def __init__(self, engine: EngineBase, limits: Limits) -> None:
+    def __init__(self, engine: EngineBase, limits: Limits, max_operations: int) -> None:
         self.engine = engine
         self.limits = limits
+        self.max_operations = max_operations    # in each list of a transaction
 
     def range(self, request: Any) -> Awaitable[dict[str, Any]]:
         return read_range(self.engine, request)
@@ -86,8 +86,11 @@ class Keys:
                   self.limits.value_bytes)
         if request.lease:
             command, result = writes.put(request.key, request.value, lease=request.lease)
-            revision = await self.engine.commit(
-                Write(await restricted(self.engine, caller, command), result))
+            try:
+                revision = await self.engine.commit(
+                    Write(await restricted(self.engine, caller, command), result))
+            except LeaseLostError:
+                raise await attach_error(self.engine, [request.lease]) from None
         else:
             revision = await self.engine.put(request.key, request.value)
         return {"header": {"revision": revision + 1}}
@@ -100,7 +103,7 @@ class Keys:
         size = OPERATION_BYTES * sum(
             1 + (len(each.request_txn.compare) if each.request_txn else 0) for each in operations)
         await pace()
-        await offload(size, check, request)
+        await offload(size, check, request, self.max_operations)
         if not any(each.request_put and each.request_put.lease for each in operations):
             caller = UNRESTRICTED               # with ignore_lease, a key only keeps its lease
         for _ in range(ATTEMPTS):
@@ -137,28 +140,28 @@ def read_policy(txn: Any) -> Consistency | None:
 
 
 # ------------------------------------------------------------------------------------ validation
-def check(txn: Any) -> None:
+def check(txn: Any, max_operations: int) -> None:
     """Raise EtcdError if the transaction is invalid regardless of the store's state."""
-    check_size(txn)
+    check_size(txn, max_operations)
     written_keys(txn.success)
     written_keys(txn.failure)
 
 
-def check_size(txn: Any) -> None:
-    if max(len(txn.compare), len(txn.success), len(txn.failure)) > MAX_OPERATIONS:
+def check_size(txn: Any, max_operations: int) -> None:
+    if max(len(txn.compare), len(txn.success), len(txn.failure)) > max_operations:
         raise EtcdError(INVALID, "etcdserver: too many operations in txn request")
     for compare in txn.compare:
         if not compare.key:
             raise no_key()
     for operation in [*txn.success, *txn.failure]:
-        check_operation(operation)
+        check_operation(operation, max_operations)
 
 
-def check_operation(operation: Any) -> None:
+def check_operation(operation: Any, max_operations: int) -> None:
     if sum(each is not None for each in vars(operation).values()) > 1:
         raise EtcdError(INVALID, "etcdserver: an operation has more than one request")
     if operation.request_txn is not None:
-        check_size(operation.request_txn)
+        check_size(operation.request_txn, max_operations)
         return
     request = operation.request_range or operation.request_put or operation.request_delete_range
     if request is None:
@@ -310,6 +313,9 @@ class Plan:
             found: TxnResult = (
                 TxnResult(*evaluate(self.engine.driver.core.kv, command)) if self.policy
                 else await self.engine.commit(Write(command, lambda result: result)))
+        except LeaseLostError:
+            raise await attach_error(self.engine, [
+                each.request_put.lease for each in flatten(txn) if each.request_put]) from None
         except RequestError as error:
             if error.outcome == "NOT_A_NUMBER" and self.inner:
                 raise await self.nested_error(txn) from None

@@ -12,7 +12,14 @@ from dengine._security.permissions import (
     renew_leases,
     revoke_lease,
 )
-from dengine._server.etcd.errors import INVALID, OUT_OF_RANGE, PRECONDITION, EtcdError, no_lease
+from dengine._server.etcd.errors import (
+    INVALID,
+    OUT_OF_RANGE,
+    PRECONDITION,
+    EtcdError,
+    no_lease,
+    over_limit,
+)
 from dengine.errors import ConflictError
 
 if TYPE_CHECKING:
@@ -22,12 +29,24 @@ if TYPE_CHECKING:
 MIN_TTL_S = 2               # etcd's minimum TTL with its default settings
 MAX_TTL_S = 9_000_000_000
 PAGE = 10_000
+MAX_KEYS = 10_000           # per lease: LEASE_KEYS in store/leases
 
 
 async def granted(engine: EngineBase, id: int) -> int | None:
     """Return a lease's granted TTL in seconds, or None if this node does not have the lease."""
     found = await leases.leases(engine, id - 1, 1, consistency="eventual")
     return found[0][1] // 1000 if found and found[0][0] == id else None
+
+
+async def attach_error(engine: EngineBase, ids: list[int]) -> EtcdError:
+    """Return why puts with these leases failed. The core reports a full lease as missing."""
+    is_full = False
+    for id in {each for each in ids if each > 0}:
+        found = await leases.leases(engine, id - 1, 1, consistency="eventual")
+        if not found or found[0][0] != id:
+            return no_lease()
+        is_full |= found[0][3] + len(ids) > MAX_KEYS
+    return over_limit(f"a lease can have at most {MAX_KEYS:,} keys") if is_full else no_lease()
 
 
 class Leases:

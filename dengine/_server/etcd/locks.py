@@ -16,7 +16,8 @@ from dengine._core.store.scan import Part
 from dengine._core.store.txn_builder import check_put
 from dengine._security.permissions import restricted
 from dengine._server.etcd.errors import no_key, no_lease
-from dengine.errors import CompactedError, UnavailableError
+from dengine._server.etcd.leases import attach_error
+from dengine.errors import CompactedError, LeaseLostError, UnavailableError
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
@@ -62,6 +63,8 @@ class Locks:
             remove |= created_key.succeeded
             created = await self.wait_until_oldest(request.name + b"/", key)
             remove = False
+        except LeaseLostError:
+            raise await attach_error(self.engine, [lease]) from None
         except UnavailableError:
             # The client will retry on another node with the same lease. A delayed delete could then
             # take the lock away from it.

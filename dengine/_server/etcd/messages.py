@@ -103,6 +103,8 @@ MESSAGES: dict[str, dict[str, Type]] = {
     "StatusResponse": {**HEADER, "version": TEXT, "dbSize": INT, "leader": INT, "raftIndex": INT,
                        "raftTerm": INT, "raftAppliedIndex": INT, "errors": [TEXT],
                        "dbSizeInUse": INT, "isLearner": BOOL},
+    "HealthCheckRequest": {"service": TEXT},
+    "HealthCheckResponse": {"status": INT},
 }
 # Protocol Buffers numbers the fields from 1 in the order above, except for these.
 FIELD_NUMBERS = {("Compare", "range_end"): 64, ("WatchResponse", "events"): 11}

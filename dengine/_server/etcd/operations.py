@@ -67,7 +67,7 @@ class Operations:
         self.cluster_id = int(node.status()["cluster_id"], 16)
         self.member_id = config.cluster.node_id
         self.quorum = Quorum(engine)
-        keys, leases = Keys(engine, config.limits), Leases(engine)
+        keys, leases = Keys(engine, config.limits, config.etcd.max_txn_ops), Leases(engine)
         locks = Locks(engine, self.quorum, config.limits)
         self.elections = elections = Elections(engine, keys, locks)
         members = Members(node, config)

@@ -10,11 +10,13 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, cast
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
-from prometheus_client.registry import Collector, CollectorRegistry
+from prometheus_client.registry import Collector
 
 from dengine._core.calls import history
 from dengine._server.etcd.errors import CODE_NAMES
 from dengine._server.etcd.gateway import Gateway, translate_problem
+from dengine._server.http.routes import Routes
+from dengine._server.route_table import HEALTH, protected
 from dengine._system.logs import LogRateLimiter, with_count
 from dengine.config._schema import HISTORY_BYTES
 
@@ -23,6 +25,7 @@ if TYPE_CHECKING:
     from dengine._core.http.server import HttpServer
     from dengine._server.etcd.connections import Server
     from dengine._server.http.admission import Admission
+    from dengine._server.http.health import Health
     from dengine.config import Config
 
 PREFACE = b"PRI "           # how HTTP/2 begins; no HTTP/1.1 request does
@@ -39,18 +42,22 @@ class EtcdPort(Collector):
 
     def __init__(self, engine: EngineBase, node: Any, config: Config,
                  http_server: Callable[[Any], HttpServer], max_connections: int, max_watches: int,
-                 admission: Admission | None, metrics: CollectorRegistry) -> None:
+                 admission: Admission | None, health: Health) -> None:
         gateway = Gateway(engine, node, config, max_watches, admission)
         self.engine = engine
-        self.http = http_server(gateway.find)
+        metrics = Routes(protected(HEALTH, {"/metrics": health.routes()["/metrics"]}, admission))
+        self.http = http_server(lambda method, target, fields: (
+            metrics if target.partition(b"?")[0] == b"/metrics" else gateway
+        ).find(method, target, fields))
         self.http.translate = translate_problem
         self.grpc: Server | None = None
         with suppress(ImportError):             # the optional module, or its library, is missing
             from dengine._server.etcd.grpc import Grpc
 
-            self.grpc = Grpc(gateway.operations, config, max_connections).server
+            self.grpc = Grpc(gateway.operations, config, max_connections, self.http,
+                             lambda: not health.stopping and node.is_ready()).server
         self.limiter = LogRateLimiter()
-        metrics.register(self)
+        health.metrics.registry.register(self)
         if config.etcd.history_ms:
             self.trim_history(deque(maxlen=SAMPLES + 1), config.etcd.history_ms / 1000 / SAMPLES)
 

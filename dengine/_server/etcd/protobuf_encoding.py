@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from dengine._core.http.protobuf import Codec, DecodeError, TooManyElements
-from dengine._server.etcd.errors import INTERNAL, EtcdError, too_large
+from dengine._server.etcd.errors import INTERNAL, EtcdError, over_limit
 from dengine._server.etcd.messages import ENUMS, FIELD_NUMBERS, MESSAGES
 
 PIECE_BYTES = 64 << 10      # a long list is encoded this much at a time
@@ -30,7 +30,7 @@ def decode(message: str, data: bytes) -> tuple[Any, int]:
     try:
         return CODECS[message].decode(data)
     except TooManyElements as error:
-        raise too_large(str(error)) from None
+        raise over_limit(str(error)) from None
     except DecodeError as error:
         raise EtcdError(INTERNAL, f"grpc: error unmarshalling request: {error}") from None
 
