@@ -158,3 +158,22 @@ def test_from_etcd_copies_keys_without_a_lease(tmp_path: Path) -> None:
         subprocess.run([sys.executable, "-m", "examples.from_etcd", url], cwd=ROOT, check=True,
                        input=json.dumps({"kvs": keys}).encode(), timeout=START_S)
         assert [cluster.get(1, key).json.get("value") for key in "abc"] == ["1", "", None]
+
+
+def test_from_etcd_never_lowers_a_revision_and_reports_large_keys(tmp_path: Path) -> None:
+    def failure(revision: int) -> str:
+        dump = {"header": {"revision": revision}, "kvs": [{"key": "eHh4" * 1400}, {"key": "YQ=="}]}
+        done = subprocess.run([sys.executable, "-m", "examples.from_etcd", url], cwd=ROOT,
+                              input=json.dumps(dump), text=True, capture_output=True,
+                              timeout=START_S)
+        assert done.returncode == 1
+        assert "Traceback" not in done.stderr
+        return done.stderr
+
+    with Cluster(tmp_path, 1) as cluster:
+        url = f"127.0.0.1:{cluster.nodes[1].http}"
+        assert "dengine restore" in failure(10**9)
+        assert cluster.get(1, "a").status == 404
+        assert "cannot copy b'xxx" in failure(500)
+        assert cluster.get(1, "a").json["revision"] > 500
+        assert cluster.get(1, "from_etcd.tmp").status == 404
