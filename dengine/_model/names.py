@@ -5,4 +5,5 @@ SOCKET_FILE = "socket"  # in the data directory of a shared store or of `dengine
 START_FILE = "start"  # locked while a process starts the node of a shared store
 LOG_FILE = "node.log"  # of that node
 CLOCK_FILE = "clock"  # for the setting cluster.count_downtime
+DELETIONS_FILE = "deletions"  # lets etcd watches resume after a restart
 MSGPACK = "application/msgpack"

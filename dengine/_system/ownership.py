@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 from dengine._system.backend import PORTABLE
 
-FILES = ("lock", "meta", "clock", "admin.token")  # the beginnings of their names
+FILES = ("lock", "meta", "clock", "admin.token", "deletions")  # the beginnings of their names
 SUBDIRECTORIES = ("log", "snapshot")
 
 

@@ -206,6 +206,18 @@ def test_watches_have_their_own_connection_limit(tmp_path: Path) -> None:
     serving(tmp_path, test, max_connections=2)
 
 
+def test_drain_sends_the_position_to_resume_from(tmp_path: Path) -> None:
+    async def test(node: Node) -> None:
+        async with node.watch(b"key=a") as stream:
+            assert await stream.next() == b"id: 0"
+            await node.engine.put("b", "-")
+            drained = node.http.drain()
+            assert [await stream.next() for _ in range(2)] == [b"id: 1", b""]
+            await drained
+
+    serving(tmp_path, test, heartbeat_s=60)
+
+
 def test_drain_ends_the_streams(tmp_path: Path) -> None:
     async def test(node: Node) -> None:
         async with node.watch() as stream:

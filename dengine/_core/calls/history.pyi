@@ -21,6 +21,15 @@ def position(engine: EngineBase) -> tuple[int, int, int, int]:
 def trim(engine: EngineBase, revision: int, keep_bytes: int) -> None:
     """Drop changes up to `revision` from this node's history, but keep `keep_bytes` of it."""
 
+def deletions(
+    engine: EngineBase, since: int, key_bytes: int
+) -> tuple[list[tuple[bytes, bytes, int, int]], int]:
+    """Return the next deletions after `since`, and the revision up to which they are complete.
+
+    Each is (key, key, revision, revision), with the first `key_bytes` of the key. The history must
+    reach back to `since`.
+    """
+
 class Rewind:
     """Reads the keys in [low, high) at `revision`, given a store that is pinned at `newest`.
 

@@ -29,6 +29,7 @@ cdef extern from *:
 
 cdef enum:
     STEP = 4096                 # changes or keys that one call passes over: about a millisecond
+    SKIM = 16 * STEP            # the same, if it does not look at their keys
     STEP_BYTES = 4 << 20        # old values that one call copies
     MAX_PAGE = 16384            # rows; for more, tracking the lowest keys costs more than it saves
     PREFETCH_EDITS = 16
@@ -53,6 +54,33 @@ def trim(EngineBase engine not None, uint64_t revision, size_t keep_bytes):
     """Drop changes up to `revision` from this node's history, but keep `keep_bytes` of it."""
     engine.check()
     (<object>engine.core.machine.history).trim(revision, keep_bytes)
+
+
+def deletions(EngineBase engine not None, uint64_t since, size_t key_bytes):
+    """Return the next deletions after `since`, and the revision up to which they are complete."""
+    cdef History history
+    cdef Position at
+    cdef const Edit *e
+    cdef list found = []
+    cdef size_t passed = 0
+    cdef bint gc_was_enabled = PyGC_Disable()       # a finalizer could let the history change
+    try:
+        engine.check()
+        history = engine.core.machine.history
+        history.seek(since, &at)
+        while (e := history.read(&at)) != NULL:
+            if e.revision > since and (len(found) >= STEP or passed >= SKIM):
+                return found, since
+            since = e.revision
+            if e.value_size < 0:
+                key = e.data[:min(<size_t>e.key_size, key_bytes)]
+                found.append((key, key, since, since))
+            at.offset += e.size
+            passed += 1
+        return found, engine.core.kv.revision
+    finally:
+        if gc_was_enabled:
+            PyGC_Enable()
 
 
 @cython.final

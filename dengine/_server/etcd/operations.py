@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from dengine._core.calls import history
 from dengine._core.http.access import UNRESTRICTED, Caller
 from dengine._server.etcd.cluster import Members, Quorum
+from dengine._server.etcd.deletions import Deletions
 from dengine._server.etcd.election import Elections
 from dengine._server.etcd.errors import (
     INVALID,
@@ -67,6 +68,7 @@ class Operations:
         self.cluster_id = int(node.status()["cluster_id"], 16)
         self.member_id = config.cluster.node_id
         self.quorum = Quorum(engine)
+        self.deletions = Deletions(engine)
         keys, leases = Keys(engine, config.limits, config.etcd.max_txn_ops), Leases(engine)
         locks = Locks(engine, self.quorum, config.limits)
         self.elections = elections = Elections(engine, keys, locks)

@@ -13,6 +13,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from dengine._core.calls import history
+from dengine._server.etcd.deletions import Recorder
 from dengine._server.etcd.errors import CODE_NAMES
 from dengine._server.etcd.gateway import Gateway, translate_problem
 from dengine._server.http.routes import Routes
@@ -56,6 +57,8 @@ class EtcdPort(Collector):
 
             self.grpc = Grpc(gateway.operations, config, max_connections, self.http,
                              lambda: not health.stopping and node.is_ready()).server
+        self.recorder = Recorder(gateway.operations.deletions, node) if (
+            config.watch.history_bytes) else None
         self.limiter = LogRateLimiter()
         health.metrics.registry.register(self)
         if config.etcd.history_ms:
@@ -64,10 +67,14 @@ class EtcdPort(Collector):
     def __call__(self) -> asyncio.Protocol:
         return Undecided(self)
 
-    def drain(self) -> asyncio.Future[Any]:
-        return asyncio.gather(*(each.drain() for each in (self.http, self.grpc) if each))
+    async def drain(self) -> None:
+        await asyncio.gather(*(each.drain() for each in (self.http, self.grpc) if each))
+        if self.recorder:
+            await self.recorder.stop()
 
     def close(self) -> None:
+        if self.recorder:
+            self.recorder.task.cancel()
         for each in (self.http, self.grpc):
             if each:
                 each.close()

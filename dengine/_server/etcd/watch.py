@@ -9,15 +9,16 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator
+from contextlib import suppress
 from functools import partial
 from itertools import count, islice
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls import history
 from dengine._core.calls.watch import TaskWatcher
-from dengine._server.etcd.pacing import is_late, pace
+from dengine._server.etcd.pacing import Slots, is_late, pace
 from dengine._server.etcd.permissions import authorize_watch
-from dengine._server.etcd.ranges import bounds, key_value, shortened
+from dengine._server.etcd.ranges import View, bounds, key_value, shortened
 from dengine.errors import AccessError, CompactedError
 
 if TYPE_CHECKING:
@@ -31,6 +32,8 @@ BATCH, BATCH_BYTES = 1000, 256 << 10    # a response ends with the revision that
 FRAGMENT_BYTES = 3 << 19    # of events per response, if the watch allows fragments
 EVENT_BYTES = 128           # encoded, at most, without keys and values
 REQUESTS = 32               # requests that a stream handles without yielding to the loop
+CHECKS = 2                  # ranges checked at once for watches that start before the history
+ATTEMPTS = 3                # of such a check, during which the history may move on
 PROGRESS_S = 5.0            # idle time before a progress notification, if requested
 EMPTY = "mvcc: watcher range is empty"
 DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
@@ -148,6 +151,7 @@ class Watches:
         self.operations = operations
         self.limit = limit
         self.count = 0
+        self.checks = Slots(CHECKS)
 
 
 class WatchStream:
@@ -189,7 +193,12 @@ class WatchStream:
                         # A watch without a start revision begins after every acknowledged write.
                         await self.engine.pin(consistency="linearizable")
                     await self.room()
-                    for response in self.work(requests):
+                    for request in requests:
+                        if request.create_request is not None:
+                            await self.skip_unchanged(request.create_request)
+                        if response := self.respond(request):
+                            yield response
+                    for response in self.work():
                         yield response
                         del response            # or it would stay in memory until the next one
                     if requests or self.ready or self.woken:
@@ -210,16 +219,42 @@ class WatchStream:
                 if self.watches:
                     await pace()
 
-    def work(self, requests: list[Any]) -> Iterator[Fields]:
-        """Yield the responses to these requests, and then some of those that are due."""
-        for request in requests:
-            if request.create_request is not None:
-                yield self.create(request.create_request)
-            elif request.cancel_request is not None:
-                if self.remove(number := request.cancel_request.watch_id):
-                    yield self.response(number, None, {"canceled": True})
-            elif request.progress_request is not None:
-                self.wants_progress = True
+    async def skip_unchanged(self, create: Any) -> None:
+        """If a watch starts before the history but has missed nothing, start it there instead."""
+        span = bounds(create.key or b"\0", create.range_end)
+        since = max(0, create.start_revision - 2)
+        _, _, compacted, base = history.position(self.engine)
+        if since >= base or create.start_revision < max(1, compacted) or self.refusal(create):
+            return
+        async with self.shared.checks:
+            for _ in range(ATTEMPTS):
+                await pace()
+                base = history.position(self.engine)[3]
+                if self.shared.operations.deletions.may_have(span, since, base):
+                    return
+                with suppress(CompactedError):
+                    view = View(await self.engine.pin(consistency="eventual"), span)
+                    await view.rewind(self.engine, base, None)
+                    for rows in view.batches(None):
+                        if any(row[2] > since for row in rows):
+                            return
+                        await asyncio.sleep(0)
+                    if base == history.position(self.engine)[3]:
+                        create.start_revision = base + 2
+                        return
+
+    def respond(self, request: Any) -> Fields | None:
+        if request.create_request is not None:
+            return self.create(request.create_request)
+        if request.cancel_request is not None:
+            if self.remove(number := request.cancel_request.watch_id):
+                return self.response(number, None, {"canceled": True})
+        elif request.progress_request is not None:
+            self.wants_progress = True
+        return None
+
+    def work(self) -> Iterator[Fields]:
+        """Yield some of the responses that are due."""
         loop = asyncio.get_running_loop()
         for _ in range(len(self.ready)):
             watch, _ = self.ready.popitem(last=False)

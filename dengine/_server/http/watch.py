@@ -91,7 +91,13 @@ class WatchHandler:
                     continue
                 skipped = not waits and watch.revision > sent       # skipped unrelated changes
                 waits = True
-                if skipped or await self.heartbeats.wait(found):
+                try:
+                    is_due = skipped or await self.heartbeats.wait(found)
+                except asyncio.CancelledError:      # the history may start here after a restart
+                    if watch.revision > sent:
+                        yield b"id: %d\n\n" % watch.revision
+                    raise
+                if is_due:
                     watch.remove_waiter(found)
                     sent = watch.revision
                     yield b"id: %d\n\n" % sent      # advances Last-Event-ID without an event
