@@ -175,5 +175,5 @@ def test_from_etcd_never_lowers_a_revision_and_reports_large_keys(tmp_path: Path
         assert "dengine restore" in failure(10**9)
         assert cluster.get(1, "a").status == 404
         assert "cannot copy b'xxx" in failure(500)
-        assert cluster.get(1, "a").json["revision"] > 500
+        assert int(cluster.get(1, "a").headers["ETag"].strip('"')) > 500
         assert cluster.get(1, "from_etcd.tmp").status == 404
