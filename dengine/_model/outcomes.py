@@ -360,7 +360,8 @@ class Outcome(NamedTuple):
     `succeeded` is true if all comparisons held and `then` ran, and false if `otherwise` ran.
     `revision` is the store's revision after the transaction. `results` has one item per operation
     that ran: what the method of the same name returns. It is None if a retry found the transaction
-    already applied, because the results of the first attempt were lost with its response.
+    already applied, because the results of the first attempt were lost with its response, or if
+    concurrent writes made them too large for the memory that the node had left for responses.
     """
 
     succeeded: bool

@@ -2,7 +2,7 @@
 
 A port does not start if it has a handler without a row here. A row of the client port also names
 its handler and describes it for /openapi.json; compiled code serves those without a handler. A gRPC
-method has the row of its JSON path.
+method has the row of its JSON path, and gRPC's health check is public like /ready.
 """
 from __future__ import annotations
 

@@ -16,6 +16,7 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import uvloop
+from prometheus_client import Gauge
 
 from dengine._core.http.access import Guard
 from dengine._core.http.server import HttpServer
@@ -36,6 +37,7 @@ from dengine._server.health_port import (
 )
 from dengine._server.http.idempotency import HANDSHAKES, safe_timeouts
 from dengine._server.http.routes import Routes
+from dengine._server.response_memory import response_memory
 from dengine._server.route_table import client_routes
 from dengine._server.shared import SharedServer
 from dengine._shared.launch import reserve
@@ -220,6 +222,9 @@ class Service:
                                   self.spans)
         servers: list[HttpServer | EtcdPort] = [http]
         health_port = HealthPort(self.node, self.config, http, engine, admission)
+        Gauge("dengine_response_bytes", "Memory held for unsent responses, on all ports.",
+              registry=health_port.health.metrics.registry).set_function(
+                  lambda: response_memory().used)
         for each in (application, *etcd):
             set_client_timeouts(each, self.config.http.idle_timeout_ms)
         listeners: list[Listener | asyncio.Server | SharedServer] = []
@@ -369,6 +374,7 @@ def http_server(config: Config, limit: int, find: Any, driver: Driver | None = N
     return HttpServer(
         driver,
         find=find,
+        memory=response_memory(),
         default_policy=CONSISTENCIES.index(config.raft.read_consistency.default_consistency),
         request_timeout_us=http.request_timeout_ms * 1000,
         idle_timeout_ms=idle,

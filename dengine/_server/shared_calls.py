@@ -5,7 +5,7 @@ import asyncio
 import fcntl
 import os
 import termios
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -22,6 +22,7 @@ from dengine._model.types import MAX_PAGE_ITEMS, PAGE_BYTES, Event
 from dengine._recipes import many
 from dengine._recipes.blocking import run_blocking
 from dengine._recipes.transact import RevisionGoneError
+from dengine._server.response_memory import Backlog
 from dengine.errors import Error, RequestError
 
 if TYPE_CHECKING:
@@ -72,6 +73,7 @@ class Calls:
         self.server, self.connection, self.handle = server, connection, handle
         self.node, self.engine = server.node, server.engine
         self.transport = connection.transport
+        self.backlog = Backlog(self.transport, connection.resume)
         self.tasks: set[asyncio.Future[Any]] = set()
         self.on_resume: Callable[[], object] = lambda: None  # these two are for a stream
         self.on_close: Callable[[], object] = lambda: None
@@ -126,7 +128,8 @@ class Calls:
         return self.node.driver.core.kv.revision, self.node.driver.core.kv.count
 
     def do_item(self, call: Call, key: bytes) -> Any:
-        return leases.item(self.engine, key, consistency=call.consistency, timeout=call.timeout)
+        return self.read_once(
+            call, lambda _: leases.item(self.engine, key, consistency="eventual").result())
 
     def do_get_many(self, call: Call, keys: list[bytes]) -> Any:
         return self.read_once(call, partial(many.from_pin, keys=keys))
@@ -136,11 +139,18 @@ class Calls:
 
     def read_once(self, call: Call, read: Callable[[Pin], Any]) -> Any:
         """Read from the current revision. Use a task only if the read must wait."""
-        async def later() -> Any:
-            return read(await pinned)
-
         pinned: Any = self.engine.pin(consistency=call.consistency, timeout=call.timeout)
-        return read(pinned.result()) if pinned.done() else later()
+        if pinned.done() and not self.backlog.memory.is_full():
+            return read(pinned.result())
+        return self.read_later(call, pinned, read)
+
+    async def read_later(self, call: Call, pinned: Awaitable[Pin],
+                         read: Callable[[Pin], Any]) -> object:
+        """Read once there is memory, and respond at once so that the result is counted."""
+        pin = await pinned
+        await self.backlog.memory.room()
+        self.connection.respond(call.id, read(pin))
+        return STREAM
 
     async def do_pin(self, call: Call, id: int) -> tuple[int, int]:
         pin = await self.engine.pin(consistency=call.consistency, timeout=call.timeout)
@@ -152,14 +162,18 @@ class Calls:
 
     def read_pin(self, call: Call, id: int, revision: int, read: Callable[[Pin], Any]) -> Any:
         """Read from a pin. Rebuild it first if it was taken in another process."""
-        async def rebuild() -> Any:
+        async def find() -> Pin:
+            if id in self.handle.pins:
+                return self.handle.pins[id]
             await self.engine.pin(consistency="linearizable", timeout=call.timeout)
             if (pin := pin_at(self.node.driver, revision)) is None:
                 raise RevisionGoneError(f"the node was restarted during a read of revision "
                                         f"{revision}, which it no longer has; read again")
-            return read(self.handle.pins.setdefault(id, pin))
+            return self.handle.pins.setdefault(id, pin)
 
-        return read(self.handle.pins[id]) if id in self.handle.pins else rebuild()
+        if id in self.handle.pins and not self.backlog.memory.is_full():
+            return read(self.handle.pins[id])
+        return self.read_later(call, asyncio.create_task(find()), read)
 
     def do_pinned_entry(self, call: Call, id: int, revision: int, key: bytes) -> Any:
         return self.read_pin(call, id, revision, lambda pin: pin.entry(key))
@@ -181,7 +195,11 @@ class Calls:
         return leases.renew(self.engine, ids, timeout=call.timeout)
 
     def do_lease_keys(self, call: Call, id: int) -> Any:
-        return leases.keys(self.engine, id, timeout=call.timeout)
+        def read(_: Pin) -> list[bytes]:
+            found = leases.lease(self.engine, id, consistency="eventual").result()
+            return [] if found is None else found[3]
+
+        return self.read_once(call._replace(consistency=None), read)
 
     async def do_lock_position(self, call: Call, prefix: bytes, key: bytes, token: int) -> Any:
         pin = await self.engine.pin(consistency="linearizable", timeout=call.timeout)
@@ -261,7 +279,8 @@ class WatchStream:
             self.waiter = None
         try:
             for _ in range(limit):
-                if self.connection.paused or self.watch.closed:
+                if (self.connection.paused or self.watch.closed
+                        or self.connection.calls.backlog.must_wait()):
                     return
                 if isinstance(found := self.watch.step(), Event):
                     self.sent = found.revision

@@ -185,12 +185,11 @@ def test_incomplete_requests_are_limited_in_total(channel: Channel) -> None:
 def test_unread_responses_are_limited_in_total(node: Gateways, channel: Channel) -> None:
     channel("Put", key=b"unread", value=bytes(MIB))
     streams = [channel.start("Range", key=b"unread") for _ in range(160)]
-    while not all(stream.headers for stream in streams):
+    while sum(bool(stream.headers) for stream in streams) < 128:
         channel.pump()
-    assert node.metrics(1)["grpc_unsent_bytes"] < 130 * MIB
-    assert {stream.error()[0] for stream in streams if stream.ended} == {14}
     assert channel("Status").leader == 1
-    assert next(each for each in streams if not each.ended).result().count == 1
+    assert node.metrics(1)["grpc_unsent_bytes"] < 130 * MIB
+    assert {stream.result().count for stream in streams} == {1}
 
 
 def test_slow_watcher_is_not_buffered_and_misses_nothing(node: Gateways, channel: Channel) -> None:

@@ -170,6 +170,25 @@ def test_header_has_the_revision_that_was_read(tmp_path: Path,
     run(main())
 
 
+def test_json_ranges_take_turns(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with opened(tmp_path) as port:
+            async def slow_pin(**more: Any) -> Any:
+                running.append(running[-1] + 1)
+                await asyncio.sleep(0)
+                running.append(running[-1] - 1)
+                return await Engine.pin(port.engine, **more)
+
+            running = [0]
+            monkeypatch.setattr(port.engine, "pin", slow_pin)
+            found = await asyncio.gather(*(port("kv/range", key=b64("a"), range_end=b64("b"))
+                                           for _ in range(100)))
+            assert all("header" in each for each in found)
+            assert max(running) == 16
+
+    run(main())
+
+
 def test_bounds_may_be_longer_than_a_key(tmp_path: Path) -> None:
     """Clients append a zero byte to a key to select only that key, or to resume after it."""
     async def main() -> None:

@@ -44,6 +44,7 @@ cdef class Slot(Waiter):
     cdef Slot next              # the following request
     cdef bytes response         # set when DONE
     cdef LargeResponse large    # replaces `response`; the slot stays first until it is written
+    cdef object hold            # counts the value of `large` in the server's `memory`
     cdef ResponseWriter writer  # for a Python handler (`command` is the request body); else None
     cdef bint fenced            # a write with a fencing token
     # With a guard: the Authorization header, and the token records at the last permission check.
@@ -199,6 +200,7 @@ cdef class HttpServer:
     cdef object handled         # Counter of handler responses by (status, code)
     cdef object find            # see RequestReader
     cdef public object translate    # see put_translated; None for RFC 9457 problems
+    cdef object memory          # the node's ResponseMemory, or None
     cdef object names           # host names of this node, for the cross-site check
     cdef Guard guard            # None if access control is off
     cdef Probe probe            # the probe in flight, or None

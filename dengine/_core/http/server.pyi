@@ -81,7 +81,7 @@ class HttpServer:
     not serve. With `single_request`, each connection gets one request of at most `max_header_bytes`
     including the body, within `idle_timeout_ms`. With a `guard`, requests must be authenticated.
     `stalled_timeout_ms` applies to clients that stop reading; 0 means the idle timeout. `trace`
-    receives batches of completed requests.
+    receives batches of completed requests. Large values count in `memory`, a ResponseMemory.
     """
 
     translate: Callable[[int, str], tuple[int, bytes]] | None
@@ -93,6 +93,7 @@ class HttpServer:
         driver: Driver | None,
         *,
         find: Callable[[bytes, bytes, list[tuple[bytes, bytes]]], _Respond | None] | None = None,
+        memory: object = None,
         single_request: bool = False,
         default_policy: int = 0,
         request_timeout_us: int = 5_000_000,

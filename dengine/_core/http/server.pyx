@@ -22,8 +22,8 @@ from libc.stdlib cimport free
 
 from dengine._core.base.histogram cimport count_instant
 from dengine._core.base.interfaces cimport (CONFLICT, LEASE_GONE, LINEARIZABLE, MAX_KEY, MAX_VALUE,
-                                            MISSING, NOT_PROPOSED, OK, STOPPED, Outcome, likely,
-                                            unlikely)
+                                            MISSING, NOT_PROPOSED, OK, OVERLOADED, STOPPED, Outcome,
+                                            likely, unlikely)
 from dengine._core.http.access cimport READ, WRITE, Authorizer, Caller, Guard
 from dengine._core.http.headers cimport check_preconditions
 from dengine._core.http.request cimport (BODY, CLOSING, DELETE_KEY, ENDED, GET_KEY, HEAD, IDLE,
@@ -751,6 +751,10 @@ cdef class Connection(RequestSink):
         if unlikely(problem):
             pass
         elif unlikely(item != NULL and item.value_size > LARGE and not slot.shape.head_only):
+            if server.memory is not None:       # the value outlives a write to its key
+                if server.memory.is_full():
+                    return self.finish(slot, OVERLOADED, 0)
+                slot.hold = server.memory.share(<size_t>item, item.value_size)
             slot.large = large(item, revision)
             self.buffered += item.value_size
         elif unlikely(status > CONFLICT) and (what := server.core.error_detail(status)):
@@ -910,7 +914,7 @@ cdef class HttpServer:
             size_t max_body_bytes=1572864, size_t max_key_bytes=4096,
             size_t max_value_bytes=1 << 20, size_t waiting_bytes=1 << 26,
             uint64_t late_ms=18000, uint32_t grace_ms=1000, object names=frozenset(),
-            Guard guard=None, object trace=None):
+            Guard guard=None, object trace=None, object memory=None):
         cdef uint64_t sweep_ms = max(
             <uint64_t>10, min(<uint64_t>1000, header_timeout_ms // 8, idle_timeout_ms // 8))
         if guard is not None:                   # end watches soon after a token is revoked
@@ -918,6 +922,7 @@ cdef class HttpServer:
         self.driver = driver
         self.core = None if driver is None else driver.core
         self.find = find
+        self.memory = memory
         self.single_request = single_request
         self.handled = Counter()
         self.loop = asyncio.get_running_loop()

@@ -11,5 +11,7 @@ class Connection:
     def __init__(self, driver: Driver, transport: Any) -> None: ...
     def respond(self, id: int, result: object, last: bool = True) -> None:
         """Send the result of a call or its exception. A stream's other messages are not `last`."""
+    def resume(self) -> None:
+        """Continue with the requests and streams that had to wait."""
     def flush(self) -> None:
         """Pass the responses so far to the transport."""

@@ -24,11 +24,14 @@ from dengine._core.store.leases cimport deadline_of
 
 from msgspec import msgpack
 
+from dengine._core.store.txn import estimate_results
 from dengine._model.remote_errors import pack_error
 
 cdef enum:
     MAX_IN_FLIGHT = 4096        # requests of one connection
     HEAVY = 32                  # weight of a call or transaction, whose result may be large
+    WEIGHT_BYTES = 4096         # of a transaction's expected results, per further unit of weight
+    LARGE = 64 << 10            # bytes; a larger value or result waits for memory
     FLUSH_BYTES = 64 << 10      # of responses, after which the transport's backpressure is checked
 
 cdef object pack = msgpack.Encoder().encode
@@ -38,6 +41,8 @@ cdef object pack = msgpack.Encoder().encode
 cdef class Pending(Waiter):
     cdef Connection connection
     cdef uint32_t id
+    cdef uint32_t weight                # in the connection's `in_flight`
+    cdef object hold                    # the memory for large results, or None
 
     cdef int done(self, const Outcome *outcome) except -1:
         return self.connection.finish(self, outcome)
@@ -45,7 +50,7 @@ cdef class Pending(Waiter):
 
 @cython.final
 cdef class Connection:
-    """An asyncio protocol. `calls` has the methods `start`, `resume` and `close`."""
+    """An asyncio protocol. `calls` has `start`, `resume`, `close` and a `backlog`."""
     cdef Driver driver
     cdef Core core
     cdef readonly object transport      # None once closed
@@ -78,6 +83,7 @@ cdef class Connection:
     def connection_lost(self, error):
         self.transport = None
         self.received.clear()
+        self.calls.backlog.count()
         self.calls.close()
         self.calls = None
 
@@ -86,6 +92,7 @@ cdef class Connection:
 
     def resume_writing(self):
         self.paused = False
+        self.calls.backlog.count()
         if self.driver.loop is not None:        # later, because a write may have called this
             self.driver.loop.call_soon(self.resume)
 
@@ -102,9 +109,9 @@ cdef class Connection:
         if self.transport is None:
             return
         self.scheduled = True
-        while self.confirmed and not self.paused:
+        while self.confirmed and not self.paused and not self.calls.backlog.must_wait():
             self.send_value(*self.confirmed.pop())
-        while not (blocked := self.paused or self.in_flight >= MAX_IN_FLIGHT):
+        while not (blocked := self.paused or self.in_flight + len(self.confirmed) >= MAX_IN_FLIGHT):
             head = <const RequestHead *>(<const char *>self.received + at)
             if end - at < sizeof(RequestHead):
                 break
@@ -113,8 +120,9 @@ cdef class Connection:
                 return
             if end - at - sizeof(RequestHead) < head.size:
                 break
+            if unlikely(blocked := not self.start(head)):
+                break
             at += sizeof(RequestHead) + head.size
-            self.start(head)
         del self.received[:at]
         self.scheduled = False
         self.flush()
@@ -122,17 +130,20 @@ cdef class Connection:
             self.reading = not blocked
             (self.transport.pause_reading if blocked else self.transport.resume_reading)()
 
-    cdef int start(self, const RequestHead *head) except -1:
+    cdef bint start(self, const RequestHead *head) except -1:
+        """Start a request. Return False if it must wait for memory."""
+        cdef size_t size
         cdef const char *body = <const char *>(head + 1)
         cdef Pending pending
         if head.kind == READ and self.core.may_read(head.policy):
             count_instant(&self.core.results.reads)
-            return self.respond_with_value(head.id, body, head.size)
+            self.respond_with_value(head.id, body, head.size)
+            return True
         if head.kind == CALL:
             self.in_flight += HEAVY * (head.id != 0)
             self.calls.start(head.id, body[:head.size], head.policy, head.timeout_ms / 1000.0,
                              (<const char *>&head.session)[:sizeof(SessionFields)])
-            return 0
+            return True
         pending = Pending.__new__(Pending)
         pending.connection = self
         pending.id = head.id
@@ -143,16 +154,27 @@ cdef class Connection:
         else:
             pending.op = body[0]
             pending.command = encode_in_session(body, head.size, <const char *>&head.session)
-        self.in_flight += HEAVY if pending.op == TXN else 1
+        pending.weight = 1
+        if pending.op == TXN:
+            size = estimate_results(self.core.kv, pending.command)
+            pending.weight = HEAVY + size // WEIGHT_BYTES
+            if size > LARGE:
+                if self.calls.backlog.must_wait():
+                    return False
+                pending.hold = self.calls.backlog.hold(size)
+        self.in_flight += pending.weight
         pending.begun_us = self.core.io.now_us(self.core.io.ctx)
         pending.deadline_us = pending.begun_us + <uint64_t>head.timeout_ms * 1000
-        return self.driver.submit(pending)
+        self.driver.submit(pending)
+        return True
 
     # -------------------------------------------------------------------------------- responses
     cdef int finish(self, Pending pending, const Outcome *outcome) except -1:
         cdef ResponseHead head
         cdef bytes body = b""
-        self.in_flight -= HEAVY if pending.op == TXN else 1
+        self.in_flight -= pending.weight
+        if self.transport is None:
+            return 0
         if pending.op == GET and outcome.status == OK:
             if self.paused:                     # a later value is at least as fresh
                 self.confirmed.append((pending.id, pending.key))
@@ -162,6 +184,9 @@ cdef class Connection:
             body = pack_error(error_of(self.core, outcome.status))
         elif pending.results is not None:
             body = pack(pending.results)
+            if len(body) > LARGE and not (
+                    pending.hold or self.calls.backlog.hold(0)).keep(pending.results):
+                body = b""
         head = ResponseHead(len(body), pending.id, outcome.revision, outcome.number,
                             outcome.status, False, 0, 0, 0)
         return self.add(&head, body)
@@ -183,6 +208,9 @@ cdef class Connection:
                             core.machine.changes.counters[at.hash % COUNTERS], UINT64_MAX)
         if item == NULL:
             return self.add(&head, b"")
+        if unlikely(item.value_size > LARGE) and self.calls.backlog.must_wait():
+            self.confirmed.append((id, key[:size]))
+            return 0
         head.size = item.value_size
         head.number = item.mod_revision
         head.status = OK
@@ -223,6 +251,8 @@ cdef class Connection:
             self.responses, self.response_bytes = [], 0
             if self.transport is not None and not self.transport.is_closing():
                 self.transport.write(responses[0] if len(responses) == 1 else b"".join(responses))
+                if unlikely(self.paused):
+                    self.calls.backlog.count()
         return 0
 
 

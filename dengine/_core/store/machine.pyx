@@ -32,6 +32,7 @@ cdef extern from "native.h" nogil:
 
 cdef enum:
     PREFETCH_DISTANCE = 16                  # entries between a prefetch and the use of its data
+    BYTES_PER_CHANGE = 4096                 # of results, so that one step builds only a few MB
     DROPS_PER_TICK = 1000                   # idempotency results evicted: at most 10,000 per second
 
 
@@ -132,7 +133,8 @@ cdef class Machine:
                         self.txn.move_results(<Waiter>waiter)
                     to.add_outcome(waiter, &outcome)
                 if unlikely(c.op == TXN):
-                    changes = <int>(1 + self.txn.changes + self.txn.scanned)
+                    changes = <int>(1 + self.txn.changes + self.txn.scanned
+                                    + self.txn.result_bytes // BYTES_PER_CHANGE)
         elif unlikely(r.kind == ENTRY_NOOP and r.length > RECORD_HEADER):
             if jump_decode(payload, r.length - RECORD_HEADER, &jump):
                 raise InvariantError(f"entry {r.index} contains a malformed revision jump")

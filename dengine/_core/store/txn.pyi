@@ -1,10 +1,11 @@
-"""Read-only transactions, which bypass the log."""
+"""Read-only transactions, which bypass the log, and the size of results."""
 from typing import Any
 
 from dengine._core.store.kv import KV
 
 MAX_READ_KEYS: int
 MAX_READ_BYTES: int
+ROW_BYTES: int  # the memory of a row, without its key and value
 
 def evaluate(kv: KV, command: bytes) -> tuple[bool, int, int, list[Any]]:
     """Run a transaction without writes or nesting on this node's current state.
@@ -12,3 +13,9 @@ def evaluate(kv: KV, command: bytes) -> tuple[bool, int, int, list[Any]]:
     Must be called in the thread that applies entries. Returns the fields of a TxnResult. Raises
     TooLargeError.
     """
+
+def estimate_results(kv: KV, command: bytes) -> int:
+    """Return the memory that the results of both branches would take in this state."""
+
+def results_size(results: list[Any] | None) -> int:
+    """Return the memory that a transaction's results, or a list of rows, take."""

@@ -25,6 +25,11 @@ from dengine.errors import InvariantError
 
 MAX_READ_KEYS, MAX_READ_BYTES = MAX_SCANNED_KEYS, LEVEL3_RESULT_BYTES
 
+cdef enum:
+    RESULT_OVERHEAD = 256       # bytes of the Python objects for one result or row, roughly
+
+ROW_BYTES = RESULT_OVERHEAD
+
 cdef struct RangeIterator:      # the remaining items of a range, in either direction
     Cursor at
     const Item *item            # the next item; equals `stop` at the end
@@ -88,7 +93,7 @@ cdef class Txn:
     cdef int reset(self) noexcept:
         """Clear the last transaction's results, so that a deduplicated retry does not get them."""
         self.results = None
-        self.changes = self.scanned = 0
+        self.changes = self.scanned = self.result_bytes = 0
         return 0
 
     # ------------------------------------------------------------------------------- comparisons
@@ -488,6 +493,56 @@ cdef inline bint satisfies(int relation, int order) noexcept:
 
 
 # --------------------------------------------------------------------------------------- results
+def estimate_results(KV kv not None, bytes command not None) -> int:
+    cdef Command c
+    cdef uint64_t size, rows = 0
+    if command_decode(command, len(command), &c) or c.op != TXN or kv.torn:
+        return 0                                # it is rejected when it is submitted
+    size = bytes_read(kv, c.changes, &rows)
+    return min(size, <uint64_t>LEVEL3_RESULT_BYTES) + rows * RESULT_OVERHEAD
+
+
+cdef uint64_t bytes_read(KV kv, Reader r, uint64_t *rows) noexcept:
+    """Return the size of the keys and values that both branches read, and add to `rows`."""
+    cdef Parts parts
+    cdef Reader inner
+    cdef Operation op
+    cdef RangeIterator span
+    cdef const Item *item
+    cdef uint64_t last, size = 0
+    take_parts(&r, &parts)
+    while take_operation(&parts.then, &op) or take_operation(&parts.otherwise, &op):
+        rows[0] += 1
+        if op.head.kind == NEST:
+            read_from(&inner, op.value, op.head.value_size)
+            size += bytes_read(kv, inner, rows)
+        elif op.head.kind == READ and (item := kv.get(op.key, op.head.key_size)) != NULL:
+            size += item.key_size + item.value_size
+        elif op.head.kind == LIST and not op.head.flags & ONLY_COUNT:
+            begin_range(kv.root, &span, op.key, op.head.key_size, op.end, op.head.end_size,
+                        op.head.flags & REVERSE)
+            last = rows[0] + (op.head.number or <uint64_t>MAX_SCANNED_KEYS)
+            while span.item != span.stop and rows[0] < last and rows[0] <= MAX_SCANNED_KEYS:
+                item = next_item(&span)
+                rows[0] += 1
+                size += item.key_size + (0 if op.head.flags & ONLY_KEYS else item.value_size)
+    return size
+
+
+def results_size(results) -> int:
+    return size_of(results)
+
+
+cdef Py_ssize_t size_of(object result) except -1:
+    cdef Py_ssize_t size = len(<list>result) * RESULT_OVERHEAD if type(result) is list else 0
+    if type(result) is bytes:
+        return len(<bytes>result)
+    if type(result) is list or type(result) is tuple:
+        for each in result:
+            size += size_of(each)
+    return size
+
+
 cdef object item_row(const Item *item, bint whole):
     """Return (key, value, mod_revision, create_revision, version, lease), or None for NULL."""
     cdef object value = None

@@ -3,8 +3,8 @@
 This module does not know the methods. It runs a handler as a task for each call, and cancels it
 when the client resets the stream or disconnects.
 
-Memory: a client may send only a small window beyond what its call has read. Requests and unsent
-responses are also limited in total, over all connections. A connection is not read while its client
+Memory: a client may send only a small window beyond what its call has read. Requests are also
+limited in total, and responses by ../response_memory.py. A connection is not read while its client
 is not reading.
 """
 from __future__ import annotations
@@ -14,6 +14,7 @@ import logging
 import re
 from collections import Counter, deque
 from collections.abc import Callable, Coroutine, Iterator
+from functools import partial
 from string import punctuation
 from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import quote
@@ -30,6 +31,7 @@ from dengine._server.etcd import errors
 from dengine._server.etcd.errors import EtcdError
 from dengine._server.etcd.pacing import is_late, pace
 from dengine._server.etcd.protobuf_encoding import PIECE_BYTES, decode
+from dengine._server.response_memory import Hold, response_memory
 
 if TYPE_CHECKING:
     from dengine.config import Config
@@ -37,12 +39,11 @@ if TYPE_CHECKING:
 SLICE = 16 << 10            # bytes of input processed at once
 WRITE_BYTES = 256 << 10     # bytes of output written at once
 SMALL = 4096                # bytes; requests and responses up to this size ignore the total limits
-MAX_UNSENT = 128 << 20      # bytes of other responses, above which large ones fail or wait
 IDLE_TIMEOUTS = 20          # a connection without calls is closed after this many idle timeouts
 SWEEP_S = 1.0               # between checks of the timeouts, unless they are shorter
 NO_INPUT = memoryview(b"")
 UNESCAPED = " " + punctuation.replace("%", "")      # in grpc-message
-WAKES = 256                 # handlers cancelled, or told of room, per iteration of the loop
+WAKES = 256                 # handlers cancelled per iteration of the loop
 CANCELLED = EtcdError(errors.CANCELLED, "context canceled")
 EXPIRED = EtcdError(errors.DEADLINE, "context deadline exceeded")
 TIMEOUT = re.compile(rb"(\d{1,8})([HMSmun])")       # the format of grpc-timeout
@@ -111,17 +112,15 @@ class Call:
                 return request
             await self.changed()
 
-    async def send(self, pieces: Iterator[bytes]) -> None:
+    async def send(self, pieces: Iterator[bytes], hold: Hold | None = None) -> None:
         """Encode and send a response. It is built as a whole, because its length comes first."""
-        usage, parts, size = self.server.usage, [], 0
+        parts, size = [], 0
         try:
             for piece in pieces:
                 parts.append(piece)
                 size += len(piece)
-                usage.unsent += len(piece)
-                if size > SMALL and usage.unsent - size > MAX_UNSENT and not self.endless:
-                    raise EtcdError(errors.UNAVAILABLE, "etcdserver: too many responses are "
-                                    "waiting to be sent; a write may have been applied")
+                if hold is not None:
+                    hold.reserve(size)
                 if len(piece) >= PIECE_BYTES and not self.endless:
                     await asyncio.sleep(0)
                     await pace()
@@ -129,7 +128,6 @@ class Call:
         except OversizedError:
             raise EtcdError(errors.EXHAUSTED, "grpc: the response exceeds 4 GiB") from None
         finally:
-            usage.unsent -= size
             self.connection.mark()
 
     async def room(self) -> None:
@@ -137,10 +135,6 @@ class Call:
         while self.stream.unsent > PIECE_BYTES:
             await self.changed()
         await pace()
-        while self.server.usage.unsent > MAX_UNSENT:
-            self.server.crowded.add(self)
-            await self.changed()
-            await pace()
 
     def mark_endless(self) -> None:
         """Have the call end when the server stops or the client's deadline passes. Other calls end
@@ -193,7 +187,6 @@ class Call:
         if not self.finished:
             self.abort(CANCELLED)
         self.hold(0)
-        self.server.crowded.discard(self)
         self.stream.call = self.on_change = None
 
     def sweep(self) -> None:
@@ -354,7 +347,7 @@ class Server:
         self.sweeps = 1
         self.timer: asyncio.TimerHandle | None = None
         self.usage = Usage()
-        self.crowded: set[Call] = set()         # the calls that wait in `room`
+        response_memory().buffered = partial(getattr, self.usage, "unsent")
         self.aborted: deque[asyncio.Task[None]] = deque()       # handlers to be cancelled
         self.open: set[Connection] = set()
         self.dirty: deque[Connection] = deque()
@@ -375,7 +368,7 @@ class Server:
 
     def forget(self, connection: Connection) -> None:
         self.open.discard(connection)
-        connection.mark()                       # its responses no longer take up room
+        connection.mark()                       # to cancel its handlers
         if not self.open and self.drained is not None and not self.drained.done():
             self.drained.set_result(None)
 
@@ -399,10 +392,7 @@ class Server:
                 break
         for _ in range(min(WAKES, len(self.aborted))):
             self.aborted.popleft().cancel()
-        for _ in range(min(WAKES, len(self.crowded)) if self.usage.unsent <= MAX_UNSENT else 0):
-            self.crowded.pop().notify()
-        self.flushing = bool(self.dirty or self.aborted
-                             or (self.crowded and self.usage.unsent <= MAX_UNSENT))
+        self.flushing = bool(self.dirty or self.aborted)
         if self.flushing:
             self.loop.call_soon(self.flush)
 

@@ -3,7 +3,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator
-from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls.watch import TaskWatcher
@@ -14,6 +13,7 @@ from dengine._server.etcd.locks import ROWS
 from dengine._server.etcd.messages import new
 from dengine._server.etcd.pacing import pace
 from dengine._server.etcd.ranges import BATCH, BATCH_BYTES, key_value
+from dengine._server.response_memory import response_memory
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
@@ -73,6 +73,7 @@ class Elections:
                     await self.next_change(watcher)
                 while row is not None:
                     yield leader_response(revision, row)
+                    del row
                     revision, row = await self.next_change(watcher)
             finally:
                 watcher.close()
@@ -80,25 +81,28 @@ class Elections:
     async def next_change(self, watcher: TaskWatcher) -> tuple[int, Row | None]:
         """Return the revision of the next change and the row after it."""
         while True:
+            await asyncio.sleep(0)
+            await response_memory().room()
             found: Any = watcher.step()
             if isinstance(found, asyncio.Future):
                 with self.locks.quorum.required(found):
                     await found
-                continue
-            await asyncio.sleep(0)
-            if found is not None:
+            elif found is not None:
                 return found.revision, found.changes[-1][2]
 
     async def oldest(self, prefix: bytes) -> tuple[int, Row | None]:
         """Return the store's revision, and the row under the prefix that was created first."""
         pin = await self.engine.pin(consistency="linearizable")
         scan = pin.scan(prefix, part=Part.ROWS)
-        first: list[Row] = []
+        first: list[tuple[int, bytes]] = []     # its create revision and key
         while not scan.ended:
             await pace()
-            first = [min(first + scan.take(BATCH, BATCH_BYTES), key=itemgetter(3))]
+            first = [min(first + [(row[3], row[0]) for row in scan.take(BATCH, BATCH_BYTES)])]
             await asyncio.sleep(0)
-        return pin.revision, first[0] if first else None
+        if not first:
+            return pin.revision, None
+        await response_memory().room()
+        return pin.revision, next(pin.scan(prefix, first[0][1], part=Part.ROWS))
 
 
 def leader_of(request: Any) -> Any:

@@ -25,9 +25,11 @@ from dengine._server.etcd.json_encoding import (
 )
 from dengine._server.etcd.operations import Fields, Kind, Method, Operations
 from dengine._server.etcd.permissions import authorize_watch
+from dengine._server.etcd.ranges import BATCH_BYTES
 from dengine._server.etcd.watch import Watches, WatchStream
 from dengine._server.http.handler import Request, Response, body_of, offload
 from dengine._server.http.routes import run
+from dengine._server.response_memory import current_hold
 from dengine._server.route_table import ETCD, protected
 from dengine.errors import ClosedError, Error
 
@@ -115,8 +117,8 @@ class Gateway:
             if method.kind is Kind.OBSERVE:     # it has no message until there is a leader
                 return stream("LeaderResponse", await self.operations.observe(message, caller),
                               head_first=True)
-            found = await self.operations.call(method, message, caller)
-            return Response(body_of(pieces(f"{method.message}Response", found)))
+            return await self.operations.serve(method, message, caller, current_hold(),
+                                               partial(encoded, f"{method.message}Response"))
         except Exception as error:
             return error_response(to_etcd_error(error))
 
@@ -190,6 +192,14 @@ async def parse_stream(parse: Callable[[bytes], Any], request: Request) -> Any:
 
 
 # -------------------------------------------------------------------------------------- responses
+async def encoded(message: str, fields: Fields) -> Response:
+    """Return a unary response. A long one is encoded as the client reads, a batch at a time."""
+    body = body_of(pieces(message, fields))
+    if not isinstance(body, bytes):
+        current_hold().reserve(BATCH_BYTES)
+    return Response(body)
+
+
 def line(message: str, fields: Fields) -> bytes:
     return b'{"result":%b}\n' % encode_message(message, fields)
 
@@ -202,6 +212,7 @@ def stream(message: str, responses: AsyncGenerator[Fields, None],
             async with aclosing(responses):
                 async for fields in responses:
                     yield line(message, fields)
+                    del fields                  # or it would stay in memory until the next one
         except ClosedError:                     # the client will retry on another node
             return
         except (EtcdError, Error) as error:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from dengine._core.calls import tokens
 from dengine._core.http.access import UNRESTRICTED, Caller
 from dengine._server.etcd import errors
-from dengine._server.etcd.connections import Call, Server
+from dengine._server.etcd.connections import SMALL, Call, Server
 from dengine._server.etcd.errors import EtcdError, to_etcd_error
 from dengine._server.etcd.operations import (
     Fields,
@@ -21,19 +21,18 @@ from dengine._server.etcd.operations import (
     invalid_token,
     is_serializable,
 )
-from dengine._server.etcd.pacing import Slots, pace
+from dengine._server.etcd.pacing import pace
 from dengine._server.etcd.protobuf_encoding import pieces
 from dengine._server.etcd.relay import Relay
 from dengine._server.etcd.watch import Watches, WatchStream
 from dengine._server.http.admission import names_of
 from dengine._server.http.handler import Request
+from dengine._server.response_memory import Hold
 from dengine.errors import NotProposedError, UnavailableError
 
 if TYPE_CHECKING:
     from dengine.config import Config
 
-# How many calls that may read many keys run at once. Further ones wait, which bounds the memory.
-AT_ONCE = {"Range": 16, "Txn": 256, "DeleteRange": 256, "LeaseLeases": 4, "LeaseTimeToLive": 64}
 MAX_REPEATED = 1000         # requests of one stream that run together
 TOKENS_S = 0.25             # between checks for changed tokens
 HEALTH_S = 1.0              # between checks for a client that watches the node's health
@@ -60,7 +59,6 @@ class Grpc:
         self.operations = operations
         self.methods = {method.grpc_path.encode(): method for method in operations.methods}
         self.watches = Watches(operations, config.etcd.max_streams)
-        self.slots = {name: Slots(count) for name, count in AT_ONCE.items()}
         self.server = Server(self.handle, config, max_connections)
         if operations.admission is not None:
             self.check_tokens(None)
@@ -93,13 +91,9 @@ class Grpc:
             caller = await self.admit(call, method, stale=is_serializable(name, request))
         if method.kind is Kind.BLOCKING:
             call.mark_endless()
-        if name in AT_ONCE and (name != "Range" or request.range_end):
-            async with self.slots[name]:
-                found = await self.operations.call(method, request, caller)
-                await call.send(pieces(f"{name}Response", found))
-        else:
-            found = await self.operations.call(method, request, caller)
-            await call.send(pieces(f"{name}Response", found))
+        with Hold(SMALL) as hold:
+            await self.operations.serve(method, request, caller, hold, lambda found: call.send(
+                pieces(f"{name}Response", found), hold))
 
     async def streaming(self, call: Call, method: Method) -> None:
         name, caller = method.message, UNRESTRICTED

@@ -15,7 +15,7 @@ from dengine._core.calls import history, writes
 from dengine._core.calls.writes import TxnResult, Write
 from dengine._core.http.access import UNRESTRICTED, Caller
 from dengine._core.store.scan import Part
-from dengine._core.store.txn import MAX_READ_BYTES, MAX_READ_KEYS, evaluate
+from dengine._core.store.txn import MAX_READ_BYTES, MAX_READ_KEYS, ROW_BYTES, evaluate
 from dengine._core.store.txn_builder import check_put, check_puts
 from dengine._model.outcomes import failure
 from dengine._recipes.locks import is_lock_key
@@ -47,6 +47,7 @@ from dengine._server.etcd.ranges import (
     select,
 )
 from dengine._server.http.handler import offload
+from dengine._server.response_memory import current_hold, reserve_results
 from dengine.errors import LeaseLostError, RequestError
 
 if TYPE_CHECKING:
@@ -291,6 +292,7 @@ class Plan:
         self.read_bytes += size
         if self.read_keys > MAX_READ_KEYS or self.read_bytes > MAX_READ_BYTES:
             raise to_etcd_error(failure("TOO_MUCH_AT_ONCE"))
+        current_hold().reserve(self.read_bytes + self.read_keys * ROW_BYTES)
 
     def command(self, txn: Any) -> tuple[bytes, list[Branch]]:
         compare = comparisons(txn)
@@ -309,10 +311,11 @@ class Plan:
         """Return the response fields, or None, without writing, if `current_rows` are stale."""
         command, branches = await offload(size, self.command, txn)
         command = await restricted(self.engine, caller, command)
+        keep = reserve_results(self.engine, command)
         try:
             found: TxnResult = (
                 TxnResult(*evaluate(self.engine.driver.core.kv, command)) if self.policy
-                else await self.engine.commit(Write(command, lambda result: result)))
+                else await self.engine.commit(Write(command, keep)))
         except LeaseLostError:
             raise await attach_error(self.engine, [
                 each.request_put.lease for each in flatten(txn) if each.request_put]) from None

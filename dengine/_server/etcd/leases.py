@@ -20,6 +20,7 @@ from dengine._server.etcd.errors import (
     no_lease,
     over_limit,
 )
+from dengine._server.response_memory import current_hold
 from dengine.errors import ConflictError
 
 if TYPE_CHECKING:
@@ -30,6 +31,7 @@ MIN_TTL_S = 2               # etcd's minimum TTL with its default settings
 MAX_TTL_S = 9_000_000_000
 PAGE = 10_000
 MAX_KEYS = 10_000           # per lease: LEASE_KEYS in store/leases
+ID_BYTES = 40               # of memory
 
 
 async def granted(engine: EngineBase, id: int) -> int | None:
@@ -100,5 +102,6 @@ class Leases:
             found = await leases.leases(self.engine, ids[-1] if ids else 0, PAGE,
                                         consistency="linearizable")
             ids += [id for id, *_ in found]
+            current_hold().reserve(len(ids) * ID_BYTES)
             if len(found) < PAGE:
                 return {"leases": ({"ID": id} for id in ids)}

@@ -5,10 +5,10 @@ JSON, Protocol Buffers or HTTP.
 """
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from enum import Enum, auto
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from dengine._core.calls import history
 from dengine._core.http.access import UNRESTRICTED, Caller
@@ -25,7 +25,9 @@ from dengine._server.etcd.errors import (
 from dengine._server.etcd.kv import Keys, read_policy
 from dengine._server.etcd.leases import Leases
 from dengine._server.etcd.locks import Locks
+from dengine._server.etcd.pacing import Slots
 from dengine._server.etcd.permissions import CHECKS
+from dengine._server.response_memory import Hold
 from dengine._server.route_table import ETCD, RULES
 
 if TYPE_CHECKING:
@@ -35,6 +37,11 @@ if TYPE_CHECKING:
     from dengine.config import Config
 
 Fields = dict[str, Any]
+T = TypeVar("T")
+# How many calls that may read many keys run at once. Further ones wait, which bounds the memory.
+AT_ONCE = {"Range": 16, "Txn": 256, "DeleteRange": 256, "LeaseLeases": 4, "LeaseTimeToLive": 64}
+REPEATABLE = frozenset(("Range", "Leader", "LeaseLeases", "LeaseTimeToLive"))   # they only read
+WAIT_S = 30.0               # for memory; long, since few etcd clients retry
 # The handlers of these messages also take the caller, to authorize the leases that they use.
 TAKES_CALLER = frozenset(("Put", "DeleteRange", "Txn", "LeaseRevoke", "LeaseTimeToLive", "Lock",
                           "Campaign", "Proclaim", "Resign"))
@@ -67,6 +74,7 @@ class Operations:
         self.admission = admission
         self.cluster_id = int(node.status()["cluster_id"], 16)
         self.member_id = config.cluster.node_id
+        self.slots = {name: Slots(count) for name, count in AT_ONCE.items()}
         self.quorum = Quorum(engine)
         self.deletions = Deletions(engine)
         keys, leases = Keys(engine, config.limits, config.etcd.max_txn_ops), Leases(engine)
@@ -106,6 +114,22 @@ class Operations:
         ]
         self.rules = {method.json_path: RULES[ETCD, f"POST /v3/{method.json_path}"]
                       for method in self.methods}
+
+    def serve(self, method: Method, request: Any, caller: Caller, hold: Hold,
+              encode: Callable[[Fields], Awaitable[T]]) -> Awaitable[T]:
+        """Run `call` and encode its response, within the limits on calls and on memory."""
+        async def attempt() -> T:
+            found = await self.call(method, request, caller)
+            hold.is_final = name not in REPEATABLE
+            return await encode(found)
+
+        async def in_slot() -> T:
+            async with self.slots[name]:
+                return await attempt()
+
+        name = method.message
+        limited = name in AT_ONCE and (name != "Range" or request.range_end)
+        return hold.run(in_slot if limited else attempt, WAIT_S)
 
     async def call(self, method: Method, request: Any, caller: Caller) -> Fields:
         """Return the response to a request of a UNARY or BLOCKING method."""

@@ -11,8 +11,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dengine._core.calls import history
 from dengine._core.store.scan import Part
+from dengine._core.store.txn import results_size
 from dengine._server.etcd.errors import compacted, future_revision, no_key
 from dengine._server.etcd.pacing import pace
+from dengine._server.response_memory import Hold, current_hold
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
@@ -90,7 +92,7 @@ async def read_range(engine: EngineBase, request: Any) -> dict[str, Any]:
 async def select(engine: EngineBase, pin: Pin, span: Bounds, request: Any) -> dict[str, Any]:
     """Return the fields of a RangeResponse. `kvs` reads the values lazily."""
     limit = 0 if request.count_only else rows_needed(request)
-    view = View(pin, span)
+    view = View(pin, span, current_hold())
     await pace()
     if request.revision > 0:
         check_revision(engine, request.revision, pin.revision)
@@ -110,6 +112,7 @@ async def select(engine: EngineBase, pin: Pin, span: Bounds, request: Any) -> di
     for rows in view.batches(limit):
         runs.append([row if request.sort_target == VALUE or not view.is_current(row)
                      else (row[0], None, *row[2:]) for row in filter_and_sort(request, rows)])
+        view.reserve(runs[-1])
         await asyncio.sleep(0)
         await pace()
     merged: Iterable[Any] = heapq.merge(*runs, key=SORT_KEYS[request.sort_target],
@@ -131,11 +134,18 @@ def check_revision(engine: EngineBase, revision: int, newest: int) -> None:
 class View:
     """A range of a pinned store, as it is or, after `rewind`, as it was."""
 
-    def __init__(self, pin: Pin, span: Bounds) -> None:
+    def __init__(self, pin: Pin, span: Bounds, hold: Hold | None = None) -> None:
+        self.hold = hold                        # of the response that keeps these rows
         self.pin = pin
         self.span = span
         self.past: history.Rewind | None = None
         self.replaced: list[list[Row]] = []     # sorted runs of the rows that have changed since
+        self.size = 0                           # bytes reserved in `hold`
+
+    def reserve(self, rows: list[Any]) -> None:
+        if self.hold is not None:
+            self.size += results_size(rows)
+            self.hold.reserve(self.size)
 
     async def rewind(self, engine: EngineBase, revision: int, limit: int | None) -> None:
         """Go back to `revision`, for the first `limit` rows and the count."""
@@ -143,6 +153,7 @@ class View:
         while True:
             if rows := self.past.replaced():
                 self.replaced.append(rows)
+                self.reserve(rows)
             if self.past.ended:
                 return
             await asyncio.sleep(0)

@@ -19,6 +19,7 @@ from dengine._core.calls.watch import TaskWatcher
 from dengine._server.etcd.pacing import Slots, is_late, pace
 from dengine._server.etcd.permissions import authorize_watch
 from dengine._server.etcd.ranges import View, bounds, key_value, shortened
+from dengine._server.response_memory import response_memory
 from dengine.errors import AccessError, CompactedError
 
 if TYPE_CHECKING:
@@ -165,6 +166,7 @@ class WatchStream:
         self.caller = caller
         self.receive = receive
         self.room = room
+        self.memory = response_memory()
         self.watches: dict[int, Watch] = {}
         self.numbers = count()
         self.ready: OrderedDict[Watch, None] = OrderedDict()    # those that may have a response
@@ -198,6 +200,9 @@ class WatchStream:
                             await self.skip_unchanged(request.create_request)
                         if response := self.respond(request):
                             yield response
+                    while self.memory.is_full():
+                        await self.memory.room()
+                        await pace()
                     for response in self.work():
                         yield response
                         del response            # or it would stay in memory until the next one
@@ -266,8 +271,8 @@ class WatchStream:
             if found is not None:
                 for part in fragments(found) if watch.fragment else [found]:
                     yield self.response(watch.number, watch.sent, part)
-            if watch.waiter is None or is_late(loop):       # it is catching up, or time is up
-                break
+            if watch.waiter is None or is_late(loop) or self.memory.is_full():
+                break                           # it is catching up, or time or memory is used up
         if self.wants_progress and not self.ready:
             yield from self.progress()
         if self.timer_expired:

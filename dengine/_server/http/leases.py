@@ -129,7 +129,9 @@ class Leases:
         if not key:
             raise RequestError("key must not be empty; use /item/KEY")
         authorize(request.caller, "get", key)
-        found = await leases.item(self.engine, key, consistency=consistency(params))
+        # In two steps, or all reads that wait together would copy their values at once.
+        await self.engine.pin(consistency=consistency(params))
+        found = await leases.item(self.engine, key, consistency="eventual")
         if found is None:
             return missing("key", self.engine)
         value, created, changed, version, lease, left = found

@@ -24,6 +24,7 @@ from dengine._server.http.handler import (
 )
 from dengine._server.http.leases import revision
 from dengine._server.http.ranges import consistency
+from dengine._server.response_memory import current_hold, require_room
 from dengine.errors import Error, Refused, RequestError
 
 if TYPE_CHECKING:
@@ -58,6 +59,7 @@ class Machines:
             policy = consistency(request.raw_parameters("consistency"))
             changes = self.changes(machine, name)
             authorize(request.caller, "command" if changes else "query")
+            require_room()
             if self.engine.driver.core.unavailable:     # the runner would wait, as in an Engine
                 if changes:
                     raise failure("PROPOSED_NOTHING")
@@ -72,15 +74,16 @@ class Machines:
         except Error as error:
             summary = getattr(error, "summary", None)       # set for an exception in a query
             return error_response(error if summary is None else RequestError(summary), "bad_call")
-        if request.headers.get("accept") == MSGPACK:
-            return Response(msgspec.msgpack.encode({"result": result}), MSGPACK,
-                            headers=revision(self.engine))
+        packed = request.headers.get("accept") == MSGPACK
         try:
-            body = msgspec.json.encode({"result": result})
+            body = (msgspec.msgpack if packed else msgspec.json).encode({"result": result})
         except (TypeError, ValueError, ArithmeticError) as error:       # such as a huge integer
             return problem_response("The call succeeded, but its result cannot be encoded as JSON: "
                                     f"{error}.", "no_json", 500)
-        return Response(body, headers=revision(self.engine))
+        if not changes:
+            current_hold().reserve(len(body))
+        return Response(body, MSGPACK if packed else "application/json",
+                        headers=revision(self.engine))
 
 
 def arguments(body: bytes, is_msgpack: bool) -> tuple[list[Any], dict[str, Any]]:

@@ -22,6 +22,7 @@ from dengine._model.arguments import CONSISTENCIES
 from dengine._model.types import MAX_PAGE_ITEMS, PAGE_BYTES, PAGE_ITEMS
 from dengine._security.permissions import authorize
 from dengine._server.http.handler import Request, Response, error_response
+from dengine._server.response_memory import require_room
 from dengine.errors import Error, OverloadedError, RequestError, UnavailableError
 
 if TYPE_CHECKING:
@@ -65,6 +66,7 @@ class Ranges:
             return Response(await count_response(query.range, pin), headers=headers)
         scan = query.range.scan(pin, Part.KEYS if query.keys else Part.PAIRS)
         if query.lines:
+            require_room()
             # A buffering proxy would hide how fast the client reads.
             return Response(self.stream(scan, pin.revision), LINES,
                             headers={**headers, "X-Accel-Buffering": "no"})

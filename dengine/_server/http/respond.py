@@ -4,14 +4,25 @@ import logging
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from email.utils import formatdate
+from functools import partial
 from inspect import isawaitable
 
 from dengine._core.http.response import REASONS, Problem
 from dengine._core.http.server import ResponseWriter
-from dengine._server.http.handler import Handler, Request, Response, problem_response
+from dengine._server.http.handler import (
+    Handler,
+    Request,
+    Response,
+    error_response,
+    problem_response,
+)
+from dengine._server.response_memory import SMALL, Hold, current_hold, response_memory
+from dengine.errors import OverloadedError
 
 INTERNAL_ERROR = problem_response("Internal error; see the node's log. The request may or may not "
                                   "have been applied.", "internal_error", 500)
+WRITE_BYTES = 2 * SMALL     # at once; more than a stream's usual piece
+WAIT_S = 1.0                # for memory; then the client is told to retry
 
 logger = logging.getLogger("dengine.http")
 
@@ -20,22 +31,46 @@ async def respond(handler: Handler, request: Request, writer: ResponseWriter) ->
     """Run the handler and send its response. If it raises, send a 500, or abort the connection if
     the response has already started."""
     try:
-        response = handler(request)
-        if isawaitable(response):
-            response = await response
-        if isinstance(response, Problem):
-            writer.send_problem(response)
-        elif isinstance(response.body, bytes):
-            finish(writer, response)
-        else:
-            async with aclosing(response.body) as pieces:
-                await stream(writer, response, pieces)
+        with Hold() as hold:
+            try:
+                response = await hold.run(partial(prepare, handler, request, hold), WAIT_S)
+            except OverloadedError as error:
+                response = error_response(error, "overloaded")
+            if isinstance(response, Problem):
+                writer.send_problem(response)
+            elif not isinstance(response.body, bytes):
+                async with aclosing(response.body) as pieces:
+                    await stream(writer, response, pieces)
+            elif len(response.body) <= SMALL or writer.head_only:
+                finish(writer, response)
+            else:
+                writer.write(head(writer, response, len(response.body)))
+                await write_large(writer, response.body)
+                writer.end(b"", response.status, response.code)
     except Exception:
         logger.exception("%s %s: the request handler failed", request.method, request.path)
         if writer.started:
             writer.abort()
         else:
             finish(writer, INTERNAL_ERROR)
+
+
+async def prepare(handler: Handler, request: Request, hold: Hold) -> Response | Problem:
+    response = handler(request)
+    if isawaitable(response):
+        response = await response
+    if isinstance(response, Response) and isinstance(response.body, bytes):
+        hold.is_final = request.method not in ("GET", "HEAD")
+        hold.reserve(len(response.body))
+    return response
+
+
+async def write_large(writer: ResponseWriter, data: bytes) -> None:
+    """Write as the client reads, since what the transport buffers is not counted."""
+    for at in range(0, len(data), WRITE_BYTES):
+        writer.write(data[at:at + WRITE_BYTES])
+        if (writable := writer.writable()) is not None:
+            await writable
 
 
 def finish(writer: ResponseWriter, response: Response) -> None:
@@ -62,7 +97,7 @@ async def stream(writer: ResponseWriter, response: Response,
     if response.head_first:
         writer.write(start)
     try:
-        sent = await write_pieces(writer, start, pieces, chunked)
+        sent = await write_pieces(writer, start, pieces, chunked, response.endless)
         if response.size not in (None, sent):
             raise ValueError(f"the handler produced {sent} bytes instead of {response.size}")
     except asyncio.CancelledError:
@@ -75,17 +110,38 @@ async def stream(writer: ResponseWriter, response: Response,
 
 
 async def write_pieces(writer: ResponseWriter, start: bytes, pieces: AsyncGenerator[bytes, None],
-                       chunked: bool) -> int:
+                       chunked: bool, endless: bool) -> int:
     """Write the pieces as the client reads them and return their total size. The head is sent with
     the first piece, so that an earlier failure can still produce an error response."""
-    sent = 0
+    sent, memory, hold = 0, response_memory(), current_hold()
     async for piece in pieces:
         if piece:                       # an empty chunk would end the response
-            data = b"%x\r\n%b\r\n" % (len(piece), piece) if chunked else piece
-            writer.write(data if writer.started else start + data)
             sent += len(piece)
+            if chunked:
+                piece = b"%x\r\n%b\r\n" % (len(piece), piece)
+            if not writer.started:
+                piece = start + piece
+            if len(piece) <= WRITE_BYTES:
+                writer.write(piece)
+            else:
+                await write_counted(writer, piece)
+            del piece
         await (writer.writable() or asyncio.sleep(0))
+        # An endless stream waits for room itself, and results are freed only by sending them.
+        if not (endless or hold.is_final):
+            await memory.room(hold.size)
     return sent
+
+
+async def write_counted(writer: ResponseWriter, piece: bytes) -> None:
+    (hold := Hold()).set(len(piece))
+    try:
+        await write_large(writer, piece)
+    except asyncio.CancelledError:      # the stream cannot end in the middle of a chunk
+        writer.abort()
+        raise
+    finally:
+        hold.release()
 
 
 def head(writer: ResponseWriter, response: Response, size: int | None) -> bytes:

@@ -29,6 +29,7 @@ from dengine._server.http.handler import (
     problem_response,
 )
 from dengine._server.http.ranges import number, text_of
+from dengine._server.response_memory import reserve_results
 from dengine.errors import Error, RequestError, TooLargeError
 
 if TYPE_CHECKING:
@@ -119,7 +120,7 @@ async def commit(engine: EngineBase, request: Request, write: Write[Any],
     if key is not None:
         command = with_idempotency_key(command, key + (b"\0%d" % index if index else b""))
     command = await restricted(engine, request.caller, command)
-    return await engine.commit(Write(command, lambda result: result))
+    return await engine.commit(Write(command, reserve_results(engine, command)))
 
 
 # -------------------------------------------------------------------------------------------- JSON

@@ -17,6 +17,7 @@ from dengine._model.types import Event
 from dengine._security.permissions import authorize
 from dengine._server.http.handler import Request, Response, error_response, problem_response
 from dengine._server.http.ranges import abbreviated, check, flag, number, problem_of
+from dengine._server.response_memory import response_memory
 from dengine.errors import ClosedError, CompactedError, Error, RequestError, UnavailableError
 
 EVENTS = "text/event-stream"
@@ -76,15 +77,20 @@ class WatchHandler:
     async def stream(self, watch: EngineWatch, previous: bool,
                      query: str) -> AsyncGenerator[bytes, None]:
         """Yield events as the client reads. A slow client costs only a position in the history."""
-        sent, waits = watch.revision, False
+        sent, waits, memory = watch.revision, False, response_memory()
         try:
             yield b"id: %d\n\n" % sent
             while True:
+                if memory.is_full():
+                    await memory.room()
                 found = watch.step()
                 if isinstance(found, Event):
                     sent, text = found.revision, self.text(found, previous)
+                    hold = memory.share(id(text), len(text)) if len(text) > PIECE else None
+                    del found
                     for at in range(0, len(text), PIECE):
                         yield text[at:at + PIECE]
+                    del hold, text
                     continue
                 if found is None:
                     await asyncio.sleep(0)
@@ -108,6 +114,7 @@ class WatchHandler:
         except (ClosedError, UnavailableError):             # the client will retry on another node
             return
         finally:
+            hold = None                         # a traceback may keep this frame
             watch.close()
 
     def text(self, event: Event, previous: bool) -> bytes:

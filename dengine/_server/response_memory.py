@@ -1,0 +1,229 @@
+"""The bound on the memory that a node holds for responses, over all its ports.
+
+A request that can be repeated reserves memory for its response. If other responses have half of
+the bound, it frees what it has built, waits for its turn and starts again. Streams cannot do that:
+they use the other half too, and pause before their next message while the bound is reached. Either
+limit can be exceeded by one response, so every response is served eventually. Small responses never
+wait; the limits on connections and calls bound them.
+"""
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Self, TypeVar
+from weakref import WeakKeyDictionary, WeakValueDictionary
+
+from dengine._core.store.txn import estimate_results, results_size
+from dengine._model.outcomes import failure
+
+if TYPE_CHECKING:
+    from dengine._core.calls.engine import EngineBase
+    from dengine._core.calls.writes import TxnResult
+
+MAX_BYTES = 256 << 20
+SMALL = 64 << 10            # bytes; about what any connection may buffer
+CHECK_S = 0.01              # between checks for room, while anything waits for it
+WAKES = 256                 # streams resumed per check
+STALLED_S = 2.0             # without reading, before an attached process must give up its memory
+T = TypeVar("T")
+
+
+class ResponseMemory:
+    """The account of one node."""
+
+    def __init__(self) -> None:
+        self.held = 0                           # bytes, in all holds
+        self.buffered: Callable[[], int] = int  # further bytes, which gRPC streams count themselves
+        self.requests: OrderedDict[asyncio.Future[None], tuple[Hold, int]] = OrderedDict()
+        self.streams: dict[asyncio.Future[None], int] = {}      # paused, with the bytes they hold
+        self.objects: WeakValueDictionary[int, Hold] = WeakValueDictionary()
+        self.scheduled = False
+
+    @property
+    def used(self) -> int:
+        return self.held + self.buffered()
+
+    def is_full(self) -> bool:
+        return self.held + self.buffered() >= MAX_BYTES
+
+    def share(self, address: int, size: int) -> Hold:
+        """Return the one hold for an object that several responses may send."""
+        hold = self.objects.setdefault(address, Hold())
+        hold.set(size)
+        return hold
+
+    async def room(self, own: int = 0) -> None:
+        """Wait until a stream that holds `own` bytes may produce its next message."""
+        while self.used - own >= MAX_BYTES:
+            await self.wait_in(self.streams, own)
+
+    async def wait_in(self, queue: dict[asyncio.Future[None], T], entry: T) -> None:
+        queue[waiter := asyncio.get_running_loop().create_future()] = entry
+        self.schedule()
+        try:
+            await waiter
+        finally:
+            queue.pop(waiter, None)
+
+    def schedule(self) -> None:
+        if not self.scheduled and (self.requests or self.streams):
+            self.scheduled = True
+            asyncio.get_running_loop().call_later(CHECK_S, self.check)
+
+    def check(self) -> None:
+        """Resume the requests and streams that there is room for, oldest first."""
+        self.scheduled = False
+        while self.requests and self.used < MAX_BYTES // 2:
+            waiter, (hold, size) = self.requests.popitem(last=False)
+            if not waiter.done():
+                hold.set(size)
+                waiter.set_result(None)
+        excess = self.used - MAX_BYTES
+        for waiter in islice((each for each, own in self.streams.items() if own > excess), WAKES):
+            if not waiter.done():
+                waiter.set_result(None)
+        self.schedule()
+
+
+accounts: WeakKeyDictionary[asyncio.AbstractEventLoop, ResponseMemory] = WeakKeyDictionary()
+
+
+def response_memory() -> ResponseMemory:
+    """Return the account of the node whose ports this event loop serves."""
+    loop = asyncio.get_running_loop()
+    return accounts.get(loop) or accounts.setdefault(loop, ResponseMemory())
+
+
+class NoRoom(Exception):
+    """Tells `Hold.run` to repeat its request once it has `args[0]` bytes."""
+
+
+class Hold:
+    """The memory of one response. It is released with the last reference, or at the end of a `with`
+    block, in which it is the task's `current_hold`."""
+
+    size = 0
+    is_final = False            # the request has had its effect, and cannot be repeated
+    memory: ResponseMemory      # set while `size` is not 0
+
+    def __init__(self, small: int = SMALL) -> None:
+        self.small = small
+
+    def __enter__(self) -> Self:
+        current.set(self)
+        return self
+
+    def release(self, *_: object) -> None:
+        if self.size:
+            self.memory.held -= self.size
+            self.size = 0
+
+    __exit__ = __del__ = release
+
+    def set(self, size: int) -> None:
+        """Count memory that is in use, whether or not there is room for it."""
+        self.release()
+        if size > self.small:
+            self.memory, self.size = response_memory(), size
+            self.memory.held += size
+
+    def reserve(self, size: int) -> None:
+        """Hold at least `size` bytes. Raise NoRoom if the request must wait for them."""
+        if size > self.small and size > self.size:
+            memory = response_memory()
+            if not self.is_final and (memory.used - self.size >= MAX_BYTES // 2
+                                      or (memory.requests and not self.size)):
+                raise NoRoom(size)
+            self.set(size)
+
+    async def run(self, request: Callable[[], Awaitable[T]], timeout_s: float) -> T:
+        """Run a request that reserves memory. Raise OverloadedError if it waits too long."""
+        deadline = 0.0
+        while True:
+            try:
+                return await request()
+            except NoRoom as error:
+                size = error.args[0]
+            self.release()
+            memory = response_memory()
+            deadline = deadline or asyncio.get_running_loop().time() + timeout_s
+            try:
+                async with asyncio.timeout_at(deadline):
+                    await memory.wait_in(memory.requests, (self, size))
+            except TimeoutError:
+                raise failure("TOO_BUSY", what="this node has too many responses that their "
+                              "clients have not read yet") from None
+
+    def keep(self, results: list[Any] | None) -> list[Any] | None:
+        """Count the results of a transaction that has just been applied. Drop them, as for a retry,
+        if earlier writes made them outgrow their reservation and the bound is reached."""
+        size, self.is_final = results_size(results), True
+        if size > self.size + self.small and response_memory().is_full():
+            return None
+        self.reserve(size)
+        return results
+
+
+current: ContextVar[Hold] = ContextVar("hold")
+
+
+def current_hold() -> Hold:
+    return current.get(None) or Hold()
+
+
+def require_room() -> None:
+    """Make the current request wait if the bound is reached. For responses of unknown size."""
+    if response_memory().is_full():
+        raise NoRoom(0)
+
+
+def reserve_results(engine: EngineBase, command: bytes) -> Callable[[TxnResult], TxnResult]:
+    """Reserve memory for a transaction's results, and return the `result` of its Write."""
+    hold = current_hold()
+    hold.reserve(estimate_results(engine.driver.core.kv, command))
+    return lambda found: (found if hold.keep(found.results) is not None
+                          else found._replace(results=None))
+
+
+class Backlog:
+    """The responses that an attached process has not read. Its connection counts as a stream, and
+    `resume` continues to serve it."""
+
+    def __init__(self, transport: asyncio.Transport, resume: Callable[[], object]) -> None:
+        self.transport, self.resume = transport, resume
+        self.loop, self.memory, self.unsent = asyncio.get_running_loop(), response_memory(), Hold()
+        self.retry: asyncio.TimerHandle | None = None
+        self.timer: asyncio.TimerHandle | None = None
+
+    def must_wait(self) -> bool:
+        """Return whether the bound is reached. If so, `resume` will be called."""
+        if not self.memory.is_full():
+            return False
+        if self.retry is not None:
+            self.retry.cancel()
+        self.retry = self.loop.call_later(5 * CHECK_S, self.resume)
+        return True
+
+    def hold(self, size: int) -> Hold:
+        (hold := Hold()).set(size)
+        return hold
+
+    def count(self) -> None:
+        """Count the transport's buffer."""
+        transport = self.transport
+        self.unsent.set(0 if transport.is_closing() else transport.get_write_buffer_size())
+        if self.unsent.size and self.timer is None:
+            self.timer = self.loop.call_later(STALLED_S, self.check, self.unsent.size)
+        elif not self.unsent.size and self.timer is not None:
+            self.timer.cancel()
+            self.timer = None
+
+    def check(self, before: int) -> None:
+        """Disconnect a process that holds up others. It reconnects and repeats its requests."""
+        self.timer = None
+        self.count()
+        if self.unsent.size >= before and self.memory.used >= MAX_BYTES // 2:
+            self.transport.abort()
