@@ -49,6 +49,10 @@ class ResponseMemory:
     def is_full(self) -> bool:
         return self.held + self.buffered() >= MAX_BYTES
 
+    def is_scarce(self) -> bool:
+        """Return whether requests must wait, so that a stream that is not read holds them up."""
+        return self.used >= MAX_BYTES // 2
+
     def share(self, address: int, size: int) -> Hold:
         """Return the one hold for an object that several responses may send."""
         hold = self.objects.setdefault(address, Hold())
@@ -225,5 +229,5 @@ class Backlog:
         """Disconnect a process that holds up others. It reconnects and repeats its requests."""
         self.timer = None
         self.count()
-        if self.unsent.size >= before and self.memory.used >= MAX_BYTES // 2:
+        if self.unsent.size >= before and self.memory.is_scarce():
             self.transport.abort()

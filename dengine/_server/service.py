@@ -59,6 +59,7 @@ if TYPE_CHECKING:
     from dengine._server.http.tracing import Spans
 
 KEEPALIVE_S = 15            # idle time before the first TCP keep-alive probe, and between probes
+KEEPALIVES = 2              # unanswered probes that end a connection
 ETCD_S = 2.0                # wait for a leader this long; etcd clients then try another node
 DRAIN_S = 1.0               # added to the request timeout, for the last response to arrive
 CLOSE_S = 10.0              # for the node to flush; the log is safe even if this is exceeded
@@ -225,8 +226,9 @@ class Service:
         Gauge("dengine_response_bytes", "Memory held for unsent responses, on all ports.",
               registry=health_port.health.metrics.registry).set_function(
                   lambda: response_memory().used)
-        for each in (application, *etcd):
-            set_client_timeouts(each, self.config.http.idle_timeout_ms)
+        set_client_timeouts(application, self.config.http.idle_timeout_ms)
+        for each in etcd:       # a timeout would also end the watch of a client that is only slow
+            set_client_timeouts(each, 0)
         listeners: list[Listener | asyncio.Server | SharedServer] = []
         try:
             if self.node.directory.socket is None:
@@ -312,7 +314,7 @@ def fit_to_file_limit(limit: int, others: int, what: str, key: str) -> int:
 
 
 def set_client_timeouts(port: socket.socket, idle_timeout_ms: int) -> None:
-    """Set the socket options that deal with slow and dead clients."""
+    """Set the socket options that deal with slow and dead clients. A timeout of 0 is none."""
     if PORTABLE:
         port.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         return
@@ -323,6 +325,7 @@ def set_client_timeouts(port: socket.socket, idle_timeout_ms: int) -> None:
         port.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 2 * idle_timeout_ms)
         # That applies only while data is being sent, and an etcd watch may be silent for days.
         port.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        port.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVES)
         for option in (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL):
             port.setsockopt(socket.IPPROTO_TCP, option, KEEPALIVE_S)
 

@@ -1,12 +1,13 @@
 """gRPC clients that send bad input, stop reading or lack permissions."""
 from __future__ import annotations
 
+import json
 import os
 import socket
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import pytest
@@ -14,7 +15,7 @@ import pytest
 from dengine import Client
 from tests.etcd.clients.gateways import Gateways
 from tests.etcd.grpc_client import Channel, framed, needs_grpc
-from tests.etcd.harness import WITHIN_S, call
+from tests.etcd.harness import WITHIN_S, Stream, b64, call
 from tests.etcd.test_grpc import watch
 from tests.security.harness import create_token, token_request
 from tests.support.cluster import ROOT, eventually, request
@@ -200,6 +201,26 @@ def test_slow_watcher_is_not_buffered_and_misses_nothing(node: Gateways, channel
     while len(seen) < len(written):
         seen += [event.kv.mod_revision for event in stream.next().events]
     assert seen == written
+
+
+@pytest.mark.long
+def test_stalled_watches_end_only_when_memory_is_scarce(tmp_path: Path) -> None:
+    settings = {"http.idle_timeout_ms": 1000, "http.header_timeout_ms": 4000}
+    with (Gateways(tmp_path, 1, settings=settings) as node, Channel(node.ports[1]) as channel,
+          Channel(node.ports[1]) as frozen, closing(Stream(node.ports[1], key=b64("k"))) as plain):
+        frozen.h2.update_settings({4: 1 << 30})         # its socket fills up, not its window
+        streams = [watch(each, key=b"k") for each in (channel, frozen)]
+        written = [channel("Put", key=b"k", value=bytes(MIB)).header.revision for _ in range(10)]
+        assert channel.open("Put").error()[0] == 14     # takes several idle timeouts
+        for revision in written:
+            assert [each.next().events[0].kv.mod_revision for each in streams] == [revision] * 2
+            event, = json.loads(plain.response.readline())["result"]["events"]
+            assert event["kv"]["mod_revision"] == str(revision)
+        streams = [watch(channel, key=b"large") for _ in range(150)]
+        channel("Put", key=b"large", value=bytes(MIB))
+        while not any(stream.ended for stream in streams):
+            channel.pump()
+        assert channel("Range", key=b"large").count == 1
 
 
 @pytest.mark.long

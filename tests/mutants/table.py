@@ -686,4 +686,10 @@ MUTANTS = {
     526: Mutant("an operation without a permission counts as a read",
         "Security",
         ("tests/security/test_access.py::test_operation_without_a_row_is_denied",)),
+    590: Mutant("an etcd watch resumes across a deletion that the history has lost",
+        "Watches",
+        ("tests/etcd/test_resuming.py::test_only_watches_that_missed_nothing_survive_restarts",)),
+    591: Mutant("an etcd watch resumes across a write that the history has lost",
+        "Watches",
+        ("tests/etcd/test_resuming.py::test_only_watches_that_missed_nothing_survive_restarts",)),
 }

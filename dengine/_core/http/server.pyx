@@ -873,6 +873,9 @@ cdef class Connection(RequestSink):
         if waited <= (server.header_sweeps if short_timeout
                       else server.stalled_sweeps if self.paused else server.idle_sweeps):
             return 0
+        if (self.paused and self.streaming and self.first is not None
+                and server.memory is not None and not server.memory.is_scarce()):
+            return 0                        # a watch waits for its reader
         if self.paused and self.unacked_bytes() < self.unsent:
             self.unsent = self.unacked_bytes()
             self.since = server.sweeps      # slow, but still reading

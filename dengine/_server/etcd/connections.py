@@ -196,9 +196,14 @@ class Call:
                                  "time"))
         self.stalled = self.stalled + 1 if stream.unsent and stream.sent == self.sent else 0
         self.sent = stream.sent
-        if self.stalled == server.idle_sweeps + 1:
+        if self.stalled > server.idle_sweeps and not self.may_stall():
+            self.stalled = 0
             stream.reset()
             self.connection.mark()
+
+    def may_stall(self) -> bool:
+        """Return whether to wait for a client that is not reading. Many cannot resume a watch."""
+        return not self.finished and not response_memory().is_scarce()
 
 
 class Connection(asyncio.Protocol):
@@ -318,8 +323,10 @@ class Connection(asyncio.Protocol):
 
     def sweep(self) -> None:
         waited, timeout = self.server.sweeps - self.since, self.server.idle_sweeps
-        if waited > (timeout if self.paused else (IDLE_TIMEOUTS + 1) * timeout) and (
-                self.paused or not self.calls):
+        if self.paused:
+            if waited > timeout and not any(call.may_stall() for call in self.calls):
+                self.abort()
+        elif waited > (IDLE_TIMEOUTS + 1) * timeout and not self.calls:
             self.abort()
         elif waited == IDLE_TIMEOUTS * timeout and not self.calls:
             self.shut_down()

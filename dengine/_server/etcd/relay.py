@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+from contextlib import suppress
 from typing import Any
 
 from httptools import HttpResponseParser
@@ -17,6 +18,7 @@ from dengine._server.etcd.errors import UNAVAILABLE, EtcdError
 
 # Headers that describe one HTTP/1.1 connection, or how a body is sent over it.
 HOP_BY_HOP = (b"connection", b"transfer-encoding", b"expect", b"upgrade")
+LINGER_S = 1.0              # for the rest of a request that was refused
 LINE_BREAK = re.compile(b"[\r\n]")
 
 
@@ -50,6 +52,15 @@ class Relay(asyncio.Transport):
             self.parser = None                  # it refers back to this object
         if not self.complete:
             raise EtcdError(UNAVAILABLE, "the response is incomplete")
+        with suppress(TimeoutError):            # curl drops a response that ends its upload
+            async with asyncio.timeout(LINGER_S):
+                while not self.stream.ended:
+                    self.read()
+                    await self.call.changed()
+
+    def read(self) -> bytes:
+        self.call.connection.mark()             # to send the new window
+        return self.stream.read_body()
 
     def request_lines(self) -> list[bytes]:
         headers = [(name, value) for name, value in self.stream.headers or ()
@@ -64,8 +75,7 @@ class Relay(asyncio.Transport):
         sending = True
         while not self.closing:
             if sending and self.reading and (self.stream.unread or self.stream.ended):
-                data, sending = self.stream.read_body(), not self.stream.ended
-                self.call.connection.mark()
+                data, sending = self.read(), not self.stream.ended
                 chunk = data and b"%x\r\n%b\r\n" % (len(data), data)
                 self.protocol.data_received(chunk if sending else chunk + b"0\r\n\r\n")
             elif self.paused and not self.stream.unsent:
