@@ -7,14 +7,18 @@
 
 Under apscheduler/NAME/, jobs/ID holds a job's next run time and pickled state, and due/TIME ID the
 timestamp of each job that is not paused.
+
+APScheduler reads a job, changes it and writes it back whole. If another process has written it
+meanwhile, only the changed fields are applied to the stored job.
 """
 from __future__ import annotations
 
 import pickle
 import time
-from collections.abc import Iterable
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from typing import Any
 
 from apscheduler.job import Job
@@ -23,10 +27,10 @@ from apscheduler.schedulers import SchedulerNotRunningError
 
 from dengine._connect import Url
 from dengine._model.arguments import Duration
-from dengine._recipes.locks import Lock
+from dengine._recipes.locks import Lock, lead
 from dengine._recipes.transact import Transaction
 from dengine.contrib._backend import Backend, segment, sortable
-from dengine.errors import CompactedError, Error, UnavailableError
+from dengine.errors import ClosedError, CompactedError, Error, StorageError, UnavailableError
 
 PAUSED = b"~" * 16  # in place of a run time, and after all of them
 CHECK_S = 0.2  # how often the leader checks its lock and its scheduler
@@ -43,7 +47,12 @@ class DengineJobStore(Backend, BaseJobStore):
         self._jobs, self._due, self._election = (
             f"apscheduler/{segment(name)}{part}".encode() for part in ("jobs/", "due/", "leader"))
         self._lock: Lock | None = None  # of the latest term as leader
-        self._starting: set[str] = set()  # the due jobs, until the scheduler has processed them
+        self._is_candidate = False
+        self._starting: dict[str, StoredJob] = {}  # due jobs, until the scheduler has started them
+        # By their keys under due/: the jobs that cannot be loaded, and the next run times of those
+        # whose last run could not be recorded.
+        self._unreadable: set[bytes] = set()
+        self._unrecorded: dict[bytes, datetime | None] = {}
 
     def lead(self, *, ttl: Duration = 10) -> None:
         """Win the election among this store's schedulers, and run jobs until ours shuts down.
@@ -65,7 +74,24 @@ class DengineJobStore(Backend, BaseJobStore):
                 finally:
                     scheduler.pause()
 
-        self.store.lead(self._election, run, ttl=ttl)
+        self._is_candidate = True
+        try:
+            while scheduler.running:
+                new_lock = partial(Candidacy, self.store, self._election, ttl, scheduler)
+                try:
+                    with suppress(SchedulerNotRunningError):
+                        lead(new_lock, run)
+                except (ClosedError, StorageError) as error:  # the directory was removed
+                    self._logger.warning("campaigning again: %s", error)
+                    time.sleep(RETRY.total_seconds())
+        finally:
+            self._is_candidate = False
+            if not scheduler.running:
+                self.shutdown()
+
+    def shutdown(self) -> None:
+        if not self._is_candidate:  # which must release its lock first
+            self.disconnect()
 
     def _follow_changes(self, scheduler: Any, lock: Lock) -> None:
         try:
@@ -88,87 +114,156 @@ class DengineJobStore(Backend, BaseJobStore):
 
     def get_due_jobs(self, now: datetime) -> list[Job]:
         end = self._due + sortable(now.timestamp()).encode() + b"\xff"
-        ids = [key[len(self._due) + len(PAUSED):] for key in self.store.keys(self._due, end=end)]
-        found = [(id, self.store.get(self._jobs + id)) for id in ids]
-        jobs = self._restore_all((id, data) for id, data in found if data is not None)
-        jobs = [] if self._is_deposed() else [job for job in jobs if job.next_run_time]
-        self._starting = {job.id for job in jobs}
-        return jobs
+        jobs, unreadable, keys = {}, set(), list(self.store.keys(self._due, end=end))
+        self._unrecorded = {key: self._unrecorded[key] for key in keys if key in self._unrecorded}
+        for key in keys:
+            id = key[len(self._due) + len(PAUSED):]
+            if (data := self.store.get(self._jobs + id)) is None or self._due_key(id, data) != key:
+                continue
+            if (job := self._try_restore(id, data, is_quiet=key in self._unreadable)) is None:
+                unreadable.add(key)
+                continue
+            job.next_run_time = when = self._unrecorded.get(key, job.next_run_time)
+            if when is not None and when.timestamp() <= now.timestamp():
+                jobs[job.id] = job
+            else:
+                self._record_run(job, when)
+        self._starting, self._unreadable = {} if self._is_deposed() else jobs, unreadable
+        return list(self._starting.values())
 
     def get_next_run_time(self) -> datetime | None:
-        self._starting = set()
+        self._starting, skipped = {}, {*self._unreadable, *self._unrecorded}
         try:
-            first = [] if self._is_deposed() else self.store.scan(self._due, limit=1).items
-        except UnavailableError as error:  # an exception would end the scheduler's thread
+            first = [] if self._is_deposed() else list(
+                self.store.items(self._due, limit=len(skipped) + 1))
+        except Error as error:  # an exception would end the scheduler's thread
             self._logger.warning("cannot read the next run time: %s", error)
             return datetime.now(UTC) + RETRY
-        return datetime.fromtimestamp(float(first[0][1]), UTC) if first else None
+        return min((datetime.now(UTC) + RETRY if key in skipped else
+                    datetime.fromtimestamp(float(when), UTC) for key, when in first), default=None)
 
     def get_all_jobs(self) -> list[Job]:
-        found = [(key[len(self._jobs):], data) for key, data in self.store.items(self._jobs)]
-        return self._restore_all(sorted(found, key=lambda item: item[1][:len(PAUSED)]))
+        found = sorted(self.store.items(self._jobs), key=lambda item: item[1][:len(PAUSED)])
+        return [job for key, data in found
+                if (job := self._try_restore(key[len(self._jobs):], data)) is not None]
 
     def add_job(self, job: Job) -> None:
-        if not self._replace(job.id.encode(), job, exists=False):
+        if not self._replace(job.id, lambda _: job, exists=False):
             raise ConflictingIdError(job.id)
 
     def update_job(self, job: Job) -> None:
-        self._change(job.id, job)
+        def merge(data: bytes) -> Job:
+            if not isinstance(job, StoredJob) or not job.changes or job.data == data:
+                return job
+            stored = self._restore(data)
+            stored._modify(**job.changes)
+            return stored
+
+        if isinstance(job, StoredJob) and self._starting.get(job.id) is job:
+            self._record_run(job, job.next_run_time)
+        elif not self._replace(job.id, merge):
+            raise JobLookupError(job.id)
 
     def remove_job(self, job_id: str) -> None:
-        self._change(job_id, None)
+        if (job := self._starting.get(job_id)) is not None:
+            self._record_run(job, None)
+        elif not self._replace(job_id, lambda _: None):
+            raise JobLookupError(job_id)
 
-    def _change(self, id: str, job: Job | None) -> None:
-        """Raise nothing for a job that is being started, as that would end the scheduler's thread.
+    def _record_run(self, job: StoredJob, when: datetime | None) -> None:
+        """Set a job's next run time, or remove it if that is None, unless it was rescheduled.
 
-        Another process may have removed the job meanwhile.
+        Raise nothing, as that would end the scheduler's thread.
         """
+        def advance(data: bytes) -> Job | None:
+            if data == job.data:
+                return job if when else None
+            stored = self._restore(data)
+            if data[:len(PAUSED)] != job.data[:len(PAUSED)]:
+                return stored
+            stored.next_run_time = when or stored.trigger.get_next_fire_time(
+                stored.next_run_time, datetime.now(UTC))
+            return stored if stored.next_run_time else None
+
+        key = self._due_key(job.id.encode(), job.data)
         try:
-            if not self._replace(id.encode(), job, exists=True):
-                raise JobLookupError(id)
-        except (JobLookupError, Error) as error:
-            if id not in self._starting:
-                raise
-            self._logger.warning("cannot record the run of the job %r: %s", id, error)
-            if isinstance(error, Error):  # it stays due, so limit the rate at which it repeats
-                time.sleep(RETRY.total_seconds())
+            self._replace(job.id, advance)
+        except Exception as error:
+            if key not in self._unrecorded:
+                self._logger.warning("cannot record the run of the job %r yet: %s", job.id, error)
+            self._unrecorded[key] = when
+        else:
+            self._unrecorded.pop(key, None)
 
     def remove_all_jobs(self) -> None:
         for key in list(self.store.keys(self._jobs)):
-            self._replace(key[len(self._jobs):], None, exists=True)
+            self._replace(key[len(self._jobs):].decode(), lambda _: None)
 
-    def _replace(self, id: bytes, job: Job | None, *, exists: bool) -> bool:
-        """Write or delete a job with its run time. Return False if `exists` does not hold."""
+    def _replace(self, job_id: str, new: Callable[[Any], Job | None], *,
+                 exists: bool = True) -> bool:
+        """Atomically replace a job with `new(its bytes)`. Return False unless `exists` holds."""
+        id = job_id.encode()
+
         def change(t: Transaction) -> bool:
             old = t.get(self._jobs + id)
             if (old is not None) != exists:
                 return False
             if old is not None:
-                del t[self._due + old[:len(PAUSED)] + id]
+                del t[self._due_key(id, old)]
                 del t[self._jobs + id]
-            if job is not None:
+            if (job := new(old)) is not None:
                 when = PAUSED
                 if job.next_run_time is not None:
                     when = sortable(timestamp := job.next_run_time.timestamp()).encode()
-                    t[self._due + when + id] = repr(timestamp)
+                    t[self._due_key(id, when)] = repr(timestamp)
                 t[self._jobs + id] = when + pickle.dumps(job.__getstate__(), self.pickle_protocol)
             return True
 
         return bool(self.store.transact(change))
 
-    def _restore(self, data: bytes) -> Job:
-        job = Job.__new__(Job)
+    def _due_key(self, id: bytes, data: bytes) -> bytes:
+        return self._due + data[:len(PAUSED)] + id
+
+    def _restore(self, data: bytes) -> StoredJob:
+        job: StoredJob = StoredJob.__new__(StoredJob)
         job.__setstate__(pickle.loads(data[len(PAUSED):]))
-        job._scheduler, job._jobstore_alias = self._scheduler, self._alias
+        job._scheduler, job._jobstore_alias, job.data = self._scheduler, self._alias, data
         return job
 
-    def _restore_all(self, found: Iterable[tuple[bytes, bytes]]) -> list[Job]:
-        """Remove the jobs that cannot be restored, as APScheduler's own stores do."""
-        jobs = []
-        for id, data in found:
-            try:
-                jobs.append(self._restore(data))
-            except Exception:
-                self._logger.exception("removing the job %r, which cannot be restored", id.decode())
-                self._replace(id, None, exists=True)
-        return jobs
+    def _try_restore(self, id: bytes, data: bytes, *, is_quiet: bool = False) -> StoredJob | None:
+        """APScheduler's own stores remove a job that fails, but another process may load it."""
+        try:
+            return self._restore(data)
+        except Exception:
+            if not is_quiet:
+                self._logger.exception("skipping the job %r, which cannot be loaded", id.decode())
+            return None
+
+
+class StoredJob(Job):
+    """A job that knows the bytes that it was read from, and its changes since."""
+
+    data = b""
+    changes: dict[str, Any] | None = None
+
+    def _modify(self, **changes: Any) -> None:
+        super()._modify(**changes)
+        self.changes = (self.changes or {}) | changes
+
+
+class Candidacy(Lock):
+    """A lock whose waiter gives up when its scheduler shuts down."""
+
+    def __init__(self, store: Any, name: bytes, ttl: Duration, scheduler: Any) -> None:
+        super().__init__(store, name, ttl, None)
+        self._scheduler = scheduler
+
+    def _request_timeout(self, end: float) -> None:
+        if not self._scheduler.running:
+            raise SchedulerNotRunningError
+
+    def _watch_time(self, seconds: float) -> float:
+        return super()._watch_time(min(seconds, RETRY.total_seconds()))
+
+    async def _wait_for_event(self, event: object, end: float) -> None:
+        """Do not wait behind the other schedulers of this process, but ask the store."""

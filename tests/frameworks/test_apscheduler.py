@@ -1,0 +1,131 @@
+"""APScheduler with other processes that change its jobs, and with a full store."""
+import os
+import subprocess
+import sys
+import threading
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from apscheduler.executors.debug import DebugExecutor
+from apscheduler.schedulers.base import BaseScheduler
+
+from dengine.contrib.apscheduler import DengineJobStore
+from tests.support.cluster import ROOT, eventually
+from tests.support.volumes import needs_mounts, run_on_volume
+
+WAIT_S = 60
+LATER = datetime(2100, 1, 1, tzinfo=UTC)
+actions = []
+
+
+class Scheduler(BaseScheduler):
+    """Runs the due jobs in the thread that calls `_process_jobs`."""
+
+    def __init__(self, url):
+        self.jobs = DengineJobStore(url)
+        super().__init__(jobstores={"default": self.jobs}, executors={"default": DebugExecutor()},
+                         timezone="UTC", job_defaults={"misfire_grace_time": None})
+        self.start()
+
+    def add_due(self, function):
+        return self.add_job(function, "interval", hours=1, id="job",
+                            next_run_time=datetime.now(UTC))
+
+    def wakeup(self):
+        pass
+
+    def shutdown(self, wait=True):
+        super().shutdown(wait)
+
+
+def act():
+    actions.pop()()
+
+
+@pytest.mark.parametrize("changes", [{"next_run_time": None}, {"next_run_time": LATER},
+                                     {"name": "renamed"}])
+def test_a_change_to_a_job_that_is_starting_stays(url, changes):
+    leader, other = Scheduler(url), Scheduler(url)
+    due = leader.add_due(act).next_run_time
+    actions.append(lambda: other.modify_job("job", **changes))
+    leader._process_jobs()
+    expected = {"name": "act", "next_run_time": due + timedelta(hours=1)} | changes
+    assert {name: getattr(other.get_job("job"), name) for name in expected} == expected
+
+
+def test_the_last_run_of_a_job_does_not_remove_its_replacement(url):
+    leader, other = Scheduler(url), Scheduler(url)
+    leader.add_job(act, id="job")
+    actions.append(lambda: other.add_job(act, id="job", run_date=LATER, replace_existing=True))
+    leader._process_jobs()
+    assert other.get_job("job").next_run_time == LATER
+
+
+def test_concurrent_changes_of_different_fields_both_stay(url):
+    first, second = Scheduler(url), Scheduler(url)
+    first.add_due(act)
+    job = first.get_job("job")
+    second.pause_job("job")
+    job._modify(name="renamed")
+    first.jobs.update_job(job)
+    assert [(each.name, each.next_run_time) for each in second.get_jobs()] == [("renamed", None)]
+
+
+def test_a_job_that_cannot_be_loaded_is_kept(url, monkeypatch, caplog):
+    scheduler = Scheduler(url)
+    scheduler.add_due(act)
+    with monkeypatch.context() as patch:
+        patch.delitem(globals(), "act")
+        before = datetime.now(UTC)
+        scheduler._process_jobs()
+        scheduler._process_jobs()
+        assert caplog.text.count("cannot be loaded") == 1
+        assert scheduler.jobs.get_next_run_time() > before
+        assert scheduler.get_jobs() == []
+    actions.append(int)
+    scheduler._process_jobs()
+    assert not actions
+
+
+def test_a_standby_leaves_the_election_when_it_shuts_down(url):
+    standby, election = Scheduler(url), "apscheduler/default/leader"
+    thread = threading.Thread(target=standby.jobs.lead, daemon=True)
+    other = DengineJobStore(url)
+    with other.store.lock(election):
+        thread.start()
+        eventually("it waits", lambda: other.store.count(election) == 2, WAIT_S)
+        standby.shutdown()
+        thread.join(WAIT_S)
+        assert (thread.is_alive(), other.store.count(election)) == (False, 1)
+
+
+@pytest.mark.long
+@needs_mounts
+def test_a_run_that_cannot_be_recorded_is_not_repeated(tmp_path):
+    output = run_on_volume(tmp_path, "tmpfs", 32, """import contextlib, os, sys
+from dengine.errors import NoSpaceError
+from tests.frameworks.test_apscheduler import Scheduler, eventually
+def report():
+    print("ran")
+def is_recorded():
+    scheduler._process_jobs()
+    return scheduler.get_job("job").next_run_time > due
+scheduler = Scheduler(sys.argv[1] + "/s")
+due = scheduler.add_due(report).next_run_time
+with contextlib.suppress(NoSpaceError):
+    for i in range(1000):
+        scheduler.jobs.store.put(f"fill/{i}", os.urandom(100_000))
+print(is_recorded(), is_recorded())
+scheduler.jobs.store.delete_range("fill/")
+print(eventually("it is recorded", is_recorded, 60))""")
+    assert output.splitlines() == ["ran", "False False", "True"]
+
+
+@pytest.mark.long
+def test_the_lowest_allowed_version(tmp_path):
+    assert '"apscheduler>=3.11,<4"' in (ROOT / "pyproject.toml").read_text()
+    subprocess.run([sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target",
+                    tmp_path, "apscheduler==3.11.0"], check=True)
+    subprocess.run([sys.executable, "-m", "pytest", "-q", "-k", "shared", "-m", "not long",
+                    f"--basetemp={tmp_path}/tmp", __file__], cwd=ROOT, check=True,
+                   env=os.environ | {"PYTHONPATH": str(tmp_path)})
