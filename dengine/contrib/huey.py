@@ -12,17 +12,23 @@ after running it. If the lease ends first, another consumer moves the ID back. U
     schedule/DUE...     a task for later
     data/KEY            a deadline, and a result or flag
     counters/KEY
+
+A full store accepts only deletes. A consumer then claims a task by just deleting its ID from the
+queue. Once there is space again, tasks that are neither waiting nor claimed return to the queue.
 """
 from __future__ import annotations
 
+import logging
 import os
 import struct
 import threading
 import time
-from collections.abc import Iterable
+from asyncio import CancelledError
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from contextvars import ContextVar
 from datetime import datetime
+from functools import partial
 from math import inf
 from typing import Any
 
@@ -40,19 +46,29 @@ from dengine.errors import (
     ConfigError,
     ConflictError,
     Error,
+    NoMemoryError,
     NoSpaceError,
     UnavailableError,
 )
 
+if not hasattr(BaseStorage, "reserve"):
+    raise ImportError("dengine needs huey 3.5.5 or later, as older consumers lose tasks in a crash")
+
+log = logging.getLogger("dengine.contrib")
+FULL = NoSpaceError, NoMemoryError
 DEADLINE = struct.Struct(">d")
 FOREVER = DEADLINE.pack(inf)
 RECOVERY_INTERVAL_S = 1.0
+SWEEP_INTERVAL_S = 10.0  # between searches for tasks that were claimed in a full store
+MAX_UNRECORDED = 16  # such claims of one process; a task whose result does not fit runs in vain
+CHORD_TTL_S = 86400  # how long a finished chord ignores repeated runs of its tasks
 SCHEDULE_BATCH = 1000
 ID_BYTES = 48
 MIN_CANDIDATES, MAX_CANDIDATES = 4, 64
 FEW_KEYS = 2  # are read one by one, which a shared store serves from its cache
 Key = str | bytes
-_scheduled: ContextVar[bytes | None] = ContextVar("scheduled", default=None)  # see DengineHuey
+Move = tuple[list[Any], list[Any]]  # comparisons and operations that an `enqueue` includes
+_move: ContextVar[Move | None] = ContextVar("move", default=None)
 
 
 class DengineStorage(Backend, BaseStorage):
@@ -75,12 +91,14 @@ class DengineStorage(Backend, BaseStorage):
          self._counters) = (f"huey/{segment(name)}{part}/".encode() for part in (
              "tasks", "queue", "claimed", "consumers", "schedule", "data", "counters"))
         self._candidates = MIN_CANDIDATES  # how many IDs a claim offers
-        self._last_ns, self._recover_at = 0, 0.0
+        self._last_ns, self._recover_at, self._sweep_at = 0, 0.0, 0.0
+        self._unrecorded: set[bytes] = set()  # the receipts of claims in a full store
         self._consumer = Consumer(self)
 
     def close(self) -> None:
-        """Give up this process's claims, so that its unfinished tasks run again."""
+        """Give up this process's claims, so that its unfinished tasks run again, and disconnect."""
         self._consumer.release()
+        self.disconnect()
 
     def _unique(self) -> bytes:
         """Return a key suffix that sorts by time, even if the wall clock is set back."""
@@ -92,33 +110,45 @@ class DengineStorage(Backend, BaseStorage):
         id = sortable(-(priority or 0)).encode() + self._unique()
         then = [{"put": {"key": self._tasks + id, "value": data}},
                 {"put": {"key": self._queue + id, "value": b""}}]
-        if (key := _scheduled.get()) is None:
-            self.store.txn((), then)
-        else:  # unless another scheduler was faster
-            self.store.txn([{"key": key, "exists": True}], [{"delete": {"key": key}}, *then])
+        compare, before = _move.get() or ([], [])
+        self.store.txn(compare, before + then)
 
     def dequeue(self) -> bytes | None:
+        return self._pop(self._queue, self._tasks)[0]
+
+    def _pop(self, *prefixes: bytes) -> tuple[bytes | None, bytes | None]:
+        """Delete the first waiting task's keys under the prefixes. Return it and its queue key."""
         while items := self.store.scan(self._queue, limit=1).items:
-            task = self._tasks + items[0][0][-ID_BYTES:]
-            data: bytes | None = self.store.get(task)
-            if self.store.txn([{"key": items[0][0], "exists": True}], [
-                    {"delete": {"key": key}} for key in (items[0][0], task)]).succeeded and (
+            key = items[0][0]
+            data = self.store.get(self._tasks + key[-ID_BYTES:])
+            deletes = [{"delete": {"key": prefix + key[-ID_BYTES:]}} for prefix in prefixes]
+            if self.store.txn([{"key": key, "exists": True}], deletes).succeeded and (
                     data is not None):
-                return data
-        return None
+                return data, key
+        return None, None
 
     def reserve(self) -> tuple[bytes | None, bytes | None]:
         """Claim the next task, waiting up to `read_timeout` for one."""
         if time.monotonic() >= self._recover_at:
             self._recover_at = time.monotonic() + RECOVERY_INTERVAL_S
-            self._recover()
+            with suppress(*FULL):
+                self._recover()
+                self._sweep()
         end = time.monotonic() + self.read_timeout
         while keys := self._wait_for_keys(end):
             try:
                 if (claim := self._claim(keys)) is not None:
+                    self._unrecorded.clear()
                     return claim
+            except FULL:
+                if len(self._unrecorded) >= MAX_UNRECORDED:
+                    raise
+                data, receipt = self._pop(self._queue)
+                if receipt is not None:
+                    self._unrecorded.add(receipt)
+                return data, receipt
             except Error:
-                self.close()  # a task may have been claimed
+                self._consumer.release()  # a task may have been claimed
                 raise
         return None, None
 
@@ -145,7 +175,7 @@ class DengineStorage(Backend, BaseStorage):
                               {"put": {"key": claimed + key[-ID_BYTES:], "value": attempt}}]}}
             for key in keys])
         if not outcome.succeeded:
-            self.close()  # the lease has ended, or its key was deleted
+            self._consumer.release()  # the lease has ended, or its key was deleted
             return None
         if outcome.results is None:  # of a deduplicated retry
             won = [(key, self.store.get(self._tasks + key[-ID_BYTES:]))
@@ -160,17 +190,18 @@ class DengineStorage(Backend, BaseStorage):
         for key, data in won:
             if data is not None:
                 return data, claimed + key[-ID_BYTES:]
-            self.ack(claimed + key[-ID_BYTES:])  # it was enqueued during a flush
+            self.ack(claimed + key[-ID_BYTES:])  # it was flushed, or finished by another consumer
         return None
 
     def ack(self, receipt: bytes) -> None:
-        """Delete a task. If our claim was lost meanwhile, the task runs again instead."""
+        """Delete a task, even if our claim was lost: every run of it might lose its claim."""
+        id = receipt[-ID_BYTES:]
+        self._unrecorded.discard(receipt)
         try:
-            self.store.txn([{"key": receipt, "exists": True}], [
-                {"delete": {"key": receipt}},
-                {"delete": {"key": self._tasks + receipt[-ID_BYTES:]}}])
+            self.store.txn((), [{"delete": {"key": receipt}}, {"delete": {"key": self._queue + id}},
+                                {"delete": {"key": self._tasks + id}}])
         except Error:
-            self.close()  # or the task would stay claimed for as long as this process lives
+            self._consumer.release()  # or the task would stay claimed until this process ends
             raise
 
     def _recover(self) -> None:
@@ -181,6 +212,21 @@ class DengineStorage(Backend, BaseStorage):
                 self.store.txn([{"key": key, "exists": True}, {"key": consumer, "exists": False}], [
                     {"delete": {"key": key}},
                     {"put": {"key": self._queue + key[-ID_BYTES:], "value": b""}}])
+
+    def _sweep(self) -> None:
+        """Move the tasks that were claimed in a full store, and not finished, back to the queue."""
+        if time.monotonic() < self._sweep_at:
+            return
+        self._sweep_at = time.monotonic() + SWEEP_INTERVAL_S
+        counts = self.store.txn((), [{"count": {"prefix": prefix}} for prefix in (
+            self._tasks, self._queue, self._claimed)]).results
+        if counts and counts[0] > counts[1] + counts[2]:
+            ids = {key[-ID_BYTES:] for key in self.store.keys(self._tasks)}
+            for prefix in (self._queue, self._claimed):  # in the order in which tasks move
+                ids.difference_update(key[-ID_BYTES:] for key in self.store.keys(prefix))
+            for id in ids:
+                self.store.txn([{"key": self._tasks + id, "exists": True}],
+                               [{"put": {"key": self._queue + id, "value": b""}}])
 
     def queue_size(self) -> int:
         return int(self.store.count(self._queue))
@@ -295,45 +341,103 @@ class DengineStorage(Backend, BaseStorage):
     def flush_counters(self) -> None:
         self.store.delete_range(self._counters)
 
+    # ------------------------------------------------------------------------------------ chords
+    def join_chord(self, id: str, size: int, index: int,
+                   result: bytes) -> tuple[list[bytes], Move] | None:
+        """Record a task's result once. For the last task, return all, and what ends the chord.
+
+        The keys are huey's own, which consumers of 0.3 use. The last task does not count itself, so
+        that none of them ends the chord too.
+        """
+        name = f"chord:{id}".encode()
+        prefix, counter = self._data + name + b":", self._counters + name
+        own, ended = b"%b%d" % (prefix, index), counter + b":ended"
+        while self.store.get(ended) is None:
+            results = []
+            for other in reversed(range(size)):  # usually the last one is still missing
+                key = b"%b%d" % (prefix, other)
+                if (found := result if key == own else unpack(self.store.get(key))) is EmptyData:
+                    break
+                results.append(found)
+            else:
+                return results[::-1], ([{"key": ended, "exists": False}], [
+                    {"delete_range": {"prefix": prefix}}, {"delete": {"key": counter}},
+                    {"put": {"key": ended, "value": b"1", "ttl": CHORD_TTL_S}}])
+            if self.store.get(own) is not None or self.store.txn(
+                    [{"key": each, "exists": False} for each in (own, key, ended)],
+                    [{"put": {"key": own, "value": FOREVER + result}},
+                     {"add": {"key": counter, "n": 1}}]).succeeded:
+                break
+        return None
+
 
 class DengineHuey(Huey):
     """A Huey that takes the arguments of DengineStorage, such as `url`.
 
     A due task stays in the schedule until `enqueue` moves it to the queue in one transaction. Huey
-    itself removes it first, and loses it if `enqueue` fails.
+    itself removes it first, and loses it if `enqueue` fails. The same goes for the end of a chord.
     """
 
     storage_class = DengineStorage
+    _unreadable: frozenset[bytes] = frozenset()  # keys in the schedule, left for other consumers
 
     def read_schedule(self, timestamp: datetime | None = None) -> list[Any]:
         if not isinstance(self.storage, DengineStorage):  # immediate mode
             return list(super().read_schedule(timestamp))
-        tasks = []
+        tasks, unreadable = [], []
         for key, data in self.storage.due_items(timestamp or self._get_timestamp()):
-            if loaded := self._deserialize_all([data]):
-                loaded[0].schedule_key = key
-                tasks += loaded
-            else:  # huey has logged it, and drops such tasks
-                self.storage.store.delete(key)
+            try:
+                task = self.deserialize_task(data)
+            except Exception:
+                unreadable.append(key)
+                if key not in self._unreadable:
+                    log.exception("skipping the scheduled task %r, which cannot be loaded", key)
+            else:
+                task.dengine_move = [{"key": key, "exists": True}], [{"delete": {"key": key}}]
+                tasks.append(task)
+        self._unreadable = frozenset(unreadable)
         return tasks
 
     def enqueue(self, task: Any) -> Any:
-        key = getattr(task, "schedule_key", None)
-        token = _scheduled.set(key)
+        move = getattr(task, "dengine_move", None)
+        token = _move.set(move)
         try:
             result = super().enqueue(task)
         finally:
-            _scheduled.reset(token)
-        if key is not None:  # kept until now, so that a retry also moves the task
-            del task.schedule_key
+            _move.reset(token)
+        if move is not None:  # kept until now, so that a retry also moves the task
+            del task.dengine_move
         return result
 
     def execute(self, task: Any, timestamp: datetime | None = None) -> Any:
+        if task.receipt is None:
+            return super().execute(task, timestamp)
+        task.execute = partial(without_exit, task.execute)
         try:
             return super().execute(task, timestamp)
         except (NoSpaceError, UnavailableError):  # its result or retry could not be stored
-            self.storage.close()  # so that it runs again
+            self.storage._consumer.release()  # so that it runs again
             raise
+        finally:
+            del task.execute
+
+    def _check_chord(self, cc: Any, value: Any) -> None:
+        """Huey counts finished runs, so a task that runs twice would end its chord early."""
+        if self.immediate:
+            super()._check_chord(cc, value)
+        elif end := self.storage.join_chord(cc.cid, cc.size, cc.idx,
+                                            self.serializer.serialize(value)):
+            results, cc.callback.dengine_move = end
+            cc.callback.extend_data(([*map(self.serializer.deserialize, results)],))
+            self.enqueue(cc.callback)
+
+
+def without_exit(execute: Callable[[], Any]) -> Any:
+    """Make a task fail that would otherwise end each worker that claims it."""
+    try:
+        return execute()
+    except (SystemExit, CancelledError) as error:
+        raise RuntimeError(f"the task raised {error!r}") from error
 
 
 class Consumer:

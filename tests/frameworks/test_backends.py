@@ -5,7 +5,6 @@ import queue
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime
 from itertools import chain
 
 import pytest
@@ -157,7 +156,6 @@ def test_an_urgent_task_overtakes_waiting_ones(url):
 def test_competing_schedulers_enqueue_a_due_task_once(url):
     huey = DengineHuey(url=url)
     huey.add_schedule(huey.task()(record_run).s(1))
-    huey.storage.add_to_schedule(b"not a task", datetime(2000, 1, 1))
     for task in [*huey.read_schedule(), *huey.read_schedule()]:
         huey.enqueue(task)
     assert (huey.scheduled_count(), huey.pending_count()) == (0, 1)
