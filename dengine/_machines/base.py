@@ -39,6 +39,8 @@ from typing import (
 import msgspec
 
 from dengine._machines import serialization
+from dengine._model.records import decode_model, decoder_of, encode_model, is_model, types_in
+from dengine._model.round_trip import RoundTrip
 from dengine.errors import ConfigError, RequestError
 
 if TYPE_CHECKING:
@@ -47,7 +49,7 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
-ENCODER = msgspec.msgpack.Encoder()
+ENCODER = msgspec.msgpack.Encoder(enc_hook=encode_model)
 DECODER = msgspec.msgpack.Decoder()
 KINDS = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 RESERVED = ("timeout", "consistency")      # reserved: every call accepts these
@@ -200,16 +202,19 @@ class Method(Generic[P, T]):
         self.exact = kinds if {*kinds} <= ATOMS else None  # these types need no trial decoding
         records = [*records_in(msgspec.inspect.type_info(self.kinds), set())]
         self.fields = {field.encode_name for each in records for field in each.fields}
+        models = filter(is_model, types_in(self.kinds))
+        self.fields |= {name for each in models for name in each.model_fields}
+        self.round_trips = [*map(RoundTrip, kinds)]
         self.omitted = {field.encode_name for each in records for field in each.fields
                         if isinstance(each, msgspec.inspect.StructType)
                         and each.cls.__struct_config__.omit_defaults}
-        self.decoder = msgspec.msgpack.Decoder(self.with_defaults(kinds) if self.defaults
-                                               else self.kinds)
+        self.decoder = decoder_of(msgspec.msgpack,
+                                  self.with_defaults(kinds) if self.defaults else self.kinds)
         self.returns = hints.get("return", Any)
         self.result_decoder = None
         if not any(self.returns is kind for kind in (Any, *ATOMS)):
             with suppress(TypeError):           # msgspec does not support the annotation
-                self.result_decoder = msgspec.msgpack.Decoder(self.returns)
+                self.result_decoder = decoder_of(msgspec.msgpack, self.returns)
         self.takes = ", ".join(f"{name}: {getattr(kind, '__name__', kind)}"
                                for name, kind in zip(self.names, kinds, strict=True))
         for older in self.older.values():
@@ -241,7 +246,8 @@ class Method(Generic[P, T]):
             data = ENCODER.encode(args)
             if unknown or tuple(map(type, args)) != self.exact:
                 decoded = self.decoder.decode(data)
-                self.check_fields(args, decoded)
+                for each, given, read in zip(self.round_trips, args, decoded, strict=True):
+                    each.check(given, read)
                 if unknown:
                     data = self.without(unknown, decoded)
         except (TypeError, OverflowError, ValueError, RecursionError) as error:
@@ -270,7 +276,8 @@ class Method(Generic[P, T]):
         if named or len(args) != len(self.names):
             args = self.bind(args, named)
         try:
-            converted = tuple(msgspec.convert(args, self.kinds, str_keys=True))
+            converted = tuple(msgspec.convert(args, self.kinds, str_keys=True,
+                                              dec_hook=decode_model))
             self.check_fields(args, converted)
         except (TypeError, ValueError, RecursionError) as error:
             raise self.argument_error(f": {error}") from None

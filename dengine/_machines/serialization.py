@@ -21,6 +21,8 @@ from uuid import UUID
 
 import msgspec
 
+from dengine._model.records import is_model
+
 PROTOCOL = 5
 DIGEST = 8  # size of the leading hash, which is equal for equal data even if the pickles differ
 PLAIN = frozenset((
@@ -38,9 +40,11 @@ def is_plain(kind: object) -> bool:
 
 @cache
 def field_names(kind: type) -> tuple[str, ...] | None:
-    """Return the field names of a dataclass, struct or named tuple, or None for other classes."""
+    """Return the field names of a dataclass, struct, pydantic model or named tuple, or None."""
     if dataclasses.is_dataclass(kind) and not issubclass(kind, (dict, list, set, Enum)):
         return tuple(each.name for each in dataclasses.fields(kind))
+    if is_model(kind):
+        return tuple(kind.model_fields)  # type: ignore[attr-defined]
     if issubclass(kind, msgspec.Struct):
         return kind.__struct_fields__
     return getattr(kind, "_fields", None) if issubclass(kind, tuple) else None
@@ -51,6 +55,12 @@ def record(kind: Any, values: dict[str, Any]) -> Any:
     names = field_names(kind)
     if names is None:
         raise TypeError(f"{kind} has no fields")
+    if is_model(kind):
+        given, extra, private = values.pop("")
+        model = kind.model_construct(given, **values, **extra or {})
+        for name in (private or {}).keys() & kind.__private_attributes__:
+            setattr(model, name, private[name])
+        return model
     if not dataclasses.is_dataclass(kind):
         return kind(**{name: values[name] for name in names if name in values})
     instance: Any = object.__new__(kind)  # type: ignore[arg-type]
@@ -68,11 +78,13 @@ def record(kind: Any, values: dict[str, Any]) -> Any:
 class ByName(pickle.Pickler):
     """Pickles fields by name, so that a later version of the program can add fields."""
 
-    def reducer_override(self, value: object) -> Any:
+    def reducer_override(self, value: Any) -> Any:
         names = field_names(type(value))  # type: ignore[arg-type]
         if names is None:
             return NotImplemented
         values = {name: getattr(value, name) for name in names if hasattr(value, name)}
+        if is_model(type(value)):
+            values[""] = value.model_fields_set, value.model_extra, value.__pydantic_private__
         return record, (type(value), values | getattr(value, "__dict__", {}))
 
 

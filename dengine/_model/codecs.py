@@ -2,7 +2,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
+from contextlib import suppress
+from functools import lru_cache, partial
 from typing import Any, Literal, NamedTuple
 
 from dengine.errors import ArgumentError, DecodeError
@@ -37,21 +38,72 @@ def decode_error(key: str, error: Exception) -> DecodeError:
 
 
 def codec_of(name: CodecName, kind: Any = Any) -> Codec:
-    """Return the named codec for values of the type `kind`, which pickle does not check."""
+    """Return the named codec for values of the type `kind`, which pickle does not check.
+
+    The others refuse a value that would not be read as it was written; see round_trip.py.
+    """
     if name == "pickle":
         import pickle
 
         return Codec(partial(pickle.dumps, protocol=5), pickle.loads)
     if name not in ("json", "msgpack"):
         raise ArgumentError(f"codec must be 'json', 'msgpack' or 'pickle', not {name!r}")
+    try:
+        encode, decode = msgspec_codec(name, kind)
+    except TypeError as error:
+        raise TypeError(f"{error}; codec='pickle' accepts any type") from None
+
+    def dumps(value: Any) -> bytes:
+        try:
+            return encode(value)
+        except Exception as error:
+            raise ValueError(f"{error}; {advice(name, kind, value)}") from error
+
+    return Codec(dumps, decode)
+
+
+def checked_codec(name: CodecName, kind: Any) -> Codec:
+    """Return `codec_of`, but refuse a pickle that cannot be loaded. To a cache that is a miss."""
+    codec = codec_of(name, kind)
+
+    def dumps(value: Any) -> bytes:
+        codec.loads(data := codec.dumps(value))
+        return data
+
+    return Codec(dumps, codec.loads) if name == "pickle" else codec
+
+
+def msgspec_codec(name: str, kind: Any) -> Codec:
+    with suppress(TypeError):  # an annotation need not be hashable
+        return new_codec(name, kind)
+    return new_codec.__wrapped__(name, kind)
+
+
+@lru_cache(256)  # a program may make a view for each request
+def new_codec(name: str, kind: Any) -> Codec:
     import msgspec  # lazy, so that importing a client stays fast
 
+    from dengine._model.records import decoder_of, encode_model
+    from dengine._model.round_trip import RoundTrip
+
     module = getattr(msgspec, name)
-    encode, decode = module.Encoder().encode, module.Decoder(kind).decode
+    encode, decode = module.Encoder(enc_hook=encode_model).encode, decoder_of(module, kind).decode
+    check = RoundTrip(kind).check
 
     def dumps(value: Any) -> bytes:
         data: bytes = encode(value)
-        decode(data)  # msgspec checks types only when decoding
+        check(value, decode(data))
         return data
 
     return Codec(dumps, decode)
+
+
+def advice(failed: str, kind: Any, value: Any) -> str:
+    """Name a codec that can store the value, after trying it."""
+    with suppress(Exception):
+        msgspec_codec(other := "json" if failed == "msgpack" else "msgpack", kind).dumps(value)
+        return f"codec={other!r} can store it"
+    with suppress(Exception):
+        checked_codec("pickle", kind).dumps(value)
+        return "declare its exact type, or use codec='pickle'"
+    return "codec='pickle' cannot store it either"

@@ -1,18 +1,19 @@
 """Computing a stored value in one process of many, for `once` and `Cache.memoize`.
 
 A caller that finds no value takes a lock and looks again. The lock saves repeated work, but nothing
-depends on it: a caller that has lost it still finishes.
+depends on it: a caller that has lost it still finishes. A blocking function is never called from a
+coroutine, which would turn its StopIteration into RuntimeError.
 """
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
 from inspect import iscoroutine
 from typing import Any
 
 from dengine._model.codecs import Codec
-from dengine._recipes.blocking import resolve
+from dengine._recipes.blocking import resolve, run_blocking
 from dengine.errors import ConflictError, LeaseLostError, RequestError
 
 _held: ContextVar[tuple[list[object], ...]] = ContextVar("held", default=())
@@ -23,31 +24,45 @@ def is_async(store: object) -> bool:
     return hasattr(store, "__aenter__")
 
 
-async def once(store: Any, name: str, function: Callable[[], Any], codec: Codec, ttl: Any) -> Any:
+def once(store: Any, name: str, function: Callable[[], Any], codec: Codec, ttl: Any) -> Any:
     """Return the value at the key `name`, after storing the result of `function` if it has none."""
-    async def run() -> bytes:
-        data: bytes | None = await resolve(store.get(name))
-        if data is None:
-            data = codec.encode(name, await call(store, function))
-            try:
-                await resolve(store.put(name, data, if_revision=0))
-            except ConflictError:  # we lost the lock, and its next holder finished first
-                data = await resolve(store.get(name)) or data
-        return data
-
-    if not isinstance(name, str):
-        raise TypeError(f"the name must be a str, not {type(name).__name__}")
-    data = await resolve(store.get(name))
-    if data is None:
-        data = await exclusively(store, f"{name}/once", run, ttl)
+    lock = _lock_name(name)
+    if (data := store.get(name)) is None:
+        with holding(store, lock, ttl):
+            if (data := store.get(name)) is None:
+                data = run_blocking(_keep(store, name, codec.encode(name, not_async(function()))))
     return codec.decode(name, data)
 
 
-async def call(store: object, function: Callable[[], Any]) -> Any:
-    """Return the result of a user's function, which may be async only if the store is."""
-    result = function()
-    if is_async(store):
-        return await resolve(result)
+async def once_async(store: Any, name: str, function: Callable[[], Any], codec: Codec,
+                     ttl: Any) -> Any:
+    async def run(_: object) -> Any:
+        if (data := await store.get(name)) is None:
+            data = await _keep(store, name, codec.encode(name, await resolve(function())))
+        return data
+
+    lock = _lock_name(name)
+    if (data := await store.get(name)) is None:
+        data = await exclusively(store, lock, run, ttl)
+    return codec.decode(name, data)
+
+
+def _lock_name(name: str) -> str:
+    if not isinstance(name, str):
+        raise TypeError(f"the name must be a str, not {type(name).__name__}")
+    return f"{name}/once"
+
+
+async def _keep(store: Any, name: str, data: bytes) -> bytes:
+    try:
+        await resolve(store.put(name, data, if_revision=0))
+    except ConflictError:  # we lost the lock, and its next holder finished first
+        return await resolve(store.get(name)) or data
+    return data
+
+
+def not_async(result: Any) -> Any:
+    """Return the result of a function that was given to a blocking store."""
     if iscoroutine(result):
         result.close()
         raise RequestError("the function is async, but the store is blocking; use an Engine or "
@@ -55,35 +70,40 @@ async def call(store: object, function: Callable[[], Any]) -> Any:
     return result
 
 
-async def exclusively(store: Any, name: str, run: Callable[[], Coroutine[Any, Any, Any]],
+@contextmanager
+def holding(store: Any, name: str, ttl: Any) -> Iterator[Any]:
+    """Hold the lock `name` of a blocking store, and ignore its loss."""
+    with _not_nested(store, name):
+        lock = store.lock(name, ttl).__enter__()
+        try:
+            yield lock
+        finally:
+            with suppress(LeaseLostError):
+                lock.__exit__(None, None, None)
+
+
+async def exclusively(store: Any, name: str, run: Callable[[Any], Coroutine[Any, Any, Any]],
                       ttl: Any) -> Any:
-    """Await `run()` under the lock `name`. It runs to its end even if the lock is lost."""
+    """Await `run(lock)` in another task, as losing an async lock cancels the one that holds it."""
+    import asyncio  # imported here so that a blocking client never loads it
+
+    with _not_nested(store, name), ExitStack() as stack:
+        with suppress(LeaseLostError):
+            async with store.lock(name, ttl) as lock:
+                task = asyncio.create_task(run(lock))
+                stack.callback(task.cancel)
+                await asyncio.wait([task])
+        return await task
+
+
+@contextmanager
+def _not_nested(store: Any, name: str) -> Iterator[None]:
     held: list[object] = [id(store), name]
     if held in _held.get():
         raise RequestError("the function asks for its own result, so it would wait forever")
     token = _held.set((*_held.get(), held))
     try:
-        if is_async(store):
-            return await _in_task(store.lock(name, ttl), run)
-        lock = store.lock(name, ttl).__enter__()
-        try:
-            return await run()
-        finally:
-            with suppress(LeaseLostError):
-                lock.__exit__(None, None, None)
+        yield
     finally:
         held.clear()  # tasks that the function started have a copy of the context
         _held.reset(token)
-
-
-async def _in_task(lock: Any, run: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
-    """Use another task, because losing an async lock cancels the one that holds it."""
-    import asyncio  # imported here so that a blocking client never loads it
-
-    with ExitStack() as stack:
-        with suppress(LeaseLostError):
-            async with lock:
-                task = asyncio.create_task(run())
-                stack.callback(task.cancel)
-                await asyncio.wait([task])
-        return await task

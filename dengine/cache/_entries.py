@@ -10,7 +10,9 @@ from __future__ import annotations
 
 import logging
 import os
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from time import monotonic, time
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -98,6 +100,7 @@ class Entries:
         self.is_async, self.short = is_async(store), f"{prefix}k/"
         self.index, self.deferred = Index(store, prefix), deferred_for(store, prefix)
         self.max_overwritten_bytes = min(MAX_OVERWRITTEN_BYTES, max_bytes // SPARE_SHARE)
+        self.new_id: Callable[[], bytes] = partial(os.urandom, ID_BYTES)  # memoize marks its IDs
         self.parent = b""  # if set, every PARENT NAME/ is a cache, which this one cleans up too
 
     def key(self, key: str) -> str:
@@ -238,7 +241,7 @@ class Entries:
         if (size := size_of(key, HEADER_BYTES + len(payload))) > self.max_bytes:
             raise TooLargeError(f"the entry takes {size} bytes, but the cache has max_bytes="
                                 f"{self.max_bytes}; nothing was changed")
-        id, now = os.urandom(ID_BYTES), time()
+        id, now = self.new_id(), time()
         header = HEADER.pack(deadline, id, b":")
         ttl = None if deadline > NEVER else max(deadline - now, 0) + 0.001
         then += ({"put": {"key": key, "value": header + payload, "ttl": ttl}},

@@ -1,83 +1,237 @@
-"""The keys and codecs of memoized functions."""
+"""The keys of memoized calls: MODULE.NAME#HASH(ARGUMENTS), alike in all processes.
+
+The hash covers the function's code, defaults and captured values, which may be long or secret. An
+object that has an identity but no value, such as a connection, is refused as an argument. A closure
+that has captured one gets keys that no other process uses.
+"""
 from __future__ import annotations
 
+import copyreg
+import dis
+import logging
 import os
-from collections.abc import Callable
+import weakref
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
-from inspect import isfunction, unwrap
-from typing import Any, get_type_hints
-
-import msgspec
+from datetime import date, datetime, time, timedelta, tzinfo
+from decimal import Decimal
+from enum import Enum
+from functools import cached_property, lru_cache, partial
+from inspect import unwrap
+from types import CellType, CodeType, FunctionType, ModuleType
+from typing import Any
+from uuid import UUID
 
 from dengine.cache._entries import digest
 from dengine.errors import ArgumentError
 
+log = logging.getLogger("dengine.cache")
 PLAIN = frozenset((str, int, float, bool, bytes, type(None)))  # their reprs identify them
+PRINTABLE = PLAIN | {Decimal, UUID, date, timedelta, type(...)}
+SCRIPTS = ("__main__", "__mp_main__")
+FUNCTIONS = 1024  # bounds the caches
+Variable = tuple[Callable[[], Any], Any]  # a function that reads it, and the value that it had
+_names: set[str] = set()  # of the functions that were memoized so far
+_identities: dict[int, str] = {}
 
 
-def key_function(function: Callable[..., Any]) -> Callable[..., str]:
-    """Return a function that maps the arguments of `function` to a key, alike in all processes."""
-    if "<lambda>" in getattr(function, "__qualname__", "<lambda>") or hasattr(function, "__self__"):
-        raise ArgumentError(f"{function!r} has no name of its own; pass key= to memoize")
-    name = name_of(function, ())
+class Keys:
+    """Derives the keys of one function."""
 
-    def key(*args: Any, **named: Any) -> str:
-        if not named and PLAIN.issuperset(map(type, args)):
-            return f"{name}{args!r}"
-        return f"{name}{describe(args)}{describe(named)}"
+    def __init__(self, function: Callable[..., Any], store: object) -> None:
+        if "<lambda>" in getattr(function, "__qualname__", "<lambda>") or hasattr(
+                function, "__self__"):
+            raise ArgumentError(f"{function!r} has no name of its own; pass key= to memoize")
+        self.function, self.name, self.store = function, name_of(function), store
+        # The name of a module's function stands for the objects in its decorators and defaults.
+        self.is_unique = "<locals>" not in self.name and self.name not in _names
+        _names.add(self.name)
+        self.known: tuple[str, list[Variable]] = "", []
 
-    return key
+    def __getstate__(self) -> dict[str, Any]:
+        return vars(self) | {"known": ("", [])}
 
-
-def name_of(function: Any, enclosing: tuple[object, ...]) -> str:
-    """Return the function's name, and a hash of the functions and plain values it captured."""
-    named, function = function, unwrap(function)
-    module = named.__module__
-    if module in ("__main__", "__mp_main__"):  # every script has this name
-        script = getattr(function, "__globals__", {}).get("__file__")
-        module = os.path.realpath(script) if script else "__main__"
-    captured = []
-    for cell in getattr(function, "__closure__", None) or ():
-        with suppress(ValueError):  # not assigned yet
-            if type(value := cell.cell_contents) in PLAIN:
-                captured.append(repr(value))
-            elif isfunction(value) and value not in enclosing:
-                captured.append(name_of(value, (*enclosing, value)))
-    name = f"{module}.{named.__qualname__}"
-    return f"{name}#{digest(repr(captured))}" if captured else name  # they may be long, or secret
-
-
-def describe(value: Any) -> str:
-    """Return a text that depends on the types and contents of a value, and on nothing else."""
-    kind = type(value)
-    if kind in PLAIN:
-        return repr(value)
-    if isinstance(value, (list, tuple)):
-        parts = [describe(each) for each in value]
-    elif isinstance(value, (set, frozenset)):
-        parts = sorted(map(describe, value))
-    elif kind is dict:
-        parts = sorted(f"{describe(key)}:{describe(each)}" for key, each in value.items())
-    elif isinstance(value, dict):  # order may matter, as in an OrderedDict
-        parts = [describe(item) for item in value.items()]
-    elif fields := getattr(kind, "__dataclass_fields__", getattr(kind, "__struct_fields__", ())):
-        parts = [describe(getattr(value, field)) for field in fields]
-    else:
+    def key(self, args: tuple[Any, ...], named: dict[str, Any]) -> str:
+        prefix, variables = known = self.known
+        for read, value in variables:
+            if read() is not value:
+                prefix = ""
+        prefix = prefix or self._examine(known)
         try:
-            parts = [repr(msgspec.to_builtins(value))]
-        except TypeError:
-            raise ArgumentError(f"cannot derive a cache key from an argument of type "
-                                f"{kind.__qualname__}; pass key= to memoize") from None
-    return f"{kind.__qualname__}({','.join(parts)})"
+            if not named and PLAIN.issuperset(map(type, args)):
+                return f"{prefix}{args!r}"
+            return prefix + Describer().describe((args, named))
+        except (TypeError, ValueError, RecursionError) as error:
+            raise ArgumentError(f"cannot derive a cache key from the arguments: {error}; pass key= "
+                                "to memoize") from None
+
+    def _examine(self, outdated: object) -> str:
+        """Hash the function, on its first call and after a captured variable was assigned."""
+        describer = Describer(self._stand_in, self.store)
+        prefix = f"{self.name}#{digest(describer.captured(self.function))[:16]}"
+        variables = [variable for name, variable in describer.variables
+                     if name not in describer.assigned]  # such as a counter of its calls
+        if self.known is outdated or any(read() is not value for read, value in self.known[1]):
+            self.known = prefix, variables
+            return prefix
+        return self.known[0]  # of a thread that saw the function before its first run
+
+    def _stand_in(self, value: Any) -> str:
+        if self.is_unique and not self.known[0]:
+            return type(value).__qualname__
+        warn_unshared(self.name, type(value).__qualname__)
+        return identity(value)
 
 
-def result_type(function: Callable[..., Any]) -> Any:
-    """Return the annotated result type. Annotations of arguments need not be resolvable."""
-    def stub() -> None: ...
+def identity(value: Any) -> str:
+    """Return a text that no other object has, in any process."""
+    if (found := _identities.get(id(value))) is None:
+        found = os.urandom(16).hex()
+        with suppress(TypeError):
+            weakref.finalize(value, _identities.pop, id(value), None)
+            found = _identities.setdefault(id(value), found)
+    return found
 
-    function = unwrap(function)
-    stub.__annotations__ = {"return": getattr(function, "__annotations__", {}).get("return", Any)}
+
+class Describer:
+    """Makes texts that differ whenever the types or contents of values do."""
+
+    def __init__(self, stand_in: Callable[[Any], str] = identity, store: object = None) -> None:
+        self.stand_in, self.store = stand_in, store  # the one that has the cache
+        self.functions: list[object] = []
+        self.variables: list[tuple[str, Variable]] = []  # that those functions read
+        self.assigned: set[str] = set()  # and those that they write
+
+    def describe(self, value: Any) -> str:
+        """Raise TypeError for an object without a value."""
+        kind = type(value)
+        if kind in PRINTABLE:
+            return repr(value)
+        if kind in (list, tuple):
+            parts = [*map(self.describe, value)]
+        elif kind in (set, frozenset):
+            parts = sorted(map(self.describe, value))
+        elif kind is dict:
+            parts = sorted(f"{self.describe(key)}:{self.describe(each)}"
+                           for key, each in value.items())
+        else:
+            return f"{class_name(kind)}({','.join(self._parts(value))})"
+        return f"{kind.__name__}({','.join(parts)})"
+
+    def captured(self, value: Any) -> str:
+        """Describe a value that the caller did not pass, and that is therefore never refused."""
+        try:
+            return self.describe(value)
+        except Exception:  # a lazy proxy may raise anything
+            return self.stand_in(value)
+
+    def _parts(self, value: Any) -> list[str]:
+        from dengine._model.records import fields_of  # lazy, as it imports msgspec
+
+        kind: Any = type(value)
+        if kind in (datetime, time):
+            return [repr(value), str(value.utcoffset())]
+        if kind is memoryview:
+            return [repr((value.format, value.shape, value.tobytes()))]
+        if isinstance(value, Enum):
+            return [repr(value.name), self.captured(value.value)]
+        if isinstance(value, ModuleType):
+            return [value.__name__]
+        if isinstance(value, type) and "<locals>" not in value.__qualname__:
+            return [class_name(value)]
+        if kind is FunctionType:
+            return self._function(value)
+        if kind is CodeType:
+            return [examine_code(value)[0]]
+        if (fields := fields_of(value)) is not None and not isinstance(value, (dict, list, set)):
+            slots = [name for base in kind.__mro__ for name in vars(base).get("__slots__", ())]
+            others = {*getattr(value, "__dict__", ()), *slots} - {*fields}
+            return [self.describe([fields, getattr(value, "__pydantic_fields_set__", None)]), *(
+                f"{name}={self.captured(getattr(value, name, None))}" for name in sorted(others)
+                if name[:2] != "__" and not isinstance(getattr(kind, name, None), cached_property))]
+        if "__wrapped__" in getattr(value, "__dict__", ()) and kind.__module__.startswith(
+                ("functools", "dengine.")):  # another cache
+            return [self.describe(value.__wrapped__)]
+        if value is self.store:
+            return []
+        is_view = kind.__module__.partition(".")[0] == "dengine" and hasattr(value, "_codec")
+        if kind.__eq__ in (object.__eq__, Mapping.__eq__) and not is_view and not isinstance(
+                value, (tzinfo, partial, logging.Logger)):
+            raise TypeError(f"objects of type {kind.__qualname__} cannot be compared by value")
+        return self._pickled(value)
+
+    def _pickled(self, value: Any) -> list[str]:
+        """Describe what pickle would store. Its own bytes differ between equal values."""
+        try:
+            reducer = copyreg.dispatch_table.get(type(value))
+            reduced: Any = reducer(value) if reducer else value.__reduce_ex__(4)
+        except Exception as error:
+            raise TypeError(error) from None
+        if isinstance(reduced, str):
+            return [f"{getattr(value, '__module__', '')}.{reduced}"]
+        build, arguments, *rest = reduced
+        return [getattr(build, "__qualname__", ""),
+                self.describe([each for each in arguments if each is not type(value)]),
+                *(self.describe([*each] if isinstance(each, Iterator) else each) for each in rest)]
+
+    def _function(self, function: FunctionType) -> list[str]:
+        if function in self.functions:
+            return [str(self.functions.index(function))]
+        self.functions.append(function)
+        code, used, assigned = examine_code(function.__code__)
+        self.assigned |= assigned
+        readers: list[tuple[str, Callable[[], Any]]] = [
+            (name, partial(contents, cell)) for name, cell in zip(
+                function.__code__.co_freevars, function.__closure__ or (), strict=True)]
+        if (title := name_of(function)).startswith("__main__."):  # all notebooks have this name
+            readers += [(name, partial(function.__globals__.get, name)) for name in sorted(used)
+                        if function.__globals__.get("__name__") in SCRIPTS]
+        variables = [(name, (read, read())) for name, read in readers]
+        self.variables += variables
+        values = [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values(),
+                  *(value for _, (_, value) in variables)]
+        return [digest(repr([title, code, *map(self.captured, values)]))]
+
+
+@lru_cache(FUNCTIONS)
+def examine_code(code: CodeType) -> tuple[str, set[str], set[str]]:
+    """Return a hash that ignores line numbers, the globals that are read, and what is assigned."""
+    steps = [*dis.get_instructions(code)]
+    used = {each.argval for each in steps if each.opname == "LOAD_GLOBAL"}
+    assigned = {each.argval for each in steps if each.opname in ("STORE_GLOBAL", "STORE_DEREF")}
+    for inner in code.co_consts:
+        if isinstance(inner, CodeType):
+            used |= examine_code(inner)[1]
+            assigned |= examine_code(inner)[2]
+    return digest(Describer().describe((
+        code.co_code, code.co_consts, code.co_names, code.co_varnames, code.co_argcount,
+        code.co_kwonlyargcount, code.co_exceptiontable))), used, assigned - {*code.co_cellvars}
+
+
+def name_of(function: Any) -> str:
+    """Return the module and name of a callable. A script's module is its path."""
+    while isinstance(function, partial):
+        function = function.func
+    if not hasattr(function, "__qualname__"):
+        function = type(function)
+    if (module := getattr(function, "__module__", None)) in SCRIPTS:
+        script = getattr(unwrap(function), "__globals__", {}).get("__file__", "<stdin>")
+        module = "__main__" if script == "<stdin>" else os.path.realpath(script)
+    return f"{module}.{function.__qualname__}"
+
+
+def class_name(kind: type) -> str:
+    return f"{'' if kind.__module__ in SCRIPTS else kind.__module__}.{kind.__qualname__}"
+
+
+def contents(cell: CellType) -> Any:
     try:
-        return get_type_hints(stub, getattr(function, "__globals__", {}))["return"]
-    except NameError as error:
-        raise ArgumentError(f"cannot resolve the result type of {function!r}: {error}") from None
+        return cell.cell_contents
+    except ValueError:  # not assigned yet
+        return ...
+
+
+@lru_cache(FUNCTIONS)
+def warn_unshared(name: str, kind: str) -> None:
+    log.warning("other processes cannot use the results of %s, as no cache key can be derived from "
+                "the %s that it has captured; pass key= to memoize", name, kind)

@@ -1,23 +1,47 @@
-"""The method `memoize` of both caches. It reads and writes only through their `get` and `set`."""
+"""The method `memoize` of both caches. _keys.py derives the keys.
+
+After a miss, a caller takes the lock PREFIX l/HASH and looks again. If it then stores no result, it
+writes PREFIX l/HASH/failed, so that those who were waiting run the function side by side.
+
+A key from `key=` does not name the function, so the ID in the entry's header does; see `mark`.
+"""
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Awaitable, Callable, Coroutine
-from functools import cached_property, partial, wraps
-from inspect import iscoroutinefunction
-from typing import Any, ParamSpec, TypeVar
+from contextlib import ExitStack, suppress
+from copy import copy
+from functools import partial, wraps
+from inspect import iscoroutinefunction, unwrap
+from time import monotonic
+from typing import Any, ParamSpec, Self, TypeVar, get_type_hints
+from zlib import crc32
 
 from dengine._model.arguments import Duration
 from dengine._model.codecs import Codec, codec_of
 from dengine._recipes.blocking import resolve, run_blocking
-from dengine._recipes.once import call, exclusively, is_async
-from dengine.cache._entries import deadline_after, digest
-from dengine.cache._keys import key_function, result_type
-from dengine.errors import ArgumentError, NoMemoryError, NoSpaceError, TooLargeError
+from dengine._recipes.once import exclusively, holding, is_async, not_async
+from dengine.cache._entries import Entries, deadline_after, digest
+from dengine.cache._keys import Keys, examine_code, name_of
+from dengine.cache._layout import HEADER_BYTES, ID_BYTES
+from dengine.errors import (
+    ArgumentError,
+    Error,
+    FatalError,
+    NoSpaceError,
+    OverloadedError,
+    TooLargeError,
+    UnavailableError,
+)
 
 log = logging.getLogger("dengine.cache")
 LOCK_TTL_S = 10  # how long other callers wait for a process that died while computing a result
-MISSING: Any = object()
+PAUSE_S = 5.0  # how long a function goes without a store that did not respond
+STORE_ERRORS = UnavailableError, FatalError, NoSpaceError, TooLargeError
+MARK_BYTES = 5
+MARK = slice(HEADER_BYTES - 1 - MARK_BYTES, HEADER_BYTES - 1)  # the end of an entry's ID
+_owners: dict[int, str] = {}  # the names of this program's functions with `key=`, by their hashes
 P = ParamSpec("P")
 R = TypeVar("R")
 
@@ -30,20 +54,25 @@ class MemoizeMethod:
                                                                    Callable[P, R]]:
         """Return a decorator that caches results. Concurrent callers wait for one computation.
 
-        Results are decoded to the function's annotated result type. Exceptions are not cached. The
-        key consists of the function's name and arguments, unless you pass a function `key` that
-        maps the arguments to a str. Methods need that, as do closures that differ only in captured
-        objects other than functions, numbers and strings. It also lets you `delete` a result.
+        Results are decoded to the function's annotated result type. Exceptions are not cached. If
+        the store is full or unavailable, the function runs without it.
+
+        The key covers the function's name, code, defaults, captured values and arguments, unless
+        you pass a function `key` that maps the arguments to a str. Most methods need that, and it
+        lets you `delete` a result. If two functions use one key, ArgumentError is raised.
         """
         def decorate(function: Callable[P, R]) -> Callable[P, R]:
             results = Results(self, function, ttl, key)
 
             @wraps(function)
             def memoized(*args: P.args, **named: P.kwargs) -> R:
-                name = results.key_of(*args, **named)
-                value: R = results.view.get(name, MISSING)
-                if value is MISSING:
-                    value = run_blocking(results.compute(name, partial(function, *args, **named)))
+                name = results.key_of(args, named)
+                value: R = results.get(name)
+                if value is results:
+                    with Miss(results, name) as miss:  # so that a recursion adds no other frame
+                        if not miss.has_value:
+                            run_blocking(miss.save(not_async(function(*args, **named))))
+                    value = miss.value
                 return value
 
             return memoized
@@ -62,10 +91,10 @@ class AsyncMemoizeMethod:
 
             @wraps(function)
             async def memoized(*args: P.args, **named: P.kwargs) -> R:
-                name = results.key_of(*args, **named)
-                value: R = await results.view.get(name, MISSING)
-                if value is MISSING:
-                    value = await results.compute(name, partial(function, *args, **named))
+                name = results.key_of(args, named)
+                value: R = await results.get_async(name)
+                if value is results:
+                    value = await Miss(results, name).compute(partial(function, *args, **named))
                 return value
 
             return memoized
@@ -74,50 +103,180 @@ class AsyncMemoizeMethod:
 
 
 class Results:
-    """The results of one function in a cache."""
+    """The results of one function in a cache.
+
+    It stands for a missing result itself, as joblib would copy any other marker with the function.
+    """
 
     def __init__(self, cache: Any, function: Callable[..., Any], ttl: Duration | None,
                  key: Callable[..., str] | None) -> None:
         deadline_after(ttl)
         if iscoroutinefunction(function) and not is_async(cache._store):
             raise ArgumentError("the function is async; memoize it with an AsyncCache")
-        self.cache, self.function, self.ttl = cache, function, ttl
-        self.key_of = key or key_function(function)
+        self.cache, self.__wrapped__, self.ttl, self.owner = cache, function, ttl, 0
+        self.key_of = Keys(function, cache._store).key if key is None else (
+            lambda args, named: key(*args, **named))
+        if key is not None:
+            name = name_of(function)
+            code = getattr(function, "__code__", None) if name.endswith("<lambda>") else None
+            self.owner = crc32(repr((name, code and examine_code(code)[0])).encode()) or 1
+            _owners[self.owner] = name
+        self.codec: Codec | None = None
+        self.resume_at = 0.0  # after an outage
 
-    @cached_property
-    def codec(self) -> Codec:
-        """Made on first use, to allow forward references."""
+    def __getstate__(self) -> dict[str, Any]:
+        return vars(self) | {"codec": None, "resume_at": 0.0}
+
+    def make_codec(self) -> Codec:
+        """Called on first use, to allow forward references."""
         codec: Codec = self.cache._codec
         if (name := self.cache._codec_name) in ("json", "msgpack"):
-            codec = codec_of(name, result_type(self.function))
+            codec = codec_of(name, result_type(self.__wrapped__))
+        self.codec = codec
         return codec
 
-    @cached_property
-    def view(self) -> Any:
-        """A shallow copy of the cache whose `get` returns results, and whose `set` takes bytes."""
-        view = object.__new__(type(self.cache))
-        vars(view).update(vars(self.cache), _codec=Codec(bytes, self.codec.loads))
-        return view
+    def get(self, key: str) -> Any:
+        entries, entry = self.cache._entries, None
+        try:
+            if not (self.resume_at and self.is_paused()):
+                entry = entries.store.get(entries.key(key))
+        except STORE_ERRORS as error:
+            self.note(key, error)
+        value = entries.value_of(key, entry, self.codec or self.make_codec(), self)
+        return self.if_own(key, entry, value) if self.owner else value
 
-    async def compute(self, key: str, function: Callable[[], Any]) -> Any:
-        store, has_started = self.cache._store, False
+    async def get_async(self, key: str) -> Any:
+        """The same as `get`, for any store."""
+        entries, entry = self.cache._entries, None
+        try:
+            if not self.is_paused():
+                entry = await entries.read(entries.key(key))
+        except STORE_ERRORS as error:
+            self.note(key, error)
+        value = entries.value_of(key, entry, self.codec or self.make_codec(), self)
+        if value is not self:
+            await entries.record_if_due()
+        return self.if_own(key, entry, value) if self.owner else value
 
-        async def run() -> Any:
-            nonlocal has_started
-            has_started = True
-            if (value := await resolve(self.view.get(key, MISSING))) is not MISSING:
-                return value
-            payload = self.codec.encode(key, await call(store, function))
-            try:
-                await resolve(self.view.set(key, payload, ttl=self.ttl))
-            except (TooLargeError, NoSpaceError, NoMemoryError) as error:
-                log.warning("the result for %.200r is not cached: %s", key, error)
-            return self.codec.decode(key, payload)  # so that a miss returns the same types as a hit
+    def if_own(self, key: str, entry: Any, value: Any) -> Any:
+        """Return the value, unless another function stored it."""
+        if value is self or (found := entry[MARK]) == (own := mark(self.owner, key)) or (
+                found[:2] != own[:2]):  # from `set`, or from 0.3
+            return value
+        for owner, name in list(_owners.items()):
+            if found == mark(owner, key):
+                raise ArgumentError(f"{name} and {name_of(self.__wrapped__)} both use the cache "
+                                    f"key {key!r:.200}; give each function keys of its own")
+        return self  # the function may have been renamed
+
+    async def set(self, key: str, payload: bytes) -> None:
+        entries: Entries = copy(self.cache._entries)
+        if self.owner:
+            entries.new_id = lambda: os.urandom(ID_BYTES - MARK_BYTES) + mark(self.owner, key)
+        await entries.set(entries.key(key), payload, deadline_after(self.ttl))
+
+    def is_paused(self) -> bool:
+        return monotonic() < self.resume_at
+
+    def note(self, key: str, error: Error) -> None:
+        log.warning("the result for %.200r is not cached: %s", key, error)
+        if not isinstance(error, (NoSpaceError, OverloadedError, TooLargeError)):  # these are quick
+            self.resume_at = monotonic() + PAUSE_S
+
+
+class Miss:
+    """A call that found no result. A blocking one uses `with`, and an async one `compute`."""
+
+    def __init__(self, results: Results, key: str) -> None:
+        self.results, self.key, self.store = results, key, results.cache._store
+        self.lock_name = f"{results.cache._entries.prefix}l/{digest(key)}"
+        self.value: Any = results
+        self.is_awaited = False  # it holds the lock, and has yet to store a result
+
+    @property
+    def has_value(self) -> bool:
+        return self.value is not self.results
+
+    def __enter__(self) -> Self:
+        self.held = ExitStack()
+        try:
+            with ExitStack() as stack:
+                if not self.results.is_paused():
+                    lock = stack.enter_context(holding(self.store, self.lock_name, LOCK_TTL_S))
+                    run_blocking(self.look_again(lock))
+                if self.is_awaited:
+                    self.held = stack.pop_all()
+        except STORE_ERRORS as error:
+            self.results.note(self.key, error)
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        with self.held:
+            if error is None or isinstance(error, Exception):
+                run_blocking(self.dismiss_waiters())
+
+    async def compute(self, function: Callable[[], Any]) -> Any:
+        async def run(lock: Any) -> None:
+            await self.look_again(lock)
+            if self.is_awaited:
+                try:
+                    await self.save(await resolve(function()))
+                except Exception:
+                    await self.dismiss_waiters()
+                    raise
+                await self.dismiss_waiters()
 
         try:
-            return await exclusively(store, f"{self.cache._entries.prefix}l/{digest(key)}", run,
-                                     LOCK_TTL_S)
-        except (NoSpaceError, NoMemoryError):
-            if has_started:
+            if not self.results.is_paused():
+                await exclusively(self.store, self.lock_name, run, LOCK_TTL_S)
+        except STORE_ERRORS as error:
+            if self.is_awaited:  # the function has raised it
                 raise
-        return await run()  # there is no space for the lock
+            self.results.note(self.key, error)
+        if not self.has_value:
+            await self.save(await resolve(function()))
+        return self.value
+
+    async def look_again(self, lock: Any) -> None:
+        self.value = await self.results.get_async(self.key)
+        if not (self.has_value or self.results.is_paused()):
+            failure = await resolve(self.store.entry(f"{self.lock_name}/failed"))
+            self.is_awaited = failure is None or failure.mod_revision < lock.token
+
+    async def save(self, result: Any) -> None:
+        codec = self.results.codec or self.results.make_codec()
+        payload = codec.encode(self.key, result)
+        self.value = codec.decode(self.key, payload)  # so that a miss returns the types of a hit
+        try:
+            if not self.results.is_paused():
+                await self.results.set(self.key, payload)
+                self.is_awaited = False
+        except STORE_ERRORS as error:
+            self.results.note(self.key, error)
+
+    async def dismiss_waiters(self) -> None:
+        if self.is_awaited and not self.results.is_paused():
+            with suppress(Error):
+                if await resolve(self.store.count(self.lock_name)) > 1:
+                    await resolve(self.store.put(f"{self.lock_name}/failed", "", ttl=LOCK_TTL_S))
+
+
+def mark(owner: int, key: str) -> bytes:
+    """Return two bytes that tell a marked ID from a random one, and three for the function.
+
+    All depend on the key, so that the IDs of one function's entries still differ.
+    """
+    data = key.encode()
+    return (crc32(data) >> 16 << 24 | crc32(data, owner) >> 8).to_bytes(MARK_BYTES)
+
+
+def result_type(function: Callable[..., Any]) -> Any:
+    """Return the annotated result type. Annotations of arguments need not be resolvable."""
+    def stub() -> None: ...
+
+    function = unwrap(function)
+    stub.__annotations__ = {"return": getattr(function, "__annotations__", {}).get("return", Any)}
+    try:
+        return get_type_hints(stub, getattr(function, "__globals__", {}))["return"]
+    except NameError as error:
+        raise ArgumentError(f"cannot resolve the result type of {function!r}: {error}") from None

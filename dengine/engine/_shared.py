@@ -3,6 +3,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import AsyncIterator
+from copy import copy
 from typing import Any
 
 from dengine import config as configuration
@@ -34,11 +35,12 @@ class SharedEngine(NodeCalls, calls.EngineCalls, BaseEngine):
         self._renewers = {}
 
     async def start(self) -> None:
-        """Attach to the node. A copy in another process may do that again."""
+        """Attach to the node. Like a client, the handle can be entered again after `close`."""
         attachment = self._attachment
         if not attachment.usable and attachment.closed != NOT_STARTED:
-            raise ClosedError("an engine can be started only once; create a new one with "
-                              "Engine.open")
+            attachment = copy(attachment)  # without its connections
+            attachment.cluster = ""  # the directory may hold a new store by now
+            self._bind(attachment)
         attachment.usable, attachment.closed = True, CLOSED  # not in the thread, after a `close`
         try:
             await to_thread(attachment.open)

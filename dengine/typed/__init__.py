@@ -2,14 +2,16 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from dengine._model.arguments import Duration
-from dengine._model.codecs import CodecName, codec_of
-from dengine._recipes.blocking import run_blocking
-from dengine._recipes.once import once
+from dengine._model.codecs import CodecName, checked_codec
+from dengine._recipes.once import once, once_async
 from dengine.typed._async import AsyncTyped
 from dengine.typed._sync import Typed
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm
 
 T = TypeVar("T")
 
@@ -20,13 +22,16 @@ class ValueMethods:
     @overload
     def typed(self, prefix: str, kind: type[T], *, codec: CodecName = "json") -> Typed[T]: ...
     @overload
+    def typed(self, prefix: str, kind: TypeForm[T], *,
+              codec: CodecName = "json") -> Typed[T]: ...
+    @overload
     def typed(self, prefix: str = "", kind: Any = Any, *,
               codec: CodecName = "json") -> Typed[Any]: ...
     def typed(self, prefix: str = "", kind: Any = Any, *, codec: CodecName = "json") -> Typed[Any]:
         """Return a dict-like view of the keys under `prefix`, with values of the type `kind`.
 
-        `kind` is any type that msgspec supports, such as a dataclass or `list[int]`. Without it,
-        values are plain JSON values. `codec` is "json", "msgpack" or "pickle". See `Typed`.
+        `kind` is a pydantic model or any type that msgspec supports, such as a dataclass. Without
+        it, values are plain JSON values. `codec` is "json", "msgpack" or "pickle". See `Typed`.
         """
         return Typed(self, prefix, kind, codec)
 
@@ -44,7 +49,7 @@ class ValueMethods:
         `typed`. If the function raises, the next caller runs it. If its process dies, another takes
         over after `ttl` seconds, so the function runs at least once, not exactly once.
         """
-        return run_blocking(once(self, name, function, codec_of(codec, kind), ttl))
+        return once(self, name, function, checked_codec(codec, kind), ttl)
 
 
 class AsyncValueMethods:
@@ -52,6 +57,9 @@ class AsyncValueMethods:
 
     @overload
     def typed(self, prefix: str, kind: type[T], *, codec: CodecName = "json") -> AsyncTyped[T]: ...
+    @overload
+    def typed(self, prefix: str, kind: TypeForm[T], *,
+              codec: CodecName = "json") -> AsyncTyped[T]: ...
     @overload
     def typed(self, prefix: str = "", kind: Any = Any, *,
               codec: CodecName = "json") -> AsyncTyped[Any]: ...
@@ -69,4 +77,4 @@ class AsyncValueMethods:
     async def once(self, name: str, function: Callable[[], Awaitable[object]], kind: Any = Any, *,
                    codec: CodecName = "json", ttl: Duration = 10) -> Any:
         """Await `function()` in only one process, and return its result. See `Store.once`."""
-        return await once(self, name, function, codec_of(codec, kind), ttl)
+        return await once_async(self, name, function, checked_codec(codec, kind), ttl)

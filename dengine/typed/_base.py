@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from dengine._model.arguments import Duration, check_key_list
-from dengine._model.codecs import CodecName, codec_of
+from dengine._model.codecs import CodecName, checked_codec
 from dengine._model.types import Event, public
 from dengine._recipes.locks import WAITERS
 
@@ -31,7 +31,7 @@ class View(Generic[T]):
         if not isinstance(prefix, str):
             raise TypeError(f"the prefix must be a str, not {type(prefix).__name__}")
         self._store, self._prefix, self._arguments = store, prefix, (prefix, kind, codec)
-        self._codec = codec_of(codec, kind)
+        self._codec = checked_codec(codec, kind)
         self._get, self._loads = store.get, self._codec.loads  # saves lookups in `get`
         self._skip = len(prefix.encode())
 

@@ -54,3 +54,7 @@ class Bank(dengine.Machine):
     @dengine.query
     def last(self, account: str) -> tuple[Payment, set[int]]:
         return self.payments[account][-1], {len(self.payments[account])}
+
+    @dengine.query
+    def show(self, untyped: dict) -> str:
+        return repr(untyped)

@@ -66,3 +66,10 @@ def test_unknown_field_of_an_argument_is_rejected(db, account):
 
     with pytest.raises(errors.RequestError, match="has no field discount"):
         db.machine("bank", Bank).pay(account, Discounted(Decimal(1), DAY))
+
+
+def test_an_untyped_argument_arrives_as_it_was_or_is_rejected(db):
+    bank = db.machine("bank", Bank)
+    assert bank.show({1: (2.5, None)}) == "{1: [2.5, None]}"
+    with pytest.raises(errors.RequestError, match="`Decimal` would be read as `str`"):
+        bank.show({"ann": Decimal("9.50")})

@@ -1,14 +1,30 @@
 """The keys and results of memoized functions."""
+import asyncio
+import os
+import shutil
 import subprocess
 import sys
+import threading
 from collections import OrderedDict, defaultdict
+from concurrent.futures import ThreadPoolExecutor
+from copy import deepcopy
 from dataclasses import dataclass
+from datetime import datetime
 from decimal import Decimal
+from functools import partial, wraps
+from zoneinfo import ZoneInfo
 
+import numpy
 import pytest
+from hypothesis import given, settings
 
 import dengine
 from dengine import errors
+from dengine.cache._keys import Keys
+from tests.support.cluster import eventually
+from tests.values.strategies import SIMILAR, nest, nestings, quickly
+
+WAIT_S = 60
 
 
 @dataclass
@@ -72,7 +88,7 @@ with dengine.open("data") as store:
     print(load())""")
         return int(subprocess.check_output([sys.executable, name], cwd=tmp_path))
 
-    assert [output("a.py", 1), output("b.py", 2), output("a.py", 3)] == [1, 2, 1]
+    assert [output("a.py", 1), output("b.py", 2), output("a.py", 3)] == [1, 2, 3]
 
 
 def test_memoize_tells_the_contents_of_dict_subclasses_apart(store):
@@ -117,3 +133,179 @@ def test_memoize_rejects_what_it_cannot_cache(store):
     for function in (lambda: 1, "".upper, coroutine):
         with pytest.raises(errors.ArgumentError):
             dengine.Cache(store).memoize()(function)
+
+
+@settings(quickly, max_examples=25)
+@given(containers=nestings)
+def test_keys_are_equal_exactly_if_the_values_are(containers):
+    def keys_with(value):
+        def closure():
+            return value
+
+        def default(*, argument=value):
+            return argument
+
+        return [Keys(nest, None).key((value,), {}), Keys(nest, None).key((), {"a": value}),
+                Keys(closure, None).key((), {}), Keys(default, None).key((), {})]
+
+    values = [nest(containers, int, each)[1] for each in (
+        *SIMILAR, numpy.zeros(2), numpy.zeros((2, 1)), partial(pow, 2), partial(pow, 3), Cat, Dog,
+        *(datetime(2000, 1, 1, tzinfo=ZoneInfo(zone)) for zone in ("UTC", "Europe/London")))]
+    keys = [key for value in values for key in keys_with(value)]
+    assert len(set(keys)) == len(keys)
+    assert keys == [key for value in values for key in keys_with(deepcopy(value))]
+
+
+def test_a_captured_variable_counts_with_its_current_value(store):
+    runs = 0
+
+    @dengine.Cache(store).memoize()
+    def scaled(n):
+        nonlocal runs
+        runs += 1
+        return n * factor
+
+    factor = 2
+    assert (scaled(1), scaled(1), runs) == (2, 2, 1)
+    factor = 3
+    assert (scaled(1), scaled(1), runs) == (3, 3, 2)
+
+
+def test_captured_objects_without_a_value_are_told_apart(store, caplog):
+    class Connection:
+        queries = 0
+
+    def query(connection):
+        connection.queries += 1
+        return id(connection)
+
+    def bound_to(connection):
+        return dengine.Cache(store).memoize()(wraps(query)(lambda: query(connection)))
+
+    connections = [Connection(), Connection()] * 2
+    assert [bound_to(each)() for each in connections] == [*map(id, connections)]
+    assert [each.queries for each in connections] == [1] * 4
+    assert caplog.text.count("other processes cannot use") == 1
+
+
+def test_notebooks_share_the_results_of_equal_functions_only(tmp_path):
+    def output(table, method):
+        return subprocess.check_output([sys.executable, "-c", f"""import dengine
+with dengine.open("data") as store:
+    table = {table!r}
+    @dengine.Cache(store).memoize()
+    def load(columns):
+        print("ran", "x" in {{"x", "y", "z"}}, end=" ")
+        return table.{method}()
+    print(load({{*"abcdef"}}), end="")"""], cwd=tmp_path, text=True)
+
+    assert [output("a", "upper"), output("a", "lower"), output("b", "upper"),
+            output("a", "upper")] == ["ran True A", "ran True a", "ran True B", "A"]
+
+
+def test_two_functions_cannot_use_one_key(store):
+    cache = dengine.Cache(store)
+    lower, upper = map(cache.memoize(key=str), (str.lower, str.upper))
+    cache.set("Primed", "by hand")
+    assert (lower("Ab"), cache.get("Ab"), upper("Primed")) == ("ab", "ab", "by hand")
+    with pytest.raises(errors.ArgumentError, match=r"lower and .*upper both use the cache key"):
+        upper("Ab")
+    assert (cache.delete("Ab"), upper("Ab")) == (True, "AB")
+
+
+def test_the_result_of_another_programs_function_is_a_miss(tmp_path):
+    subprocess.run([sys.executable, "-c", """import dengine
+with dengine.open(".") as store:
+    dengine.Cache(store).memoize(key=str)(str.swapcase)("Ab")"""], cwd=tmp_path, check=True)
+    with dengine.open(tmp_path) as store:
+        assert dengine.Cache(store).memoize(key=str)(str.upper)("Ab") == "AB"
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_after_a_failure_the_waiters_run_side_by_side(tmp_path, is_async):
+    first, together = threading.Lock(), threading.Barrier(3)
+
+    def fail():
+        if first.acquire(blocking=False):
+            eventually("all callers wait", lambda: store.count("cache/l/") == 4, WAIT_S)
+        else:
+            together.wait(WAIT_S)
+        raise errors.UnavailableError("of another store")
+
+    async def call_async():
+        async with dengine.connect_async(tmp_path) as engine:
+            await dengine.AsyncCache(engine).memoize(key=str)(partial(asyncio.to_thread, fail))()
+
+    with dengine.connect(tmp_path) as store, ThreadPoolExecutor(4) as pool:
+        calls = [pool.submit(asyncio.run, call_async()) if is_async else
+                 pool.submit(dengine.Cache(store).memoize(key=str)(fail)) for _ in range(4)]
+        assert {str(each.exception()) for each in calls} == {"of another store"}
+
+
+def test_the_function_runs_without_a_store_that_does_not_respond(closed, caplog):
+    async def call_async():
+        async with dengine.connect_async(url) as client:
+            function = dengine.AsyncCache(client).memoize()(asyncio.sleep)
+            return [await function(0, 1), await function(0, 2)]
+
+    with dengine.connect(url := f"{closed}?timeout=0.05") as client:
+        function = dengine.Cache(client).memoize(key=str)(abs)
+        assert [function(-1), function(-2)] == asyncio.run(call_async()) == [1, 2]
+    assert caplog.text.count("is not cached") == 2
+
+
+def test_a_deep_recursion(store):
+    @dengine.Cache(store).memoize()
+    def depth(n):
+        return n and 1 + depth(n - 1)
+
+    assert depth(400) == 400
+
+
+def test_stop_iteration_reaches_the_caller(store):
+    def first():
+        return next(iter([]))
+
+    for call in (dengine.Cache(store).memoize()(first), partial(store.once, "first", first)):
+        with pytest.raises(StopIteration):
+            call()
+    assert not store
+
+
+def test_an_async_handle_can_be_entered_again(tmp_path):
+    handle = dengine.connect_async(tmp_path / "data")
+
+    @dengine.AsyncCache(handle).memoize()
+    async def token():
+        return os.urandom(8)
+
+    async def two_lifespans():
+        async with handle:
+            first = await token()
+        async with handle:
+            assert await token() == first
+        return first
+
+    first = asyncio.run(two_lifespans())
+    shutil.rmtree(tmp_path / "data")
+    assert asyncio.run(two_lifespans()) != first
+
+
+@pytest.mark.long
+def test_joblib_can_send_a_scripts_functions_and_classes(tmp_path):
+    (tmp_path / "script.py").write_text("""import dataclasses, enum, os, dengine, joblib
+Role = enum.Enum("Role", {"ADMIN": "admin"})
+@dataclasses.dataclass
+class User:
+    role: Role
+    made_by: int
+store = dengine.connect("data")
+store.typed("users/", list[User])
+@dengine.Cache(store).memoize()
+def load(n) -> User:
+    return User(Role.ADMIN, os.getpid())
+load(0)
+users = joblib.Parallel(2)(map(joblib.delayed(load), range(2)))
+print([user.made_by == os.getpid() for user in users], users == [load(0), load(1)])""")
+    assert subprocess.check_output([sys.executable, "script.py"], cwd=tmp_path) == (
+        b"[True, False] True\n")

@@ -26,6 +26,7 @@ def use(store: dengine.Store | dengine.Client) -> None:
     assert_type(numbers.modify("a", sorted, default=[]), list[int])
     assert_type(numbers.transact(lambda t: t["a"]), list[int])
     assert_type(next(numbers.watch()).values, dict[str, list[int]])
+    assert_type(store.typed("n/", int | None)["a"], int | None)
     assert_type(store.typed()["a"], Any)
     assert_type(store.once("a", int, int), int)
     store.put("k", "v", ttl=timedelta(1))

@@ -24,8 +24,9 @@ from msgspec import msgpack
 
 from dengine._core.calls import writes
 from dengine._model.outcomes import failure
+from dengine._model.records import encode_model
 
-cdef object pack = msgpack.Encoder().encode
+cdef object pack = msgpack.Encoder(enc_hook=encode_model).encode
 
 
 cdef class SharedCalls:
@@ -42,6 +43,7 @@ cdef class SharedCalls:
 
     def _attach(self, Pool attachment not None, bint blocking, double timeout, policy):
         self._attachment = attachment
+        self.last = None
         self.blocking = blocking
         self.timeout_us = microseconds(timeout)
         self.policy = parse_policy(policy)

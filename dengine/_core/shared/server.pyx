@@ -25,6 +25,7 @@ from dengine._core.store.leases cimport deadline_of
 from msgspec import msgpack
 
 from dengine._core.store.txn import estimate_results
+from dengine._model.records import encode_model
 from dengine._model.remote_errors import pack_error
 
 cdef enum:
@@ -34,7 +35,7 @@ cdef enum:
     LARGE = 64 << 10            # bytes; a larger value or result waits for memory
     FLUSH_BYTES = 64 << 10      # of responses, after which the transport's backpressure is checked
 
-cdef object pack = msgpack.Encoder().encode
+cdef object pack = msgpack.Encoder(enc_hook=encode_model).encode
 
 
 @cython.final

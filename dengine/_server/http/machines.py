@@ -14,6 +14,7 @@ from dengine._core.base.digest import hashed
 from dengine._core.http.body import without_bom
 from dengine._model.names import MSGPACK
 from dengine._model.outcomes import failure
+from dengine._model.records import encode_model
 from dengine._security.permissions import authorize
 from dengine._server.http.handler import (
     Request,
@@ -76,7 +77,8 @@ class Machines:
             return error_response(error if summary is None else RequestError(summary), "bad_call")
         packed = request.headers.get("accept") == MSGPACK
         try:
-            body = (msgspec.msgpack if packed else msgspec.json).encode({"result": result})
+            body = (msgspec.msgpack if packed else msgspec.json).encode(
+                {"result": result}, enc_hook=encode_model)
         except (TypeError, ValueError, ArithmeticError) as error:       # such as a huge integer
             return problem_response("The call succeeded, but its result cannot be encoded as JSON: "
                                     f"{error}.", "no_json", 500)

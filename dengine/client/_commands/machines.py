@@ -44,6 +44,8 @@ def call(machine: str, name: str, args: tuple[Any, ...], named: dict[str, Any],
     arguments = {"*": args, **named} if args and named else named or args
     try:
         body = json.dumps(arguments, allow_nan=False).encode()
+        if method and (untyped := [each for each in method.round_trips if each.is_untyped]):
+            untyped[0].check(arguments, json.loads(body))  # JSON turns the keys of dicts into text
     except (TypeError, ValueError, RecursionError):  # a Decimal, a dataclass, bytes, a date
         body, headers = encode_msgpack(arguments), f"{headers}Content-Type: {MSGPACK}\r\n"
     query = f"?consistency={consistency}" if consistency else ""
@@ -54,8 +56,10 @@ def call(machine: str, name: str, args: tuple[Any, ...], named: dict[str, Any],
 def encode_msgpack(arguments: Any) -> bytes:
     import msgspec
 
+    from dengine._model.records import encode_model
+
     try:
-        return msgspec.msgpack.encode(arguments)
+        return msgspec.msgpack.encode(arguments, enc_hook=encode_model)
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise RequestError(f"the arguments cannot be encoded as JSON or MessagePack ({error}); "
                            "use plain data") from None
