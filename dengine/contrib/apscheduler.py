@@ -114,21 +114,21 @@ class DengineJobStore(Backend, BaseJobStore):
 
     def get_due_jobs(self, now: datetime) -> list[Job]:
         end = self._due + sortable(now.timestamp()).encode() + b"\xff"
-        jobs, unreadable, keys = {}, set(), list(self.store.keys(self._due, end=end))
+        jobs, keys = {}, list(self.store.keys(self._due, end=end))
+        self._unreadable.intersection_update(keys)
         self._unrecorded = {key: self._unrecorded[key] for key in keys if key in self._unrecorded}
         for key in keys:
             id = key[len(self._due) + len(PAUSED):]
             if (data := self.store.get(self._jobs + id)) is None or self._due_key(id, data) != key:
                 continue
-            if (job := self._try_restore(id, data, is_quiet=key in self._unreadable)) is None:
-                unreadable.add(key)
+            if (job := self._try_restore(id, data)) is None:
                 continue
             job.next_run_time = when = self._unrecorded.get(key, job.next_run_time)
             if when is not None and when.timestamp() <= now.timestamp():
                 jobs[job.id] = job
             else:
                 self._record_run(job, when)
-        self._starting, self._unreadable = {} if self._is_deposed() else jobs, unreadable
+        self._starting = {} if self._is_deposed() else jobs
         return list(self._starting.values())
 
     def get_next_run_time(self) -> datetime | None:
@@ -230,14 +230,18 @@ class DengineJobStore(Backend, BaseJobStore):
         job._scheduler, job._jobstore_alias, job.data = self._scheduler, self._alias, data
         return job
 
-    def _try_restore(self, id: bytes, data: bytes, *, is_quiet: bool = False) -> StoredJob | None:
+    def _try_restore(self, id: bytes, data: bytes) -> StoredJob | None:
         """APScheduler's own stores remove a job that fails, but another process may load it."""
+        key = self._due_key(id, data)
         try:
-            return self._restore(data)
+            job = self._restore(data)
         except Exception:
-            if not is_quiet:
+            if key not in self._unreadable:
+                self._unreadable.add(key)
                 self._logger.exception("skipping the job %r, which cannot be loaded", id.decode())
             return None
+        self._unreadable.discard(key)
+        return job
 
 
 class StoredJob(Job):
