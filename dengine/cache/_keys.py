@@ -58,7 +58,12 @@ class Keys:
                 prefix = ""
         prefix = prefix or self._examine(known)
         try:
-            if not named and PLAIN.issuperset(map(type, args)):
+            if named:
+                if PLAIN.issuperset(map(type, (*args, *named.values()))):
+                    return f"{prefix}{args!r}{sorted(named.items())!r}"
+            elif len(args) == 1 and type(args[0]) in PLAIN:  # a quicker form of the next case
+                return f"{prefix}({args[0]!r},)"
+            elif PLAIN.issuperset(map(type, args)):
                 return f"{prefix}{args!r}"
             return prefix + Describer().describe((args, named))
         except (TypeError, ValueError, RecursionError) as error:
