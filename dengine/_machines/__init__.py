@@ -6,7 +6,7 @@ results         results, errors, and the result cache for retries
 versions        negotiation of command versions between nodes
 state           a node's machines and their replicated metadata
 runner          running commands in log order, rollback and saving
-verdicts        the protocol by which nodes agree on failed commands
+verdicts        the protocol by which nodes agree on the outcomes of commands
 agreement       sending that protocol's messages
 divergence      detection of nondeterministic commands
 sync_runner     machines in a `Store`

@@ -1,4 +1,4 @@
-"""This node's part in agreeing on command outcomes: votes, confirmations and state transfers.
+"""This node's part in agreeing on command outcomes: when to record them, and state transfers.
 
 verdicts.py describes the protocol and reads its messages from the log. This module sends them.
 """
@@ -11,17 +11,19 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from dengine._core.calls.machines import level, voters
+from dengine._core.calls.machines import build_command, level, voters
+from dengine._machines.base import ENCODER
 from dengine._machines.runner import Runner
-from dengine._machines.verdicts import CONFIRM, PIECE, PIECE_BYTES, REQUEST, VOTE
-from dengine.errors import Error
+from dengine._machines.verdicts import PIECE, PIECE_BYTES, REQUEST, Ballot
+from dengine.errors import Error, NoSpaceError
 
 if TYPE_CHECKING:
     from dengine._core.node.driver import Driver
 
 POLL_S = 0.005                  # interval when polling for the runner's progress
-VOTE_S = 1.0                    # after this long, the votes of a majority are enough
+SILENT_S = 1.0                  # after this long without an outcome, any node records one
 STUCK_S = 5.0                   # after this long, callers stop waiting for a final outcome
+COPY_S = 60.0                   # time between two copies of another node's state
 
 log = logging.getLogger("dengine.machines")
 
@@ -29,88 +31,84 @@ log = logging.getLogger("dengine.machines")
 class Agreement:
     """Sends a runner's internal commands. Its methods run in `loop`, unless noted otherwise.
 
-    `send` appends an internal command to the log, and `wake` schedules a step of the runner.
+    `append` appends an encoded command to the log, and `wake` schedules a step of the runner.
     """
 
     driver: Driver                              # set once the node is open
     node: int                                   # this node's ID; set once it serves
 
     def __init__(self, runner: Runner, loop: asyncio.AbstractEventLoop,
-                 send: Callable[[bytes, Any], asyncio.Future[int]],
-                 wake: Callable[[], None]) -> None:
-        self.runner, self.loop, self.send, self.wake = runner, loop, send, wake
+                 append: Callable[[bytes], asyncio.Future[int]], wake: Callable[[], None]) -> None:
+        self.runner, self.loop, self.append, self.wake = runner, loop, append, wake
         self.caught_up = False                  # the node has seen the whole log since it started
-        self.closed = False
         self.transfer: asyncio.Task[None] | None = None     # sends our state to another node
-        self.voted = self.confirmed = (0, 0)    # (`runner.resets`, last command covered)
-        self.waits_for, self.waits_since = 0, 0.0           # the first undecided command
-        self.requested_at = 0.0                 # when we last requested another node's state
+        self.sent: tuple[int, int] | None = None    # (`confirmed`, `resets`) at the last record
+        self.full = False                       # that record was rejected for lack of space
+        self.settled, self.waited_s = 0, 0.0    # `runner.settled`, and how long it has been behind
+        self.requested = 0, -COPY_S             # for which command we last asked for a state, when
 
-    def participate(self) -> None:
-        """Send any votes, confirmations or state that other nodes need.
+    def participate(self, awaited: bool, is_own: Callable[[int], bool]) -> None:
+        """Record outcomes if they are `awaited` here or overdue, and request or send a state.
 
-        Raise FormatError if this node is stuck and no other node can supply a state.
+        A failure may be a fault of this node, so it is left to the node that received the command.
         """
         runner, verdicts = self.runner, self.runner.verdicts
+        overdue, view = self.waited_s > SILENT_S, (verdicts.confirmed, runner.resets)
+        current = runner.settled == verdicts.confirmed and not runner.stuck
         if runner.stuck:
-            if level(self.driver) < 3 or {*runner.peers()} <= {*verdicts.requests}:
-                raise runner.replay_error()
-            if time.monotonic() > self.requested_at + STUCK_S:
-                self.requested_at = time.monotonic()
-                log.error("%s; waiting for the state of another node", runner.mismatch())
-                self.report(REQUEST, (self.node, runner.stuck))
-            return
-        self.requested_at = 0.0
-        if runner.undecided and (runner.resets, next(reversed(runner.undecided))) > self.voted:
-            above = self.voted[1] if self.voted[0] == runner.resets else 0
-            self.vote([node for node, up in voters(self.driver).items() if up], above)
-        if any(number <= runner.settled for number in verdicts.open_ballots()):
-            self.confirm()
-        if self.transfer is None and any(number <= runner.settled
-                                         for number in verdicts.requests.values()):
+            self.request_state()
+        if runner.settled < runner.number and self.sent != view:
+            record = None
+            if level(self.driver) < 4:
+                ballot = verdicts.ballots.get(verdicts.confirmed + 1)
+                if (awaited or overdue or ballot or runner.undecided) if current else (
+                        ballot and runner.stuck):
+                    record = runner.vote(self.node, self.quorum(ballot if overdue else None))
+            elif current and (awaited or overdue):
+                record = runner.outcomes(lambda number: overdue or is_own(number))
+            if record is not None:
+                self.sent = view
+                with contextlib.suppress(Error):
+                    self.append(record).add_done_callback(self.recorded)
+        if current and verdicts.requests and self.transfer is None and (
+                min(verdicts.requests.values()) <= runner.settled):
             self.transfer = self.loop.create_task(self.send_state())
 
-    def resend(self) -> bool:
-        """Resend messages that may have been lost. Return whether an outcome is overdue."""
-        runner, now = self.runner, time.monotonic()
-        first = next(iter(runner.undecided), 0)
-        if first != self.waits_for:
-            self.waits_for, self.waits_since = first, now
-        if self.caught_up and first and not runner.stuck and now > self.waits_since + VOTE_S:
-            ballot = runner.verdicts.ballots.get(first)
-            self.vote([] if ballot is None else [*ballot.voters], 0)
-        if self.caught_up and not runner.verdicts.is_final(runner.settled):
-            self.confirmed = 0, 0
-            self.confirm()
-        return first != 0 and now > self.waits_since + STUCK_S
+    def recorded(self, future: asyncio.Future[int]) -> None:
+        self.full = isinstance(future.exception(), NoSpaceError)
+        if future.exception():                  # send it again at the next tick
+            self.waited_s = max(self.waited_s, SILENT_S)
 
-    def vote(self, needed: list[int], above: int) -> None:
-        """Vote on the undecided commands after `above`.
+    def quorum(self, overdue: Ballot | None) -> list[int]:
+        """Return the connected voters, or those of an overdue ballot, but at least a majority."""
+        up = voters(self.driver)
+        nodes = {self.node, *(overdue.voters if overdue else filter(up.get, up))}
+        return sorted(nodes if 2 * len(nodes & {*up}) > len(up) else nodes | {*up})
 
-        The vote waits for the nodes in `needed` if they form a majority, otherwise for all voters.
-        """
-        all_voters = {*voters(self.driver)}
-        quorum = {self.node, *needed}
-        if 2 * len(quorum & all_voters) <= len(all_voters):
-            quorum |= all_voters
-        vote = self.runner.vote(self.node, sorted(quorum), above)
-        if numbers := vote[1] + vote[2]:
-            self.voted = max(self.voted, (self.runner.resets, max(numbers)))
-            self.report(VOTE, vote)
+    def must_wait(self) -> bool:
+        """Return whether the runner is stuck too soon after a copy, and has the memory to wait."""
+        number, at = self.requested
+        return (self.runner.stuck not in (0, number) and time.monotonic() < at + COPY_S
+                and not self.runner.has_backlog())
 
-    def confirm(self) -> None:
-        """Record in the log how far outcomes are final on this node, unless already done."""
-        if (self.runner.resets, self.runner.settled) > self.confirmed:
-            self.confirmed = self.runner.resets, self.runner.settled
-            self.report(CONFIRM, ())
+    def request_state(self) -> None:
+        """Ask for another node's state when that is due. Raise FormatError if none has one."""
+        runner, (number, at), now = self.runner, self.requested, time.monotonic()
+        if level(self.driver) < 3 or {*runner.peers()} <= {*runner.verdicts.requests}:
+            raise runner.replay_error()
+        if not self.must_wait() and (number != runner.stuck or now > at + STUCK_S):
+            self.requested = runner.stuck, now
+            log.error("%s; waiting for the state of another node", runner.mismatch())
+            self.report(REQUEST, (self.node, runner.stuck))
 
     async def send_state(self) -> None:
         runner = self.runner
         try:
-            head, state = (self.node, runner.settled, runner.verdicts.read), runner.settled_state()
+            head = self.node, runner.settled, runner.verdicts.read
+            state = runner.at_settled(runner.dump)
             for at in range(0, len(state), PIECE_BYTES):
                 number = await self.send(PIECE, (*head, at, len(state), state[at:at + PIECE_BYTES]))
-            while runner.verdicts.read < number and not self.closed:  # noqa: ASYNC110
+            while runner.verdicts.read < number:  # noqa: ASYNC110
                 await asyncio.sleep(POLL_S)
         except (Exception, SystemExit) as error:        # from the cluster or the user's `save`
             log.error("cannot send the state of the machines to another node: %r", error)
@@ -119,23 +117,16 @@ class Agreement:
             self.transfer = None
             self.wake()
 
+    def send(self, key: bytes, args: Any) -> asyncio.Future[int]:
+        """Append an internal command to the log. The future resolves to its number. Thread-safe."""
+        return self.append(build_command(key, ENCODER.encode(args)))
+
     def report(self, key: bytes, args: Any) -> None:
         """Send an internal command and ignore its outcome. Thread-safe."""
         def send() -> None:
             with contextlib.suppress(Error):
-                self.send(key, args).add_done_callback(discard_exception)
+                self.send(key, args).add_done_callback(lambda sent: sent.exception())
 
         if self.caught_up:                      # older commands may have run under another program
             with contextlib.suppress(RuntimeError):
                 self.loop.call_soon_threadsafe(send)
-
-    def close(self) -> None:
-        self.closed = True
-        if self.transfer is not None:
-            self.transfer.cancel()
-
-
-def discard_exception(future: asyncio.Future[Any]) -> None:
-    """Retrieve the future's exception, so that asyncio does not log it."""
-    if not future.cancelled():
-        future.exception()

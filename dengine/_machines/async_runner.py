@@ -13,22 +13,21 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from dengine._core.calls.machine_loop import release
 from dengine._core.calls.machines import (
     attach_runner,
     build_command,
     get_machine_log,
-    level,
     members,
     propose,
     propose_once,
     stop_node,
 )
-from dengine._machines.agreement import POLL_S, STUCK_S, Agreement
-from dengine._machines.base import ENCODER, Machine, Method
+from dengine._machines.agreement import POLL_S, SILENT_S, STUCK_S, Agreement
+from dengine._machines.base import Machine, Method
 from dengine._machines.divergence import DivergenceDetector, run_in_child
 from dengine._machines.results import outcome_unknown, run_query
 from dengine._machines.runner import Runner
-from dengine._machines.verdicts import CONFIRM
 from dengine._machines.versions import ANNOUNCE, key_of
 from dengine._model.outcomes import failure
 from dengine.errors import CLOSED, ClosedError, Error, RequestError, UnavailableError
@@ -41,6 +40,7 @@ SLICE_S = 0.005                 # run commands this long before yielding to the 
 VERSIONS_TTL_S = 1.0            # how long the agreed command versions are cached
 ANNOUNCE_RETRY_S = 0.5
 TICK_S = 0.25                   # timer interval while an outcome is not final
+WAITING = "this node's state machines are waiting for the other nodes"
 FIRST_ATTEMPT = b"\xff" * 8     # the end of a client session's fields; see shared/wire.pxd
 
 
@@ -52,9 +52,11 @@ class AsyncRunner:
         self.runner.wake = self.schedule_step
         self.versions = self.runner.versions
         self.loop = asyncio.get_running_loop()
-        self.agreement = Agreement(self.runner, self.loop, self.send, self.schedule_step)
+        self.agreement = Agreement(self.runner, self.loop,
+                                   lambda data: propose_once(self.engine, data), self.schedule_step)
         self.results: dict[int, asyncio.Future[Any]] = {}       # callers, by command number
-        self.waiting: dict[asyncio.Future[None], int] = {}      # see `wait_settled`
+        self.waiting: dict[asyncio.Future[Any], tuple[int, bool]] = {}  # see `wait_settled`
+        self.refusing = False                   # the runner is stuck, and will be for a while
         self.scheduled = False                  # a call to `step` is pending
         self.ended = False                      # the engine was closed, or its node has stopped
         self._engine: Callable[[], EngineBase | None] = not_started
@@ -106,10 +108,10 @@ class AsyncRunner:
                 await self.engine.pin(consistency="linearizable")
                 self.agreement.caught_up = True
                 self.schedule_step()
-                await self.catch_up()
+                await self.wait_settled(get_machine_log(self.driver).count)
                 if self.versions.known.get(self.node) == announcement:
                     return
-                await self.wait_settled(await self.send(ANNOUNCE, (self.node, announcement)))
+                await self.agreement.send(ANNOUNCE, (self.node, announcement))
             except Error as error:
                 if not isinstance(error, UnavailableError) and error.outcome != "NOT_UPGRADED":
                     return                      # the engine is closed
@@ -121,8 +123,6 @@ class AsyncRunner:
             self.step()
             if not (self.runner.saving or self.runner.stuck or self.ended or self.error):
                 self.runner.save()
-                if not self.runner.verdicts.is_final(self.runner.number):
-                    self.agreement.confirm()
             return self.runner.number
 
         number, end = await self.in_loop(begin), time.monotonic() + STUCK_S
@@ -131,12 +131,6 @@ class AsyncRunner:
                     not self.runner.saving and time.monotonic() >= end):
                 break
             await asyncio.sleep(POLL_S)
-
-    async def leave(self) -> None:
-        """Try briefly to confirm the last commands before the engine closes."""
-        if not self.ended and not self.runner.verdicts.is_final(self.runner.settled):
-            with contextlib.suppress(Error):
-                await propose_once(self.engine, self.encode(CONFIRM, b""), None, TICK_S)
 
     def close(self) -> None:
         if self.announcing is not None:
@@ -152,19 +146,18 @@ class AsyncRunner:
         """Stop running commands, and fail all pending calls."""
         self.ended = True
         self.runner.close()
-        if self.timer is not None:
-            self.timer.cancel()
-        self.agreement.close()
+        for pending in filter(None, (self.timer, self.agreement.transfer)):
+            pending.cancel()
         engine = self._engine()
-        self.fail_waiters(outcome_unknown("had not run on this node when the engine was closed"),
+        self.fail_waiters(outcome_unknown("had no final outcome when the engine was closed"),
                           ClosedError(CLOSED) if engine is None else engine.closed_error())
 
     def fail_waiters(self, command_error: Error, query_error: Exception) -> None:
         for number in [*self.results]:
             resolve(self.results.pop(number), command_error.again(), ok=False)
         for waiter in [*self.waiting]:
-            del self.waiting[waiter]
-            resolve(waiter, query_error, ok=False)
+            own = self.waiting.pop(waiter)[1]
+            resolve(waiter, command_error.again() if own else query_error, ok=False)
 
     # ---------------------------------------------------------------------------------- scheduling
     def schedule_step(self) -> None:
@@ -182,13 +175,15 @@ class AsyncRunner:
             return
         if self.error is not None:              # the node is stopping
             return
-        runner = self.runner
+        runner, agreement = self.runner, self.agreement
         try:
             more = runner.run(get_machine_log(self.driver), time.monotonic() + SLICE_S,
-                              self.results, resolve, self.loop)
-            if self.agreement.caught_up and (runner.undecided or runner.verdicts.ballots
-                                             or runner.verdicts.requests):
-                self.agreement.participate()
+                              self.results)
+            if agreement.settled != runner.settled:
+                agreement.settled, agreement.waited_s, agreement.full = runner.settled, 0, False
+            self.wake_waiters()
+            if agreement.caught_up:
+                agreement.participate(bool(self.results or self.waiting), self.is_own)
         except Exception as error:
             self.error = error
             stop_node(self.driver, error)
@@ -197,28 +192,38 @@ class AsyncRunner:
             runner.invalidate()
             self.schedule_step()
             raise
-        while self.results and (number := next(iter(self.results))) <= runner.settled:
-            resolve(self.results.pop(number), outcome_unknown(
-                "arrived as part of another node's state, without its result"), ok=False)
-        for waiter, number in [*self.waiting.items()]:          # copied: other threads add entries
-            if number <= runner.settled:
-                del self.waiting[waiter]
-                resolve(waiter, None, ok=True)
-        if self.timer is None and (runner.stuck or not runner.verdicts.is_final(runner.number)):
+        overdue = agreement.waited_s > STUCK_S
+        self.refusing = runner.stuck != 0 and (overdue or agreement.must_wait())
+        if self.refusing or overdue:
+            self.fail_waiters(outcome_unknown("has no final outcome on this node"),
+                              failure("NO_LEADER", what=WAITING))
+        if self.timer is None and runner.settled < runner.number:
             self.timer = self.loop.call_later(TICK_S, self.tick)
         if more:
             self.schedule_step()
         if more or runner.undecided:
             self.driver.resume()
 
+    def wake_waiters(self) -> None:
+        runner = self.runner
+        release(runner.held, runner.settled, self.results, self.loop, resolve)
+        while self.results and (number := next(iter(self.results))) <= runner.settled:
+            resolve(self.results.pop(number), outcome_unknown(
+                "arrived as part of another node's state, without its result"), ok=False)
+        for waiter, (number, own) in self.waiting.copy().items():   # other threads add entries
+            if number <= (runner.number if self.agreement.full and not own else runner.settled):
+                del self.waiting[waiter]
+                resolve(waiter, *runner.cache.get(number) if own else (None, True))
+
+    def is_own(self, number: int) -> bool:
+        return number in self.results or (number, True) in self.waiting.copy().values()
+
     def tick(self) -> None:
-        """Resend votes and confirmations, and time out callers whose outcome is overdue."""
+        """Count the wait for an outcome in ticks, which leaves out the time that commands take."""
         self.timer = None
-        if self.ended:
-            return
-        if self.agreement.resend():
-            self.fail_waiters(outcome_unknown("has no final outcome yet"), failure(
-                "NO_LEADER", what="this node's state machines are waiting for the other nodes"))
+        self.agreement.waited_s += TICK_S
+        if self.agreement.waited_s > SILENT_S:
+            self.agreement.sent = None          # the record may have been lost
         self.step()
 
     # ------------------------------------------------------------------------ commands and queries
@@ -230,21 +235,14 @@ class AsyncRunner:
                               "the engine is not started; use `async with`")
         return engine
 
-    def encode(self, key: bytes, args: bytes, cache_result: bool = False) -> bytes:
-        """Build the log payload of a command."""
-        settled = self.runner.settled if level(self.driver) >= 3 else None
-        return build_command(key, args, cache_result, 0, 0, settled)
-
-    def send(self, key: bytes, args: Any) -> asyncio.Future[int]:
-        """Append an internal command to the log. The future resolves to its number."""
-        return propose_once(self.engine, self.encode(key, ENCODER.encode(args)))
-
     def choose_version(self, machine: str,
                        method: Method[Any, Any]) -> tuple[bytes, Method[Any, Any]]:
         """Return the key and method of the newest version of a command that all members support.
 
-        Raise RequestError if there is none.
+        Raise RequestError if there is none, and NotProposedError if this node cannot run commands.
         """
+        if self.refusing:
+            raise failure("PROPOSED_NOTHING", what=WAITING)
         if self.runner.save_error:
             self.runner.check_backlog()
         agreed = self.versions.agreed
@@ -273,33 +271,47 @@ class AsyncRunner:
             return await self.read(method, machine, method.from_json(args, named), consistency,
                                    timeout)
         key, method = self.choose_version(machine, method)
-        payload = self.encode(key, method.encode(method.from_json(args, named), {},
-                                                 self.versions.unknown[key]), bool(idempotency))
+        payload = build_command(key, method.encode(method.from_json(args, named), {},
+                                                   self.versions.unknown[key]), bool(idempotency))
         if not idempotency:
             return await propose(self.engine, self.results, payload)
         if in_session and idempotency.endswith(FIRST_ATTEMPT):      # it need not rely on the cache
             return await propose(self.engine, self.results, payload, timeout, idempotency)
         number = await propose_once(self.engine, payload, idempotency, timeout, in_session)
-        try:
-            await self.wait_settled(number)
-        except Error:
-            raise outcome_unknown("has no final outcome on this node") from None
-        return await self.in_loop(lambda: self.runner.cache.get(number))
+        return await self.wait_settled(number, own=True)
 
     async def read(self, method: Method[Any, Any], machine: str, args: Sequence[Any],
                    consistency: Consistency | None,
                    timeout: float | None = None) -> Any:  # noqa: ASYNC109
-        """Run a query. If its result depends on undecided commands, wait until they are final."""
+        """Run a query. Unless it is eventual, wait until the commands that it saw are final."""
         runner = self.runner
+        query = partial(run_query, runner.machines[machine], method, args)
+
+        def attempt(count: int) -> tuple[Any, bool, int, int]:
+            if runner.machine_log is None:
+                self.step()
+            if runner.stuck or runner.number < count:
+                return failure("NO_LEADER", what=WAITING), False, count, -1
+            full = count and self.agreement.full    # then the newest commands cannot become final
+            seen = runner.settled if full else runner.number, runner.resets
+            try:
+                return runner.at_settled(query) if full else query(), True, *seen
+            except Error as error:
+                return error, False, *seen
+
         while True:
-            await self.catch_up(consistency, timeout)
-            value, number, resets = await self.in_loop(lambda: (
-                run_query(runner.machines[machine], method, args), runner.number, runner.resets))
             if consistency == "eventual":
-                return value
+                value, ok, _, _ = await self.in_loop(partial(attempt, 0))
+                break
+            await self.engine.pin(consistency=consistency, timeout=timeout)
+            await self.wait_settled(count := get_machine_log(self.driver).count)
+            value, ok, number, resets = await self.in_loop(partial(attempt, count))
             await self.wait_settled(number)
-            if resets == runner.resets:
-                return value
+            if number <= runner.settled and resets == runner.resets:
+                break
+        if not ok:
+            raise value
+        return value
 
     async def in_loop(self, function: Callable[[], Any]) -> Any:
         """Call `function` in the machines' event loop, where no command is in progress."""
@@ -310,21 +322,17 @@ class AsyncRunner:
             return function()
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(call(), self.loop))
 
-    async def catch_up(self, consistency: Consistency | None = "linearizable",
-                       timeout: float | None = None) -> None:  # noqa: ASYNC109
-        """Wait until the machines are as up to date as `consistency` requires."""
-        if consistency == "eventual":
-            return
-        await self.engine.pin(consistency=consistency, timeout=timeout)
-        await self.wait_settled(get_machine_log(self.driver).count)
+    async def wait_settled(self, number: int, own: bool = False) -> Any:
+        """Wait until the outcome of command `number` is final, and return it if it is our `own`.
 
-    async def wait_settled(self, number: int) -> None:
-        """Wait until the outcome of command `number` is final. Raise if the node stops first."""
-        if number > self.runner.settled:
-            waiter = asyncio.get_running_loop().create_future()
-            self.waiting[waiter] = number
-            self.schedule_step()
-            await waiter
+        Other callers only wait until it has run if there is no space to record the outcome.
+        """
+        if not own and number <= self.runner.settled:
+            return None
+        waiter = asyncio.get_running_loop().create_future()
+        self.waiting[waiter] = number, own
+        self.schedule_step()
+        return await waiter
 
 
 class AsyncCalls:
@@ -349,7 +357,7 @@ class AsyncCalls:
         def call(*args: Any, timeout: float | None = None, **named: Any) -> Awaitable[Any]:
             key, chosen = runner.choose_version(machine, method)
             data = chosen.encode(args, named, runner.versions.unknown[key])
-            return propose(engine, results, runner.encode(key, data), timeout)
+            return propose(engine, results, build_command(key, data), timeout)
 
         return call
 

@@ -59,15 +59,19 @@ class ResultCache:
             self.details.pop(oldest, None)
             self.size -= len(evicted)
 
-    def get(self, number: int) -> Any:
-        """Return a command's result or raise its error. Raise OutcomeUnknownError if evicted."""
+    def get(self, number: int) -> tuple[Any, bool]:
+        """Return (a command's result, True) or (its error, False)."""
         entry = self.entries.get(number)
         if entry is None:
-            raise outcome_unknown("was applied, but its result has expired")
-        kind, value = DECODER.decode(entry[1])
+            return outcome_unknown("was applied, but its result has expired"), False
+        try:
+            kind, value = DECODER.decode(entry[1])
+        except (TypeError, ValueError, RecursionError) as error:    # e.g. keys that are dataclasses
+            return unencodable_result(error), False
         if kind:
-            raise (Refused if kind == "refused" else RequestError)(self.details.get(number, value))
-        return value
+            message = self.details.get(number, value)
+            value = Refused(message) if kind == "refused" else RequestError(message)
+        return value, not kind
 
 
 def for_caller(value: Any, ok: bool) -> tuple[Any, bool]:

@@ -6,8 +6,8 @@ commands but never a heartbeat.
 - A command that raises Refused must not have changed anything, so it needs no rollback.
 - Any other exception rolls the state back, by loading the last saved state and replaying the
   commands since then.
-- From cluster version 3 on, neither is reported until the log records it (see verdicts.py). Later
-  commands keep running meanwhile, but their results are held back.
+- No outcome is reported until the log records it (see verdicts.py). Later commands keep running
+  meanwhile, and run again if the log records another outcome than this node's.
 - If the program lacks a command or cannot decode its arguments, the node stops with an error.
 """
 from __future__ import annotations
@@ -15,7 +15,8 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections import deque
+from collections.abc import Callable, Container, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dengine._core.calls.machine_loop import (
@@ -25,10 +26,11 @@ from dengine._core.calls.machine_loop import (
     look_ahead,
     settled_number,
 )
-from dengine._machines.base import DECODER, Machine
+from dengine._core.calls.machines import build_command
+from dengine._machines.base import DECODER, ENCODER, Machine
 from dengine._machines.results import describe, for_caller
 from dengine._machines.state import KEEP_OLD_CODE, MachineSet, ignore, label
-from dengine._machines.verdicts import Verdicts
+from dengine._machines.verdicts import CONFIRM, OUTCOMES, VOTE, Verdicts
 from dengine._system import fork
 from dengine.errors import Error, FormatError, Refused, RequestError
 
@@ -40,11 +42,8 @@ UNSAVED_BYTES = 64 << 20        # while `save` fails, reject new commands beyond
 QUICK_S = 0.005                 # a state that takes longer to save is saved in a child process
 COMPARE_MS = 60_000             # nodes compare their states this often, by command timestamps,
 COMPARE_BYTES = 16 << 20        # and after this many bytes of commands
-MAX_VOTE = 50_000               # commands in one vote
+MAX_OUTCOMES = 50_000           # commands in one record
 BATCH = 64                      # commands taken from the log at a time
-
-# Receives a waiter, the command's result or exception, and whether the command succeeded.
-Deliver = Callable[[Any, Any, bool], object]
 
 log = logging.getLogger("dengine.machines")
 
@@ -59,6 +58,10 @@ class SaveResult(NamedTuple):
     callback: Callable[[bytes], None] | None
 
 
+class ReplayError(RuntimeError):
+    """A command raised during a rollback, although it had not when it first ran."""
+
+
 class Runner(MachineSet):
     """Applies the log's commands to the machines. Only one thread at a time may use it."""
 
@@ -68,16 +71,17 @@ class Runner(MachineSet):
         self.machine_log: MachineLog | None = None
         self.batch: list[bytes] = []            # commands taken from the log
         self.position = 0                       # of the next command in `batch`
-        self.failed: set[int] = set()           # commands since the saved state that replays skip
+        self.failed: dict[int, Error | None] = {}   # commands that replays skip -> cached error
         self.verdicts = Verdicts(0)
-        self.settled = 0                        # outcomes are final up to this command
+        self.settled = 0                        # this node's outcomes match the log's up to here
         # Commands that raised here and have no verdict yet -> whether they raised Refused.
         self.undecided: dict[int, bool] = {}
         self.errors: dict[int, str] = {}        # the exception of each undecided command
         self.missing = (0, b"")                 # number and key of a command that the program lacks
         self.peers: Callable[[], list[int]] = list          # returns the other members' IDs
-        self.held: dict[int, tuple[Any, bool]] = {}         # results behind an undecided command
+        self.held: deque[tuple[int, tuple[Any, bool]]] = deque()    # number, (result, success)
         self.changed: set[bytes] = set()        # keys whose code no longer repeats a logged refusal
+        self.unreplayable = 0                   # the last command that caused a ReplayError
         self.resets = 0                         # number of restarts from the saved state
         self.saves: list[tuple[int, bytes]] = []            # the oldest and newest non-final states
         self.saved_bytes = SAVED_BYTES
@@ -93,7 +97,7 @@ class Runner(MachineSet):
         self.batch, self.position = machine_log.replay(), 0
         self.load(machine_log.state)
         self.context.number = self.settled = machine_log.state_number
-        self.failed, self.undecided, self.errors, self.held, self.saves = set(), {}, {}, {}, []
+        self.failed, self.undecided, self.errors, self.held, self.saves = {}, {}, {}, deque(), []
         self.missing = 0, b""
         self.resets += 1
         self.on_command = None
@@ -102,13 +106,9 @@ class Runner(MachineSet):
         self.verdicts.new = []
         self.machine_log = machine_log
 
-    def invalidate(self) -> int:
-        """Make the next `run` restart from the saved state, after an interruption such as Ctrl-C.
-
-        Return the last command whose result is known to have been delivered.
-        """
+    def invalidate(self) -> None:
+        """Make the next `run` restart from the saved state, for example after Ctrl-C."""
         self.machine_log = self.on_command = None
-        return min(self.undecided, default=self.number) - 1
 
     def close(self) -> None:
         """Stop running commands, and release the machines for use by another runner."""
@@ -124,27 +124,31 @@ class Runner(MachineSet):
         Either the program lacks it, or it raises here although the log records it as successful.
         """
         first = next(iter(self.undecided), 0)
-        if first == self.missing[0]:
-            return first
-        return first if first <= self.verdicts.confirmed else 0
+        return first if first <= self.verdicts.confirmed + (first == self.missing[0]) else 0
 
-    def run(self, machine_log: MachineLog, until: float, results: dict[int, Any],
-            deliver: Deliver, loop: object = None) -> bool:
+    def run(self, machine_log: MachineLog, until: float, awaited: Container[int]) -> bool:
         """Run queued commands until the monotonic time `until`. Return whether work remains.
 
-        `results` maps command numbers to waiters. Futures of `loop` are resolved directly, and all
-        other waiters are passed to `deliver`.
+        The results of the `awaited` commands go to `held`. Those up to `settled` may be reported.
         """
         if machine_log is not self.machine_log:
             self.restart(machine_log)
-        self.read_verdicts(machine_log, results, deliver)
+        before = self.settled
+        self.read_verdicts(machine_log)
         while self.finished_saves:
             self.finish_save(self.finished_saves.pop(0))
         if self.stuck or self.missing[0]:       # keep reading: a peer's state arrives in the log
             self.batch += machine_log.take(max(0, self.verdicts.read - machine_log.taken))
             return False
-        self.run_commands(machine_log, until, results, deliver, loop)
-        self.settled = next(iter(self.undecided), self.number + 1) - 1
+        try:
+            if self.settled <= before:          # else report first: the next command may be slow
+                self.run_commands(machine_log, until, awaited)
+        except ReplayError:                     # find that command, and treat it like any other
+            if self.unreplayable == self.number:
+                raise
+            self.unreplayable = self.number
+            self.restart(machine_log)
+        self.read_verdicts(machine_log)         # the commands may have taken long
         self.compact()
         if (machine_log.size > max(self.saved_bytes, 2 * len(machine_log.state))
                 and not self.saving and not self.saves and time.monotonic() > self.next_save_at):
@@ -152,11 +156,7 @@ class Runner(MachineSet):
         return self.position < len(self.batch) or self.verdicts.read < machine_log.released or (
             machine_log.taken < machine_log.released or self.stuck != 0)
 
-    def run_commands(self, machine_log: MachineLog, until: float, results: dict[int, Any],
-                     deliver: Deliver, loop: object) -> None:
-        def deliver_copy(waiter: Any, value: Any, ok: bool) -> None:
-            deliver(waiter, *for_caller(value, ok))
-
+    def run_commands(self, machine_log: MachineLog, until: float, awaited: Container[int]) -> None:
         while not (self.stuck or self.missing[0]):
             if self.position == len(self.batch):
                 self.batch, self.position = machine_log.take(
@@ -164,10 +164,10 @@ class Runner(MachineSet):
                 if not self.batch:
                     break
             # Without handlers, the compiled loop leaves every command to `finish_command`.
-            handlers = {} if self.check_refusals or self.undecided else self.handlers
+            handlers = {} if self.check_refusals else self.handlers
             self.position, reason = self.context.run(
-                self.batch, self.position, handlers, results, loop, deliver_copy, self.on_command,
-                self.verdicts.failed, int(min(until, 1e9) * 1e9))
+                self.batch, self.position, handlers, awaited, self.held, for_caller,
+                self.on_command, self.verdicts.failed, int(min(until, 1e9) * 1e9))
             if reason == StopReason.SLOW:
                 self.warn_slow()
             elif reason == StopReason.COMPARE:
@@ -176,14 +176,13 @@ class Runner(MachineSet):
                 started = time.monotonic()
                 self.position += reason == StopReason.SPECIAL
                 self.finish_command(self.batch[self.position - 1], reason == StopReason.FAILED,
-                                    results, deliver_copy)
+                                    awaited)
                 if reason == StopReason.SPECIAL and time.monotonic() - started > SLOW_S:
                     self.warn_slow()
             if time.monotonic() > until:
                 break
 
-    def finish_command(self, command: bytes, raised: bool, results: dict[int, Any],
-                       deliver: Deliver) -> None:
+    def finish_command(self, command: bytes, raised: bool, awaited: Container[int]) -> None:
         """Handle a command that the compiled loop did not run, or that `raised` there."""
         self.context.number += not raised
         number, verdict = self.number, self.verdicts.failed.get(self.number)
@@ -193,7 +192,7 @@ class Runner(MachineSet):
         skipped = verdict is not None and (not verdict.refused or key in self.changed
                                            or key not in self.handlers)
         if key not in self.handlers and not skipped:
-            self.missing, self.undecided[number] = (number, key), False
+            self.missing, self.undecided[number], self.failed[number] = (number, key), False, None
             return
         ok = False
         if not (raised or skipped):
@@ -218,10 +217,8 @@ class Runner(MachineSet):
                 self.undecided[number], self.errors[number] = refused, description
         if self.on_command is not None:
             self.on_command(command if ok or refused else b"")
-        if self.undecided and number in results:
-            self.held[number] = for_caller(value, ok)
-        elif results and (waiter := results.pop(number, None)) is not None:
-            deliver(waiter, value, ok)
+        if number in awaited and not key.startswith(b"@"):
+            self.held.append((number, for_caller(value, ok)))
         if self.count(command):
             self.checkpoint()
         if not (ok or refused or skipped) and (state := self.try_dump()) is not None:
@@ -249,26 +246,16 @@ class Runner(MachineSet):
         self.context.next_ms = self.context.at_ms + self.compare_ms
 
     # ------------------------------------------------------------------------------------ verdicts
-    def read_verdicts(self, machine_log: MachineLog, results: dict[int, Any],
-                      deliver: Deliver) -> None:
-        """Apply the log's new verdicts on commands that have already run."""
+    def read_verdicts(self, machine_log: MachineLog) -> None:
+        """Apply the log's new verdicts on commands that have already run, and update `settled`."""
         look_ahead(machine_log, self.verdicts)
-        new, self.verdicts.new = self.verdicts.new, []
-        if any(number <= self.number and number not in self.undecided for number in new):
-            self.restart(machine_log)           # it succeeded here, but failed on the other nodes
-            return
-        if self.missing[0] in new:              # the missing command failed, so it can be skipped
-            self.restart(machine_log)
-            return
-        for number in new:
-            self.undecided.pop(number, None)
+        while self.verdicts.new:
+            number = self.verdicts.new.pop()
             self.errors.pop(number, None)
-        if new:
-            self.settled = next(iter(self.undecided), self.number + 1) - 1
-            for number in [each for each in self.held if each <= self.settled]:
-                if (waiter := results.pop(number, None)) is not None:
-                    deliver(waiter, *self.held[number])
-                del self.held[number]
+            differs = self.undecided.pop(number, None) != self.verdicts.failed[number].refused
+            if (differs and number <= self.number) or number == self.missing[0]:
+                self.restart(machine_log)
+        self.settled = min(self.verdicts.confirmed, next(iter(self.undecided), self.number + 1) - 1)
         if self.stuck and self.verdicts.state is not None and self.verdicts.state[0] >= self.stuck:
             number, state = self.verdicts.state
             known, key = DECODER.decode(state)[5], self.missing[1].decode()
@@ -279,12 +266,29 @@ class Runner(MachineSet):
             machine_log.checkpoint(number, state)
             self.restart(machine_log)
 
-    def vote(self, node: int, needed: list[int], above: int = 0) -> tuple[Any, ...]:
-        """Return the arguments of a VOTE on the undecided commands after `above`."""
-        some = [each for each in self.undecided.items()
-                if above < each[0] != self.missing[0]][:MAX_VOTE]
-        return (node, [number for number, refused in some if refused],
-                [number for number, refused in some if not refused], needed)
+    def outcomes(self, may_fail: Callable[[int], bool] = bool) -> bytes | None:
+        """Return a record of the outcomes after `settled`, or None if there are none.
+
+        It ends before a command that failed, unless `may_fail` accepts that command's number.
+        """
+        last = min(self.number - bool(self.missing[0]), self.settled + MAX_OUTCOMES)
+        for number, refused in self.undecided.items():
+            if not (refused or may_fail(number)):
+                last = min(last, number - 1)
+                break
+        args = ENCODER.encode((self.settled + 1, last, *by_kind(self.undecided, last)))
+        return build_command(OUTCOMES, args, settled=0) if last > self.settled else None
+
+    def vote(self, node: int, needed: list[int]) -> bytes:
+        """Like `outcomes`, at cluster version 3. A failure counts once all of `needed` vote."""
+        raised, done = self.undecided, next(iter(self.undecided), self.number + 1) - 1
+        last = min(self.number - bool(self.missing[0]), done + MAX_OUTCOMES)
+        if self.stuck:                          # it will confirm nothing, so let the others decide
+            raised = {number: each.refused for number, each in self.verdicts.ballots.items()
+                      if number > self.verdicts.confirmed}
+            last = self.verdicts.confirmed + MAX_OUTCOMES
+        args = ENCODER.encode((node, *by_kind(raised, last), needed)) if raised else b""
+        return build_command(VOTE if raised else CONFIRM, args, settled=done)
 
     def mismatch(self) -> str:
         """Describe why the runner is stuck."""
@@ -326,7 +330,7 @@ class Runner(MachineSet):
 
     def fail(self, command: bytes, refused: bool, how: str) -> Error:
         """Exclude the current command from replays, and return the error for its caller."""
-        self.failed.add(self.number)
+        self.failed[self.number] = None
         # These messages, including `how`, are stored in the ResultCache and must not change.
         error = brief = Refused(f"the command {label(command)} was refused") if refused else (
             RequestError(f"the command {label(command)} {how}: nothing was changed; its program "
@@ -336,6 +340,7 @@ class Runner(MachineSet):
                 self.cache.details[self.number] = str(error)
                 brief = RequestError(f"the command {label(command)} failed: nothing was changed")
             self.remember(brief, ok=False)
+            self.failed[self.number] = brief
         return error
 
     def undo(self, command: bytes) -> None:
@@ -350,25 +355,31 @@ class Runner(MachineSet):
         assert machine_log is not None
         saves = [(machine_log.state_number, machine_log.state), *self.saves]
         first, state = max(each for each in saves if each[0] <= number)
+        self.machine_log = None                 # if this is interrupted, the next `run` restarts
         self.load(state)
         base = machine_log.state_number
         commands = machine_log.replay()[first - base:number - base]
         for current, command in enumerate(commands, first + 1):
             context.enter(command)
             if current not in self.failed:
-                self.replay(current, command)
+                try:
+                    self.replay(current, command)
+                except Exception as cause:
+                    raise ReplayError(f"{label(command)} raised {describe(cause)}") from cause
+            elif error := self.failed[current]:
+                self.cache.add(current, context.at_ms, error, ok=False)
             if self.count(command):
                 self.reset_checkpoint()
-        context.number = number
+        context.number, self.machine_log = number, machine_log
 
-    def settled_state(self) -> bytes:
-        """Return the state after the last command whose outcome is final."""
+    def at_settled(self, read: Callable[[], Any]) -> Any:
+        """Call `read` on the state after the last command whose outcome is final."""
         number = self.number
         if number == self.settled:
-            return self.dump()
+            return read()
         self.rewind(self.settled)
         try:
-            return self.dump()
+            return read()
         finally:
             self.rewind(number)
 
@@ -420,16 +431,25 @@ class Runner(MachineSet):
 
     def compact(self) -> None:
         """Replace queued commands by a saved state, once all outcomes in that state are final."""
-        while self.saves and self.verdicts.is_final(number := self.saves[0][0]) and (
-                number < next(iter(self.undecided), number + 1)):
+        while self.saves and (number := self.saves[0][0]) <= self.settled:
             assert self.machine_log is not None
             self.machine_log.checkpoint(*self.saves.pop(0))
-            self.failed = {each for each in self.failed if each > number}
+            self.failed = {each: error for each, error in self.failed.items() if each > number}
             self.verdicts.forget(number)
 
-    def check_backlog(self) -> None:
-        """Raise RequestError if too many commands have piled up because saving fails."""
+    def has_backlog(self) -> bool:
+        """Return whether too many commands have piled up since the saved state."""
         backlog = self.machine_log
-        if backlog is not None and backlog.size > max(UNSAVED_BYTES, 4 * len(backlog.state)):
+        return backlog is not None and backlog.size > max(UNSAVED_BYTES, 4 * len(backlog.state))
+
+    def check_backlog(self) -> None:
+        """Raise RequestError if there is a backlog. Call this while saving fails."""
+        if self.has_backlog():
             raise RequestError(f"the state machines cannot be saved ({self.save_error}), so new "
                                "commands are rejected; fix save() and restart the node")
+
+
+def by_kind(raised: dict[int, bool], last: int) -> tuple[list[int], list[int]]:
+    """Split the commands up to `last` into the refused and the failed ones."""
+    return ([number for number, refused in raised.items() if refused and number <= last],
+            [number for number, refused in raised.items() if not refused and number <= last])

@@ -17,7 +17,7 @@ from dengine._core.calls.machine_loop import CommandContext
 from dengine._machines import serialization
 from dengine._machines.base import DECODER, ENCODER, Machine, Method, attachment, methods
 from dengine._machines.results import MAX_ERROR_CHARS, ResultCache, Typed, describe
-from dengine._machines.verdicts import CONFIRM, PIECE, REQUEST, VOTE
+from dengine._machines.verdicts import CONFIRM, OUTCOMES, PIECE, REQUEST, VOTE
 from dengine._machines.versions import ANNOUNCE, Versions, key_of
 from dengine.errors import ConfigError, FormatError, Refused, RequestError
 
@@ -59,7 +59,7 @@ class MachineSet:
         self.versions = Versions(self.methods)
         self.handlers[ANNOUNCE] = self.versions.record, DECODER.decode
         # These are handled elsewhere or by some nodes only, and must not count as unknown commands.
-        for key in (STATE, SAMPLES, VOTE, CONFIRM, REQUEST, PIECE):
+        for key in (STATE, SAMPLES, OUTCOMES, VOTE, CONFIRM, REQUEST, PIECE):
             self.handlers[key] = ignore, lambda _: ()
         self.quick = True                       # whether the state can be saved without forking
         self.save_error = ""                    # why the last save failed; empty after a success

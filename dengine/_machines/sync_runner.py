@@ -2,8 +2,8 @@
 from __future__ import annotations
 
 import math
+import sys
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from threading import RLock, get_ident
 from typing import TYPE_CHECKING, Any
 
@@ -15,10 +15,9 @@ from dengine._core.calls.machines import (
     propose_sync,
     stop_node,
 )
-from dengine._machines.base import ENCODER, Machine
+from dengine._machines.base import Machine
 from dengine._machines.results import outcome_unknown, run_query
 from dengine._machines.runner import Runner
-from dengine._machines.verdicts import CONFIRM, VOTE
 from dengine._machines.versions import key_of
 from dengine._model.arguments import check_consistency
 from dengine.errors import Error, RequestError
@@ -28,26 +27,6 @@ if TYPE_CHECKING:
     from dengine._core.node.driver import Driver
 
 
-class AllWaiters(dict[int, Any]):
-    """A waiter map that contains every command number after `after`, mapped to itself.
-
-    Each of these commands has a caller, who may not have started waiting yet.
-    """
-
-    def __init__(self, after: int) -> None:
-        super().__init__()
-        self.after = after
-
-    def __bool__(self) -> bool:
-        return True
-
-    def __contains__(self, number: Any) -> bool:
-        return bool(number > self.after)
-
-    def pop(self, number: int, default: Any = None) -> int | None:
-        return number if number > self.after else None
-
-
 class ThreadRunner:
     """Runs the machines of one Store in the threads that call them."""
 
@@ -55,7 +34,7 @@ class ThreadRunner:
         self.runner = Runner(machines)
         self.lock = RLock()                     # reentrant, because a query may call others
         self.running_thread = 0                 # ident of the thread that is running commands
-        self.waiters: AllWaiters | None = None  # None until the log has been replayed
+        self.awaited = range(0)                 # commands that have a caller; none during replay
         self.results: dict[int, tuple[Any, bool]] = {}      # not yet collected by their callers
 
     def attach(self, driver: Driver) -> None:
@@ -68,36 +47,16 @@ class ThreadRunner:
         During replay there is no caller to run them, and the node stops applying the log when the
         queue is full, so they are run here.
         """
-        if self.waiters is None:
+        if not self.awaited:
             self.run_until(0)
 
     def begin(self, store: LocalStore) -> None:
         """Finish replaying the log. Every later command has a caller that waits for its result."""
         self.run_until(0, store)
-        self.waiters = AllWaiters(self.runner.number)
+        self.awaited = range(self.runner.number + 1, sys.maxsize)
 
     def close(self) -> None:
         self.runner.close()
-
-    def encode(self, key: bytes, args: bytes) -> bytes:
-        """Build the log payload of a command."""
-        settled = self.runner.settled if level(self.driver) >= 3 else None
-        return build_command(key, args, False, 0, 0, settled)
-
-    def confirm(self, store: LocalStore) -> None:
-        """Record in the log that the commands so far have succeeded. May fail like any write."""
-        with self.lock:
-            if not self.in_command and not self.runner.verdicts.is_final(self.runner.settled):
-                self.run_until(propose_sync(store, self.encode(CONFIRM, b"")), store)
-
-    def leave(self, store: LocalStore) -> None:
-        """Confirm the last commands before the store closes, unless another thread is busy."""
-        if self.lock.acquire(blocking=False):
-            try:
-                with suppress(Error):
-                    self.confirm(store)
-            finally:
-                self.lock.release()
 
     def save(self, store: LocalStore) -> None:
         """Replace the commands so far by the saved state, so that a snapshot can omit them."""
@@ -106,16 +65,17 @@ class ThreadRunner:
                 self.run_until(0, store)
                 if (state := self.runner.try_dump()) is not None:
                     self.runner.add_save(self.runner.number, state)
-                with suppress(Error):           # the disk may be full, which the snapshot can fix
-                    self.confirm(store)
 
     def run_until(self, number: int, store: LocalStore | None = None) -> None:
         """Run all pending commands, at least up to `number`.
 
-        With a `store`, also record failures in the log. Raise OutcomeUnknownError if the store was
-        closed in the meantime.
+        With a `store`, also record the outcomes up to `number`, or all if it is 0. Raise
+        OutcomeUnknownError if the store was closed in the meantime.
         """
+        runner = self.runner
         with self.lock:
+            if number in self.results:          # another thread has done the work
+                return
             if store is not None:
                 try:
                     store.check()
@@ -124,34 +84,33 @@ class ThreadRunner:
                         raise
                     raise outcome_unknown("had not run when the store was closed") from None
             self.run(number)
-            while store is not None and self.runner.undecided:
-                if self.runner.stuck:
-                    stop_node(self.driver, error := self.runner.replay_error())
+            while store is not None and runner.settled < (number or runner.number):
+                if runner.stuck:
+                    stop_node(self.driver, error := runner.replay_error())
                     raise error
+                record = runner.outcomes() if level(self.driver) >= 4 else runner.vote(0, [0])
+                assert record is not None
                 try:
-                    number = propose_sync(store, self.encode(
-                        VOTE, ENCODER.encode(self.runner.vote(0, [0]))))
+                    recorded = propose_sync(store, record)
                 except Error:                   # the next call retries
                     return
-                self.run(number)
+                self.run(recorded)
 
     def run(self, number: int) -> None:
-        def store_result(waiter: int, value: Any, ok: bool) -> None:
-            self.results[waiter] = value, ok
-
         runner = self.runner
         self.running_thread = get_ident()
         try:
-            while (runner.run(get_machine_log(self.driver), math.inf, self.waiters or {},
-                              store_result) or runner.verdicts.read < number):
+            while (runner.run(get_machine_log(self.driver), math.inf, self.awaited)
+                   or runner.verdicts.read < number):
                 pass
+            while runner.held and runner.held[0][0] <= runner.settled:
+                done, result = runner.held.popleft()
+                self.results[done], self.awaited = result, range(done + 1, sys.maxsize)
         except Exception as error:
             stop_node(self.driver, error)
             raise
         except BaseException:                   # Ctrl-C: the next caller resumes the work
-            delivered = runner.invalidate()
-            if self.waiters is not None:
-                self.waiters = AllWaiters(max(self.waiters.after, delivered))
+            runner.invalidate()
             raise
         finally:
             self.running_thread = 0
@@ -170,9 +129,7 @@ class ThreadRunner:
             self.runner.check_backlog()
         number = propose_sync(store, payload)
         self.run_until(number, store)
-        with self.lock:
-            self.runner.held.pop(number, None)
-            found = self.results.pop(number, None)
+        found = self.results.pop(number, None)
         if found is None:
             raise outcome_unknown("is in the log, but its outcome could not be recorded")
         value, ok = found
@@ -198,7 +155,7 @@ class ThreadCalls:
 
         # A Store has no peers to wait for, so `timeout` and `consistency` have no effect.
         def command(*args: Any, timeout: float | None = None, **named: Any) -> Any:
-            return runner.command(store, runner.encode(key, method.encode(args, named)))
+            return runner.command(store, build_command(key, method.encode(args, named)))
 
         def query(*args: Any, consistency: str | None = None, timeout: float | None = None,
                   **named: Any) -> Any:
@@ -206,9 +163,15 @@ class ThreadCalls:
             decoded = method.decoder.decode(method.encode(args, named))
             store.check()
             with runner.lock:
-                if not runner.in_command:
-                    runner.run_until(0, store)
-                return run_query(machine, method, decoded)
+                if runner.in_command:
+                    return run_query(machine, method, decoded)
+                runner.run_until(0, store)
+                if runner.runner.settled < runner.runner.number:    # no space for the outcomes
+                    runner.running_thread = get_ident()
+                try:
+                    return runner.runner.at_settled(lambda: run_query(machine, method, decoded))
+                finally:
+                    runner.running_thread = 0
 
         call = command if method.changes else query
         self.__dict__[name] = call

@@ -1,17 +1,17 @@
-"""The protocol by which nodes agree on which commands failed, from cluster version 3 on.
+"""Reads the outcomes of commands from the log. tests/spec/machines.tla models the protocol.
 
-A success is reported immediately. A failure or refusal is reported only once the log records it,
-so that no later version of the program can replay it as a success:
+Nodes run commands at once, but report an outcome only when the log has recorded it:
 
-- When a command raises on a node, that node appends a VOTE listing the nodes whose votes it needs.
-  The failure is final once all of them have voted, and replays then skip the command.
-- Every command carries the number up to which outcomes were final on the node that submitted it.
-  A command covered by such a number before its failure is final counts as successful. A node with
-  nothing else to append sends CONFIRM.
-- A node whose program cannot reproduce such a success sends REQUEST, and another node responds
+- OUTCOMES covers a range that begins at the first command without an outcome. Of the records that
+  begin at the same command, only the first counts: the others may assume outcomes that lost.
+- A node whose program cannot reproduce a recorded success sends REQUEST, and another node responds
   with its state, split into PIECE commands.
 
-Verdicts depend only on the log, so all nodes reach the same ones.
+Cluster version 3 lacks OUTCOMES. There, the number in any command's header confirms all commands up
+to it that have not failed. Since that is unconditional, a failure needs a VOTE from each node that
+might confirm the command. Earlier versions record nothing.
+
+A verdict depends only on the log after its command, so it is the same from any saved state.
 """
 from __future__ import annotations
 
@@ -20,8 +20,9 @@ from typing import NamedTuple
 
 from dengine._machines.base import DECODER
 
+OUTCOMES = b"@outcomes"         # first command, last command, refused commands, failed commands
 VOTE = b"@vote"                 # node, refused commands, failed commands, nodes that must vote
-CONFIRM = b"@confirm"           # no arguments; it only carries the number of final outcomes
+CONFIRM = b"@confirm"           # no arguments; it only carries the number in its header
 REQUEST = b"@request"           # node, the command that it cannot run
 PIECE = b"@piece"               # node, last command in the state, last one read, offset, size, data
 PIECE_BYTES = 512 << 10
@@ -29,13 +30,14 @@ PIECE_BYTES = 512 << 10
 
 class Failure(NamedTuple):
     refused: bool               # the command raised Refused
-    position: int               # number of the vote that made the failure final
+    position: int               # number of the record that made the failure final
 
 
 @dataclass
 class Ballot:
     """The votes on one failure. It is final once all nodes in one of `quorums` have voted."""
 
+    refused: bool
     voters: set[int] = field(default_factory=set)
     quorums: list[set[int]] = field(default_factory=list)
 
@@ -46,21 +48,24 @@ class Verdicts:
     def __init__(self, start: int) -> None:
         self.read = start                       # last command read; `start` is the saved state's
         self.confirmed = start                  # outcomes are final up to this command
-        self.last = start                       # the newest command that is not internal
+        self.first = 0                          # where the last OUTCOMES that counted began
         self.failed: dict[int, Failure] = {}
         self.new: list[int] = []                # failures that the runner has not processed
-        self.ballots: dict[int, Ballot] = {}    # failures that are not final yet
+        self.ballots: dict[int, Ballot] = {}    # those up to `confirmed` are obsolete
         self.requests: dict[int, int] = {}      # pending state requests: node -> command number
         self.pieces: dict[tuple[int, int, int], bytearray] = {}
         self.state: tuple[int, bytes] | None = None     # the newest complete state received
 
-    def is_final(self, number: int) -> bool:
-        """Return whether all outcomes up to command `number` are final."""
-        return min(number, self.last) <= self.confirmed
-
     def take(self, key: bytes, data: bytes) -> None:
         """Process an internal command."""
-        if key == VOTE:
+        if key == OUTCOMES:
+            first, last, refused, failed = DECODER.decode(data)
+            if first > self.first:
+                for numbers in (refused, failed):
+                    for number in numbers:
+                        self.fail(number, numbers is refused)
+                self.first, self.confirmed = first, max(self.confirmed, last)
+        elif key == VOTE:
             node, refused, failed, needed = DECODER.decode(data)
             for numbers in (refused, failed):
                 for number in numbers:
@@ -71,16 +76,18 @@ class Verdicts:
         elif key == PIECE:
             self.collect(*DECODER.decode(data))
 
+    def fail(self, number: int, refused: bool) -> None:
+        if number > self.confirmed and number not in self.failed:
+            self.failed[number] = Failure(refused, self.read)
+            self.new.append(number)
+
     def count(self, node: int, number: int, refused: bool, needed: set[int]) -> None:
-        if number <= self.confirmed or number in self.failed:
-            return
-        ballot = self.ballots.setdefault(number, Ballot())
+        ballot = self.ballots.setdefault(number, Ballot(refused))
         ballot.voters.add(node)
         if needed not in ballot.quorums:
             ballot.quorums.append(needed)
         if any(quorum <= ballot.voters for quorum in ballot.quorums):
-            self.failed[number] = Failure(refused, self.read)
-            self.new.append(number)
+            self.fail(number, refused)
             del self.ballots[number]
 
     def collect(self, node: int, number: int, read: int, offset: int, size: int,
@@ -105,11 +112,6 @@ class Verdicts:
     def forget(self, kept: int) -> None:
         """Drop data about the commands up to `kept`, which will never be replayed."""
         self.failed = {number: each for number, each in self.failed.items() if number > kept}
+        self.ballots = {number: each for number, each in self.ballots.items() if number > kept}
         if self.state is not None and self.state[0] <= kept:
             self.state = None
-
-    def open_ballots(self) -> dict[int, Ballot]:
-        if self.ballots:
-            self.ballots = {number: each for number, each in self.ballots.items()
-                            if number > self.confirmed}
-        return self.ballots

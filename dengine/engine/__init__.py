@@ -207,14 +207,10 @@ class Engine(EngineBase, BaseEngine):
 
     async def close(self) -> None:
         """Sync pending writes and stop the node. Idempotent, and implied by garbage collection."""
-        try:
-            if self._runner is not None and self.is_open:
-                await self._runner.leave()
-        finally:
-            self.disable()
-            if self._runner is not None:
-                self._runner.close()
-            await self._engine_thread.close()
+        self.disable()
+        if self._runner is not None:
+            self._runner.close()
+        await self._engine_thread.close()
 
     def __repr__(self) -> str:
         if not hasattr(self, "config"):  # __init__ rejected its arguments

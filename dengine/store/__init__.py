@@ -231,8 +231,6 @@ class Store(LocalStore, BaseStore):
         """Sync pending writes and close the store. Idempotent."""
         if self._closed:
             return
-        if self._runner is not None:
-            self._runner.leave(self)
         self._closed = True
         self.disable()
         _open.discard(self)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.ground import missing
-from tests.life import closing, follow, handover, locks, memory, once
+from tests.life import closing, follow, handover, locks, memory, once, outcomes
 from tests.support.cluster import ROOT, Cluster, eventually, request
 
 CI = os.environ.get("DENGINE_CI") == "1"
@@ -56,6 +56,14 @@ def test_follow(tmp_path: Path) -> None:
     assert result["violations"] == []
     assert result["which told it"]
     assert result["acknowledged"]
+
+
+@pytest.mark.long
+def test_outcomes(tmp_path: Path) -> None:
+    result = outcomes.campaign(tmp_path, faults=4, seed=1)
+    assert result["violations"] == []
+    assert result["refused"]
+    assert result["queries"]
 
 
 @pytest.mark.long

@@ -194,7 +194,7 @@ def test_concurrent_refusals_on_all_nodes(tmp_path):
                                                    errors.RequestError: 100}
             await engines[0].close()
             await engines[1].wait_leader()
-            with pytest.raises(dengine.Refused):    # two votes are enough
+            with pytest.raises(dengine.Refused):
                 await engines[1].machine("till").pay(-1, timeout=15)
             for engine in engines[1:]:
                 assert await engine.machine("till").all() == [100] * 200

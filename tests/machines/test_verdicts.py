@@ -1,6 +1,26 @@
-"""When votes make the failure of a command final."""
+"""Which records of outcomes count, and when the votes of cluster version 3 do."""
 from dengine._machines.base import ENCODER
-from dengine._machines.verdicts import VOTE, Verdicts
+from dengine._machines.verdicts import OUTCOMES, VOTE, Verdicts
+
+
+def record(verdicts, first, last, failed=()):
+    verdicts.take(OUTCOMES, ENCODER.encode((first, last, [], failed)))
+    return verdicts.confirmed, [*verdicts.failed]
+
+
+def test_record_that_assumes_other_outcomes_does_not_count():
+    verdicts = Verdicts(0)
+    assert record(verdicts, 1, 1, [1]) == (1, [1])
+    assert record(verdicts, 1, 3, [3]) == (1, [1])      # its node ran 2 and 3 after a success of 1
+    assert record(verdicts, 2, 3, [2]) == (3, [1, 2])
+
+
+def test_same_records_count_after_a_saved_state():
+    for start in (0, 2, 3):
+        verdicts = Verdicts(start)
+        record(verdicts, 1, 2)
+        record(verdicts, 1, 5, [4])
+        assert record(verdicts, 3, 5, [5]) == (5, [5])
 
 
 def vote(verdicts, node, needed):

@@ -77,7 +77,7 @@ class Machines:
 
     def run_all(self, node: int, driver: Any) -> None:
         for _ in range(ROUNDS):
-            if not self.runners[node].run(get_machine_log(driver), math.inf, {}, lambda *_: None):
+            if not self.runners[node].run(get_machine_log(driver), math.inf, ()):
                 return
         raise Violation(f"the state machine of node {node + 1} does not finish")
 

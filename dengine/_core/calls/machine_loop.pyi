@@ -1,4 +1,5 @@
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Container
 from enum import IntEnum
 from random import Random
 from typing import Any
@@ -22,6 +23,10 @@ def settled_number(command: bytes) -> int | None:
 
 def look_ahead(log: MachineLog, verdicts: Any) -> None:
     """Feed `verdicts` (_machines/verdicts.py) the commands that it has not read yet."""
+
+def release(held: deque[Any], settled: int, results: dict[int, Any], loop: object,
+            deliver: Callable[[Any, Any, bool], object]) -> None:
+    """Pass the `held` results of the commands up to `settled` to their waiters in `results`."""
 
 class CommandContext:
     """The current state machine command and its deterministic inputs, the same on all nodes."""
@@ -49,15 +54,15 @@ class CommandContext:
         commands: list[bytes],
         index: int,
         handlers: dict[bytes, tuple[Callable[..., Any], Callable[[bytes], Any]]],
-        results: dict[int, Any],
-        loop: object,
-        notify: Callable[[Any, Any, bool], object],
+        results: Container[int],
+        held: deque[Any],
+        copy: Callable[[Any, bool], tuple[Any, bool]],
         on_command: Callable[[bytes], object] | None,
         failed: dict[int, Any],
         until_ns: int,
     ) -> tuple[int, int]:
         """Run `commands` from `index` on, and return (next index, StopReason).
 
-        `results` maps command numbers to waiters. `notify` resolves those that cannot be resolved
-        directly in `loop`. Commands whose numbers are in `failed` are left to the runner.
+        If a command's number is in `results`, that number and a `copy` of its result are appended
+        to `held`. Commands whose numbers are in `failed` are left to the runner.
         """

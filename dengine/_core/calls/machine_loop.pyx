@@ -59,24 +59,37 @@ cpdef object settled_number(bytes command):
 
 def look_ahead(MachineLog log not None, verdicts) -> None:
     """Feed `verdicts` (_machines/verdicts.py) the commands that it has not read yet."""
-    cdef uint64_t number = verdicts.read, confirmed = verdicts.confirmed, last = verdicts.last
+    cdef uint64_t number = verdicts.read, confirmed = verdicts.confirmed
     cdef uint64_t released = log.released
     cdef bytes command
     while number < released:
         command = log.commands[number - log.state_number]
         number += 1
         settled = settled_number(command)
-        if settled is None:
-            if last <= confirmed:               # commands in the old format need no confirmation
-                confirmed = number
-            continue
-        confirmed = max(confirmed, <uint64_t>settled)
-        if command[1] != c'@':
-            last = number
-            continue
-        verdicts.read, verdicts.confirmed, verdicts.last = number, confirmed, last
-        verdicts.take(command[1:1 + command[0]], command[header_size(command):])
-    verdicts.read, verdicts.confirmed, verdicts.last = number, confirmed, last
+        confirmed = max(confirmed, number if settled is None else <uint64_t>settled)
+        if command[1] == c'@':
+            verdicts.read, verdicts.confirmed = number, confirmed
+            verdicts.take(command[1:1 + command[0]], command[header_size(command):])
+            confirmed = verdicts.confirmed
+    while confirmed < number and (log.commands[confirmed - log.state_number][1] == c'@'
+                                  or confirmed + 1 in verdicts.failed):
+        confirmed += 1                          # these need no confirmation
+    verdicts.read, verdicts.confirmed = number, confirmed
+
+
+def release(held, uint64_t settled, results, loop, deliver) -> None:
+    """Pass the `held` results of the commands up to `settled` to their waiters in `results`."""
+    cdef list finished = []
+    while held and <uint64_t>held[0][0] <= settled:
+        number, (value, ok) = held.popleft()
+        waiter = results.pop(number, None)
+        if ok and type(waiter) is PendingFuture and (<PendingFuture>waiter).loop_state.loop is loop:
+            if (<PendingFuture>waiter).finish(value):
+                finished.append(waiter)
+        elif waiter is not None:
+            deliver(waiter, value, ok)
+    if finished:                                # wake all tasks with one loop handle
+        loop.call_soon(run_callbacks, finished)
 
 
 cdef class CommandContext:
@@ -103,22 +116,12 @@ cdef class CommandContext:
         self.rng = None
         return p[1:1 + k], p[17 + k] & KEEP_RESULT != 0, p[head:n]
 
-    def run(self, list commands not None, Py_ssize_t index, dict handlers not None, results, loop,
-            notify, on_command, dict failed not None, uint64_t until_ns) -> tuple[int, int]:
+    def run(self, list commands not None, Py_ssize_t index, dict handlers not None, results, held,
+            copy, on_command, dict failed not None, uint64_t until_ns) -> tuple[int, int]:
         """Run `commands` from `index` on, and return (next index, StopReason)."""
-        cdef list finished = []
-        try:
-            return self.run_commands(commands, index, handlers, results, loop, notify, on_command,
-                                     failed, until_ns, finished)
-        finally:
-            if finished:                        # wake all tasks with one loop handle
-                loop.call_soon(run_callbacks, finished)
-
-    cdef tuple run_commands(self, list commands, Py_ssize_t index, dict handlers, results, loop,
-                            notify, on_command, dict failed, uint64_t until_ns, list finished):
         cdef bytes command, key, args
         cdef bint keep_result
-        cdef object handler, decode, value, waiter
+        cdef object handler, decode, value
         cdef uint64_t before = now_ns(), now
         cdef tuple found
         while index < len(commands):
@@ -135,15 +138,9 @@ cdef class CommandContext:
             except BaseException as error:
                 self.error = error
                 return index, FAILED
-            if results:
-                waiter = results.pop(self.number, None)
-                if (type(waiter) is PendingFuture
-                        and (<PendingFuture>waiter).loop_state.loop is loop
-                        and type(value) in IMMUTABLE_TYPES):
-                    if (<PendingFuture>waiter).finish(value):
-                        finished.append(waiter)
-                elif waiter is not None:
-                    notify(waiter, value, True)
+            if results and self.number in results and key[0] != c'@':
+                held.append((self.number, (value, True) if type(value) in IMMUTABLE_TYPES
+                             else copy(value, True)))
             if on_command is not None:
                 on_command(command)
             self.unchecked_bytes += PyBytes_GET_SIZE(command)
