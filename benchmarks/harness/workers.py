@@ -6,6 +6,7 @@ exits at the end of its input.
 """
 
 import json
+import os
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
@@ -26,9 +27,11 @@ ATTEMPTS = 5
 
 
 class Workers:
-    """One process per node, each running `python -m MODULE ARGUMENTS`."""
+    """One process per node, running `python -m MODULE ARGUMENTS` with the dengine in `tree`."""
 
-    def __init__(self, module: str, arguments: Mapping[int, Sequence[str]]) -> None:
+    def __init__(self, module: str, arguments: Mapping[int, Sequence[str]],
+                 tree: Path = ROOT) -> None:
+        self.tree = tree
         self.module = module
         self.arguments = arguments
         self.processes: dict[int, subprocess.Popen[str]] = {}
@@ -37,7 +40,8 @@ class Workers:
         try:
             for node, arguments in self.arguments.items():
                 self.processes[node] = subprocess.Popen(
-                    [sys.executable, "-m", self.module, *arguments], cwd=ROOT, text=True,
+                    [sys.executable, "-m", self.module, *arguments], cwd=self.tree, text=True,
+                    env=os.environ | {"PYTHONPATH": str(ROOT)},
                     stdin=subprocess.PIPE, stdout=subprocess.PIPE)
             self.leader = max(self._read(node, RESPONSE_S)["leader"] for node in self.processes)
         except BaseException:
@@ -87,8 +91,8 @@ class Workers:
         return dict(json.loads(line))
 
 
-def engines(directory: Path, strategy: str, nodes: int = 3) -> Workers:
+def engines(directory: Path, strategy: str, nodes: int = 3, tree: Path = ROOT) -> Workers:
     """Return workers that each embed a dengine Engine."""
     configured = Cluster(directory, nodes, strategy).nodes
     return Workers("benchmarks.harness.engine_node",
-                   {i: [str(node.config)] for i, node in configured.items()})
+                   {i: [str(node.config)] for i, node in configured.items()}, tree)
