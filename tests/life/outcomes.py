@@ -12,7 +12,6 @@ from __future__ import annotations
 import argparse
 import json
 import random
-import shutil
 import signal
 import tempfile
 import threading
@@ -28,15 +27,21 @@ from tests.released.versions import Mixed
 from tests.support import evidence
 from tests.support.cluster import Cluster, eventually, request
 
-WAIT_S = 90.0                   # a node may wait a minute before it copies the state
+WAIT_S = 60.0
 PAUSE_S = 1.5                   # long enough for another node to record the outcomes
-FAULTS = "break one", "kill the leader", "break two", "pause", "kill all", "stop"
+FAULTS = {"break one": 3, "kill the leader": 1, "break two": 3, "pause": 3, "kill all": 1,
+          "stop": 1}            # with their weights
+# Broken nodes rejoin after a second instead of a minute, and so disagree much more often.
+PROGRAM = Path(journal.__file__).read_text() + """
+import dengine._machines.agreement
+dengine._machines.agreement.COPY_S = 1
+"""
 
 
 def journals(root: Path, trees: dict[int, Path] | None = None) -> Mixed:
     cluster = Mixed(root, trees, settings={"machines": {"journal": "journal:Journal"}})
     for node in cluster.nodes.values():
-        shutil.copy(journal.__file__, node.directory)
+        (node.directory / "journal.py").write_text(PROGRAM)
     return cluster
 
 
@@ -131,16 +136,12 @@ def inject(cluster: Cluster, fault: str, rng: random.Random) -> None:
 
 
 def repair(cluster: Cluster, node: int) -> None:
-    """Restart the node with the right program, if it has a broken one."""
-    if (broken := cluster.nodes[node].directory / journal.BROKEN).exists():
-        cluster.kill(node)
-        broken.unlink()
-        cluster.start(node)
+    (cluster.nodes[node].directory / journal.BROKEN).unlink(missing_ok=True)
 
 
 def campaign(root: Path, faults: int, seed: int) -> dict[str, Any]:
     rng = random.Random(seed)
-    plan = [*FAULTS, *rng.choices(FAULTS, k=faults)][:faults]
+    plan = [*FAULTS, *rng.choices([*FAULTS], [*FAULTS.values()], k=faults)][:faults]
     with journals(root) as cluster:
         with Callers(cluster) as callers:
             for fault in plan:
@@ -148,8 +149,8 @@ def campaign(root: Path, faults: int, seed: int) -> dict[str, Any]:
                 callers.wait_for_progress()
                 assert cluster.alive() == [*cluster.nodes], f"a node stopped after {fault!r}"
         cluster.kill(*cluster.nodes)
-        for node in cluster.nodes.values():
-            (node.directory / journal.BROKEN).unlink(missing_ok=True)
+        for i in cluster.nodes:
+            repair(cluster, i)
         cluster.start(*cluster.nodes)
         statuses = Counter(callers.errors.values())
         return {"faults": dict(Counter(plan)), "succeeded": len(callers.results),
