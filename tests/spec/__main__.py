@@ -57,6 +57,15 @@ CHECKS = {
     "lease resumes after a transfer": Check("lease", "lease_resumes_after_transfer", CLOCK),
     "lease from the reply": Check("lease", "lease_from_reply", CLOCK),
     "read before the no-op": Check("lease", "read_before_noop", CLOCK),
+    "machines": Check("machines"),
+    "three commands": Check("machines", "ok", {"Commands": 3, "MaxSent": 1}),
+    "early result": Check("machines", "early_result"),
+    "early query": Check("machines", "early_query"),
+    "last outcome wins": Check("machines", "last_outcome_wins"),
+    "stale record counts": Check("machines", "stale_record_counts"),
+    "no rollback": Check("machines", "no_rollback"),
+    "skips a success": Check("machines", "skips_a_success"),
+    "saves while stuck": Check("machines", "saves_while_stuck"),
 }
 
 
