@@ -15,7 +15,7 @@ from dengine._core.http.body import Post
 from dengine._core.http.response import Problem
 from dengine._server.http import ranges, txn, watch
 from dengine._server.http.admission import ANY_TOKEN, BY_OPERATION, PUBLIC, Admission, Rule
-from dengine._server.http.handler import Handler, Response, with_problems
+from dengine._server.http.handler import Handler, Request, Response, with_problems
 from dengine._server.http.leases import LeaseInfo, LeasePage, Leases, Renewal, Revocation, only_post
 from dengine._server.http.limits import Limits, NodeLimits
 from dengine._server.http.locks import QueuePosition, Waiters
@@ -71,9 +71,13 @@ def on_leases(method: Callable[..., Awaitable[Response]]) -> Callable[[Node], Ha
     return lambda node: with_problems(partial(method, Leases(node.engine)), "bad_lease")
 
 
+def describe(_: Request) -> Response:
+    return Response(description())
+
+
 STRUCTS = Post, LeaseInfo, LeasePage, Renewal, Revocation, NodeLimits, QueuePosition
 NO_KEY, NO_MACHINES = "The key does not exist.", "This node has no state machines."
-ROUTES = (
+ROUTES: tuple[Route, ...] = (
     Route(CLIENT, "GET /kv/{key}", READ, None, Operation(
         "getKey", "Read a key", "The value, as JSON or raw bytes depending on `Accept`.",
         {JSON: fields(value=TEXT, value_base64=TEXT), BYTES: TEXT}, ["consistency"],
@@ -139,19 +143,18 @@ ROUTES = (
         ["key", "token"], overrides={"key": (TEXT, "The waiter's key, `NAME/lock@ID`."),
                                      "token": (NUMBER, "The waiter's fencing token.")})),
     Route(CLIENT, "GET /machines", ANY_TOKEN,
-          lambda node: node.machines and node.machines.all, Operation(
+          lambda node: node.machines.all if node.machines else None, Operation(
         "listMachines", "List the state machines", "Each machine's commands and queries by name.",
         {JSON: OBJECT | {"additionalProperties": OBJECT | {
             "additionalProperties": fields("takes changes", changes=BOOL)}}},
         not_found=NO_MACHINES)),
     Route(CLIENT, "POST /machines/{machine}/{method}", BY_OPERATION,
-          lambda node: node.machines and node.machines.call, Operation(
+          lambda node: node.machines.call if node.machines else None, Operation(
         "callMachine", "Call a state machine's command or query",
         "The return value.", {JSON: fields("result", result={})}, ["consistency"],
         {JSON: {"type": ["object", "array"], "description": "The arguments, by name or position."}},
         optional_body=True, errors=[406], not_found=NO_MACHINES)),
-    Route(CLIENT, "GET /openapi.json", PUBLIC,
-          lambda node: lambda _: Response(description()), Operation(
+    Route(CLIENT, "GET /openapi.json", PUBLIC, lambda node: describe, Operation(
         "getOpenApi", "Read this document", "An OpenAPI 3.1 document.", {JSON: OBJECT})),
 
     Route(HEALTH, "GET /primary", PUBLIC),

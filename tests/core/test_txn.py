@@ -16,6 +16,7 @@ from dengine._core.store.txn_builder import build_txn, with_idempotency_key
 from dengine.errors import ConflictError, FormatError, InvariantError, RequestError, TooLargeError
 from tests.sim.slices import Slices, put
 from tests.sim.store import check
+from tests.sim.views import decode_command
 
 MAX_KEY, MAX_VALUE = 4096, 16 << 20
 VALUE, VERSION, CREATED, CHANGED, LEASED, COUNT, NEWEST, OLDEST = range(8)
@@ -151,6 +152,18 @@ def test_every_truncated_or_longer_transaction_is_refused() -> None:
     for data in [ALL[:n] for n in range(len(ALL))] + [ALL + b"\0"]:
         with pytest.raises(InvariantError):
             applied(data)
+
+
+def test_scope_must_consist_of_whole_prefixes() -> None:
+    txn, revoke = build_txn([], [{"get": {"key": "a"}}], []), b"\x08" + bytes(32)
+    scope = b"\4\0\0\0app/"
+    invalid = [*(scope[:size] for size in range(1, 8)), bytes(4), b"\xff" * 4,
+               struct.pack("<I", 4097) + bytes(4097)]
+    for start, end in ((txn[:-8], txn[-8:]), (revoke, b"")):
+        decode_command(start + scope * 2 + end)
+        for rest in invalid:
+            with pytest.raises(ValueError, match="not a command"):
+                decode_command(start + scope + rest + end)
 
 
 def test_fuzzed_transaction_is_refused_or_harmless() -> None:
