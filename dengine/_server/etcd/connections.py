@@ -121,9 +121,9 @@ class Call:
                 size += len(piece)
                 if hold is not None:
                     hold.reserve(size)
-                if len(piece) >= PIECE_BYTES and not self.endless:
-                    await asyncio.sleep(0)
-                    await pace()
+                    if len(piece) >= PIECE_BYTES:
+                        await asyncio.sleep(0)
+                        await pace()
             self.stream.write(parts)
         except OversizedError:
             raise EtcdError(errors.EXHAUSTED, "grpc: the response exceeds 4 GiB") from None

@@ -23,11 +23,12 @@ from dengine._server.etcd.operations import (
 )
 from dengine._server.etcd.pacing import pace
 from dengine._server.etcd.protobuf_encoding import pieces
+from dengine._server.etcd.ranges import has_filters
 from dengine._server.etcd.relay import Relay
 from dengine._server.etcd.watch import Watches, WatchStream
 from dengine._server.http.admission import names_of
 from dengine._server.http.handler import Request
-from dengine._server.response_memory import Hold
+from dengine._server.response_memory import Hold, response_memory
 from dengine.errors import NotProposedError, UnavailableError
 
 if TYPE_CHECKING:
@@ -57,6 +58,7 @@ class Grpc:
         self.http = http
         self.is_ready = is_ready
         self.operations = operations
+        self.memory = response_memory()
         self.methods = {method.grpc_path.encode(): method for method in operations.methods}
         self.watches = Watches(operations, config.etcd.max_streams)
         self.server = Server(self.handle, config, max_connections)
@@ -91,6 +93,11 @@ class Grpc:
             caller = await self.admit(call, method, stale=is_serializable(name, request))
         if method.kind is Kind.BLOCKING:
             call.mark_endless()
+        if is_plain(name, request):             # the most frequent calls skip the reservation
+            found = await self.operations.call(method, request, caller)
+            if name == "Put" or not self.memory.is_scarce():
+                return await call.send(pieces(f"{name}Response", found))
+            del found
         with Hold(SMALL) as hold:
             await self.operations.serve(method, request, caller, hold, lambda found: call.send(
                 pieces(f"{name}Response", found), hold))
@@ -180,6 +187,14 @@ class Grpc:
                     if call.endless and call.caller and (
                             rights(call.caller) != rights(self.current_caller(call))):
                         call.abort(invalid_token())
+
+
+def is_plain(message: str, request: Any) -> bool:
+    """Return whether this only writes one key, or only reads its current value."""
+    if message == "Put":
+        return not (request.prev_kv or request.ignore_value or request.ignore_lease)
+    return message == "Range" and not (request.range_end or request.revision
+                                       or has_filters(request))
 
 
 def rights(caller: Caller) -> tuple[Any, ...]:
