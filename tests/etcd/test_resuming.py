@@ -56,6 +56,10 @@ def test_only_watches_that_missed_nothing_survive_restarts(tmp_path: Path) -> No
         file.write_bytes(file.read_bytes().replace(b"deleted/", b"damaged/"))
         start()
         assert first_event("deleted", seen + 1) is None
+        cluster.terminate(1)
+        file.write_text("another program's")
+        start()
+        assert (cluster.terminate(1), file.read_text()) == (0, "another program's")
 
 
 def test_summary_is_bounded_and_hides_no_deletion(tmp_path: Path) -> None:

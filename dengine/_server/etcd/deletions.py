@@ -30,6 +30,7 @@ MAX_SPANS, MERGED_SPANS = 8192, 512     # beyond the first number, they are merg
 RECENT_SPANS = 1024         # are not merged, so that a reconnecting watch can still get them
 POLL_S = 0.25               # between passes over the new changes
 FILE_LEVEL = 4              # the cluster version from which the file is written
+MAGIC = b"dgnedels"         # starts the file
 # One or more deletions: their lowest and highest key, and their lowest and highest revision.
 Span = tuple[bytes, bytes, int, int]
 
@@ -82,8 +83,12 @@ class Recorder:
         self.deletions = deletions
         self.node = node
         self.cluster = node.status()["cluster_id"].encode()
+        self.is_foreign = False                 # another program has a file of that name
         with suppress(OSError), open(DELETIONS_FILE, "rb", opener=self.open) as file:
-            deletions.decode(self.cluster, file.read())
+            if (head := file.read(len(MAGIC))) == MAGIC:
+                deletions.decode(self.cluster, file.read())
+            else:
+                self.is_foreign = any(head)     # a crash may leave zeros
         self.stopping: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.task = asyncio.create_task(self.run())
 
@@ -106,8 +111,10 @@ class Recorder:
         await self.task
 
     def save(self, data: bytes) -> None:
+        if self.is_foreign:
+            return
         with suppress(OSError), open(DELETIONS_FILE, "wb", opener=self.open) as file:
-            file.write(data)
+            file.write(MAGIC + data)
 
     def open(self, name: str, flags: int) -> int:
         return os.open(os.path.join(self.node.directory.path, name), flags | os.O_NOFOLLOW, 0o600)
