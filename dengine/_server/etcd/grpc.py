@@ -96,7 +96,8 @@ class Grpc:
         if is_plain(name, request):             # the most frequent calls skip the reservation
             found = await self.operations.call(method, request, caller)
             if name == "Put" or not self.memory.is_scarce():
-                return await call.send(pieces(f"{name}Response", found))
+                await call.send(pieces(f"{name}Response", found))
+                return
             del found
         with Hold(SMALL) as hold:
             await self.operations.serve(method, request, caller, hold, lambda found: call.send(
