@@ -3,6 +3,7 @@
 Unlike pickle, this imports nothing and runs no constructor in the receiving process.
 """
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
@@ -11,12 +12,15 @@ from msgspec import msgpack
 from dengine.errors import Error, RequestError
 
 PLAIN = (bool, int, float, bytes, str)
+explainers: list[Callable[[BaseException], str]] = []  # each may add to an error's message
 
 
 def pack_error(error: BaseException) -> bytes:
     """Encode the exception's classes, arguments and plain attributes."""
     classes = [(kind.__module__, kind.__name__) for kind in type(error).__mro__]
     args = error.args if all(type(each) in PLAIN for each in error.args) else (str(error),)
+    if more := "".join(explain(error) for explain in explainers):
+        args = (f"{error}{more}",)
     attributes = {name: each for name, each in vars(error).items() if type(each) in PLAIN}
     with suppress(UnicodeError, OverflowError):
         return msgpack.encode((classes, args, attributes))

@@ -10,16 +10,19 @@
     DIR/clock       with the setting cluster.count_downtime, see downtime.py
 
 This module creates, locks and opens the directory, and runs the threads that write and load
-snapshots. The file formats belong to the core.
+snapshots. The file formats belong to the core. Every file is reached through `Directory.files`, and
+never by its path, which may come to lead to another store.
 """
 from __future__ import annotations
 
 import contextlib
+import errno
 import logging
 import os
 import resource
 import secrets
 import socket
+import stat
 import threading
 import time
 import uuid
@@ -30,6 +33,7 @@ from typing import TYPE_CHECKING, Any
 from dengine._core.base.digest import hashed
 from dengine._core.base.kernel import free_bytes
 from dengine._core.calls.machines import get_machine_log, has_locks, level
+from dengine._core.inspect.reader import PAGE, slot
 from dengine._core.node import control, restore, status
 from dengine._core.node.open import last_intact_index, open_driver
 from dengine._core.node.status import HIGHEST_LEVEL
@@ -38,19 +42,18 @@ from dengine._model.names import SOCKET_FILE
 from dengine._system import cgroups
 from dengine._system.backend import PORTABLE, needs_linux
 from dengine._system.dirlock import (
-    FILE_MODE,
+    PID,
     Lock,
     make_dirs_durably,
-    owner_of,
     printable,
     sync_directory,
     unusable,
 )
+from dengine._system.files import FILE_MODE, Files
 from dengine._system.logs import LogRateLimiter, with_count
-from dengine._system.ownership import chown_tree
-from dengine._system.unix import address_of
+from dengine._system.ownership import SUBDIRECTORIES, chown_tree, owner_of
 from dengine.config._schema import FOLLOWER
-from dengine.errors import ConfigError, Error, StorageError, out_of_memory
+from dengine.errors import ConfigError, Error, LockedError, StorageError, out_of_memory
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -66,6 +69,9 @@ MMAP = ("Never", "Auto", "Always")  # in the order of the core's MapMode
 # The desired limit on open files, mostly for client connections. macOS may refuse more than 10,240.
 MAX_FILES = 10240 if PORTABLE else 1 << 16
 SOCKET_BACKLOG = 4096
+# The files that a new store overwrites, and how they begin if they are its own.
+OVERWRITTEN = {"lock": PID, "meta.new": b"dgnemeta", "log/reserve": b"dngneseg",
+               "log/reserve.new": b"dngneseg"}
 _instances: weakref.WeakSet[Directory] = weakref.WeakSet()
 
 
@@ -169,6 +175,17 @@ def has_node(directory: str) -> bool:
     return os.path.lexists(os.path.join(directory, "meta"))
 
 
+def read_meta(directory: str) -> dict[str, Any]:
+    """Return the fields of a directory's `meta` without locking it, or {} if it is unreadable."""
+    with (contextlib.suppress(OSError, ValueError),
+          open(os.path.join(directory, "meta"), "rb") as meta):
+        for _ in range(2):  # it has two slots
+            fault, fields = slot(meta.read(PAGE))
+            if not fault:
+                return fields
+    return {}
+
+
 def kernel_boot_id() -> bytes:
     """Return the kernel's boot id. If it has none, a random id makes each start a reboot."""
     if PORTABLE:  # unused, as that backend never trusts the page cache
@@ -183,7 +200,7 @@ def kernel_boot_id() -> bytes:
 def raise_file_limit() -> None:
     """Raise the soft limit on open files to MAX_FILES, or to the hard limit if that is lower.
 
-    Only for server processes. An embedded store does not need it; see _core/base/files.h.
+    Only for server processes. An embedded store does not need it; see _core/base/kernel.pyx.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     limit = MAX_FILES if hard == resource.RLIM_INFINITY else min(hard, MAX_FILES)
@@ -191,30 +208,42 @@ def raise_file_limit() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
 
 
+def open_files(path: str) -> Files:
+    """Open a directory, creating it if necessary. Raise StorageError."""
+    try:
+        make_dirs_durably(path)
+        return Files(path)
+    except OSError as error:
+        raise unusable(path, error) from None
+
+
 class Directory:
     """An open and locked data directory. Opening raises LockedError or StorageError."""
 
-    def __init__(self, path: str | os.PathLike[str]) -> None:
-        self.path = os.path.abspath(os.fspath(path))
+    def __init__(self, where: str | os.PathLike[str] | Files) -> None:
+        self.files = where if isinstance(where, Files) else open_files(os.path.abspath(where))
+        self.path = self.files.path  # for messages
         self._name = printable(self.path)
-        self._lock = Lock(self.path)
+        self._lock = Lock(self.files)
         self._closing = False
+        self._closer: threading.Thread | None = None  # a snapshot thread that called `close`
         self._limiter = LogRateLimiter()
         self._threads: dict[Work, threading.Thread] = {}
         self.socket: socket.socket | None = None  # see `listen`
         self.socket_error = ""
-        self._socket_file = os.path.join(self.path, SOCKET_FILE)
-        self._owner: tuple[int, int] | None = None  # set while root has another user's store open
+        self.owner: tuple[int, int] | None = None  # set while root has another user's store open
         _instances.add(self)
         try:
-            make_dirs_durably(self.path)
+            self._check_foreign_files()
+            for name in SUBDIRECTORIES:
+                self.files.make_directory(name)
             self._lock.acquire()
-            self._owner = owner_of(self.path)
-            make_dirs_durably(os.path.join(self.path, "log"))
-            make_dirs_durably(os.path.join(self.path, "snapshot"))
+            self.owner = owner_of(self.files.stat("meta"))
+            with contextlib.suppress(OSError, LockedError):  # only `listen` depends on it
+                self._remove_stale_socket()
             with contextlib.suppress(PermissionError):  # the parent may be execute-only
                 sync_directory(os.path.dirname(self.path))  # an earlier start may have skipped it
-            sync_directory(self.path)
+            self.files.sync()
         except OSError as error:
             self.close()
             raise unusable(self.path, error) from None
@@ -222,34 +251,63 @@ class Directory:
             self.close()
             raise
 
+    def _check_foreign_files(self) -> None:
+        """Refuse to create a store where it would overwrite the files of another program."""
+        files = self.files
+        if files.stat("meta"):
+            return
+        for name, own in OVERWRITTEN.items():
+            if files.is_foreign(name, own) and not files.stat("meta"):  # another opener was faster
+                raise files.foreign_error(name)
+        lock = files.stat("lock")  # other programs write their pid too, but do not keep it private
+        if lock and lock.st_size and lock.st_mode & 0o077 and not files.stat("snapshot"):
+            raise files.foreign_error("lock")
+
+    def _remove_stale_socket(self) -> None:
+        """Remove the socket of a killed node. Raise OSError or LockedError for any other file."""
+        if (found := self.files.stat(SOCKET_FILE)) is None:
+            return
+        if not stat.S_ISSOCK(found.st_mode):
+            raise self.files.foreign_error(SOCKET_FILE)
+        with socket.socket(socket.AF_UNIX) as probe, self.files.address(SOCKET_FILE) as address:
+            probe.setblocking(False)
+            result = probe.connect_ex(address)
+        is_roots = result == errno.EACCES and found.st_uid == 0 and not found.st_mode & 0o177
+        if result != errno.ECONNREFUSED and not is_roots:
+            # A node that is being killed may lose its lock first, so the caller should retry.
+            raise LockedError(f"another process is listening on {self._name}/{SOCKET_FILE}; stop "
+                              "it, or use another directory")
+        self.files.remove(SOCKET_FILE)
+
     def listen(self) -> None:
-        """Open the directory's socket, or set `socket_error`.
+        """Open the directory's socket, or set `socket_error`. May raise LockedError.
 
         It is open for as long as the directory is locked, so that other processes wait for a node
         that is starting or stopping instead of starting another.
         """
         listener = socket.socket(socket.AF_UNIX)
         try:
-            with contextlib.suppress(FileNotFoundError):
-                os.unlink(self._socket_file)
+            self._remove_stale_socket()
             if not PORTABLE:
                 os.fchmod(listener.fileno(), FILE_MODE)  # the file gets this mode
-            with address_of(self._socket_file) as address:
+            with self.files.address(SOCKET_FILE) as address:
                 listener.bind(address)
             if PORTABLE:  # in time, as connections are refused until listen()
-                os.chmod(self._socket_file, FILE_MODE,
+                os.chmod(SOCKET_FILE, FILE_MODE, dir_fd=self.files.fd,
                          follow_symlinks=os.chmod not in os.supports_follow_symlinks)
             listener.listen(SOCKET_BACKLOG)
-            self._socket_stat = os.stat(self._socket_file)
+            self._socket_stat = os.lstat(SOCKET_FILE, dir_fd=self.files.fd)
             self.socket = listener
         except OSError as error:
-            listener.close()
-            self.socket_error = f"its socket cannot be created ({error.strerror})"
+            self.socket_error = f"its file `{SOCKET_FILE}` cannot be created ({error.strerror})"
+        finally:
+            if self.socket is None:
+                listener.close()
 
     def has_socket(self) -> bool:
-        """Return whether other processes can still find the socket."""
+        """Return whether the socket is still in the directory."""
         try:
-            return os.path.samestat(os.stat(self._socket_file), self._socket_stat)
+            return os.path.samestat(os.lstat(SOCKET_FILE, dir_fd=self.files.fd), self._socket_stat)
         except OSError:
             return False
 
@@ -258,7 +316,7 @@ class Directory:
         if listener is not None:
             with listener, contextlib.suppress(OSError):
                 if remove and self.has_socket():
-                    os.unlink(self._socket_file)
+                    self.files.remove(SOCKET_FILE)
 
     def mark_closing(self) -> None:
         """Make other openers in this process wait for the lock instead of failing."""
@@ -266,11 +324,9 @@ class Directory:
 
     def open_driver(self, setup: Setup) -> Driver:
         """Recover the node in this directory and return its driver."""
-        names, snapshots = self._names()
-        has_meta = os.path.lexists(os.path.join(self.path, "meta"))
         setup.progress = self._progress()
         try:
-            driver = open_driver(os.fsencode(self.path), has_meta, names, snapshots, setup)
+            driver = open_driver(self.files, setup)
         except MemoryError as error:
             raise out_of_memory() from error
         log.info("%s: %s", self._name, status.startup_summary(driver))
@@ -284,22 +340,16 @@ class Directory:
 
     def last_intact_index(self, setup: Setup) -> int:
         """Return the last index that a repair would keep."""
-        return last_intact_index(os.fsencode(self.path), *self._names(), setup)
+        return last_intact_index(self.files, setup)
 
     def describe(self, setup: Setup) -> dict[str, Any]:
         """Describe the data that `recover` would use."""
-        return restore.describe(os.fsencode(self.path), *self._names(), setup)
+        return restore.describe(self.files, setup)
 
     def recover(self, setup: Setup, to: Directory, fresh: Setup,
                 progress: Callable[[int], None]) -> dict[str, Any]:
         """Create the node `fresh` in the empty directory `to` from all data in this one."""
-        return restore.recover(os.fsencode(self.path), *self._names(), setup,
-                               os.fsencode(to.path), fresh, progress)
-
-    def _names(self) -> tuple[list[str], list[str]]:
-        """Return the file names in log/ and in snapshot/."""
-        return (sorted(os.listdir(os.path.join(self.path, "log"))),
-                sorted(os.listdir(os.path.join(self.path, "snapshot"))))
+        return restore.recover(self.files, setup, to.files, fresh, progress)
 
     def _progress(self) -> Callable[[int], None]:
         """Return a callback that logs the progress of recovery once per second."""
@@ -348,7 +398,7 @@ class Directory:
                 driver.snapshot_ended(work)
             finally:
                 self._threads.pop(work, None)
-                if self._closing and not self._threads:
+                if self._closer is threading.current_thread():
                     self._lock.release()
         if work.complete:
             log.info("snapshot at entry %d is complete: %d bytes in %.1f s", work.index,
@@ -368,21 +418,24 @@ class Directory:
 
     def _free_bytes(self) -> int:
         """Return the free bytes on this disk."""
-        return free_bytes(os.fsencode(self.path))
+        return free_bytes(self.files)
 
     def _total_bytes(self) -> int:
         """Return the total size of the log and the snapshots."""
-        total = 0
-        for name in ("log", "snapshot"):
-            for entry in os.scandir(os.path.join(self.path, name)):
-                with contextlib.suppress(FileNotFoundError):  # deleted in the meantime
-                    total += entry.stat(follow_symlinks=False).st_size
-        return total
+        return sum(found.st_size for each in SUBDIRECTORIES for name in self.files.names(each)
+                   if (found := self.files.stat(f"{each}/{name}")))
 
     def newest_snapshot(self, driver: Driver) -> str:
-        """Return the path of the latest snapshot, or "" if there is none."""
+        """Return the name of the latest snapshot in `files`, or "" if there is none."""
         index = status.report(driver)["snapshot"]
-        return os.path.join(self.path, "snapshot", snapshot_name(index)) if index else ""
+        return f"snapshot/{snapshot_name(index)}" if index else ""
+
+    def path_of(self, name: str) -> str:
+        """Return the current path of a file, for the application. Raise StorageError."""
+        try:
+            return os.path.join(self.files.current_path(), name)
+        except OSError as error:
+            raise StorageError(f"{self._name} no longer has {name}: {error.strerror}") from None
 
     def close(self) -> None:
         """Stop the snapshot threads and release the lock. Safe to call more than once."""
@@ -397,18 +450,20 @@ class Directory:
                 except BaseException as error:  # from a signal; keep the lock until it stops
                     interrupt = error
         self._close_socket(remove=True)
-        owner, self._owner = self._owner, None
-        if owner and (problem := chown_tree(self.path, owner)):
+        owner, self.owner = self.owner, None
+        if owner and (problem := chown_tree(self.files, owner)):
             log.warning("%s", problem)
         if own not in self._threads.values():  # garbage collection may close from a snapshot thread
             self._lock.release()
+        else:
+            self._closer = own
         if interrupt is not None:
             raise interrupt
 
     def forked(self) -> None:
         """In a forked child, drop the parent's lock and threads."""
         self._closing = True
-        self._owner = None
+        self.owner = None
         self._threads.clear()
         self._close_socket(remove=False)
         self._lock.release()

@@ -6,58 +6,65 @@ crash. A start without the setting lets the clock pause, and therefore removes t
 """
 from __future__ import annotations
 
-import os
+import logging
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dengine._core.node import downtime
 from dengine._model.names import CLOCK_FILE
 from dengine._system.backend import fsync
-from dengine._system.dirlock import sync_directory, unusable
+from dengine._system.dirlock import printable, unusable
 
 if TYPE_CHECKING:
     from dengine._core.node.driver import Driver
+    from dengine._system.files import Files
+
+log = logging.getLogger("dengine.storage")
+
+CONTENT = rb"[-\d \n]+\Z"  # tells DIR/clock from another program's file
 
 
-def start_clock(driver: Driver, directory: str, count_downtime: bool) -> Callable[[], bool]:
+def start_clock(driver: Driver, files: Files, count_downtime: bool) -> Callable[[], bool]:
     """Set the clock once the log is replayed. Raise StorageError.
 
     Return a function that is true until the TTLs reflect the downtime and the expired keys are
     gone. The caller runs steps meanwhile.
     """
-    path = Path(directory, CLOCK_FILE)
     try:
+        if files.is_foreign(CLOCK_FILE, CONTENT):
+            if count_downtime:
+                log.warning("downtime is not counted: %s/%s is damaged or belongs to another "
+                            "program; move it away", printable(files.path), CLOCK_FILE)
+            return lambda: False
         if count_downtime:
-            wall_ms, saved = time.time_ns() // 1_000_000, read_distance(path)
+            wall_ms, saved = time.time_ns() // 1_000_000, read_distance(files)
             now_ms = max(downtime.clock_ms(driver), 0 if saved is None else wall_ms - saved)
             if downtime.resume(driver, now_ms):
                 if wall_ms - now_ms != saved:  # the first start, or the wall clock was set back
-                    write_distance(path, wall_ms - now_ms)
+                    write_distance(files, wall_ms - now_ms)
                 return lambda: downtime.is_expiring(driver, now_ms)
-        if os.path.lexists(path):
-            path.unlink()
-            sync_directory(directory)
+        if files.stat(CLOCK_FILE):
+            files.remove(CLOCK_FILE)
+            files.sync()
     except OSError as error:
-        raise unusable(directory, error) from None
+        raise unusable(files.path, error) from None
     return lambda: False
 
 
-def read_distance(path: Path) -> int | None:
+def read_distance(files: Files) -> int | None:
     """Return None for a missing or damaged file, so that no key expires early."""
-    with suppress(FileNotFoundError, ValueError):
-        first, second = map(int, path.read_bytes().split())
+    with suppress(FileNotFoundError, ValueError), open(CLOCK_FILE, "rb", opener=files.open) as file:
+        first, second = map(int, file.read().split())
         return first if first == second else None
     return None
 
 
-def write_distance(path: Path, distance_ms: int) -> None:
+def write_distance(files: Files, distance_ms: int) -> None:
     """Write the number twice, which reveals a torn write."""
-    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, 0o600),
-              "wb") as file:
+    with open(CLOCK_FILE, "wb", opener=files.open) as file:
         file.write(b"%d %d\n" % (distance_ms, distance_ms))
         file.flush()
         fsync(file.fileno())
-    sync_directory(str(path.parent))
+    files.sync()

@@ -21,6 +21,7 @@ from dengine._node.downtime import start_clock
 from dengine._node.transport import dial, listen
 from dengine._security.tls import hosts_in, identity_of, is_for, is_of_node
 from dengine._system import logs
+from dengine._system.files import Files
 from dengine._system.wakeup import Wakeup
 from dengine.config._schema import is_address, split_address
 from dengine.errors import (
@@ -68,10 +69,11 @@ class Node:
     def __init__(self, config: Config, loop: asyncio.AbstractEventLoop, *,
                  from_directory: bool = False, to_join: int = 0,
                  raft_port: Sequence[socket.socket] = (),
-                 machines: Machines | None = None, shared: bool = False) -> None:
+                 machines: Machines | None = None, shared: bool = False,
+                 files: Files | None = None) -> None:
         """`raft_port` holds the sockets from `ports.hold`, if the port is already reserved.
 
-        A `shared` node opens the directory's socket.
+        A `shared` node opens the directory's socket. `files` is the directory, if already open.
         """
         self.config = config
         self._from_directory = from_directory
@@ -98,7 +100,7 @@ class Node:
         self._refused: set[Peer] = set()  # dialled connections whose refusal has been logged
         self.identity = identity_of(config)
         with opening(config.cluster.db_root_dir):
-            self.directory = Directory(config.cluster.db_root_dir)
+            self.directory = Directory(files or config.cluster.db_root_dir)
             try:
                 if shared:
                     self.directory.listen()
@@ -142,7 +144,7 @@ class Node:
         # Wait for the replay, or committed data would briefly appear to be missing.
         while not status.has_replayed(self.driver):  # noqa: ASYNC110 - each pass applies entries
             await asyncio.sleep(0)
-        is_expiring = start_clock(self.driver, self.directory.path,
+        is_expiring = start_clock(self.driver, self.directory.files,
                                   self.config.cluster.count_downtime)
         while is_expiring():  # noqa: ASYNC110 - the ticks of the timer delete the keys
             await asyncio.sleep(0.001)
@@ -534,8 +536,12 @@ class Node:
             self._snapshot_requests.remove(each)
 
     def newest_snapshot(self) -> str:
-        """Return the path of the latest snapshot, or "" if there is none."""
+        """Return the name of the latest snapshot in the directory, or "" if there is none."""
         return self.directory.newest_snapshot(self.driver)
+
+    @property
+    def files(self) -> Files:
+        return self.directory.files
 
     # ---------------------------------------------------------------------------------- status
     def is_primary(self) -> bool:

@@ -7,19 +7,21 @@ certificate instead of having a secret.
 from __future__ import annotations
 
 import hashlib
-import os
 import re
 import secrets
 import time
 from base64 import b64decode, b64encode, urlsafe_b64encode
 from collections.abc import Collection, Mapping
-from contextlib import suppress
 from functools import lru_cache
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from dengine._model.names import ADMIN_TOKEN_FILE
-from dengine.errors import RequestError
+from dengine.errors import RequestError, StorageError
+
+if TYPE_CHECKING:
+    from dengine._system.files import Files
 
 NAME = re.compile("[A-Za-z0-9_-]{1,64}")
 TOKEN = re.compile(rf"({NAME.pattern})\.[A-Za-z0-9_-]{{36}}")
@@ -108,18 +110,18 @@ def token_error(token: str) -> str:
     return ""
 
 
-def create_operator_token(directory: str) -> bytes:
+def create_operator_token(files: Files) -> bytes:
     """Write a new operator token to the data directory and return its hash.
 
     The token has all permissions, on this node only. Anyone who can read it can already read the
     data. It is used to create the first token or to replace a lost one.
     """
     token = new_token(OPERATOR_NAME)
-    path = os.path.join(directory, ADMIN_TOKEN_FILE)
-    with suppress(FileNotFoundError):
-        os.unlink(path)
-    fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    with open(fd, "w") as file:
+    if files.is_foreign(ADMIN_TOKEN_FILE, rf"{OPERATOR_NAME}\.".encode()):
+        raise StorageError(f"{files.path}/{ADMIN_TOKEN_FILE} was not created by this node, which "
+                           "needs that name for its own token; move the file away")
+    files.remove(ADMIN_TOKEN_FILE)
+    with open(ADMIN_TOKEN_FILE, "x", opener=files.open) as file:
         file.write(f"{token}\n")
     return hashed(token)
 

@@ -100,7 +100,7 @@ def create_admission(engine: EngineBase, node: Node, config: Config,
     """Return the access control, or None if it is off. Warn if it is off on a non-local host."""
     host = host or config.http.host
     if config.access.required:
-        admission = Admission(engine, create_operator_token(node.directory.path), eventual=(
+        admission = Admission(engine, create_operator_token(node.files), eventual=(
             config.raft.read_consistency.default_policy == "EventualRead"))
         node.on_role.append(admission.guard.invalidate)
         return admission

@@ -44,7 +44,7 @@ from dengine._shared.launch import reserve
 from dengine._shared.options import options_of
 from dengine._system import logs
 from dengine._system.backend import LOOPBACK_ONLY, PORTABLE, needs_linux
-from dengine._system.dirlock import LockTimeout, owner_of
+from dengine._system.dirlock import LockTimeout
 from dengine._system.stdio import has_terminal
 from dengine._system.systemd import Systemd
 from dengine.config import Config
@@ -193,7 +193,7 @@ class Service:
         self.node = await self.when_unlocked(lambda: Node(
             self.config, self.loop, to_join=to_join, raft_port=raft, machines=self.runner,
             shared=True))
-        if owner := owner_of(directory):
+        if owner := self.node.directory.owner:
             logger.warning("running as root in a directory of user %d; if this process is killed, "
                            "run `chown -R %d:%d %s`", owner[0], *owner, directory)
         return serving

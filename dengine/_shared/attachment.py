@@ -17,7 +17,7 @@ from dengine._core.shared.cache import ReadCache
 from dengine._core.shared.channel import Channel
 from dengine._core.shared.link import Disconnected, Link
 from dengine._core.shared.pool import Pool, start_stream
-from dengine._node.datadir import has_node
+from dengine._node.datadir import has_node, read_meta
 from dengine._shared.handshake import PROTOCOL, NotListening, Welcome, greet
 from dengine._shared.launch import HelperDied, claim, start_helper
 from dengine._shared.options import Options, check_agreement
@@ -36,6 +36,7 @@ from dengine.errors import (
     ConfigError,
     Error,
     LockedError,
+    RequestError,
     StorageError,
     UnavailableError,
 )
@@ -72,6 +73,9 @@ class Attachment(Pool):
         self.closed = closed  # the message of ClosedError
         self.cluster = ""  # the ID of the store, once attached
         self.is_served = False  # it first attached to `dengine serve`, which others restart
+        self.found: os.stat_result | None = None  # the directory, when this handle first saw it
+        with suppress(OSError):  # the kernel lets a read-only mount connect to a socket
+            self.read_only = bool(os.statvfs(directory).f_flag & os.ST_RDONLY)
         self._begin()
 
     def _begin(self) -> None:
@@ -92,6 +96,10 @@ class Attachment(Pool):
 
     def closed_error(self) -> ClosedError:
         return ClosedError(self.closed)
+
+    def read_only_error(self) -> RequestError:
+        return RequestError(f"{printable(self.directory)} is on a read-only file system: nothing "
+                            "was changed; mount it writable")
 
     # --------------------------------------------------------------------------------- connecting
     def open(self) -> None:
@@ -115,6 +123,7 @@ class Attachment(Pool):
         hold()
         while True:
             try:
+                self.check_directory()
                 if welcome := greet(self.directory, self.handle, check):
                     return self._accept(welcome)
             except NotListening:
@@ -136,18 +145,34 @@ class Attachment(Pool):
             waited = time.monotonic() - began
             time.sleep(max(MIN_DELAY_S, min(waited / 4, MAX_DELAY_S, timeout - waited)))
 
+    def check_directory(self) -> None:
+        """Resolve the path at first. Later, raise StorageError if it leads to another directory."""
+        if not self.cluster:
+            make_dirs_durably(self.directory)
+            self.directory = os.path.realpath(self.directory)
+        try:
+            found = os.stat(self.directory)
+        except (FileNotFoundError, NotADirectoryError):
+            raise self._replaced_error() from None
+        if self.found is None or not self.cluster:
+            self.found = found
+        # A server may be restarted on a copy of its directory. `_adopt` still checks the ID.
+        elif not self.is_served and not os.path.samestat(found, self.found):
+            raise self._replaced_error()
+
+    def _is_replaced(self) -> bool:
+        """Return whether the directory now holds another store or none. Inodes are reused."""
+        meta = read_meta(self.directory)
+        return f"{meta['cluster']:016x}" != self.cluster if meta else not has_node(self.directory)
+
     def _start(self, waited_s: float, check: Callable[[], object]) -> bool:
         """Start a helper, unless that is another process's job. Return whether one was started."""
-        if self.cluster and not has_node(self.directory):
+        if self.cluster and self._is_replaced():
             raise self._replaced_error()
         if self.is_served:
             return False
         if locked := own_lock_error(self.directory):
             raise locked
-        try:
-            make_dirs_durably(self.directory)
-        except OSError as error:
-            raise unusable(self.directory, error) from None
         with claim(self.directory, waited_s) as claimed:
             if claimed:
                 start_helper(self.directory, self.options, check)
@@ -190,13 +215,13 @@ class Attachment(Pool):
             self.cache, self.process = cache, welcome.process
 
     def _replaced_error(self) -> StorageError:
-        return StorageError(f"{printable(self.directory)} was removed or replaced while it was "
-                            "open; open it again to use what is there now")
+        return StorageError(f"{printable(self.directory)} was moved, removed or replaced while it "
+                            "was open; open it again to use what is there now")
 
     def _timeout_error(self, timeout: float) -> UnavailableError:
         why = ("`dengine serve` ran it; check that it is running" if self.is_served else
-               "it may be paused, still starting or at its open file limit; see node.log in that "
-               "directory")
+               "it may be paused, still starting or at its open file limit, which it inherited "
+               "from the process that started it; see node.log in that directory")
         return UnavailableError(f"the process that runs {printable(self.directory)} did not "
                                 f"respond within {timeout:.1f} s: {why}")
 
@@ -253,6 +278,7 @@ class Attachment(Pool):
             if time.monotonic() > end:
                 raise self._timeout_error(LEAVE_S)
 
+        self.check_directory()
         if welcome := greet(self.directory, self.handle, check):
             os.close(welcome.table)
             link = Link(welcome.fd, self.cache)

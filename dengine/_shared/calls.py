@@ -44,7 +44,7 @@ class NodeCalls(SharedCalls):
         return deepcopy(self)
 
     def __del__(self) -> None:
-        if isinstance(self._attachment, Attachment):
+        if self._attachment.usable:  # not after exit, when the modules' globals may be gone
             self._attachment.close(wait=False)
 
     def pin(self, *, consistency: str | None = None, timeout: float | None = None) -> Any:

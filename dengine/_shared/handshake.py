@@ -25,7 +25,7 @@ GREETING = struct.Struct("<8sI16s")
 WELCOME = struct.Struct("<8sI16sI")
 MAX_DESCRIPTION = 1 << 20
 WAIT_S = 0.1  # between checks for the deadline
-NO_LISTENER = errno.ENOENT, errno.ECONNREFUSED, errno.ENOTDIR
+NO_LISTENER = errno.ENOENT, errno.ECONNREFUSED, errno.ENOTDIR, errno.ENOTSOCK
 
 
 class Welcome(NamedTuple):

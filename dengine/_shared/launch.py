@@ -1,9 +1,9 @@
 """Starts the helper process that runs the node of a shared store (dengine/_server/helper.py).
 
 The helper's standard streams are one socket. It reads its options from there as a line of JSON, and
-writes back REPORT, followed by an exception if it could not start. Any number of helpers may be
-started at once, since only one gets the directory's lock. Locks on DIR/start keep that number
-low, and make a helper give way to `dengine serve`.
+writes back PID and REPORT, followed by an exception if it could not start. Any number of helpers
+may be started at once, since only one gets the directory's lock. Locks on DIR/start keep that
+number low, and make a helper give way to `dengine serve`.
 """
 from __future__ import annotations
 
@@ -11,9 +11,12 @@ import errno
 import fcntl
 import json
 import os
+import re
 import signal
 import socket
 import sys
+import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 
@@ -22,11 +25,16 @@ from dengine._model.remote_errors import unpack_error
 from dengine._shared.handshake import WAIT_S
 from dengine._shared.options import Options
 from dengine._system.backend import NO_SIGNAL
-from dengine._system.dirlock import FILE_MODE, owner_of, printable, unusable
+from dengine._system.dirlock import printable, unusable
+from dengine._system.files import Files
+from dengine._system.limits import inherited_limits
+from dengine._system.ownership import owner_of
 from dengine.errors import ConfigError, StorageError
 
 HELPER = "dengine._server.helper"
 REPORT = b"\0report\0"
+PID = b"\0pid %b\n"
+REAP_S = 0.2  # between checks whether a helper that this process adopted has exited
 CLAIM_S = 2  # how long one process may take to start a helper before another one tries too
 _claims: set[tuple[str, int]] = set()  # of this process, whose threads lockf does not tell apart
 os.register_at_fork(after_in_child=_claims.clear)
@@ -52,8 +60,10 @@ def claim(directory: str, waited_s: float) -> Iterator[bool]:
         stack.callback(_claims.discard, key)
         _claims.add(key)
         try:
-            fd = open_start_file(directory, stack, os.O_CREAT)
-            if (owner := owner_of(directory)) and os.fstat(fd).st_nlink == 1:
+            files = stack.enter_context(Files(directory))
+            fd = stack.enter_context(files.opened(START_FILE, os.O_RDWR | os.O_CREAT))
+            found = os.fstat(fd)
+            if (owner := helper_user(files)) and (found.st_nlink, found.st_size) == (1, 0):
                 os.fchown(fd, *owner)
             try:
                 os.lockf(fd, os.F_TEST, 1)  # see `reserve`
@@ -74,15 +84,14 @@ def reserve(directory: str) -> Iterator[bool]:
     """
     with ExitStack() as stack:
         reserved = False
-        with suppress(OSError):
-            os.lockf(open_start_file(directory, stack), os.F_TLOCK, 1)
+        with suppress(OSError), Files(directory) as files:
+            os.lockf(stack.enter_context(files.opened(START_FILE, os.O_RDWR)), os.F_TLOCK, 1)
             reserved = True
         yield reserved
 
 
-def is_reserved(directory: str) -> bool:
-    with ExitStack() as stack, suppress(OSError):
-        fd = open_start_file(directory, stack)
+def is_reserved(files: Files) -> bool:
+    with suppress(OSError), files.opened(START_FILE, os.O_RDWR) as fd:
         try:
             os.lockf(fd, os.F_TEST, 1)
         except (BlockingIOError, PermissionError):
@@ -90,34 +99,52 @@ def is_reserved(directory: str) -> bool:
     return False
 
 
-def open_start_file(directory: str, stack: ExitStack, flags: int = 0) -> int:
-    fd = os.open(os.path.join(directory, START_FILE), os.O_RDWR | os.O_NOFOLLOW | flags, FILE_MODE)
-    stack.callback(os.close, fd)
-    return fd
+def helper_user(files: Files) -> tuple[int, int] | None:
+    """For root, return the other user who owns the store or, before it exists, its directory."""
+    return owner_of(files.stat("meta") or files.stat("."))
 
 
 def start_helper(directory: str, options: Options, check: Callable[[], object]) -> None:
     """Start a helper and wait until it serves, or raise its error. `check` raises to give up."""
     ours, theirs = socket.socketpair()
+    output, announcement = bytearray(), re.compile(PID % rb"(\d+)")
     with ours:
         with theirs:
             os.set_blocking(theirs.fileno(), True)
             pid = spawn(directory, theirs.fileno())
         try:
             ours.settimeout(WAIT_S)
-            output = exchange(ours, json.dumps(options).encode() + b"\n", check)
+            exchange(ours, json.dumps(options).encode() + b"\n", output, check)
         finally:
             with suppress(OSError):  # the application may have reaped it
                 if os.waitpid(pid, os.WNOHANG)[0] == 0:  # it exits once it has forked the helper
                     os.kill(pid, signal.SIGKILL)
                     os.waitpid(pid, 0)
-    text, reported, error = output.partition(REPORT)
+            if helper := announcement.search(output):
+                reap_if_adopted(int(helper[1]))
+    text, reported, error = announcement.sub(b"", bytes(output), 1).partition(REPORT)
     if not reported:
         why = text.decode(errors="replace").strip().rpartition("\n")[2] or "it was killed"
         raise HelperDied(f"the process that runs {printable(directory)} could not start: {why}; "
-                         "see node.log in that directory")
+                         f"see node.log in that directory{inherited_limits()}")
     if error:
         raise unpack_error(error)
+
+
+def reap_if_adopted(pid: int) -> None:
+    """Leave no zombie if this process adopts orphans, as process 1 of a container does."""
+    def is_running() -> bool:
+        with suppress(ChildProcessError):
+            return os.waitpid(pid, os.WNOHANG)[0] == 0
+        return False
+
+    def wait() -> None:
+        while is_running():  # a blocking wait would stop all greenlets under gevent
+            time.sleep(REAP_S)
+
+    if is_running():
+        with suppress(RuntimeError):  # out of threads, or the interpreter is exiting
+            threading.Thread(target=wait, name="dengine-reaper", daemon=True).start()
 
 
 def spawn(directory: str, channel: int) -> int:
@@ -147,9 +174,9 @@ def interpreter() -> str:
                       f"{candidates[-1]} cannot be run; start `dengine serve` first")
 
 
-def exchange(channel: socket.socket, request: bytes, check: Callable[[], object]) -> bytes:
-    """Send the request, and return everything up to the end of the stream."""
-    output = b""
+def exchange(channel: socket.socket, request: bytes, output: bytearray,
+             check: Callable[[], object]) -> None:
+    """Send the request, and append everything up to the end of the stream to `output`."""
     with suppress(ConnectionError):
         while True:
             try:
@@ -161,4 +188,3 @@ def exchange(channel: socket.socket, request: bytes, check: Callable[[], object]
                     break
             except TimeoutError:
                 check()
-    return output

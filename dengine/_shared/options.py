@@ -35,6 +35,11 @@ class Options(NamedTuple):
         """Return the settings by their dotted names, and the health port."""
         return dict(flattened(self.settings), health_port=self.health)
 
+    def absolute_paths(self) -> dict[str, str]:
+        """Return the settings that name a file, made independent of the working directory."""
+        return {name: os.path.join(self.cwd, value) for name, value in flattened(self.settings)
+                if value and FIELDS[name].range == "path"}
+
 
 def flattened(table: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
     for name, value in table.items():

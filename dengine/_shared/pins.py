@@ -38,7 +38,8 @@ class RemotePin:
                                  timeout=self._timeout)
 
     def __del__(self) -> None:
-        self._calls._attachment.notify(msgpack.encode(("unpin", (self._id,))))
+        if self._calls._attachment.usable:  # see NodeCalls.__del__
+            self._calls._attachment.notify(msgpack.encode(("unpin", (self._id,))))
 
     def __len__(self) -> int:
         return self._count

@@ -9,35 +9,33 @@ import errno
 import fcntl
 import logging
 import os
+import re
 import time
 
-from dengine._system.backend import PORTABLE, fsync
-from dengine._system.stdio import STANDARD
+from dengine._system.backend import PORTABLE
+from dengine._system.files import DIRECTORY_MODE, UNSUPPORTED, Files
 from dengine.errors import LockedError, StorageError
 
 log = logging.getLogger("dengine.lock")
 
-DIRECTORY_MODE = 0o700
-FILE_MODE = 0o600
 RETRY_S = 0.05  # interval between attempts to acquire a lock
 MAX_TIMEOUT_S = 1_000_000
-NO_LOCKS = (errno.ENOLCK, errno.EOPNOTSUPP, errno.ENOTSUP, errno.ENOSYS)
+PID = rb"(\d+\n)+\n?\Z"  # the lock file; a crash may leave the end of a longer pid
 _held: set[Lock] = set()  # by this process
 
 
 class Lock:
-    """An exclusive lock on the existing data directory `path`."""
+    """An exclusive lock on a data directory. Releasing it closes `files`."""
 
-    def __init__(self, path: str) -> None:
-        self.path = path
+    def __init__(self, files: Files) -> None:
+        self.files, self.path = files, files.path
         self.releasing = False  # its holder in this process is about to release it
-        self._fd: list[int] = []  # the locked descriptors
+        self._fd: list[int] = []  # of the lock file; a list, so that only one thread closes it
         self._file = (0, 0)  # device and inode
 
     def acquire(self) -> None:
         """Acquire the lock without waiting. Raise LockedError, StorageError or OSError."""
-        flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
-        self._fd.append(above_stdio(os.open(os.path.join(self.path, "lock"), flags, FILE_MODE)))
+        self._fd.append(self.files.open("lock", os.O_RDWR | os.O_CREAT))
         fd = self._fd[0]
         file = os.fstat(fd)
         self._file = file.st_dev, file.st_ino
@@ -49,7 +47,7 @@ class Lock:
             raise locked from None
         except OSError as error:
             self.release()
-            if error.errno not in NO_LOCKS:
+            if error.errno not in UNSUPPORTED:
                 raise
             raise StorageError(
                 f"the file system of {printable(self.path)} does not support locks "
@@ -58,13 +56,13 @@ class Lock:
         self._lock_directory()
         _held.add(self)
         with contextlib.suppress(OSError):  # the pid is informational, and the disk may be full
-            os.ftruncate(fd, os.pwrite(fd, f"{os.getpid()}\n".encode(), 0))
+            if re.match(PID, os.pread(fd, 32, 0).strip(b"\0") or b"0\n"):  # else it is not ours
+                os.ftruncate(fd, os.pwrite(fd, f"{os.getpid()}\n".encode(), 0))
 
     def _lock_directory(self) -> None:
         """Lock the directory itself too, because the lock file can be deleted while it is held."""
-        self._fd.append(above_stdio(os.open(self.path, os.O_RDONLY | os.O_CLOEXEC)))
         try:
-            fcntl.flock(self._fd[-1], fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(self.files.fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             self.release()
             raise LockedError(f"{printable(self.path)} is open elsewhere, and its lock file was "
@@ -75,9 +73,9 @@ class Lock:
     def release(self) -> None:
         """Release the lock. Safe to call more than once."""
         _held.discard(self)
+        self.files.close()
         with contextlib.suppress(IndexError):  # empty, possibly after a concurrent call
-            while True:
-                os.close(self._fd.pop())
+            os.close(self._fd.pop())
 
     def _locked_error(self, fd: int) -> LockedError:
         """Return an error that identifies the holder. A pid is only valid in its own namespace.
@@ -196,27 +194,10 @@ def make_dirs_durably(path: str) -> None:
         sync_directory(os.path.dirname(path))
 
 
-def owner_of(path: str) -> tuple[int, int] | None:
-    """If this process is root and the store in `path` is another user's, return its uid and gid."""
-    with contextlib.suppress(OSError):
-        meta = os.lstat(os.path.join(path, "meta"))
-        if os.geteuid() == 0 != meta.st_uid:
-            return meta.st_uid, meta.st_gid
-    return None
-
-
 def sync_directory(path: str) -> None:
     """Sync a directory's entries to disk."""
-    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        fsync(fd)
-    except OSError as error:
-        if error.errno not in (errno.EINVAL, *NO_LOCKS):
-            raise
-        raise OSError(error.errno, "its file system cannot sync a directory, so new files could be "
-                      "lost in a power cut", path) from None
-    finally:
-        os.close(fd)
+    with Files(path) as files:
+        files.sync()
 
 
 def unusable(path: str, error: OSError) -> StorageError:
@@ -252,13 +233,3 @@ def ancestors(path: str) -> list[str]:
 def printable(path: str) -> str:
     """Return the path with undecodable bytes escaped, so that it can be logged."""
     return os.fsencode(path).decode(errors="backslashreplace")
-
-
-def above_stdio(fd: int) -> int:
-    """Move `fd` above 2, so that `print` cannot write to it if a standard stream was closed."""
-    if fd >= STANDARD:
-        return fd
-    try:
-        return fcntl.fcntl(fd, fcntl.F_DUPFD_CLOEXEC, STANDARD)
-    finally:
-        os.close(fd)

@@ -2,29 +2,36 @@
 from __future__ import annotations
 
 import os
+import re
 import stat
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable
 
 from dengine._system.backend import PORTABLE
+from dengine._system.files import Files
 
-FILES = ("lock", "meta", "clock", "admin.token", "deletions")  # the beginnings of their names
+OWN_NAME = re.compile(r"lock|clock|deletions|admin\.token|(meta|reserve)(\.new|\.lost)?"
+                      r"|[0-9a-f]{16}\.(seg|snap)(\..*)?")
 SUBDIRECTORIES = ("log", "snapshot")
 
 
-def chown_tree(path: str, owner: tuple[int, int], new_directories: Iterable[str] = ()) -> str:
+def owner_of(found: os.stat_result | None) -> tuple[int, int] | None:
+    """If this process is root and the file is another user's, return its uid and gid."""
+    return (found.st_uid, found.st_gid) if found and os.geteuid() == 0 != found.st_uid else None
+
+
+def chown_tree(files: Files, owner: tuple[int, int], new_directories: Iterable[str] = ()) -> str:
     """Transfer root's files to `owner`, a uid and gid. Return a message on failure, else ""."""
+    path = files.path
     try:
-        with descriptor(path) as top:
-            for name in filter(lambda name: name.startswith(FILES), os.listdir(top)):
-                chown_entry(name, top, owner)
-            for name in {*SUBDIRECTORIES} & {*os.listdir(top)}:
-                chown_entry(name, top, owner)
-                with descriptor(name, top) as directory:
-                    if os.fstat(directory).st_uid == owner[0]:  # a symlink could point anywhere
-                        for file in os.listdir(directory):
-                            chown_entry(file, directory, owner)
-        for each in new_directories:
+        for name in filter(OWN_NAME.fullmatch, files.names()):
+            chown_entry(name, files.fd, owner)
+        for name in filter(files.stat, SUBDIRECTORIES):
+            chown_entry(name, files.fd, owner)
+            with files.opened(name) as directory:
+                if os.fstat(directory).st_uid == owner[0]:  # a symlink could point anywhere
+                    for file in filter(OWN_NAME.fullmatch, os.listdir(directory)):
+                        chown_entry(file, directory, owner)
+        for each in filter(os.path.lexists, new_directories):
             chown_entry(each, None, owner)
     except OSError as error:
         return (f"cannot change the owner of root's files in {path} ({error.strerror}); run "
@@ -38,18 +45,11 @@ def chown_entry(name: str, directory: int | None, owner: tuple[int, int]) -> Non
     Symbolic and hard links are skipped, because the directory's owner could have planted them.
     """
     access = os.O_RDONLY | os.O_NONBLOCK if PORTABLE else os.O_PATH
-    with descriptor(name, directory, access | os.O_NOFOLLOW) as fd:
+    fd = os.open(name, access | os.O_NOFOLLOW, dir_fd=directory)
+    try:
         found = os.fstat(fd)
         if found.st_uid == 0 and (stat.S_ISDIR(found.st_mode) or (
                 stat.S_ISREG(found.st_mode) and found.st_nlink == 1)):
             os.chown(fd if PORTABLE else f"/proc/self/fd/{fd}", *owner)
-
-
-@contextmanager
-def descriptor(name: str, directory: int | None = None,
-               flags: int = os.O_RDONLY | os.O_DIRECTORY) -> Iterator[int]:
-    fd = os.open(name, flags, dir_fd=directory)
-    try:
-        yield fd
     finally:
         os.close(fd)

@@ -36,6 +36,16 @@ def hold() -> None:
     os.close(fd)
 
 
+def above_stdio(fd: int) -> int:
+    """Move `fd` above 2, so that `print` cannot write to it if a standard stream was closed."""
+    if fd >= STANDARD:
+        return fd
+    try:
+        return above_stdio(os.dup(fd))
+    finally:
+        os.close(fd)
+
+
 def has_terminal() -> bool:
     """Return whether this process has a controlling terminal, whose hangup should end it."""
     try:

@@ -5,7 +5,7 @@ import os
 from contextlib import suppress
 
 from dengine._system.backend import PORTABLE
-from dengine._system.dirlock import above_stdio
+from dengine._system.stdio import above_stdio
 
 PIPE_BYTES = 1 << 16
 

@@ -44,6 +44,8 @@ def with_directory(command: Callable[..., Any]) -> Any:
         if directory is None:
             return command(**arguments)
         with attached(directory, "endpoint") as store:
+            if store._attachment.read_only and command.__name__ != "get":
+                raise store._attachment.read_only_error()
             token = os.path.join(directory, ADMIN_TOKEN_FILE)
             if os.path.exists(token) and not (os.environ.get(TOKEN) or os.environ.get(TOKEN_FILE)):
                 os.environ[TOKEN_FILE] = token

@@ -27,7 +27,8 @@ from dengine._model.names import SOCKET_FILE
 from dengine._node.datadir import Directory, Setup, SnapshotRequest, setup_of
 from dengine._system import stdio
 from dengine._system.backend import fsync
-from dengine._system.dirlock import FILE_MODE, sync_directory
+from dengine._system.dirlock import sync_directory
+from dengine._system.files import Files
 from dengine._system.paths import user_path
 from dengine._system.unix import address_of
 from dengine.cli.admin import open_response, refuse_password, urls_of
@@ -173,7 +174,7 @@ def open_snapshot(directory: str) -> BinaryIO:
         while not saving.done():
             store.driver.run()
             time.sleep(SNAPSHOT_POLL_S)
-        return open(data_dir.newest_snapshot(store.driver), "rb")
+        return open(data_dir.newest_snapshot(store.driver), "rb", opener=data_dir.files.open)
 
 
 def is_shared(directory: str) -> bool:
@@ -318,38 +319,35 @@ def restore(file: str, directory: str, min_timeout_ms: int | None) -> None:
     setup.min_timeout_ms = min_timeout_ms or setup.min_timeout_ms
     with writable(directory) as data_dir:
         require_empty(directory)  # check again while holding the lock
-        with standard_input(data_dir.path) if file == "-" else nullcontext(file) as source:
+        with standard_input(data_dir.files) if file == "-" else nullcontext(file) as source:
             info = restore_into(source, "standard input" if file == "-" else file, data_dir, setup)
     click.echo(f"{directory}: {info['keys']} keys, revision {info['revision']}, node 1 of cluster "
                f"{info['cluster']:016x}")
 
 
 @contextmanager
-def standard_input(directory: str) -> Iterator[str]:
-    """Copy standard input into `directory`, which may be a container's only writable location."""
-    copy = os.path.join(directory, COPY)
+def standard_input(files: Files) -> Iterator[str]:
+    """Copy standard input into the directory, which may be a container's only writable location."""
     try:
         try:
-            with suppress(FileNotFoundError):
-                os.unlink(copy)
-            with open(os.open(copy, os.O_WRONLY | os.O_CREAT | os.O_EXCL, FILE_MODE), "wb") as out:
+            files.remove(COPY)
+            with open(COPY, "xb", opener=files.open) as out:
                 shutil.copyfileobj(sys.stdin.buffer, out, CHUNK_BYTES)
         except OSError as error:
-            raise errors.StorageError(f"cannot copy the backup to {directory}: {error.strerror}; "
+            raise errors.StorageError(f"cannot copy the backup to {files.path}: {error.strerror}; "
                                       "restoring from standard input needs free space for twice "
                                       "the size of the backup") from None
-        yield copy
+        yield os.path.join(files.current_path(), COPY)
     finally:
         with suppress(OSError):
-            os.unlink(copy)
+            files.remove(COPY)
 
 
 def restore_into(file: str, name: str, data_dir: Directory, setup: Setup) -> dict[str, int]:
     """Restore `file` into the directory. `name` is how error messages refer to the file."""
     try:
         with Bar("restore", os.path.getsize(file)) as bar:
-            return restore_snapshot(os.fsencode(os.path.realpath(file)),
-                                    os.fsencode(data_dir.path), setup, bar)
+            return restore_snapshot(os.fsencode(os.path.realpath(file)), data_dir.files, setup, bar)
     except errors.CorruptionError as error:
         if decompress := decompressor_of(file):
             raise errors.StorageError("the backup is compressed; run "
@@ -371,5 +369,6 @@ def require_empty(directory: str) -> None:
     """Raise StorageError unless the directory is empty, ignoring leftovers of a killed restore."""
     paths = (directory, *(os.path.join(directory, name) for name in ("log", "snapshot")))
     files = [name for path in paths for _, _, names in os.walk(path) for name in names]
-    if os.path.lexists(directory) and not (os.path.isdir(directory) and {*files} <= {"lock", COPY}):
+    leftovers = {"lock", COPY} if "lock" in files else set()
+    if os.path.lexists(directory) and not (os.path.isdir(directory) and {*files} <= leftovers):
         raise errors.StorageError(f"{directory} is not empty; specify a new directory")

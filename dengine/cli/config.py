@@ -1,13 +1,12 @@
 """`dengine config`: validates configuration files and prints the settings reference."""
 
 import os
-from contextlib import suppress
 
 import click
 
-from dengine._core.inspect.reader import PAGE, slot
 from dengine._fsck.scan import lock_holder
 from dengine._node import ports
+from dengine._node.datadir import read_meta
 from dengine._system.dirlock import ancestors
 from dengine.cli.serve import node_id_option
 from dengine.config import Config, load, reference
@@ -32,7 +31,7 @@ def check(file: str, node_id: int | None) -> None:
 
     c = load(file, {"cluster.node_id": node_id})
     service.check(c)
-    if (owner := owner_of(c.cluster.db_root_dir)) not in (0, c.cluster.node_id):
+    if (owner := read_meta(c.cluster.db_root_dir).get("node", 0)) not in (0, c.cluster.node_id):
         raise ConfigError(f"cluster.db_root_dir = {c.cluster.db_root_dir}: belongs to node {owner},"
                           f" not to node {c.cluster.node_id}; use this node's own directory")
     for warning in startup_warnings(c):
@@ -44,16 +43,6 @@ def check(file: str, node_id: int | None) -> None:
         f"{'https' if c.tls.certificate else 'http'}://{host}:{c.http.port}, "
         f"health port {c.http.health_port}, Raft {c.cluster.listen_address}"
     )
-
-
-def owner_of(directory: str) -> int:
-    """Return the ID of the node that owns the directory, or 0 if that cannot be determined."""
-    with suppress(OSError, ValueError), open(os.path.join(directory, "meta"), "rb") as meta:
-        for _ in range(2):  # `meta` has two slots
-            fault, fields = slot(meta.read(PAGE))
-            if not fault:
-                return int(fields["node"])
-    return 0
 
 
 def startup_warnings(c: Config) -> list[str]:

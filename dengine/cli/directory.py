@@ -11,15 +11,16 @@ import signal
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 
 import click
 
 from dengine._fsck.scan import lock_holder, scan_directory, total_bytes
 from dengine._fsck.verify import Verification
-from dengine._node.datadir import Directory, has_node
+from dengine._node.datadir import Directory
 from dengine._system.dirlock import ancestors
-from dengine._system.ownership import SUBDIRECTORIES, chown_tree
+from dengine._system.files import Files
+from dengine._system.ownership import SUBDIRECTORIES, chown_tree, owner_of
 from dengine.cli.output import print_error
 from dengine.cli.progress import Bar
 from dengine.errors import LockedError, StorageError
@@ -89,29 +90,29 @@ def writable(path: str, *, like: str = "") -> Iterator[Directory]:
         f"{path}/meta", f"{path}/log", path, *([f"{like}/meta"] if like else []), *above)
         if os.path.exists(each))
     new_directories = [each for each in above if not os.path.lexists(each)]
-    new_parts = [f"{path}/{name}" for name in (*SUBDIRECTORIES, "lock")
+    new_parts = [name for name in (*SUBDIRECTORIES, "lock")
                  if not os.path.lexists(f"{path}/{name}")]
     with signals_raise():
         directory = Directory(path)
         try:
             yield directory
         except BaseException:
-            if not has_node(path):  # clean up while we still hold the lock
-                remove(new_parts, new_directories)
+            if not directory.files.stat("meta"):  # clean up while we still hold the lock
+                remove(directory.files, new_parts, new_directories)
             raise
         finally:
-            directory.close()
-            if os.geteuid() == 0 and owner.st_uid != 0 and os.path.isdir(path) and (
-                    problem := chown_tree(path, (owner.st_uid, owner.st_gid), new_directories)):
-                print_error(problem)
+            with closing(directory):
+                if (user := owner_of(owner)) and (
+                        problem := chown_tree(directory.files, user, new_directories)):
+                    print_error(problem)
 
 
-def remove(parts: list[str], directories: list[str]) -> None:
+def remove(files: Files, parts: list[str], directories: list[str]) -> None:
     """Remove `parts` recursively, then those of `directories` that are empty."""
     for part in parts:
-        shutil.rmtree(part, ignore_errors=True)
+        shutil.rmtree(part, ignore_errors=True, dir_fd=files.fd)
         with suppress(OSError):
-            os.unlink(part)
+            files.remove(part)
     for directory in directories:
         with suppress(OSError):
             os.rmdir(directory)

@@ -5,7 +5,6 @@ cannot have voted in a term above the highest one saved by another voter. It res
 as if it had voted for itself, so it cannot vote twice, and starts in the recovering state.
 """
 import json
-import os
 
 import click
 
@@ -55,7 +54,7 @@ def rejoin(directory: str, config_path: str, health: str) -> None:
             "pass the health ports of all of them")
     term = max([found.term, *terms.values()])
     with writable(directory) as lock:
-        write_meta(os.fsencode(lock.path), setup, term, max(start for _, _, start, _ in info))
+        write_meta(lock.files, setup, term, max(start for _, _, start, _ in info))
     click.echo(f"node {setup.node} is restored to term {term}; start it, and it recovers any "
                "missing entries from the leader")
 

@@ -19,8 +19,10 @@ from dengine._core.node import control, restore
 from dengine._fsck.findings import END, Severity
 from dengine._fsck.verify import Verification
 from dengine._node.datadir import Setup, setup_of
+from dengine._system.backend import fsync
+from dengine._system.files import Files
 from dengine._system.paths import user_path
-from dengine.cli.backup import fsync_file, open_store
+from dengine.cli.backup import open_store
 from dengine.cli.check import line
 from dengine.cli.directory import require_stopped, verify, writable
 
@@ -59,9 +61,9 @@ def repair(directory: str, yes: bool) -> None:
         click.echo(describe_loss(found, left))
         if not yes:
             click.confirm("Continue without them?" if found.meta else "Rebuild it?", abort=True)
-        back_up_segments(found, left)
+        back_up_segments(opened.files, found, left)
         if found.meta is None:
-            restore.rejoin(os.fsencode(opened.path), setup, newest_term(found), 0)
+            restore.rejoin(opened.files, setup, newest_term(found), 0)
         control.close(opened.open_driver(setup))
     jump(directory)
     click.echo(f"{directory} is repaired and can be opened; run `dengine check {directory}` to see "
@@ -108,39 +110,39 @@ def identify(directory: str, found: Verification, setup: Setup) -> int:
 
 def read_without_meta(directory: str, found: Verification, setup: Setup) -> dict[str, Any]:
     """Summarize the log and snapshots, using a temporary `meta` in a scratch directory."""
-    with tempfile.TemporaryDirectory() as scratch:
+    with tempfile.TemporaryDirectory() as scratch, Files(scratch) as files:
         for name in ("log", "snapshot"):
             os.symlink(os.path.join(os.path.abspath(directory), name), os.path.join(scratch, name))
-        restore.rejoin(os.fsencode(scratch), setup, newest_term(found), 0)
-        names, snapshots = (sorted(os.listdir(os.path.join(scratch, name)))
-                            for name in ("log", "snapshot"))
-        return restore.describe(os.fsencode(scratch), names, snapshots,
-                                dataclasses.replace(setup, from_directory=False))
+        restore.rejoin(files, setup, newest_term(found), 0)
+        return restore.describe(files, dataclasses.replace(setup, from_directory=False))
 
 
-def back_up_segments(found: Verification, left: int) -> None:
+def back_up_segments(files: Files, found: Verification, left: int) -> None:
     """Back up the segments that extend past entry `left`, before startup truncates them."""
     copies: list[str] = []
     try:
         for s in found.segments:
             if s.state not in ("prepared", "blank") and (
                     s.fault or s.why != END or max(s.first, s.last) > left):
-                file = os.path.join(os.fsdecode(found.path), s.name)
-                rotate_copy(file + ".corrupt")
-                copies.append(file + ".corrupt")
-                fsync_file(shutil.copy(file, copies[-1]))
+                rotate_copy(files, s.name + ".corrupt")
+                copies.append(s.name + ".corrupt")
+                with (open(s.name, "rb", opener=files.open) as source,
+                      open(copies[-1], "xb", opener=files.open) as target):
+                    shutil.copyfileobj(source, target)
+                    target.flush()
+                    fsync(target.fileno())
     except OSError as error:
         for copy in copies:
-            os.unlink(copy)
+            files.remove(copy)
         raise errors.StorageError(f"cannot write a copy of {s.name}: {error.strerror}; nothing was "
                                   "changed; free some space for the .corrupt files") from None
 
 
-def rotate_copy(copy: str) -> None:
+def rotate_copy(files: Files, copy: str) -> None:
     """Rename a copy left by an earlier repair to the first unused NAME.N.corrupt."""
     names = (f"{copy.removesuffix('.corrupt')}.{n}.corrupt" for n in itertools.count(1))
-    if os.path.lexists(copy):
-        os.rename(copy, next(name for name in names if not os.path.lexists(name)))
+    if files.stat(copy):
+        files.rename(copy, next(name for name in names if not files.stat(name)))
 
 
 def describe_loss(found: Verification, left: int) -> str:

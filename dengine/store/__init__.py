@@ -104,7 +104,7 @@ class Store(LocalStore, BaseStore):
             self = super().__new__(cls)
             self._ticker = None
             LocalStore.__init__(self, driver)
-            is_expiring = start_clock(driver, directory.path, settings.cluster.count_downtime)
+            is_expiring = start_clock(driver, directory.files, settings.cluster.count_downtime)
             while is_expiring():
                 self.tick()
                 time.sleep(0.001)
@@ -208,7 +208,7 @@ class Store(LocalStore, BaseStore):
         except StorageError:
             self.check()  # raises ClosedError if the store was closed meanwhile
             raise
-        return self._directory.newest_snapshot(self.driver)
+        return self._directory.path_of(self._directory.newest_snapshot(self.driver))
 
     @overload
     def machine(self, name: str) -> MachineProxy: ...

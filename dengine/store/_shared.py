@@ -57,8 +57,9 @@ class SharedStore(NodeCalls, calls.StoreCalls, BaseStore):
         return self.item(key, timeout=timeout)
 
     def snapshot(self) -> str:
-        return os.path.join(self._attachment.directory, "snapshot",
-                            self._call("snapshot", timeout=SNAPSHOT_S))
+        name = self._call("snapshot", timeout=SNAPSHOT_S)
+        self._attachment.check_directory()
+        return os.path.join(self._attachment.directory, "snapshot", name)
 
     def close(self) -> None:
         self._attachment.close()

@@ -376,6 +376,8 @@ def test_restore_from_stdin_writes_only_inside_the_target(directory: Path, tmp_p
     assert run("backup", directory, tmp_path / "file").exit_code == 0
     (volume := tmp_path / "root" / "volume").mkdir(parents=True)
     (volume / backup.COPY).write_text("left by a killed restore")
+    assert "is not empty" in run("restore", "-", volume).output     # that also leaves its lock
+    (volume / "lock").touch()
     os.utime(volume.parent, (0, 0))
     done = CliRunner().invoke(root, ["restore", "-", str(volume)], (tmp_path / "file").read_bytes())
     assert (done.exit_code, volume.parent.stat().st_mtime) == (0, 0), done.output

@@ -18,6 +18,7 @@ from dengine._server import service
 from dengine._server.http import health as health_module
 from dengine._server.http.health import Health
 from dengine._server.http.metrics import COUNTERS, CURRENT, LATENCY
+from dengine._system.files import Files
 from dengine.errors import RequestError, StorageError
 from tests.http.harness import Client, Server, get, request, serving
 from tests.sim.fake_driver import FakeDriver
@@ -27,7 +28,7 @@ from tests.support.cluster import free_ports
 class FakeNode:
     """A stub of the node interface that the health port uses."""
     identity = None             # no TLS
-    directory = SimpleNamespace(socket=None, socket_error="this node has no directory")
+    directory = SimpleNamespace(owner=None, socket=None, socket_error="this node has no directory")
 
     def __init__(self, config: object = None, loop: object = None) -> None:
         self.role = "leader"
@@ -159,7 +160,7 @@ def test_newest_snapshot_is_streamed(monkeypatch: pytest.MonkeyPatch, tmp_path: 
     monkeypatch.setattr(health_module, "PIECE", 100_000)
     file = tmp_path / "snapshot"
     file.write_bytes(os.urandom(1_234_567))
-    monkeypatch.setattr(FakeNode, "newest_snapshot", lambda _: str(file))
+    monkeypatch.setattr(FakeNode, "newest_snapshot", lambda _: file.name)
 
     async def test(server: Server) -> None:
         health = Health(FakeNode(), server.http)
@@ -174,7 +175,9 @@ def test_newest_snapshot_is_streamed(monkeypatch: pytest.MonkeyPatch, tmp_path: 
             client.writer.transport.abort()
         health.close()
 
-    serving(test)
+    with Files(str(tmp_path)) as files:
+        monkeypatch.setattr(FakeNode, "files", files, raising=False)
+        serving(test)
 
 
 @pytest.mark.parametrize(("data", "code"), [

@@ -33,13 +33,15 @@ with dengine.open(path, strategy=strategy) as store:
 COUNTED = """
 import os, sys
 from dengine._core.base.kernel import free_bytes
+from dengine._system.files import Files
 from tests.sim.bench_log import discard
 
 volume, size = os.fsencode(sys.argv[1]), 8 << 20
-empty = free_bytes(volume)
+files = Files(sys.argv[1])
+empty = free_bytes(files)
 
 def taken():
-    return round((empty - free_bytes(volume)) / size)
+    return round((empty - free_bytes(files)) / size)
 
 with open(volume + b"/allocated", "wb") as file:
     os.posix_fallocate(file.fileno(), 0, size)

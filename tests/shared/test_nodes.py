@@ -64,6 +64,14 @@ def test_handle_waits_for_a_restarting_server(tmp_path):
         assert cluster.nodes[1].alive
 
 
+def test_value_limit_of_a_server_is_only_for_http(tmp_path):
+    with (Cluster(tmp_path, 1, settings={"limits.value_bytes": 2000}) as cluster,
+          dengine.open(cluster.nodes[1].data, shared=True) as store):
+        store["k"] = bytes(2001)
+        assert cluster.put(1, "k", "v" * 2001).status == 413
+        assert store["k"] == bytes(2001)
+
+
 @pytest.mark.long
 def test_server_takes_over_from_a_helper(tmp_path):
     """A process that opens the directory while the server is down cannot know about it."""

@@ -2,6 +2,7 @@
 import asyncio
 import json
 import os
+import pwd
 import shutil
 import signal
 import socket
@@ -62,6 +63,7 @@ def test_helper_inherits_nothing(path, tmp_path):
             assert os.getpgid(pid) == os.getsid(pid) == pid
             files = [os.path.realpath(each) for each in Path(f"/proc/{pid}/fd").iterdir()]
             assert file.name not in files
+            assert os.readlink(f"/proc/{pid}/cwd") == "/"
             assert [os.readlink(f"/proc/{pid}/fd/{fd}") for fd in range(3)] == [
                 os.devnull, f"{path}/node.log", f"{path}/node.log"]
             with pytest.raises(ChildProcessError):
@@ -103,6 +105,36 @@ def test_stale_socket_is_replaced(path):
     with dengine.open(path, shared=True) as store:
         store["k"] = "v"
         assert (path / "socket").stat().st_mode & 0o777 == 0o600
+
+
+def test_helper_keeps_the_files_of_other_programs(path):
+    path.mkdir()
+    files = [path / name for name in ("socket", "start", "node.log", "node.log.1")]
+    for file in files:
+        file.write_text("mine")
+    with pytest.raises(StorageError, match=r"`socket`.*did not create"):
+        dengine.open(path, shared=True)
+    assert {file.read_text() for file in files} == {"mine"}
+
+
+@pytest.mark.long
+def test_log_rotation(path):
+    log, older = path / "node.log", path / "node.log.1"
+
+    def fill():
+        with log.open("a") as file:
+            file.write("line\n" * 300_000)
+        eventually("it is rotated", lambda: os.stat(f"/proc/{pid}/fd/2").st_size < 1000, WAIT_S)
+
+    with dengine.open(path, shared=True):
+        pid = node_pid(path)
+        fill()
+        assert "serving" in older.read_text()
+        fill()
+        assert "serving" not in older.read_text()
+        older.write_text("mine")
+        fill()
+        assert older.read_text() == "mine"
 
 
 def test_path_that_cannot_be_a_store(path):
@@ -280,11 +312,26 @@ def test_root_leaves_a_store_to_its_user(public):
     with dengine.open(public, shared=True) as store:
         store.add("n")
         store.snapshot()
-        with dengine.Client(f"unix:{public}/socket") as client:     # the helper loads HTTP late
+        with dengine.Client(f"unix:{public}/socket") as client:
             assert client.get("n") == b"1"
         assert f"Uid:\t{NOBODY}\t{NOBODY}" in Path(f"/proc/{node_pid(public)}/status").read_text()
         in_fork(attach)
     assert {each.lstat().st_uid for each in public.rglob("*")} == {NOBODY}
+
+
+@needs_root
+def test_root_creates_a_store_for_the_owner_of_the_directory(path):
+    """That user cannot enter the parent, and gets its own groups instead of the directory's."""
+    path.mkdir()
+    os.chown(path, NOBODY, 0)
+    account = pwd.getpwuid(NOBODY)
+    with dengine.open(path, shared=True) as store:
+        store["k"] = "v"
+        status = Path(f"/proc/{node_pid(path)}/status").read_text()
+        assert {each.lstat().st_uid for each in path.rglob("*")} == {NOBODY}
+    groups = sorted(os.getgrouplist(account.pw_name, account.pw_gid))
+    assert f"Groups:\t{' '.join(map(str, groups))}" in status
+    assert f"Gid:\t{account.pw_gid}\t" in status
 
 
 @needs_root
@@ -312,6 +359,28 @@ for name in ("/old", "/new"):
     except dengine.errors.StorageError as error:
         print(error)""")
     assert output.count("read-only file system") == 2, output
+
+
+@needs_mounts
+def test_read_only_mount_of_an_open_store(tmp_path):
+    output = run_on_volume(tmp_path, "tmpfs", 32, """import os, subprocess, sys, dengine, pytest
+from tests.shared.ledger import Ledger
+from tests.cli.invoke import dengine as run
+path, mount = sys.argv[1] + "/s", sys.argv[1] + "/mount"
+os.mkdir(mount)
+with dengine.open(path, shared=True, machines={"a": Ledger}) as store:
+    store["k"] = "v"
+    subprocess.run(["mount", "-o", "bind,ro", path, mount], check=True)
+    with dengine.open(mount, shared=True) as reader:
+        for write in (lambda: reader.put("k", ""), reader.clear, lambda: reader.add("n"),
+                      lambda: reader.machine("a").pay(1)):
+            with pytest.raises(dengine.errors.RequestError, match="read-only"):
+                write()
+        assert run("delete", "k", "--dir", mount).exit_code != 0
+        assert run("get", "k", "--dir", mount).exit_code == 0
+        print(dict(reader), reader.machine("a").total())
+subprocess.run(["umount", mount], check=True)""")
+    assert output.strip() == "{b'k': b'v'} 0"
 
 
 @pytest.mark.long

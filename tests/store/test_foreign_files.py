@@ -6,16 +6,21 @@ from __future__ import annotations
 
 import os
 import shutil
+import socket
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
 
 import dengine
+from dengine._node.datadir import Directory
+from dengine._system.unix import address_of
 from dengine.cli import root
-from dengine.errors import CorruptionError
+from dengine.errors import CorruptionError, LockedError, StorageError
 from tests.support.cluster import Cluster, eventually
+from tests.support.engines import run as run_async
 from tests.torture.directories import fill, small_store
 
 PUTS = 120
@@ -161,6 +166,47 @@ def test_unrelated_files_are_left_alone(directory: Path) -> None:
             assert dict(store.items()) == expected
             store.snapshot()
     assert [file for file in unrelated if not file.exists()] == []
+
+
+@pytest.mark.parametrize(("name", "text", "refused"), [
+    ("lock", "mine", True), ("lock", "123\n", True), ("meta.new", "mine", True),
+    ("log/reserve", "mine", True), ("log/reserve.new", "mine", True), ("socket", "mine", False),
+    ("clock", "12:30", False)])
+def test_file_with_a_reserved_name_is_kept(tmp_path: Path, name: str, text: str,
+                                           refused: bool) -> None:
+    file = tmp_path / name
+    file.parent.mkdir(exist_ok=True)
+    file.write_text(text)
+    file.chmod(0o644)
+    for counts in (False, True):
+        if refused:
+            with pytest.raises(StorageError, match=f"did not create.*{name}"):
+                dengine.open(tmp_path, count_downtime=counts)
+            assert len(os.listdir(tmp_path)) == 1
+        else:
+            dengine.open(tmp_path, count_downtime=counts).close()
+    assert file.read_text() == text
+
+
+def test_token_file_of_the_operator_is_kept(tmp_path: Path) -> None:
+    node = Cluster(tmp_path, 1, settings={"access.required": True}).nodes[1]
+    node.data.mkdir()
+    (node.data / "admin.token").write_text("admin.secret")
+    with pytest.raises(StorageError, match=r"admin\.token was not created by this node"):
+        run_async(dengine.Engine.open(node.config, health_port=node.health).start())
+    assert (node.data / "admin.token").read_text() == "admin.secret"
+
+
+def test_socket_is_removed_only_if_nothing_listens(tmp_path: Path) -> None:
+    file = tmp_path / "socket"
+    with socket.socket(socket.AF_UNIX) as other, address_of(str(file)) as address:
+        other.bind(address)
+        other.listen()
+        with closing(Directory(tmp_path)) as opened, pytest.raises(LockedError, match="listening"):
+            opened.listen()
+        assert file.exists()
+    dengine.open(tmp_path).close()
+    assert not file.exists()
 
 
 def test_log_truncated_while_the_node_runs(tmp_path: Path) -> None:

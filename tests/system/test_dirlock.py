@@ -155,9 +155,9 @@ def test_two_processes_create_the_directory_concurrently(tmp_path: Path,
                                                          monkeypatch: pytest.MonkeyPatch) -> None:
     make = os.mkdir
 
-    def second(path: str, mode: int) -> None:
-        make(path, mode)                        # the other process was faster
-        make(path, mode)
+    def second(path: str, mode: int, **at: int) -> None:
+        make(path, mode, **at)                  # the other process was faster
+        make(path, mode, **at)
 
     monkeypatch.setattr(os, "mkdir", second)
     dengine.open(tmp_path / "a" / "b").close()

@@ -5,14 +5,16 @@ These need only POSIX, and form the portable backend. On Linux, linux.pyx replac
 No file is opened with a descriptor below 3. Otherwise a daemon that closed its standard streams
 could later print into that file.
 """
-from os import fsdecode, strerror
+from os import fsencode, strerror
 
 from cpython.pycapsule cimport PyCapsule_New
 from libc.errno cimport EINTR, EMFILE, ENFILE, ENOENT, EOPNOTSUPP, errno
 from libc.stdint cimport int64_t, uint64_t
 from libc.stdio cimport SEEK_END
+from libc.string cimport strncmp
 from posix.mman cimport (MAP_FAILED, MAP_SHARED, MS_INVALIDATE, MS_SYNC, PROT_READ, mmap, msync,
                          munmap)
+from posix.resource cimport RLIMIT_NOFILE, getrlimit, rlimit, setrlimit
 from posix.stat cimport fstat, struct_stat
 from posix.time cimport clock_gettime, timespec
 from posix.unistd cimport lseek
@@ -24,19 +26,22 @@ from dengine._system.backend import PORTABLE
 cdef extern from "system.h" nogil:
     int sync_data(int fd)
     int sync_all(int fd)
-    int CLOCK_BOOTTIME
-
-cdef extern from "files.h" nogil:
-    int open_above_limit(const char *path, int flags, int mode)
+    int CLOCK_BOOTTIME, FILES_EXTRA
+    ctypedef struct pthread_mutex_t:
+        pass
+    int pthread_mutex_init(pthread_mutex_t *, const void *)
+    int pthread_mutex_lock(pthread_mutex_t *)
+    int pthread_mutex_unlock(pthread_mutex_t *)
 
 cdef extern from "<fcntl.h>" nogil:
     int c_open "open"(const char *path, int flags, ...)
+    int openat(int at, const char *path, int flags, ...)
     int c_fcntl "fcntl"(int fd, int command, ...)
-    int O_DIRECTORY, O_RDONLY, O_RDWR, O_CLOEXEC, F_GETFD, F_DUPFD_CLOEXEC
+    int O_ACCMODE, O_DIRECTORY, O_RDONLY, O_RDWR, O_CLOEXEC, F_GETFD, F_DUPFD_CLOEXEC, AT_FDCWD
 
 cdef extern from "<unistd.h>" nogil:
     int c_close "close"(int fd)
-    int c_unlink "unlink"(const char *path)
+    int unlinkat(int at, const char *path, int flags)
     int64_t c_pread "pread"(int fd, void *to, size_t n, long offset)
     int64_t c_pwrite "pwrite"(int fd, const void *bytes, size_t n, long offset)
 
@@ -48,7 +53,7 @@ cdef extern from * nogil:
     int exchange(int *at, int value)
 
 cdef extern from "<stdio.h>" nogil:
-    int c_rename "rename"(const char *old, const char *new)
+    int renameat(int old_at, const char *old, int new_at, const char *new)
 
 cdef extern from "<sys/uio.h>" nogil:
     int64_t c_pwritev "pwritev"(int fd, const iovec *parts, int n, long offset)
@@ -56,10 +61,36 @@ cdef extern from "<sys/uio.h>" nogil:
 cdef extern from "<sys/statvfs.h>" nogil:
     struct struct_statvfs "statvfs":
         uint64_t f_frsize, f_blocks, f_bavail
-    int statvfs(const char *path, struct_statvfs *to)
+    int fstatvfs(int fd, struct_statvfs *to)
 
 cdef enum:
     STREAMS = 3                 # stdin, stdout and stderr
+    BRIEF_FILES = 3             # short-lived descriptors of workers, which stay low
+
+ctypedef struct Root:           # the `ctx` of an Io from kernel_at
+    int fd
+    const char *path
+    size_t length
+
+
+cdef class RootedIo:
+    cdef Io io
+    cdef Root root
+    cdef bytes path
+
+
+cdef int resolve(void *ctx, const char **path) noexcept nogil:
+    """Make a path in the open directory relative to it. Return the descriptor to start from."""
+    cdef const Root *root = <const Root *>ctx
+    if root == NULL or strncmp(path[0], root.path, root.length):
+        return AT_FDCWD
+    if path[0][root.length] == 0:
+        path[0] = b"."
+    elif path[0][root.length] == c'/':
+        path[0] += root.length + 1
+    else:
+        return AT_FDCWD
+    return root.fd
 
 
 cdef int fill_streams() noexcept nogil:
@@ -75,12 +106,48 @@ cdef int fill_streams() noexcept nogil:
     return 0
 
 
+cdef bint can_raise(rlimit *limit) noexcept nogil:
+    return getrlimit(RLIMIT_NOFILE, limit) == 0 and limit.rlim_cur < limit.rlim_max
+
+
+cdef int open_above_limit(int at, const char *path, int flags, int mode) noexcept nogil:
+    """Open a file without exhausting the descriptors of the application.
+
+    Every log segment stays open, and the soft RLIMIT_NOFILE is often 1,024. Raising it permanently
+    is unsafe, because select() needs low descriptors and child processes inherit the limit. But an
+    open descriptor may lie above the limit. So a long-lived (O_RDWR) one that would fall in the
+    upper half of the range is moved above the limit, which is raised just for that call.
+    """
+    cdef rlimit limit, wider
+    cdef int fd = openat(at, path, flags, mode), other
+    fd = fd if fd >= 0 else -errno
+    if ((fd != -EMFILE if fd < 0 else flags & O_ACCMODE != O_RDWR) or not can_raise(&limit)
+            or 0 <= fd < <int>(limit.rlim_cur // 2) - BRIEF_FILES):
+        return fd
+    pthread_mutex_lock(&RAISING)                    # or another thread could keep the raised limit
+    if can_raise(&limit):
+        wider = limit
+        wider.rlim_cur = min(limit.rlim_cur + FILES_EXTRA, limit.rlim_max)
+        if setrlimit(RLIMIT_NOFILE, &wider) == 0:
+            if fd < 0:
+                fd = openat(at, path, flags, mode)
+                fd = fd if fd >= 0 else -errno
+            else:
+                other = c_fcntl(fd, F_DUPFD_CLOEXEC, <int>limit.rlim_cur)
+                if other >= 0:
+                    c_close(fd)
+                    fd = other
+            setrlimit(RLIMIT_NOFILE, &limit)
+    pthread_mutex_unlock(&RAISING)
+    return fd
+
+
 cdef int do_open(void *ctx, const char *path, int flags, int mode) noexcept nogil:
-    cdef int fd = fill_streams(), low
+    cdef int fd = fill_streams(), at = resolve(ctx, &path), low
     while fd == 0:
-        fd = open_above_limit(path, flags, mode)
+        fd = open_above_limit(at, path, flags, mode)
         if fd < 0:
-            fd = 0 if errno == EINTR else -errno
+            fd = 0 if fd == -EINTR else fd
         elif fd < STREAMS:                          # a stream was closed concurrently
             low = fd
             fd = c_fcntl(low, F_DUPFD_CLOEXEC, STREAMS)
@@ -124,7 +191,8 @@ cdef int do_fdatasync(void *ctx, int fd) noexcept nogil:
 
 cdef int do_rename(void *ctx, const char *old, const char *new) noexcept nogil:
     cdef bint interrupted = False
-    while c_rename(old, new):
+    cdef int old_at = resolve(ctx, &old), new_at = resolve(ctx, &new)
+    while renameat(old_at, old, new_at, new):
         if errno == ENOENT and interrupted:         # the interrupted attempt succeeded
             return 0
         if errno != EINTR:
@@ -135,7 +203,8 @@ cdef int do_rename(void *ctx, const char *old, const char *new) noexcept nogil:
 
 cdef int do_unlink(void *ctx, const char *path) noexcept nogil:
     cdef bint interrupted = False
-    while c_unlink(path):
+    cdef int at = resolve(ctx, &path)
+    while unlinkat(at, path, 0):
         if errno == ENOENT and interrupted:
             return 0
         if errno != EINTR:
@@ -190,8 +259,17 @@ cdef int do_drop(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil:
 
 
 cdef int64_t do_free_space(void *ctx, const char *path) noexcept nogil:
+    cdef int fd = do_open(ctx, path, O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0)
+    if fd < 0:
+        return fd
+    cdef int64_t free = available(fd)
+    c_close(fd)
+    return free
+
+
+cdef int64_t available(int fd) noexcept nogil:
     cdef struct_statvfs st
-    if statvfs(path, &st):
+    if fstatvfs(fd, &st):
         return -errno
     return <int64_t>(st.f_bavail * st.f_frsize) if st.f_blocks else 1LL << 50   # no size reported
 
@@ -231,7 +309,12 @@ cdef uint64_t do_mount(void *ctx, int fd) noexcept nogil:
     return 0
 
 
+cdef pthread_mutex_t RAISING    # held while the limit on open files is raised
+pthread_mutex_init(&RAISING, NULL)
 cdef int SPARE = -1             # descriptor to close when do_sync_dir finds none free
+# A RootedIo for each descriptor number. They are reused but never freed, because a closed node
+# still reads the clock through its Io.
+cdef dict ROOTED = {}
 cdef Io KERNEL
 KERNEL.ctx = NULL
 KERNEL.open = do_open
@@ -265,12 +348,26 @@ cdef const Io *kernel() noexcept nogil:
     return &KERNEL
 
 
-def free_bytes(bytes directory not None) -> int:
-    """Return the free space that the log sees in `directory`. Raise OSError on failure."""
-    cdef const char *path = directory
+cdef const Io *kernel_at(object files) except NULL:
+    cdef bytes path = fsencode(files.path)
+    cdef int fd = files.fd
+    cdef RootedIo rooted = ROOTED.setdefault(fd, RootedIo())
+    if rooted.path != path:                         # otherwise workers may be using it
+        rooted.path = path
+        rooted.root = Root(fd, path, len(path))
+        rooted.io = KERNEL
+        rooted.io.ctx = &rooted.root
+    return &rooted.io
+
+
+def free_bytes(files) -> int:
+    """Return the free space that the log sees in a directory. Raise OSError on failure."""
+    cdef Root root = Root(files.fd, b"", 0)
     cdef int64_t free
     with nogil:
-        free = KERNEL.free_space(NULL, path)
+        free = KERNEL.free_space(&root, root.path)
+        if free == -EMFILE or free == -ENFILE:
+            free = available(root.fd)
     if free < 0:
-        raise OSError(-free, strerror(-free), fsdecode(directory))
+        raise OSError(-free, strerror(-free), files.path)
     return free

@@ -8,6 +8,7 @@ from faulthandler import is_enabled
 from cpython.pycapsule cimport PyCapsule_GetPointer
 from libc.errno cimport EAGAIN, EFAULT, EINTR, EOPNOTSUPP, errno
 from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdio cimport snprintf
 
 from dengine._core.base.interfaces cimport MAP_AUTO, MAP_NEVER, PAGE, Io, Mapping, unlikely
 
@@ -37,6 +38,7 @@ cdef extern from "<fcntl.h>" nogil:
     int posix_fadvise(int fd, long offset, long n, int advice)
     int c_fcntl "fcntl"(int fd, int command, ...)
     int POSIX_FADV_DONTNEED, POSIX_FADV_RANDOM, O_WRONLY, O_CLOEXEC, O_NOFOLLOW, O_NONBLOCK
+    int O_RDONLY, O_DIRECTORY
 
 cdef extern from "<unistd.h>" nogil:
     int ftruncate(int fd, long size)
@@ -250,8 +252,14 @@ cdef int do_load(void *ctx, Mapping *m, uint64_t offset, void *to, size_t n) noe
 
 
 cdef int64_t do_free_space(void *ctx, const char *path) noexcept nogil:
-    cdef int64_t free = free_space_left(path)
-    return free if free >= 0 else -errno
+    cdef int fd = POSIX.open(ctx, path, O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0)
+    if fd < 0:
+        return fd
+    cdef char name[32]
+    snprintf(name, sizeof(name), b"/proc/self/fd/%d", fd)
+    cdef int64_t free = free_space_left(name)
+    POSIX.close(ctx, fd)
+    return free if free >= 0 else POSIX.free_space(ctx, path)   # there may be no /proc
 
 
 cdef int do_unshare(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil:

@@ -7,7 +7,7 @@ from libc.stdint cimport uint64_t
 from libc.string cimport memset
 
 from dengine._core.base.interfaces cimport MEM_FIRST, RECORD_HEADER
-from dengine._core.base.kernel cimport kernel
+from dengine._core.base.kernel cimport kernel_at
 from dengine._core.disk.hard_state cimport Meta
 from dengine._core.disk.log cimport Log
 from dengine._core.disk.record cimport Record
@@ -26,7 +26,7 @@ from dengine._core.snapshot.transfer cimport Transfer
 from dengine._core.store.machine cimport Machine
 from dengine._core.store.writes cimport Writes
 
-from os import fsdecode
+from os import fsdecode, fsencode
 
 from dengine.errors import CorruptionError, FormatError, InvariantError
 
@@ -294,18 +294,19 @@ cdef int set_initial_members(Driver driver, object setup) except -1:
 
 
 # ------------------------------------------------------------------------------- for Python
-def open_driver(bytes directory not None, bint has_meta, list names not None,
-                list snapshots not None, setup) -> Driver:
-    """Recover the node in `directory` and return its driver. The workers are not started."""
-    return open_with(kernel(), directory, has_meta, names, snapshots, setup)
+def open_driver(files, setup) -> Driver:
+    """Recover the node in an open directory and return its driver. The workers are not started."""
+    return open_with(kernel_at(files), fsencode(files.path), files.stat("meta") is not None,
+                     files.names("log"), files.names("snapshot"), setup)
 
 
-def last_intact_index(bytes directory not None, list names not None, list snapshots not None,
-                      setup) -> int:
+def last_intact_index(files, setup) -> int:
     """Return the last index that a start with `setup.repair` would keep. Changes no entries."""
     cdef Driver driver = Driver()
     cdef Core core = driver.core
-    core.io = kernel()
+    cdef bytes directory = fsencode(files.path)
+    cdef list names = files.names("log"), snapshots = files.names("snapshot")
+    core.io = kernel_at(files)
     core.meta = Meta()
     core.log = Log()
     core.meta.read_only = True

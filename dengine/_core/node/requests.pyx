@@ -144,7 +144,8 @@ cdef class Requests:
         if unlikely(command_decode(PyBytes_AS_STRING(waiter.command), n, &c)):
             return TOO_LARGE if n > MAX_COMMAND else MALFORMED
         if unlikely(c.value_size > self.value_bytes) and c.op != MACHINE_COMMAND and c.op != TOKEN:
-            return TOO_LARGE
+            if not (c.keyed and c.in_session):      # the limit is not for attached processes
+                return TOO_LARGE
         if unlikely(n > LEVEL2_COMMAND) and not (can_allocate(COPIES * n) and (
                 self.core.memory.fits(COPIES * n)
                 or only_deletes(PyBytes_AS_STRING(waiter.command), n, True))):

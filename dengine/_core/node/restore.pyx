@@ -3,13 +3,14 @@
 A new directory holds a new single-node cluster. `meta` is written last, because a directory is only
 valid once that file exists.
 """
+from os import fsencode
 from time import time_ns
 
 from libc.stdint cimport uint64_t
 from libc.string cimport memset
 
 from dengine._core.base.interfaces cimport MEM_FIRST, Io
-from dengine._core.base.kernel cimport kernel
+from dengine._core.base.kernel cimport kernel_at
 from dengine._core.disk.hard_state cimport Meta
 from dengine._core.disk.log cimport Log
 from dengine._core.disk.record cimport ENTRY_NOOP
@@ -59,12 +60,12 @@ def propose_jump(Driver driver not None) -> bool:
     return True
 
 
-def restore(bytes file not None, bytes directory not None, setup, progress) -> dict:
+def restore(bytes file not None, directory, setup, progress) -> dict:
     """Create the node of `setup` in the empty `directory` from the snapshot `file`.
 
     The revision jumps, so that no watcher can resume across the writes that were lost.
     """
-    cdef const Io *io = kernel()
+    cdef const Io *io = kernel_at(directory)
     cdef SnapshotReader reader = SnapshotReader()
     cdef SnapshotHeader h
     cdef Machine machine = Machine(KV(), Writes(0, 0, 0, 0, True))
@@ -81,16 +82,17 @@ def restore(bytes file not None, bytes directory not None, setup, progress) -> d
     h.index = reader.header.index
     h.term = reader.header.term
     h.last_crc = reader.header.last_crc
-    return create_single_node(io, directory, setup, machine, &h) | {
+    return create_single_node(directory, setup, machine, &h) | {
         "from_cluster": reader.header.cluster}
 
 
-cdef dict create_single_node(const Io *io, bytes directory, object setup, Machine old,
-                             SnapshotHeader *h):
+cdef dict create_single_node(object files, object setup, Machine old, SnapshotHeader *h):
     """Create a new single-node cluster that starts after entry `h.index`.
 
     It keeps the store, cluster version, leases and clock of `old`, but not its sessions.
     """
+    cdef const Io *io = kernel_at(files)
+    cdef bytes directory = fsencode(files.path)
     cdef SnapshotWriter writer = SnapshotWriter()
     cdef KV kv = old.kv
     cdef Machine machine = Machine(kv, Writes(setup.node, setup.incarnation, setup.nonce, 0, True))
@@ -125,8 +127,7 @@ cdef dict create_single_node(const Io *io, bytes directory, object setup, Machin
             "cluster": setup.cluster}
 
 
-def recover(bytes directory not None, list names not None, list snapshots not None, setup,
-            bytes to not None, fresh, progress) -> dict:
+def recover(directory, setup, to, fresh, progress) -> dict:
     """Create the single-node cluster `fresh` in the empty directory `to` from all entries in
     `directory`, committed or not. The revision jumps."""
     cdef Driver driver = Driver()
@@ -134,7 +135,7 @@ def recover(bytes directory not None, list names not None, list snapshots not No
     cdef Machine machine
     cdef SnapshotHeader h
     try:
-        read(driver, directory, names, snapshots, setup)
+        read(driver, directory, setup)
         machine = core.machine
         machine.applied = core.checkpoint.base.index
         machine.has_runner = True                    # the application runs the state machines later
@@ -145,19 +146,19 @@ def recover(bytes directory not None, list names not None, list snapshots not No
         h.index = core.log.last
         h.term = core.log.last_term
         h.last_crc = core.log.last_crc
-        return create_single_node(core.io, to, fresh, machine, &h)
+        return create_single_node(to, fresh, machine, &h)
     finally:
         core.log.close()
         core.meta.close()
 
 
-def describe(bytes directory not None, list names not None, list snapshots not None, setup) -> dict:
+def describe(directory, setup) -> dict:
     """Describe what `recover` would use: the node, its last entry, commit index and voters."""
     cdef Driver driver = Driver()
     cdef Core core = driver.core
     cdef RecoveredLog found
     try:
-        found = read(driver, directory, names, snapshots, setup)
+        found = read(driver, directory, setup)
         return {"node": core.meta.state.node, "cluster": core.meta.state.cluster,
                 "last": core.log.last, "term": core.log.last_term,
                 "commit": max(found.commit, core.checkpoint.base.index),
@@ -169,17 +170,19 @@ def describe(bytes directory not None, list names not None, list snapshots not N
         core.meta.close()
 
 
-cdef RecoveredLog read(Driver driver, bytes directory, list names, list snapshots, object setup):
+cdef RecoveredLog read(Driver driver, object files, object setup):
     """Load the snapshot and the intact part of the log without modifying them."""
     cdef Core core = driver.core
     cdef RecoveredLog found
+    cdef bytes directory = fsencode(files.path)
     core.notes = []
-    core.io = kernel()
+    core.io = kernel_at(files)
     core.meta = Meta()
     core.log = Log()
     core.meta.read_only = True
     open_meta(core.meta, core.io, directory, True, [], setup)
-    found = read_log(driver, directory, names, snapshots, setup, core.notes)
+    found = read_log(driver, directory, files.names("log"), files.names("snapshot"), setup,
+                     core.notes)
     identify(driver, found, directory, setup)
     core.notes += found.notes
     return found
@@ -193,12 +196,12 @@ cdef list voters_of(bytes payload):
     return [m.id[i] for i in range(m.count) if m.flags[i] & (VOTER | VOTER_OLD)]
 
 
-def rejoin(bytes directory not None, setup, uint64_t term, uint64_t start) -> None:
+def rejoin(directory, setup, uint64_t term, uint64_t start) -> None:
     """Write a new `meta` file for a recovering node that has voted for itself in `term`.
 
     `start` is the latest start that a peer knows of. The old file is kept as `meta.lost`.
     """
-    recreate_meta(kernel(), directory, setup, term, start)
+    recreate_meta(kernel_at(directory), fsencode(directory.path), setup, term, start)
 
 
 cdef int recreate_meta(const Io *io, bytes directory, object setup, uint64_t term,

@@ -62,6 +62,8 @@ cdef class SharedCalls:
         self._attachment.check_usable()
         if unlikely(len(body) > MAX_COMMAND):
             raise failure("VALUE_TOO_LARGE")
+        if unlikely(self._attachment.read_only) and kind == WRITE:
+            raise self._attachment.read_only_error()
         request.kind = kind
         request.body = body
         request.result = result
@@ -149,6 +151,8 @@ cdef class SharedCalls:
         cdef Request request = self.request(CALL, pack((name, args)), CONVERTED, convert, timeout)
         request.policy = self.policy if consistency is None else parse_policy(consistency)
         request.retry = ALWAYS if retry == "always" else NEVER if retry == "never" else IN_SESSION
+        if unlikely(self._attachment.read_only) and request.retry != ALWAYS:
+            raise self._attachment.read_only_error()
         return self._attachment.exchange(request) if blocking else self.submit(request)
 
 

@@ -10,12 +10,16 @@ from dengine._core.shared.wire cimport ResponseHead
 cdef class Link:
     cdef object __weakref__
     cdef readonly int fd        # -1: closed
+    cdef uint64_t inode         # of the socket
     cdef ReadCache cache        # of the node at the other end
     cdef char *buffer           # received bytes from `start` to `end`
     cdef size_t capacity
     cdef size_t start
     cdef size_t end
 
+    # Whether `fd` is still this socket. A program that becomes a daemon closes all descriptors, and
+    # its next files get their numbers.
+    cdef bint is_open(self) noexcept
     # These return 0 if the socket is not ready: at once or, with `wait`, within about 100 ms. They
     # raise Disconnected. Waiting releases the GIL, runs signal handlers, and yields under gevent.
     cdef Py_ssize_t send_some(self, const char *data, size_t n, bint wait) except -1

@@ -2,8 +2,10 @@
 cimport cython
 from cpython.exc cimport PyErr_CheckSignals
 from libc.errno cimport EAGAIN, EINTR, errno
+from libc.stdint cimport UINT64_MAX
 from libc.stdlib cimport free
 from libc.string cimport memmove
+from posix.stat cimport S_ISSOCK, fstat, struct_stat
 from posix.time cimport timeval
 from posix.unistd cimport close
 
@@ -40,29 +42,39 @@ cdef inline bint uses_gevent() except -1:
     return monkey is not None and monkey.is_module_patched("socket")
 
 
+cdef uint64_t socket_inode(int fd) noexcept:
+    cdef struct_stat found
+    return found.st_ino if fstat(fd, &found) == 0 and S_ISSOCK(found.st_mode) else UINT64_MAX
+
+
 @cython.final
 cdef class Link:
     def __cinit__(self, int fd, ReadCache cache not None):
         """Take over a connected socket."""
         cdef timeval wait = timeval(0, WAIT_US)
         self.fd = fd
+        self.inode = socket_inode(fd)
         self.cache = cache
         os.set_blocking(fd, True)               # so that one system call waits and receives
         setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &wait, sizeof(wait))
         setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &wait, sizeof(wait))
 
     def __dealloc__(self):
-        if self.cache is not None and self.fd >= 0:
+        if self.cache is not None and self.is_open():
             close(self.fd)
         free(self.buffer)
 
+    cdef bint is_open(self) noexcept:
+        return socket_inode(self.fd) == self.inode
+
     def shutdown(self):
         """End the connection, and wake its user. Safe in any thread."""
-        shutdown(self.fd, SHUT_RDWR)
+        if self.is_open():
+            shutdown(self.fd, SHUT_RDWR)
 
     def close(self):
         """Close the descriptor only. For a forked child, whose parent keeps the connection."""
-        if self.fd >= 0:
+        if self.is_open():
             close(self.fd)
         self.fd = -1
         self.start = self.end = 0
@@ -129,6 +141,8 @@ cdef class Link:
 
     def receive(self, double timeout):
         """Return the next message of a stream, or None after `timeout` seconds."""
+        if self.start == self.end and not self.is_open():
+            raise Disconnected
         cdef const ResponseHead *head = self.next_response(now_us() + <uint64_t>(timeout * 1e6))
         cdef bytes body
         cdef bint failed

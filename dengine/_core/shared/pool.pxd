@@ -16,10 +16,11 @@ cdef class Pool:
     cdef public list sessions       # idle Sessions
     cdef public list notices        # bodies of calls that need no response, yet to be sent
     cdef public bint usable
+    cdef public bint read_only      # the directory is mounted so
     cdef public long pid            # of the process that owns the connections and sessions
 
     cdef int check_usable(self) except -1
-    cdef object exchange(self, Request request)
+    cdef object exchange(self, Request request)     # after `check_usable`
     cdef Link take_link(self, Request request)
     cdef int send(self, Link link, Request request) except -1
     cdef int release(self, Link link) except -1

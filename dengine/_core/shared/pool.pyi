@@ -2,13 +2,14 @@ from dengine._core.shared.cache import ReadCache
 from dengine._core.shared.link import Link
 
 class Pool:
-    """Base class of Attachment, which supplies `connect`, `closed_error` and `after_fork`."""
+    """Base class of Attachment, which supplies `connect`, `after_fork` and the errors."""
 
     cache: ReadCache
     idle: list[Link]
     sessions: list[object]
     notices: list[bytes]
     usable: bool
+    read_only: bool
     pid: int
     def check(self) -> None:
         """Raise ClosedError unless the handle is open."""

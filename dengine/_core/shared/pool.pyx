@@ -21,7 +21,7 @@ cdef double OVERLOADED_S = 0.005
 
 
 cdef class Pool:
-    """Base class of Attachment, which supplies `connect`, `closed_error` and `after_fork`."""
+    """Base class of Attachment, which supplies `connect`, `after_fork` and the errors."""
 
     def __cinit__(self):
         self.cache = ReadCache()
@@ -46,7 +46,6 @@ cdef class Pool:
         cdef const ResponseHead *head
         cdef Link link
         cdef uint64_t retry_us = min(<uint64_t>RETRY_US, request.deadline_us - request.begun_us)
-        self.check_usable()
         while True:
             link = self.take_link(request)
             try:
@@ -74,8 +73,11 @@ cdef class Pool:
 
     cdef Link take_link(self, Request request):
         cdef uint64_t now
-        if self.idle:
-            return <Link>self.idle.pop()
+        cdef Link link
+        while self.idle:
+            link = <Link>self.idle.pop()
+            if link.is_open():
+                return link
         now = now_us()
         try:
             return self.connect((max(request.deadline_us, now) - now + GRACE_US) / 1e6)
@@ -119,7 +121,7 @@ cdef class Pool:
         """Make a call that needs no response. Never waits, and is safe in a finalizer."""
         if self.usable and self.pid == getpid():
             self.notices.append(body)
-            if self.idle:
+            if self.idle and (<Link>self.idle[len(self.idle) - 1]).is_open():
                 self.release(self.idle.pop())
 
 

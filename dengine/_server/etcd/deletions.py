@@ -84,7 +84,7 @@ class Recorder:
         self.node = node
         self.cluster = node.status()["cluster_id"].encode()
         self.is_foreign = False                 # another program has a file of that name
-        with suppress(OSError), open(DELETIONS_FILE, "rb", opener=self.open) as file:
+        with suppress(OSError), open(DELETIONS_FILE, "rb", opener=self.node.files.open) as file:
             if (head := file.read(len(MAGIC))) == MAGIC:
                 deletions.decode(self.cluster, file.read())
             else:
@@ -113,11 +113,8 @@ class Recorder:
     def save(self, data: bytes) -> None:
         if self.is_foreign:
             return
-        with suppress(OSError), open(DELETIONS_FILE, "wb", opener=self.open) as file:
+        with suppress(OSError), open(DELETIONS_FILE, "wb", opener=self.node.files.open) as file:
             file.write(MAGIC + data)
-
-    def open(self, name: str, flags: int) -> int:
-        return os.open(os.path.join(self.node.directory.path, name), flags | os.O_NOFOLLOW, 0o600)
 
 
 def merged(spans: list[Span], limit: int) -> list[Span]:

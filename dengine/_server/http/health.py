@@ -25,6 +25,7 @@ from dengine._server.http.ranges import flag
 from dengine._server.http.routes import Routes, Table
 from dengine._server.http.tokens import Tokens
 from dengine._server.route_table import HEALTH, protected
+from dengine._system.files import Files
 from dengine.errors import Error, OutcomeUnknownError, RequestError
 
 REQUEST_BYTES = 8192        # limit for a whole request; health checks are much smaller
@@ -49,6 +50,9 @@ class Node(Status, Protocol):
     async def take_snapshot(self) -> None: ...
 
     def newest_snapshot(self) -> str: ...
+
+    @property
+    def files(self) -> Files: ...
 
     async def transfer(self, to: int = 0) -> int: ...
 
@@ -221,10 +225,10 @@ class Health:
             return problem_response("this node has no snapshot yet; POST /admin/snapshot first",
                                     "no_snapshot", 503)
         try:
-            size = os.stat(path).st_size
+            size = os.stat(path, dir_fd=self.node.files.fd).st_size
         except OSError as error:
             return problem_response(str(error), "no_snapshot", 503)
-        return Response(pieces(path), "application/octet-stream", size=size)
+        return Response(pieces(self.node.files, path), "application/octet-stream", size=size)
 
 
 def parse_node_id(name: str, text: str) -> int:
@@ -234,9 +238,9 @@ def parse_node_id(name: str, text: str) -> int:
     return int(text)
 
 
-async def pieces(path: str) -> AsyncGenerator[bytes, None]:
+async def pieces(files: Files, path: str) -> AsyncGenerator[bytes, None]:
     """Yield the file in pieces. All I/O, including close, runs in threads: the disk may be slow."""
-    file = await asyncio.to_thread(open, path, "rb")
+    file = await asyncio.to_thread(open, path, "rb", opener=files.open)
     try:
         while piece := await asyncio.to_thread(file.read, PIECE):
             yield piece

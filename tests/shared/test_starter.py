@@ -1,0 +1,95 @@
+"""The helper and the process that starts it: limits, code, working directory and descriptors."""
+import pytest
+
+import dengine
+from dengine import errors
+from dengine._model.remote_errors import pack_error, unpack_error
+from tests.shared.ledger import Ledger
+from tests.support.cluster import Cluster, request
+from tests.support.processes import child, finish
+
+ERRORS = [each for each in vars(errors).values()
+          if isinstance(each, type) and issubclass(each, errors.Error)]
+
+
+def output_of(program, *arguments):
+    status, out, err = finish(child("import dengine, os, sys\n" + program, *arguments))
+    assert (status, err) == (0, "")
+    return out.strip()
+
+
+def test_every_error_arrives_as_itself():
+    for kind in (*ERRORS, MemoryError, KeyError, OSError, TimeoutError):
+        error = unpack_error(pack_error(kind("why")))
+        assert isinstance(error, kind)
+        assert type(error) is kind if kind in ERRORS else isinstance(error, errors.Error)
+        assert error.args == ("why",)
+
+
+@pytest.mark.parametrize(("limit", "size", "error", "flag"), [
+    pytest.param("AS", 512 << 20, "NoMemoryError", "-v", marks=pytest.mark.long),
+    pytest.param("FSIZE", 512 << 10, "NoSpaceError", "-f", marks=pytest.mark.long)])
+def test_error_names_the_inherited_limit(path, limit, size, error, flag):
+    output = output_of(f"""import resource
+resource.setrlimit(resource.RLIMIT_{limit}, ({size}, {size}))
+with dengine.open(sys.argv[1], shared=True, strategy="MemFirst") as store:
+    try:
+        for i in range(1000):
+            store[str(i)] = bytes(600_000)
+    except dengine.errors.{error} as error:
+        print(error)""", path)
+    assert f"inherited a limit of {size} bytes" in output
+    assert f"ulimit {flag}" in output
+
+
+def test_serving_needs_no_imports_and_no_working_directory(tmp_path, monkeypatch):
+    node = Cluster(tmp_path, 1, settings={"access.audit_file": "audit"}).nodes[1]
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PYTHONVERBOSE", "1")  # logs each import
+    with (dengine.open(node.config, shared=True, health_port=node.health,
+                       machines={"a": Ledger}) as store,
+          dengine.Client(f"unix:{node.data}/socket") as client):
+        for each in (store, client):
+            with each.lock("lock"):
+                each.add("n")
+                each.machine("a").pay(1)
+                assert list(each.keys("n")) == [b"n"]
+        store.snapshot()
+        for target in ("/", "/health", "/metrics", "/admin/snapshot"):
+            assert request(node.health, "GET", target).status == 200
+    starting, serving = (node.data / "node.log").read_text().split(" in process ")
+    assert "import '" in starting
+    assert "import '" not in serving
+    assert "/admin/snapshot" in (tmp_path / "audit").read_text()
+
+
+def test_starter_that_adopts_orphans_gets_no_zombie(path):
+    assert output_of("""import ctypes, pathlib
+from tests.shared.processes import node_pid
+from tests.support.cluster import eventually
+PR_SET_CHILD_SUBREAPER = 36
+assert ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) == 0
+with dengine.open(sys.argv[1], shared=True):
+    status = pathlib.Path(f"/proc/{node_pid(pathlib.Path(sys.argv[1]))}/status")
+    print(f"PPid:\\t{os.getpid()}\\n" in status.read_text())
+eventually("the helper is reaped", lambda: not status.exists(), 10)""", path) == "True"
+
+
+def test_daemon_closes_all_descriptors_without_a_fork(path):
+    """Its next files and sockets get the numbers of the store's connections."""
+    assert output_of("""import select, socket
+with dengine.open(sys.argv[1], shared=True) as store:
+    watch = store.watch("n", timeout=10)
+    store.add("n"), next(watch)
+    os.closerange(3, 100)
+    pairs = [socket.socketpair() for _ in range(5)]
+    print(store.add("n"), next(watch).revision)
+for one, other in pairs:
+    assert select.select([one, other], [], [], 0)[0] == []
+    one.close(), other.close()""", path) == "2 2"
+
+
+def test_handle_that_outlives_its_modules(path):
+    """Python clears the globals of modules that are still referenced, as by Django's reloader."""
+    assert output_of("""os.store = dengine.open(sys.argv[1], shared=True)
+os.pin, sys.kept = os.store.pin(), list(sys.modules.values())""", path) == ""
