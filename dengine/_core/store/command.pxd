@@ -4,9 +4,9 @@
 #    PUT, PUT_IF     [PUT_IF: u8 compare, u64 revision] u64 lease (0), u32 + key, u32 + value
 #    DELETE, .._IF   [DELETE_IF: u8 compare, u64 revision] u32 + key
 #    BATCH           u32 count, then `count` times: Change, key, value
-#    TXN             see txn_codec.pxd
+#    TXN             see txn_codec.pxd; a scope may precede its time
 #    GRANT           u64 lease (0: a new id), u64 TTL in ms, u64 time
-#    REVOKE          u64 lease
+#    REVOKE          u64 lease, and optionally a scope: see scope.pxd
 #    COMPACT         u64 oldest revision that stays readable + 1
 #    MACHINE_COMMAND u32 + command for a user-defined state machine
 #    TOKEN           u8 TokenMode, u32 + name, u32 + record: see tokens.pxd
@@ -91,7 +91,7 @@ ctypedef struct Command:
     bint in_session             # KEYED
     uint64_t idempotency[2]     # KEYED
     uint64_t fingerprint
-    const char *key
+    const char *key             # TXN, REVOKE: the scope, if any
     uint32_t key_size
     const char *value
     uint32_t value_size         # BATCH, TXN: size of the largest value
@@ -115,6 +115,8 @@ cdef int command_decode(const char *p, size_t n, Command *out) noexcept nogil
 
 cdef inline uint8_t level_of(const Command *c, size_t n) noexcept nogil:
     """Return the lowest cluster version at which all nodes can apply this command of `n` bytes."""
+    if unlikely(c.op == TXN or c.op == REVOKE) and c.key_size:
+        return 4
     if unlikely(n > LEVEL2_COMMAND or c.value_size > LEVEL2_VALUE):
         return 3
     if unlikely(c.keyed) and c.in_session:
