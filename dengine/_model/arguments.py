@@ -4,7 +4,7 @@ Only the compiled hot paths (single-key reads and writes, transactions) do their
 """
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from operator import index
 from reprlib import repr as shortened
@@ -26,8 +26,8 @@ def as_bytes(data: Bytes) -> bytes:
         return data.encode()
     if isinstance(data, (bytes, bytearray, memoryview)):
         return bytes(data)
-    raise TypeError(f"keys and values must be bytes or str, not {type(data).__name__}; convert it "
-                    "with str() or json.dumps()")
+    raise TypeError(f"keys and values must be bytes or str, not {type(data).__name__}; use str() "
+                    "for a number, tobytes() for an array, or a typed view for other objects")
 
 
 def check_key(key: Bytes) -> bytes:
@@ -51,6 +51,15 @@ def check_keys(keys: Iterable[Bytes]) -> list[bytes]:
     if len(names) > MAX_KEYS:
         raise TooLargeError(f"cannot read {len(names)} keys at once, the limit is {MAX_KEYS}")
     return names
+
+
+def pairs_of(source: Any) -> Iterable[tuple[Any, Any]]:
+    """Return the keys and values that `dict.update` would take from `source`."""
+    if isinstance(source, Mapping):
+        return source.items()  # of one revision, if it is a store
+    if hasattr(source, "keys"):
+        return ((key, source[key]) for key in source.keys())  # noqa: SIM118 - a row iterates values
+    return iter(source)
 
 
 def seconds(duration: T | timedelta) -> T | float:

@@ -10,7 +10,7 @@ from collections.abc import (
     MutableMapping,
     Sequence,
 )
-from itertools import islice
+from itertools import chain, islice
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast, overload
 
@@ -19,7 +19,7 @@ from dengine._core.calls.store import as_bytes
 from dengine._core.store.scan import Part
 from dengine._local.ranges import range_of
 from dengine._local.read_view import PinReader
-from dengine._model.arguments import Duration
+from dengine._model.arguments import Duration, pairs_of
 from dengine._model.outcomes import Operations, Outcome, partial_delete_error
 from dengine._model.types import MAX_PAGE_ITEMS, PAGE_BYTES, PAGE_ITEMS, Page
 from dengine._recipes import many, transact
@@ -39,6 +39,8 @@ from dengine.store._views import Items, Keys, PinnedRange, Values
 from dengine.typed import ValueMethods
 
 if TYPE_CHECKING:
+    from _typeshed import SupportsKeysAndGetItem
+
     from dengine._core.store.batch import _Bytes as Bytes
     from dengine._model.types import Event
 else:
@@ -271,11 +273,12 @@ class BaseStore(ValueMethods, MutableMapping[Any, bytes]):
         return value
 
     def update(  # type: ignore[override]
-            self, other: Mapping[Any, Bytes] | Iterable[tuple[Bytes, Bytes]] = (), /,
+            self, other: SupportsKeysAndGetItem[Any, Bytes] | Iterable[tuple[Bytes, Bytes]] = (), /,
             **more: Bytes) -> None:
-        """Set the given keys, in as few batches as possible. Each batch is atomic."""
-        pairs = other.items() if isinstance(other, Mapping) else other
-        self._write([(as_bytes(key), as_bytes(value)) for key, value in (*pairs, *more.items())])
+        """Set keys as `dict.update` does, in as few batches as possible. Each batch is atomic."""
+        # Copy each pair before the next is read, because a generator may reuse its buffer.
+        self._write([(as_bytes(key), as_bytes(value))
+                     for key, value in chain(pairs_of(other), more.items())])
 
     def clear(self) -> None:
         """Delete all keys except those of locks, in batches that need little memory."""

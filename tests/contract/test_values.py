@@ -182,3 +182,15 @@ def test_memoize(db):
         found = list(map(dengine.Cache(db).memoize(ttl=600)(find), ["ada", "bob", "ada"]))
     assert found == [User("ada"), User("bob"), User("ada")]
     assert sorted(calls) == ["ada", "bob"]
+
+
+def test_a_reused_buffer_is_copied(db):
+    def chunks():
+        buffer = bytearray(2)
+        for buffer[:] in (b"aa", b"bb"):
+            yield buffer
+
+    with db.batch() as batch:
+        for chunk in chunks():
+            batch[chunk] = memoryview(chunk)
+    assert db.get_many(chunks()) == [b"aa", b"bb"]

@@ -3,9 +3,12 @@
 import threading
 from collections.abc import ItemsView, Iterator, KeysView, MutableMapping, ValuesView
 from itertools import islice
+from types import MappingProxyType
 from typing import Any
 
 import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
 
 from dengine import Entry, Store
 from dengine.errors import ClosedError, ConflictError, TooLargeError
@@ -155,3 +158,58 @@ def test_compare_and_swap(store: Store) -> None:
     with pytest.raises(OverflowError):
         store.put("k", "v", if_revision=-1)
     assert store["other"] == b"w"
+
+
+# ------------------------------------------------------------------------------ beside dict
+class Row:
+    """Like a database row: it has keys, but iterates over its values."""
+
+    def __init__(self, pairs):
+        self.keys, self.columns = dict(pairs).keys, dict(pairs)
+
+    def __getitem__(self, key):
+        return self.columns[key]
+
+    def __iter__(self):
+        return iter(self.columns.values())
+
+
+WORDS = st.sampled_from(["a", "b", "ab", "é", "self", "other"])
+SOURCES = st.sampled_from([
+    dict, list, iter, Row, lambda p: dict(p).items(), lambda p: MappingProxyType(dict(p)),
+    lambda p: map(iter, p), lambda p: [k[0] + v[0] for k, v in p], lambda p: [(*e, "") for e in p],
+    lambda p: [None] * len(p), lambda _: None])
+CALLS = st.one_of(
+    st.builds(lambda source, pairs, more: lambda d: d.update(source(pairs), **more),
+              SOURCES, st.lists(st.tuples(WORDS, WORDS)), st.dictionaries(WORDS, WORDS)),
+    st.builds(lambda name, words: lambda d: getattr(d, name)(*words),
+              st.sampled_from(["get", "pop", "clear", "__getitem__", "__setitem__", "__delitem__",
+                               "__contains__", "__len__"]), st.lists(WORDS, max_size=2)),
+    st.builds(lambda key, value: lambda d: d.setdefault(key, value), WORDS, WORDS))
+
+
+@settings(max_examples=100, deadline=None, derandomize=True,
+          suppress_health_check=list(HealthCheck))
+@given(st.lists(CALLS))
+def test_methods_take_what_those_of_dict_take(memory, calls):
+    def outcome(call, mapping):
+        try:
+            result = call(mapping)
+        except (KeyError, TypeError, ValueError) as error:
+            return type(error)
+        return result.decode() if isinstance(result, bytes) else result
+
+    memory.clear()
+    model = {}
+    for call in calls:
+        assert outcome(call, memory) == outcome(call, model)
+        assert memory == model
+
+
+def test_update_copies_a_reused_buffer(memory):
+    def chunks(buffer):
+        for buffer[:] in (b"aa", b"bb"):
+            yield buffer, memoryview(buffer)
+
+    memory.update(chunks(bytearray(2)))
+    assert memory == {"aa": "aa", "bb": "bb"}

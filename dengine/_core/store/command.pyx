@@ -182,8 +182,8 @@ cdef bytes bytes_of(object x):
         return (<str>x).encode("utf-8")
     if isinstance(x, (bytes, bytearray, memoryview)):
         return bytes(x)
-    raise TypeError(f"keys and values must be bytes or str, not {type(x).__name__}; convert it "
-                    "with str() or json.dumps()")
+    raise TypeError(f"keys and values must be bytes or str, not {type(x).__name__}; use str() "
+                    "for a number, tobytes() for an array, or a typed view for other objects")
 
 
 cdef int raise_size_error(size_t key_size, size_t value_size) except -1:
