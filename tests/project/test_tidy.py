@@ -22,7 +22,7 @@ CORE_LAYERS = ["base", "raft", "disk", "store", "snapshot", "node", "http", "cal
                "inspect"]
 # The packages of dengine. Each may import only from the lines above its own.
 LAYERS = """
-    errors version
+    _pyinstaller errors version
     _model _system
     _core config
     _fsck _machines _recipes _security
