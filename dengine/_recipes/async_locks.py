@@ -2,7 +2,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
 from types import TracebackType
@@ -23,6 +22,7 @@ from dengine._recipes.locks import (
     consists_of,
     log,
 )
+from dengine._system.clock import monotonic
 from dengine.errors import LeaseLostError
 
 T = TypeVar("T")
@@ -92,7 +92,7 @@ class AsyncLock(BaseLock):
 
     async def _wait_for_event(self, event: asyncio.Event, end: float) -> None:
         try:
-            async with asyncio.timeout(None if self._timeout is None else end - time.monotonic()):
+            async with asyncio.timeout(None if self._timeout is None else end - monotonic()):
                 await event.wait()
         except TimeoutError:
             raise self._name.timeout_error() from None

@@ -30,6 +30,7 @@ from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.interfaces import Watch
 from dengine._recipes.leases import REVOKE_TIMEOUT_S, SIDE_TIMEOUT_S, Lease
 from dengine._recipes.transact import KeyValue
+from dengine._system.clock import monotonic
 from dengine._system.fork_hooks import call_after_fork
 from dengine.errors import (
     ConflictError,
@@ -197,7 +198,7 @@ class BaseLock(ABC):
 
     async def _acquire(self) -> None:
         """Wait for the lock. If the lease is lost meanwhile, queue again with a new one."""
-        end = time.monotonic() + (float("inf") if self._timeout is None else self._timeout)
+        end = monotonic() + (float("inf") if self._timeout is None else self._timeout)
         while True:
             self._lease = self._backend.lease(self._lease.ttl)
             try:
@@ -225,7 +226,7 @@ class BaseLock(ABC):
 
     def _request_timeout(self, end: float) -> float | None:
         """Return the timeout for a request that must end near `end`, or None for the default."""
-        left = end - time.monotonic()
+        left = end - monotonic()
         return max(left, MIN_REQUEST_S) if self._timeout and left < SHORT_TIMEOUT_S else None
 
     async def _wait(self, end: float, event: Any, loop: object = None) -> None:
@@ -250,7 +251,7 @@ class BaseLock(ABC):
             try:
                 return await request(self._request_timeout(end))
             except UnavailableError:
-                if self._lease.lost or time.monotonic() > end:
+                if self._lease.lost or monotonic() > end:
                     raise
                 await self._sleep(RETRY_DELAY_S)
 
@@ -275,7 +276,7 @@ class BaseLock(ABC):
 
     async def _wait_for_change(self, key: bytes, since: int, end: float) -> None:
         """Return when `key` changes, or when it is time to check the position anyway."""
-        left = self._watch_time(min(end - time.monotonic(), RECHECK_S))
+        left = self._watch_time(min(end - monotonic(), RECHECK_S))
         if left <= 0:
             raise self._name.timeout_error()
         try:
@@ -367,9 +368,9 @@ class Lock(BaseLock):
 
     def wait_lost(self, timeout: float | None = None) -> bool:
         """Block until the lock is lost or `timeout` seconds pass, and return whether it is lost."""
-        end = time.monotonic() + (float("inf") if timeout is None else timeout)
-        while (left := self._lease.remaining) and time.monotonic() < end:
-            time.sleep(min(left, 0.1, max(0.0, end - time.monotonic())))
+        end = monotonic() + (float("inf") if timeout is None else timeout)
+        while (left := self._lease.remaining) and monotonic() < end:
+            time.sleep(min(left, 0.1, max(0.0, end - monotonic())))
         return left == 0
 
     async def _wait_with_lease(self, end: float) -> None:
@@ -381,10 +382,10 @@ class Lock(BaseLock):
             raise
 
     async def _wait_for_event(self, event: threading.Event, end: float) -> None:
-        while not event.wait(max(0.0, min(end - time.monotonic(), self._lease.remaining,
+        while not event.wait(max(0.0, min(end - monotonic(), self._lease.remaining,
                                           MAX_WAIT_S))):
             self._lease.check()
-            if time.monotonic() >= end:
+            if monotonic() >= end:
                 raise self._name.timeout_error()
 
     async def _next_event(self, watch: Watch) -> None:

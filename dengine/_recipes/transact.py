@@ -17,6 +17,7 @@ from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 from dengine._model.arguments import Duration, as_bytes, is_empty_range
 from dengine._model.types import Bytes, public
+from dengine._system.clock import monotonic
 from dengine._system.fork_hooks import call_after_fork
 from dengine.errors import ConflictError, RequestError, UnavailableError
 
@@ -240,7 +241,7 @@ class Retries:
 
     def pause(self) -> float:
         """Return the seconds to wait before the next run. Raise ConflictError once time is up."""
-        now = time.monotonic()
+        now = monotonic()
         if self.conflicts == 1:
             self.started = now
             return 0.0
@@ -276,7 +277,7 @@ def run(function: Callable[[Transaction], T], begin: Callable[[], tuple[Reader, 
     """
     with ExitStack() as held:
         while True:
-            retries.ran_at = time.monotonic()
+            retries.ran_at = monotonic()
             reader, one_revision = begin()
             attempt = _attempt(function, Transaction(reader))
             if not attempt.is_interrupted and (not attempt.needs_commit(one_revision)
@@ -298,7 +299,7 @@ async def run_async(function: Callable[[AsyncTransaction], Awaitable[T]],
 
     async with AsyncExitStack() as held:
         while True:
-            retries.ran_at = time.monotonic()
+            retries.ran_at = monotonic()
             reader, one_revision = await begin()
             t = AsyncTransaction(reader)
             try:

@@ -21,6 +21,7 @@ from dengine._node.datadir import has_node
 from dengine._shared.handshake import PROTOCOL, NotListening, Welcome, greet
 from dengine._shared.launch import HelperDied, claim, start_helper
 from dengine._shared.options import Options, check_agreement
+from dengine._system.clock import monotonic
 from dengine._system.dirlock import (
     LockTimeout,
     make_dirs_durably,
@@ -104,12 +105,12 @@ class Attachment(Pool):
 
     def connect(self, timeout: float, opening: bool = False) -> Link:
         """Return a new connection. When `opening`, our own helper may take any time to start."""
-        began, deaths, locked = time.monotonic(), 0, False
+        began, deaths, locked = monotonic(), 0, False
         lock_wait = LockTimeout(self.lock_timeout)
 
         def check() -> None:
             self.check()
-            if time.monotonic() > began + timeout:
+            if monotonic() > began + timeout:
                 raise self._timeout_error(timeout)
 
         hold()
@@ -119,8 +120,8 @@ class Attachment(Pool):
                     return self._accept(welcome)
             except NotListening:
                 try:
-                    if self._start(time.monotonic() - began, self.check if opening else check):
-                        began = time.monotonic() if opening else began
+                    if self._start(monotonic() - began, self.check if opening else check):
+                        began = monotonic() if opening else began
                         continue
                 except HelperDied as error:
                     if (deaths := deaths + 1) == MAX_DEATHS:
@@ -129,11 +130,11 @@ class Attachment(Pool):
                     if locked or error.here:
                         lock_wait.next_delay(error)
                         time.sleep(LOCKED_DELAY_S)
-                    locked, began = True, time.monotonic() if opening else began
+                    locked, began = True, monotonic() if opening else began
             except OSError as error:
                 raise unusable(self.directory, error) from None
             check()
-            waited = time.monotonic() - began
+            waited = monotonic() - began
             time.sleep(max(MIN_DELAY_S, min(waited / 4, MAX_DELAY_S, timeout - waited)))
 
     def _start(self, waited_s: float, check: Callable[[], object]) -> bool:
@@ -247,10 +248,10 @@ class Attachment(Pool):
                 self._leave()
 
     def _leave(self) -> None:
-        end = time.monotonic() + LEAVE_S
+        end = monotonic() + LEAVE_S
 
         def check() -> None:
-            if time.monotonic() > end:
+            if monotonic() > end:
                 raise self._timeout_error(LEAVE_S)
 
         if welcome := greet(self.directory, self.handle, check):

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import math
 import threading
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Self
@@ -22,6 +21,7 @@ from dengine._model.types import Change, Event
 from dengine._recipes.blocking import run_blocking
 from dengine._recipes.interfaces import AsyncWatch, Watch
 from dengine._shared.attachment import CONNECT_S, to_thread
+from dengine._system.clock import monotonic
 from dengine.errors import Error, UnavailableError
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ class Stream:
 
     async def next(self, seconds: float) -> Any:
         """Return the next message, or None if the stream is closed or `seconds` have passed."""
-        attachment, end = self._calls._attachment, time.monotonic() + seconds
+        attachment, end = self._calls._attachment, monotonic() + seconds
         while True:
             attachment.check()
             if self.closed:
@@ -53,14 +53,14 @@ class Stream:
                                                                 CONNECT_S))
                     start_stream(link, msgpack.encode(self._call()), MIN_START_S)
                     continue
-                message = await self._receive(link, min(max(end - time.monotonic(), 0), CONNECT_S))
+                message = await self._receive(link, min(max(end - monotonic(), 0), CONNECT_S))
             except Disconnected:
                 self._link = None
                 continue
             except Error:  # it ends the stream, and the next call starts another
                 self._link = None
                 raise
-            if message is not None or time.monotonic() >= end:
+            if message is not None or monotonic() >= end:
                 return message
 
     def close(self) -> None:
@@ -130,7 +130,7 @@ class BaseWatch:
         await self._begin()
         while True:
             self._revision = self._received[0] or 0
-            message = await self._stream.next(max(end - time.monotonic(), 0))
+            message = await self._stream.next(max(end - monotonic(), 0))
             if message is None:
                 if self._stream.closed:
                     return None
@@ -152,7 +152,7 @@ class SharedWatch(BaseWatch, Watch):
         run_blocking(self._begin())
 
     def __next__(self) -> Event:
-        end = time.monotonic() + self._timeout
+        end = monotonic() + self._timeout
         if not self._lock.acquire(timeout=min(self._timeout, threading.TIMEOUT_MAX)):
             raise TimeoutError(TIMED_OUT)
         try:
@@ -192,7 +192,7 @@ class AsyncSharedWatch(BaseWatch, AsyncWatch):
         return self
 
     async def __anext__(self) -> Event:
-        end = time.monotonic() + self._timeout
+        end = monotonic() + self._timeout
         async with self._lock:
             event = await self._next(end)
         if event is None:

@@ -9,9 +9,9 @@ import errno
 import fcntl
 import logging
 import os
-import time
 
 from dengine._system.backend import PORTABLE, fsync
+from dengine._system.clock import monotonic
 from dengine._system.stdio import STANDARD
 from dengine.errors import LockedError, StorageError
 
@@ -174,7 +174,7 @@ class LockTimeout:
         """Return the seconds until the next attempt, or raise the error if there will be none."""
         if error.here or self._seconds <= 0:
             raise error
-        now = time.monotonic()
+        now = monotonic()
         if not self._until:
             self._until = now + self._seconds
             log.info("%s; waiting up to %g s", str(error).rpartition("; ")[0], self._seconds)

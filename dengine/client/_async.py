@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections.abc import Awaitable, Callable, Collection, Generator, Iterable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
@@ -28,6 +27,7 @@ from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWat
 from dengine._recipes.locks import RETRY_DELAY_S, QueuePosition, fenced
 from dengine._recipes.mirrors import IDLE_CHECK_S, AsyncMirror
 from dengine._recipes.transact import AsyncTransaction, KeyValue
+from dengine._system.clock import monotonic
 from dengine.client import _tracing
 from dengine.client._async_wait import Responses, readable, ready
 from dengine.client._auth import File
@@ -141,10 +141,10 @@ class AsyncClient(BaseClient, AsyncValueMethods):
 
     async def _limits(self, timeout: float | None) -> Limits:
         """Return the nodes' cached size limits. Errors are left for the write to report."""
-        if time.monotonic() >= self._limits_expire:
+        if monotonic() >= self._limits_expire:
             with contextlib.suppress(Error):
                 self._known_limits = await self._request(LIMITS, min(self._seconds(timeout), 1.0))
-            self._limits_expire = time.monotonic() + LIMITS_CACHE_S
+            self._limits_expire = monotonic() + LIMITS_CACHE_S
         return self._known_limits
 
     async def txn(self, compare: Operations = (), then: Operations = (),
@@ -326,7 +326,7 @@ class AsyncClient(BaseClient, AsyncValueMethods):
 
     async def _wait_for_slot(self, slots: asyncio.Semaphore, seconds: float) -> float:
         """Wait for a free slot and return how long that took."""
-        started = time.monotonic()
+        started = monotonic()
         try:
             async with asyncio.timeout(min(seconds, MAX_TIMEOUT_S)):
                 await slots.acquire()
@@ -334,7 +334,7 @@ class AsyncClient(BaseClient, AsyncValueMethods):
             raise OverloadedError(
                 f"this client had {self._max_calls} other calls in flight for {seconds:g} s: "
                 "nothing was changed; retry later, or raise max_calls") from None
-        return time.monotonic() - started
+        return monotonic() - started
 
     async def _drive(self, request: Request[T], timeout: float) -> T:
         first, responses = FirstAttempt(), self._responses
@@ -343,7 +343,7 @@ class AsyncClient(BaseClient, AsyncValueMethods):
         try:
             if (not _tracing.is_active() and first.send(self._endpoints, request, timeout)
                     and await responses.wait(first.fd) and (response := first.receive(request))):
-                self._latency.record(time.monotonic() - first.started)
+                self._latency.record(monotonic() - first.started)
                 return decode(request, response)
             return await _run(self._steps(first, request, timeout))
         except BaseException:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
@@ -18,6 +17,7 @@ from dengine._recipes.blocking import resolve
 from dengine._recipes.locks import QueuePosition, key_ahead
 from dengine._recipes.mirrors import State
 from dengine._recipes.transact import KeyValue
+from dengine._system.clock import monotonic
 from dengine._system.fork_hooks import call_after_fork
 from dengine.client import _tracing
 from dengine.client._auth import File, load_credentials
@@ -135,14 +135,14 @@ class BaseClientWatch(ABC):
 
     def _deadline(self) -> float:
         self._state.check_process()
-        return time.monotonic() + (float("inf") if self._timeout is None else self._timeout)
+        return monotonic() + (float("inf") if self._timeout is None else self._timeout)
 
     async def _next_event(self, end: float) -> Event | None:
         """Return the next event, or None if the watch is closed. Raise TimeoutError at `end`."""
         while not self._state.has_started() or (event := self._state.next()) is None:
             if self._state.closed:
                 return None
-            if not await resolve(self._listen(end - time.monotonic())):
+            if not await resolve(self._listen(end - monotonic())):
                 raise TimeoutError("no change within the watch's timeout; the watch is still open")
         return event
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import socket
 import sys
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from errno import ENOTCONN
@@ -17,6 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 import httptools
 
 from dengine._system import stdio
+from dengine._system.clock import monotonic
 from dengine._system.unix import address_of
 from dengine.errors import ForkedError
 
@@ -66,7 +66,7 @@ class Attempts:
     """
 
     count = 0
-    latest = float("inf")  # end of the window, in time.monotonic()
+    latest = float("inf")  # end of the window, in monotonic()
 
     def __init__(self, window_s: float | None) -> None:
         self.window_s = window_s
@@ -92,7 +92,7 @@ class Connection:
         """Start connecting, or raise TransportError. `idle` is its pool, and `secure` adds TLS."""
         self.idle = idle
         self.process = os.getpid()
-        self.used = time.monotonic()
+        self.used = monotonic()
         try:
             stdio.hold()
             sock = self.sock = socket.socket(family, socket.SOCK_STREAM)
@@ -117,7 +117,7 @@ class Connection:
         """Begin a request. If `streamed`, a successful response is returned after its headers."""
         self.request, self.attempts, self.streamed = request, attempts, streamed
         self.sent = 0
-        self.started = self.last_activity = time.monotonic()
+        self.started = self.last_activity = monotonic()
         self.parser = httptools.HttpResponseParser(self)
         self.headers: dict[bytes, str] = {}
         self.body: list[bytes] = []
@@ -189,7 +189,7 @@ class Connection:
         return b"".join(body)
 
     def send(self) -> None:
-        now = time.monotonic()
+        now = monotonic()
         if now > self.attempts.latest and (not self.sent or self.attempts.count > 1):
             raise TransportError("the retry could not be sent in time")
         try:
@@ -227,7 +227,7 @@ class Connection:
             return False
         except OSError as error:
             raise self.transport_error(error.strerror, error) from None
-        self.last_activity = time.monotonic()
+        self.last_activity = monotonic()
         if not data:
             if not self.has_headers or {b"content-length", b"transfer-encoding"} & {*self.headers}:
                 when = "mid-response" if self.has_headers else "without a response"

@@ -6,11 +6,11 @@ import re
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from dengine import errors
+from dengine._system.clock import monotonic
 from dengine.client._auth import Credentials
 from dengine.client._connection import (
     MAX_IDLE_S,
@@ -34,7 +34,7 @@ LISTED = rf"\s*{UNIX}(?:[^,]|,(?!\s*(?:(?i:unix:|https?://)|,|$)))*|[^,]+"
 class Address:
     """One IP address or Unix socket of an endpoint, with its connection pool."""
 
-    failed = 0.0  # time.monotonic() of its last failure; 0 after a success
+    failed = 0.0  # monotonic() of its last failure; 0 after a success
     busy: set[Connection]
 
     def __init__(self, endpoint: Endpoint, family: int, address: SocketAddress) -> None:

@@ -15,12 +15,12 @@ do not need it: see _short_path.py.
 from __future__ import annotations
 
 import socket
-import time
 from collections.abc import Collection, Generator, Sequence
 from typing import Generic, TypeVar
 
 from dengine import errors
 from dengine._model.outcomes import OUTCOMES, Action, Data, OutcomeSpec
+from dengine._system.clock import monotonic
 from dengine.client._commands.kv import Request
 from dengine.client._connection import (
     MALFORMED,
@@ -74,7 +74,7 @@ class RetryLoop(Generic[T]):
         self.request, self.write, self.first = request, request.write, first
         self.attempts = Attempts(RETRY_WINDOW_S if self.write else None)
         # When the next attempt may start.
-        self.next_at = time.monotonic() if first.connection is None else first.started
+        self.next_at = monotonic() if first.connection is None else first.started
         self.deadline = self.next_at + min(timeout, MAX_TIMEOUT_S)
         self.last_attempt_at = (self.deadline if timeout < MAX_TIMEOUT_S
                                 else self.next_at + UNLIMITED_RETRY_S)
@@ -96,7 +96,7 @@ class RetryLoop(Generic[T]):
         """Run the loop and return the decoded result. Closing the generator aborts the request."""
         try:
             response = self.adopt(self.first)
-            while response is None and (now := time.monotonic()) < self.deadline:
+            while response is None and (now := monotonic()) < self.deadline:
                 more = self.can_attempt(now)
                 until = min(self.next_attempt_at(), self.deadline) if more else self.deadline
                 if now >= until:
@@ -198,7 +198,7 @@ class RetryLoop(Generic[T]):
         """
         skip: set[Address | Endpoint] = {endpoint for endpoint, _ in self.lookups.values()}
         skip.update(address for address, _ in self.in_flight.values() if not again)
-        skip.update(target for target, at in self.retry_after.items() if at > time.monotonic())
+        skip.update(target for target, at in self.retry_after.items() if at > monotonic())
         found: list[tuple[float, Address | Endpoint]] = []
         for endpoint in self.endpoints:
             if endpoint.outdated:
@@ -222,7 +222,7 @@ class RetryLoop(Generic[T]):
 
     def schedule_next(self) -> None:
         """Schedule the next attempt: at once, or after a backoff if the round is over."""
-        self.next_at = time.monotonic()
+        self.next_at = monotonic()
         if not self.pending:
             self.next_at += self.backoff
             self.backoff = min(2 * self.backoff, MAX_BACKOFF_S)
@@ -279,7 +279,7 @@ class RetryLoop(Generic[T]):
     def on_response(self, address: Address, connection: Connection,
                     response: Response) -> Response | None:
         """Return a successful response, raise a final error, or schedule a retry."""
-        now = time.monotonic()
+        now = monotonic()
         self.responded = address.endpoint, response.status
         rejection = parse_error(response, self.write, address.url)
         if rejection is not None:

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from time import monotonic
 from typing import Any
 
+from dengine._system.clock import monotonic
 from dengine.client._commands.kv import Request
 from dengine.client._connection import CHUNK_BYTES, Connection, Response
 from dengine.client._endpoint import Address, Endpoint
@@ -35,7 +35,7 @@ class FirstAttempt:
     address: Address
     data: bytes  # the encoded request
     fd: int
-    started: float  # in time.monotonic()
+    started: float  # in monotonic()
 
     def __init__(self) -> None:
         self.connection: Connection | None = None

@@ -5,7 +5,6 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
-from time import monotonic
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from dengine._model import compat
@@ -28,6 +27,7 @@ from dengine._recipes.leases import Lease, Renewer
 from dengine._recipes.locks import RETRY_DELAY_S, Lock, QueuePosition, fenced, lead
 from dengine._recipes.mirrors import IDLE_CHECK_S, Mirror
 from dengine._recipes.transact import KeyValue, Transaction
+from dengine._system.clock import monotonic
 from dengine.client import _tracing
 from dengine.client._auth import File
 from dengine.client._base import BaseClient, BaseClientWatch

@@ -9,6 +9,8 @@ import select
 import time
 from collections.abc import Collection
 
+from dengine._system.clock import monotonic
+
 MAX_WAIT_S = 1e3  # longest single wait
 SELECT_S = 0.25  # longest call of select, which Ctrl-C does not interrupt on Windows
 HAS_POLL = hasattr(select, "poll")
@@ -34,9 +36,9 @@ def wait(readers: Collection[int], writers: Collection[int], seconds: float) -> 
     if not readers:  # an error for select on Windows
         time.sleep(seconds)
         return []
-    end = time.monotonic() + seconds
+    end = monotonic() + seconds
     while True:
         # Windows reports a failed connect as an exceptional condition, and not as writable.
         found = select.select(readers, writers, writers, min(seconds, SELECT_S))
-        if any(found) or (seconds := end - time.monotonic()) <= 0:
+        if any(found) or (seconds := end - monotonic()) <= 0:
             return list({fd for ready in found for fd in ready})

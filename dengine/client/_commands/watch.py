@@ -3,7 +3,6 @@ from __future__ import annotations
 
 import json
 import os
-import time
 from collections import deque
 from typing import Any
 from urllib.parse import quote
@@ -11,6 +10,7 @@ from urllib.parse import quote
 from dengine import errors
 from dengine._model.arguments import as_bytes
 from dengine._model.types import Bytes, Change, Event
+from dengine._system.clock import monotonic
 from dengine.client._commands.kv import Request
 from dengine.client._commands.ranges import bytes_in
 from dengine.client._connection import (
@@ -40,7 +40,7 @@ class WatchState:
         self.revision = since  # None until a node has reported it
         self.delivered = since or 0  # revision of the last event that was returned
         self.stream: ResponseStream | None = None  # None while disconnected
-        self.last_data = 0.0  # time.monotonic() of the last data
+        self.last_data = 0.0  # monotonic() of the last data
         self.closed = False
         self._process = os.getpid()
         self.next_at = 0.0  # earliest time to reconnect
@@ -68,7 +68,7 @@ class WatchState:
     def begin(self, stream: ResponseStream) -> None:
         """Start reading from a new stream. Raises CompactedError."""
         self.stream = stream
-        self.last_data = time.monotonic()
+        self.last_data = monotonic()
         self._partial, self._fields = [], {}
         self.read()  # poll does not report data that arrived with the headers
 
@@ -105,7 +105,7 @@ class WatchState:
         if not part:  # the node is shutting down
             self.disconnect()
             return
-        self.last_data = time.monotonic()
+        self.last_data = monotonic()
         first, *lines = part.split(b"\n")
         self._partial.append(first)
         try:
@@ -121,11 +121,11 @@ class WatchState:
 
     def silent_s(self) -> float:
         """Return the seconds left before a silent node is abandoned."""
-        return self.last_data + self.silence - time.monotonic()
+        return self.last_data + self.silence - monotonic()
 
     def pause_s(self) -> float:
         """Return the seconds left before the next reconnection."""
-        return max(0.0, self.next_at - time.monotonic())
+        return max(0.0, self.next_at - monotonic())
 
     def disconnect(self) -> None:
         """Drop the stream and prefer another node next time. Buffered events are kept."""
