@@ -91,6 +91,7 @@ life: $(BUILT_TESTS) $(INSTALLED) ## test failover, sick nodes and membership ch
 	$(RUN) -m tests.life.follow --evidence $(EVIDENCE)/life.json
 	$(RUN) -m tests.life.transfers --evidence $(EVIDENCE)/life.json
 	$(RUN) -m tests.life.memory --evidence $(EVIDENCE)/life.json
+	$(RUN) -m tests.life.scripts --evidence $(EVIDENCE)/life.json
 	$(RUN) -m tests.life.closing --evidence $(EVIDENCE)/life.json
 	$(RUN) -m tests.life.sick --evidence $(EVIDENCE)/life.json
 

@@ -39,7 +39,7 @@ def connect(url: Url) -> Store | Client:
 
         dengine.connect("./data")
         dengine.connect("n1.toml")
-        dengine.connect("file:///var/lib/app?strategy=MemFirst&count_downtime=true")
+        dengine.connect("file:///var/lib/app?strategy=MemFirst&count_downtime=false")
         dengine.connect("http://a:8081,b:8081,c:8081?timeout=10")
 
     The options shown are those of `open` and `Client`. A client takes its token and certificates
@@ -73,10 +73,10 @@ def connect_async(url: Url) -> Engine | AsyncClient:
     if directory.endswith(".toml") and not os.path.isdir(directory):
         return Engine.open(directory, shared=True, overrides={
             STRATEGY: options.get("strategy"),
-            "cluster.count_downtime": options.get("count_downtime") or None})
+            "cluster.count_downtime": options.get("count_downtime")})
     # The same settings as for `connect`. Engine.open has other defaults.
     settings = single(directory, strategy=options.get("strategy", "DiskFirst"),
-                      overrides={"cluster.count_downtime": options.get("count_downtime", False)})
+                      overrides={"cluster.count_downtime": options.get("count_downtime")})
     shared = options_of(settings, True, None)
     return cast("Engine", SharedEngine(Attachment(
         settings.cluster.db_root_dir, shared,

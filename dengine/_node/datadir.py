@@ -7,7 +7,7 @@
     DIR/socket      while the node is shared with other processes, see _server/shared.py
     DIR/start       locked while a process starts a shared node, see _shared/launch.py
     DIR/node.log    the log messages of that node, see _server/helper.py
-    DIR/clock       with the setting cluster.count_downtime, see downtime.py
+    DIR/clock       if TTLs keep running while it is closed, see downtime.py
 
 This module creates, locks and opens the directory, and runs the threads that write and load
 snapshots. The file formats belong to the core.
@@ -30,11 +30,12 @@ from typing import TYPE_CHECKING, Any
 from dengine._core.base.digest import hashed
 from dengine._core.base.kernel import free_bytes
 from dengine._core.calls.machines import get_machine_log, has_locks, level
-from dengine._core.node import control, restore, status
+from dengine._core.node import control, downtime, restore, status
 from dengine._core.node.open import last_intact_index, open_driver
 from dengine._core.node.status import HIGHEST_LEVEL
 from dengine._core.snapshot.file import SnapshotWriter, snapshot_name
 from dengine._model.names import SOCKET_FILE
+from dengine._node.downtime import Downtime, read_offsets, write_offsets
 from dengine._system import cgroups
 from dengine._system.backend import PORTABLE, needs_linux
 from dengine._system.dirlock import (
@@ -102,6 +103,7 @@ class Setup:
     first_level: int = HIGHEST_LEVEL  # version of a new cluster, if all members support it
     history_bytes: int = 0  # 0 disables the history, and therefore watches
     memory_bytes: int = 0  # the setting limits.memory_bytes
+    count_downtime: bool | None = None
     boot_id: bytes  # 16 bytes that change whenever the page cache is lost
     progress: Callable[[int], None] | None = None  # called with byte counts during recovery
     from_directory: bool = False  # take the identity and election timeout from the directory
@@ -158,6 +160,7 @@ def setup_of(config: Config, *, from_directory: bool = False, to_join: int = 0) 
         mmap=MMAP.index(config.log.mmap),
         history_bytes=config.watch.history_bytes,
         memory_bytes=0 if PORTABLE else config.limits.memory_bytes,
+        count_downtime=cluster.count_downtime,
         boot_id=kernel_boot_id(),
         from_directory=from_directory,
         joins=joins,
@@ -199,6 +202,7 @@ class Directory:
         self._name = printable(self.path)
         self._lock = Lock(self.path)
         self._closing = False
+        self.serving = False  # until then, snapshots are written at full speed
         self._limiter = LogRateLimiter()
         self._threads: dict[Work, threading.Thread] = {}
         self.socket: socket.socket | None = None  # see `listen`
@@ -273,6 +277,8 @@ class Directory:
             driver = open_driver(os.fsencode(self.path), has_meta, names, snapshots, setup)
         except MemoryError as error:
             raise out_of_memory() from error
+        self.downtime = Downtime(driver, self.path, setup.boot_id, setup.count_downtime,
+                                 default=setup.from_directory)
         log.info("%s: %s", self._name, status.startup_summary(driver))
         driver.snapshots.on_snapshot = lambda work: self._start_work(driver, work)
         driver.core.transfer.has_space = lambda size: self._free_bytes() >= size
@@ -293,8 +299,11 @@ class Directory:
     def recover(self, setup: Setup, to: Directory, fresh: Setup,
                 progress: Callable[[int], None]) -> dict[str, Any]:
         """Create the node `fresh` in the empty directory `to` from all data in this one."""
-        return restore.recover(os.fsencode(self.path), *self._names(), setup,
-                               os.fsencode(to.path), fresh, progress)
+        created = restore.recover(os.fsencode(self.path), *self._names(), setup,
+                                  os.fsencode(to.path), fresh, progress)
+        if offsets := read_offsets(self.path):
+            write_offsets(to.path, offsets)
+        return created
 
     def _names(self) -> tuple[list[str], list[str]]:
         """Return the file names in log/ and in snapshot/."""
@@ -338,7 +347,7 @@ class Directory:
                 self._require_space(status.next_snapshot(driver))
             while not self._closing and work.step():
                 # Use at most half a CPU, in short slices, so that requests are barely delayed.
-                time.sleep(time.thread_time() - used)
+                time.sleep(time.thread_time() - used if self.serving else 0)
                 used = time.thread_time()
         except (Error, OSError, MemoryError) as error:
             self._log_failure(work, error)
@@ -444,9 +453,13 @@ os.register_at_fork(after_in_child=_after_fork)
 
 
 def upgrade_warning(driver: Driver) -> str:
-    """Return a warning if locks or state machines are used below cluster version 3, else ""."""
-    if level(driver) >= 3 or not (get_machine_log(driver).count or has_locks(driver)):
+    """Return a warning if a feature in use lacks a fix at this cluster version, else ""."""
+    if level(driver) < 3 and (get_machine_log(driver).count or has_locks(driver)):
+        problem = ("ordinary writes can break a lock and a failed command of a state machine can "
+                   "be replayed as a success")
+    elif level(driver) < 4 and downtime.clock_ms(driver) is not None:
+        problem = "backups do not record count_downtime"
+    else:
         return ""
-    return (f"the data is at cluster level {level(driver)}, where ordinary writes can break a lock "
-            "and a failed command of a state machine can be replayed as a success; run `dengine "
+    return (f"the data is at cluster level {level(driver)}, where {problem}; run `dengine "
             "upgrade` once every node has this version")

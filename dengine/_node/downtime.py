@@ -1,63 +1,118 @@
-"""The setting cluster.count_downtime: TTLs keep running while a single node is closed.
+"""Keeps TTLs running while a single node is closed: the setting cluster.count_downtime.
 
-The replicated clock then never pauses, so it stays a constant distance behind the wall clock. The
-file DIR/clock holds that distance in ms, which tells the next start what time it is, even after a
-crash. A start without the setting lets the clock pause, and therefore removes the file.
+The replicated clock then never pauses, so it stays a constant offset behind the system's clocks.
+DIR/clock holds these offsets, which tell the next start what time it is, even after a crash. The
+file exists exactly if the store counts downtime.
 """
 from __future__ import annotations
 
+import logging
 import os
-import time
-from collections.abc import Callable
+import re
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
+from dengine._core.base.digest import hashed
+from dengine._core.calls.machines import level
 from dengine._core.node import downtime
 from dengine._model.names import CLOCK_FILE
-from dengine._system.backend import fsync
-from dengine._system.dirlock import sync_directory, unusable
+from dengine._system.backend import PORTABLE, fsync
+from dengine._system.dirlock import FILE_MODE, sync_directory
 
 if TYPE_CHECKING:
     from dengine._core.node.driver import Driver
 
+log = logging.getLogger("dengine.storage")
 
-def start_clock(driver: Driver, directory: str, count_downtime: bool) -> Callable[[], bool]:
-    """Set the clock once the log is replayed. Raise StorageError.
-
-    Return a function that is true until the TTLs reflect the downtime and the expired keys are
-    gone. The caller runs steps meanwhile.
-    """
-    path = Path(directory, CLOCK_FILE)
-    try:
-        if count_downtime:
-            wall_ms, saved = time.time_ns() // 1_000_000, read_distance(path)
-            now_ms = max(downtime.clock_ms(driver), 0 if saved is None else wall_ms - saved)
-            if downtime.resume(driver, now_ms):
-                if wall_ms - now_ms != saved:  # the first start, or the wall clock was set back
-                    write_distance(path, wall_ms - now_ms)
-                return lambda: downtime.is_expiring(driver, now_ms)
-        if os.path.lexists(path):
-            path.unlink()
-            sync_directory(directory)
-    except OSError as error:
-        raise unusable(directory, error) from None
-    return lambda: False
+STEP_MS = 20  # a smaller change of an offset may be a delay between reading two clocks
+BOOT_LEVEL = 4  # below this cluster version the file has only the wall clock, for release 0.3
+CONTENT = re.compile(rb"(-?\d{1,15}) \1(?: (\w+) (-?\d{1,15}) \3)?\n")  # twice, to reveal damage
 
 
-def read_distance(path: Path) -> int | None:
+class Offsets(NamedTuple):
+    """How many ms the system's clocks are ahead of the replicated one."""
+
+    wall_ms: int
+    boot: bytes = b""  # the boot in which `boot_ms` is valid
+    boot_ms: int = 0
+
+
+class Downtime:
+    """Resumes the clock of a node that has yet to start, and keeps DIR/clock up to date."""
+
+    def __init__(self, driver: Driver, directory: str, boot_id: bytes, counts: bool | None,
+                 default: bool) -> None:
+        """If `counts` is None, keep the store's choice, or take `default` for a new store."""
+        self._directory, self._boot = directory, boot_clock_id(boot_id)
+        self._counts = os.path.lexists(Path(directory, CLOCK_FILE))
+        self._saved = saved = read_offsets(directory)
+        self._warned = False
+        is_new = downtime.is_new(driver)
+        downtime.set_wall_offset(driver, 0)  # that of the snapshot may be outdated
+        if counts or (counts is None and (default if is_new else self._counts)):
+            self._counts = True
+            wall_ms, boot_ms = downtime.system_clocks(driver)
+            if saved is None:
+                now_ms = 0
+            elif saved.boot and saved.boot == self._boot:  # nobody can set this clock
+                now_ms = boot_ms - saved.boot_ms
+            else:
+                now_ms = wall_ms - saved.wall_ms
+            downtime.resume(driver, max(now_ms, 0))
+        if is_new:  # before its first entry, so that a crash cannot lose the choice
+            self.update(driver)
+
+    def update(self, driver: Driver) -> None:
+        """Record a step of the wall clock, or that the clock may pause. Call after the replay."""
+        try:
+            if self._counts:
+                self._update(driver)
+        except OSError as error:  # a full disk must not keep the store from opening
+            if not self._warned:
+                self._warned = True
+                log.warning("cannot update the file `%s` (%s); until that succeeds, TTLs may pause "
+                            "while the store is closed", CLOCK_FILE, error.strerror)
+
+    def _update(self, driver: Driver) -> None:
+        if (now_ms := downtime.clock_ms(driver)) is None:
+            Path(self._directory, CLOCK_FILE).unlink(missing_ok=True)
+            sync_directory(self._directory)
+            self._counts = False
+            return
+        wall_ms, boot_ms = downtime.system_clocks(driver)  # last, so a delay only prolongs TTLs
+        now, saved = Offsets(wall_ms - now_ms), self._saved
+        if self._boot and (level(driver) >= BOOT_LEVEL or downtime.is_new(driver)):
+            now = Offsets(now.wall_ms, self._boot, boot_ms - now_ms)
+        downtime.set_wall_offset(driver, now.wall_ms)
+        if saved is None or saved.boot != now.boot or abs(saved.wall_ms - now.wall_ms) > STEP_MS:
+            self._saved = None
+            write_offsets(self._directory, now)
+            self._saved = now
+
+
+def boot_clock_id(boot_id: bytes) -> bytes:
+    """Return an ID that is the same wherever the time since boot is, or b"" if there is none."""
+    with suppress(OSError):  # a container may have a time namespace
+        boot_id += Path("/proc/self/timens_offsets").read_bytes()
+    return b"" if PORTABLE else hashed(boot_id, 8).hex().encode()
+
+
+def read_offsets(directory: str) -> Offsets | None:
     """Return None for a missing or damaged file, so that no key expires early."""
-    with suppress(FileNotFoundError, ValueError):
-        first, second = map(int, path.read_bytes().split())
-        return first if first == second else None
+    with suppress(OSError):
+        if found := CONTENT.fullmatch(Path(directory, CLOCK_FILE).read_bytes()):
+            return Offsets(int(found[1]), found[2] or b"", int(found[3] or 0))
     return None
 
 
-def write_distance(path: Path, distance_ms: int) -> None:
-    """Write the number twice, which reveals a torn write."""
-    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, 0o600),
-              "wb") as file:
-        file.write(b"%d %d\n" % (distance_ms, distance_ms))
+def write_offsets(directory: str, offsets: Offsets) -> None:
+    """Truncate first, so that a full disk leaves no outdated offsets."""
+    wall_ms, boot, boot_ms = offsets
+    rest = b" %s %d %d" % (boot, boot_ms, boot_ms) if boot else b""
+    flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW
+    with open(os.open(Path(directory, CLOCK_FILE), flags, FILE_MODE), "wb") as file:
+        file.write(b"%d %d%s\n" % (wall_ms, wall_ms, rest))
         file.flush()
         fsync(file.fileno())
-    sync_directory(str(path.parent))
+    sync_directory(directory)

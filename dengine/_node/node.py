@@ -17,7 +17,6 @@ from dengine._core.node.peer import Peer
 from dengine._node import ports, resolver
 from dengine._node.datadir import Directory, SnapshotRequest, setup_of, upgrade_warning
 from dengine._node.diagnostics import Diagnostics, opening
-from dengine._node.downtime import start_clock
 from dengine._node.transport import dial, listen
 from dengine._security.tls import hosts_in, identity_of, is_for, is_of_node
 from dengine._system import logs
@@ -142,10 +141,10 @@ class Node:
         # Wait for the replay, or committed data would briefly appear to be missing.
         while not status.has_replayed(self.driver):  # noqa: ASYNC110 - each pass applies entries
             await asyncio.sleep(0)
-        is_expiring = start_clock(self.driver, self.directory.path,
-                                  self.config.cluster.count_downtime)
-        while is_expiring():  # noqa: ASYNC110 - the ticks of the timer delete the keys
+        while status.is_starting(self.driver):  # noqa: ASYNC110 - timers and workers run the steps
             await asyncio.sleep(0.001)
+        self.directory.serving = True
+        self._update_downtime()
 
     async def _listen(self) -> None:
         sockets = self._raft_port or await ports.hold(ports.raft_port(self.config))
@@ -183,6 +182,7 @@ class Node:
     def _release(self) -> None:
         try:
             control.close(self.driver)
+            self._update_downtime()
         finally:
             if self._wakeup is not None:
                 self._wakeup.close()
@@ -220,6 +220,11 @@ class Node:
             self._warned_of_level = True
             log.warning("%s", note)
         self._warn_if_empty()
+        self._update_downtime()
+
+    def _update_downtime(self) -> None:
+        if self.directory.serving:
+            self.directory.downtime.update(self.driver)
 
     def _warn_if_empty(self) -> None:
         """Delay the warning, because in a new cluster a peer may get the first entries earlier."""

@@ -2,8 +2,16 @@
 from __future__ import annotations
 
 import os
+import re
 
 from dengine.errors import ConfigError
+
+# Patterns of a path that was hardly meant to name a new directory, and what it looks like instead.
+MISTAKES = {
+    r"(?i)^(file:|unix:|[a-z][a-z0-9+.-]+://)": "a URL, which only dengine.connect accepts",
+    r"\?\w+=[^/]*$": "a path with options, which need the form connect('file:PATH?OPTIONS')",
+    r"(?i)\.toml$": "a configuration file, but there is no such file",
+}
 
 
 def user_path(path: str | bytes | os.PathLike[str] | os.PathLike[bytes], what: str) -> str:
@@ -27,4 +35,16 @@ def user_path(path: str | bytes | os.PathLike[str] | os.PathLike[bytes], what: s
             raise ConfigError(f"{text}: there is no home directory {text.partition('/')[0]}; use "
                               f"./{text} for a {what} of that name in the current directory")
         return home
+    return text
+
+
+def store_path(path: str | bytes | os.PathLike[str] | os.PathLike[bytes]) -> str:
+    """Like `user_path`, but also refuse a likely mistake that would become a new, empty store."""
+    text = user_path(path, "data directory")
+    if not os.path.lexists(text):
+        for pattern, meaning in MISTAKES.items():
+            if re.search(pattern, text):
+                shown = text.rpartition("@")[2]  # a URL may have a password
+                raise ConfigError(f"{shown!r} looks like {meaning}; to use it as the name of a new "
+                                  "store, create that directory first")
     return text

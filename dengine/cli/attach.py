@@ -12,7 +12,7 @@ import click
 from click.core import ParameterSource
 
 from dengine import errors
-from dengine._model.names import ADMIN_TOKEN_FILE, CLOCK_FILE, SOCKET_FILE
+from dengine._model.names import ADMIN_TOKEN_FILE, SOCKET_FILE
 from dengine._model.without_core import require_core
 from dengine.client._auth import TOKEN, TOKEN_FILE
 
@@ -32,8 +32,7 @@ def attached(directory: str, instead_of: str = "") -> Iterator[Any]:
     if click.get_current_context().get_parameter_source(instead_of) is ParameterSource.COMMANDLINE:
         raise click.UsageError(f"--dir cannot be combined with --{instead_of}.")
     require_data_directory(directory)
-    counts = os.path.exists(os.path.join(directory, CLOCK_FILE))  # or this run would interrupt it
-    with open_store(directory, shared=True, lock_timeout=0, count_downtime=counts) as store:
+    with open_store(directory, shared=True, lock_timeout=0) as store:
         yield store
 
 

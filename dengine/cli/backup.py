@@ -25,6 +25,7 @@ from dengine._core.node.restore import restore as restore_snapshot
 from dengine._fsck.scan import lock_holder
 from dengine._model.names import SOCKET_FILE
 from dengine._node.datadir import Directory, Setup, SnapshotRequest, setup_of
+from dengine._node.downtime import Offsets, write_offsets
 from dengine._system import stdio
 from dengine._system.backend import fsync
 from dengine._system.dirlock import FILE_MODE, sync_directory
@@ -205,7 +206,9 @@ def open_store(directory: str) -> Iterator[tuple[Directory, LocalStore]]:
             # Drain the command queue, because the core stops applying the log when it is full.
             attach_runner(driver, lambda: (log := get_machine_log(driver)).take(log.count))
             control.start(driver, -1)
-            yield data_dir, LocalStore(driver)
+            store = LocalStore(driver)
+            data_dir.downtime.update(driver)
+            yield data_dir, store
         finally:
             control.close(driver)
 
@@ -320,6 +323,8 @@ def restore(file: str, directory: str, min_timeout_ms: int | None) -> None:
         require_empty(directory)  # check again while holding the lock
         with standard_input(data_dir.path) if file == "-" else nullcontext(file) as source:
             info = restore_into(source, "standard input" if file == "-" else file, data_dir, setup)
+        if info["wall_offset_ms"]:
+            write_offsets(data_dir.path, Offsets(info["wall_offset_ms"]))
     click.echo(f"{directory}: {info['keys']} keys, revision {info['revision']}, node 1 of cluster "
                f"{info['cluster']:016x}")
 

@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from dengine._system.paths import user_path
+from dengine._system.paths import store_path, user_path
 from dengine.config._normalize import coerce, decode_file, normalize_key, parse_toml, toml_value
 from dengine.config._reference import reference
 from dengine.config._schema import (
@@ -117,7 +117,7 @@ def single(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *,
     # pages under writeback: a put takes 3.0 us with a threshold of 100, and 1.8 us with this one.
     if flush_policy is None and strategy == "MemFirst":
         flush_policy = {"Batch": {"threshold": 10_000, "interval_ms": 20}}
-    name = user_path(directory, "data directory")
+    name = store_path(directory)
     table = {"cluster": {"node_id": 1, "db_root_dir": name,
                          "initial_cluster": [{"id": 1, "address": "127.0.0.1:9081"}]}}
     given = {"raft.persistence.strategy": strategy, FLUSH: flush_policy}
@@ -134,6 +134,8 @@ def as_table(config: Config) -> dict[str, Any]:
     table: dict[str, Any] = json.loads(json.dumps(msgspec.to_builtins(config, enc_hook=str)))
     if not config.cluster.listen_address:  # node_id is not in initial_cluster; a rule reports that
         del table["cluster"]["listen_address"]
+    if config.cluster.count_downtime is None:  # TOML has no null
+        del table["cluster"]["count_downtime"]
     return table
 
 
@@ -287,7 +289,8 @@ KINDS = {"int": "an integer", "float": "a float", "str": "a string", "bool": "a 
 def _explain(what: str, value: Any) -> str:
     """Rephrase a msgspec validation error in TOML's terms instead of Python's."""
     if found := re.fullmatch("Expected `(.+)`, got `(.+)`", what):
-        wanted = " or ".join(KINDS.get(kind, kind) for kind in found[1].split(" | "))
+        wanted = " or ".join(KINDS.get(kind, kind) for kind in found[1].split(" | ")
+                             if kind != "null")
         return f"expected {wanted}, got {KINDS.get(found[2], found[2])}"
     if found := re.fullmatch("Expected `int` ([<>])= (.+)", what):
         return f"must be at {'least' if found[1] == '>' else 'most'} {found[2]}"

@@ -84,9 +84,10 @@ class Cluster(Section, frozen=True, kw_only=True):
         "ms", 0, HOUR_MS, "Time to wait at startup for another process to release the data "
         "directory, as when a reloading server starts a new worker before the old one exits")
     ] = 10_000
-    count_downtime: Annotated[bool, _text(
-        "Let TTLs and leases keep running, by the wall clock, while a single-node cluster is "
-        "stopped", range="`true`, `false`")] = False
+    count_downtime: Annotated[bool | None, _text(
+        "Let TTLs and leases keep running while a single-node cluster is stopped. Without this "
+        "key, the data directory keeps its last choice. A new one counts downtime only if a "
+        "program opens it by its path", range="`true`, `false`", default="unchanged")] = None
 
     def __post_init__(self) -> None:
         own = [m.address for m in self.initial_cluster if m.id == self.node_id]

@@ -31,7 +31,6 @@ from dengine._local.watches import StoreWatch
 from dengine._model.arguments import check_watch
 from dengine._model.types import Item, item_of, public
 from dengine._node.datadir import Directory, SnapshotRequest, setup_of, upgrade_warning
-from dengine._node.downtime import start_clock
 from dengine._recipes.interfaces import Batch, MachineProxy, Watch
 from dengine._recipes.leases import Renewer
 from dengine._recipes.locks import QueuePosition
@@ -102,12 +101,13 @@ class Store(LocalStore, BaseStore):
                 raise without_machines(settings.cluster.db_root_dir)
             control.start(driver, -1)
             self = super().__new__(cls)
-            self._ticker = None
+            self._ticker, self._directory = None, directory
             LocalStore.__init__(self, driver)
-            is_expiring = start_clock(driver, directory.path, settings.cluster.count_downtime)
-            while is_expiring():
-                self.tick()
+            while status.is_starting(driver):
                 time.sleep(0.001)
+                self.tick()
+            directory.serving = True
+            directory.downtime.update(driver)
             if runner is not None:
                 runner.begin(self)
         except BaseException:
@@ -115,7 +115,6 @@ class Store(LocalStore, BaseStore):
                 runner.close()
             control.close(driver)
             raise
-        self._directory = directory
         self._closed = False
         self._renewer = Renewer()
         self._runner = runner
@@ -167,7 +166,7 @@ class Store(LocalStore, BaseStore):
     def start_ticking(self) -> None:
         """Start the thread that expires keys and leases. Called by the core."""
         self.ticking = True
-        self._ticker = start_ticker(self)
+        self._ticker = start_ticker(self, self._directory.downtime)
         self.ticking = self._ticker is not None
 
     # ----------------------------------------------------------------------------------- watches
@@ -242,6 +241,7 @@ class Store(LocalStore, BaseStore):
             self._runner.close()
         try:
             control.close(self.driver)
+            self._directory.downtime.update(self.driver)
         finally:
             self._directory.close()
 
@@ -264,7 +264,7 @@ def open_store(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *
                lock_timeout: float | None = None, mmap: configuration.Mmap = "Auto",
                machines: Mapping[str, Machine | type[Machine] | str] | None = None,
                shared: bool = False, cache_bytes: int | None = None,
-               count_downtime: bool = False, health_port: int | None = None,
+               count_downtime: bool | None = None, health_port: int | None = None,
                health_host: str = "127.0.0.1", memory_bytes: int | None = None) -> Store:
     """Open the single-node store in `directory`, creating it if necessary.
 
@@ -274,8 +274,9 @@ def open_store(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *
 
     `lock_timeout` is how many seconds to wait if another process has the directory open (10 by
     default). `mmap` is "Auto", "Always" or "Never", like the setting log.mmap. `machines` maps
-    names to state machines that are persisted with the store; see `Store.machine`. With
-    `count_downtime`, TTLs keep running by the wall clock while the store is closed.
+    names to state machines that are persisted with the store; see `Store.machine`.
+    `count_downtime` is whether TTLs keep running while the store is closed. A new store counts it
+    by default, and an existing one keeps its last choice.
     `memory_bytes` replaces the cgroup's memory limit, like the setting limits.memory_bytes.
 
     With `shared=True`, any number of processes can have the store open. It survives `fork` and can
@@ -290,7 +291,7 @@ def open_store(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *
     path = user_path(directory, "store")
     is_member = shared and path.endswith(".toml") and not os.path.isdir(path)
     given = {"log.mmap": None if mmap == "Auto" else mmap, "limits.memory_bytes": memory_bytes,
-             "cluster.count_downtime": count_downtime or None}
+             "cluster.count_downtime": None if count_downtime is None else bool(count_downtime)}
     if is_member:
         settings = configuration.load(path, {STRATEGY: strategy, FLUSH: flush_policy, **given})
     else:

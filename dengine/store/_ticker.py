@@ -10,6 +10,7 @@ from dengine._core.calls.leases import is_expiring
 
 if TYPE_CHECKING:
     from dengine._core.calls.store import LocalStore
+    from dengine._node.downtime import Downtime
 
 log = logging.getLogger("dengine.store")
 TICK_S = 0.1
@@ -19,11 +20,11 @@ BACKLOG_TICK_S = 0.0005  # while more keys have expired than one tick deletes
 class Ticker:
     """The ticker thread of one store. Holds only a weak reference to the store."""
 
-    def __init__(self, store: LocalStore) -> None:
+    def __init__(self, store: LocalStore, downtime: Downtime) -> None:
         """Raise RuntimeError if the thread cannot be started."""
         self._stop = threading.Event()
-        self._thread = threading.Thread(target=_run, args=(weakref.ref(store), self._stop),
-                                        name="dengine-time", daemon=True)
+        self._thread = threading.Thread(target=_run, name="dengine-time", daemon=True,
+                                        args=(weakref.ref(store), downtime, self._stop))
         self._thread.start()
 
     def end(self) -> None:
@@ -33,20 +34,21 @@ class Ticker:
             self._thread.join()
 
 
-def _run(reference: weakref.ref[LocalStore], stop: threading.Event) -> None:
+def _run(reference: weakref.ref[LocalStore], downtime: Downtime, stop: threading.Event) -> None:
     pause = TICK_S
     while not stop.wait(pause):
         store = reference()
         if store is None or not store.tick():
             return
+        downtime.update(store.driver)
         pause = BACKLOG_TICK_S if is_expiring(store) else TICK_S
         del store
 
 
-def start_ticker(store: LocalStore) -> Ticker | None:
+def start_ticker(store: LocalStore, downtime: Downtime) -> Ticker | None:
     """Start a ticker, or return None on failure. The next write expires keys and tries again."""
     try:
-        return Ticker(store)
+        return Ticker(store, downtime)
     except RuntimeError as error:
         log.warning("cannot start the expiry thread, so keys expire only on writes: %s", error)
         return None

@@ -665,4 +665,13 @@ MUTANTS = {
     415: Mutant("an unavailable node fails the requests of callers that have no other node",
         "Node",
         ("tests/core/test_availability.py::test_node_that_is_cut_off",)),
+    560: Mutant("downtime within one boot is measured by the wall clock",
+        "Stores that are open for a moment",
+        ("tests/values/test_downtime.py::test_setting_the_clock_is_no_downtime",)),
+    561: Mutant("a step of the wall clock is not recorded while the store is open",
+        "Stores that are open for a moment",
+        ("tests/values/test_downtime.py::test_a_step_is_recorded_before_a_power_cut",)),
+    562: Mutant("an idempotency result gets the time of an idle store's last tick",
+        "Stores that are open for a moment",
+        ("tests/values/test_downtime.py::test_an_idle_node_writes_nothing_and_knows_a_retry",)),
 }

@@ -15,7 +15,7 @@ from dengine._core.raft.members cimport slot_in
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.raft cimport Raft
 from dengine._core.raft.wire cimport FRAME_OK, Frame, frame_check
-from dengine._core.snapshot.metadata cimport RESERVED, engine_encode
+from dengine._core.snapshot.metadata cimport engine_encode
 from dengine._core.store.command cimport (BATCH, COMMAND_HEADER, DELETE, DELETE_IF, EXISTS, GET,
                                           GRANT, IS_REVISION, MACHINE_COMMAND, PUT, PUT_IF, REVOKE,
                                           TXN, UPGRADE, encode_delete, encode_delete_if,
@@ -635,7 +635,7 @@ cdef bytes sessions_of(Driver driver):
     """Return the sessions in snapshot encoding, without the time and the node-local index up to
     which state machines were saved."""
     cdef bytes engine = engine_encode((0, b""), driver.core.machine)
-    return engine[:len(engine) - 16 - (8 * (1 + RESERVED) if driver.core.machine.level > 1 else 0)]
+    return engine[:len(engine) - 16 - (16 if driver.core.machine.level > 1 else 0)]
 
 
 cdef bytes newest(Idempotency known, uint64_t count):

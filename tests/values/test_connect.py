@@ -64,3 +64,23 @@ def test_a_configuration_file_names_its_node(tmp_path):
         store["k"] = "v"
     assert asyncio.run(read()) == b"v"
     assert (node.data / "meta").exists()
+
+
+@pytest.mark.parametrize("opener", [dengine.open, dengine.connect, dengine.connect_async,
+                                    dengine.Engine.open])
+@pytest.mark.parametrize("name", ["./data?strategy=MemFirst", "missing.toml"])
+def test_a_likely_mistake_creates_no_store(tmp_path, monkeypatch, opener, name):
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(dengine.errors.ConfigError):
+        opener(name)
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("name", ["data?strategy=MemFirst", "missing.toml", "file:data"])
+def test_an_existing_directory_may_have_any_name(tmp_path, monkeypatch, name):
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(dengine.errors.ConfigError):
+        dengine.open(name)
+    (tmp_path / name).mkdir()
+    dengine.open(name).close()
+    assert (tmp_path / name / "meta").exists()

@@ -1,34 +1,58 @@
-"""`count_downtime`. The tests move the wall clock instead of waiting."""
+"""`count_downtime`. The tests move the system's clocks instead of waiting."""
 import asyncio
+import shutil
 import signal
 import subprocess
 import sys
-import time
+from contextlib import contextmanager
 
 import pytest
 
 import dengine
 from dengine import config
+from dengine._core.node import downtime
+from dengine._node import datadir
 from tests.cli import invoke
-from tests.support.cluster import ROOT
+from tests.support.cluster import ROOT, Cluster, eventually, request
 
 HOUR_S = 3600
 
 
 @pytest.fixture
 def wait(monkeypatch):
-    def move(seconds):
-        monkeypatch.setattr(time, "time_ns", lambda now=time.time_ns: now() + seconds * 10**9)
+    """Let time pass, or with `step` only set the wall clock."""
+    def move(seconds, step=False):
+        def moved(driver, clocks=downtime.system_clocks):
+            wall_ms, boot_ms = clocks(driver)
+            return wall_ms + 1000 * seconds, boot_ms + (0 if step else 1000 * seconds)
+
+        monkeypatch.setattr(downtime, "system_clocks", moved)
 
     return move
 
 
-def remaining(directory, count_downtime, key="k"):
+@pytest.fixture
+def reboot(monkeypatch):
+    return lambda: monkeypatch.setattr(datadir, "kernel_boot_id", lambda: b"another boot ID.")
+
+
+@contextmanager
+def engine_on(directory):
+    with asyncio.Runner() as runner:
+        engine = dengine.Engine.open(directory)
+        runner.run(engine.start())
+        try:
+            yield
+        finally:
+            runner.run(engine.close())
+
+
+def remaining(directory, count_downtime=None, key="k"):
     with dengine.open(directory, count_downtime=count_downtime) as store:
         return round(store.item(key).remaining / HOUR_S) if key in store else None
 
 
-def test_ttls_run_while_the_store_is_closed(tmp_path, wait):
+def test_ttls_run_while_the_store_is_closed(tmp_path, wait, reboot):
     with dengine.open(tmp_path, count_downtime=True) as store:
         for part in range(3):  # more than one tick deletes
             store.txn(then=[{"put": {"key": f"{part}/{i}", "value": "", "ttl": HOUR_S}}
@@ -39,18 +63,102 @@ def test_ttls_run_while_the_store_is_closed(tmp_path, wait):
         assert list(store) == [b"k"]
     wait(3 * HOUR_S)
     assert remaining(tmp_path, True) == 5
-    wait(-24 * HOUR_S)
+    wait(-24 * HOUR_S, step=True)
+    reboot()
     assert remaining(tmp_path, True) == 5
     wait(6 * HOUR_S)
     assert remaining(tmp_path, True) is None
 
 
-def test_only_downtime_between_two_counting_runs_counts(tmp_path, wait):
-    with dengine.open(tmp_path) as store:
+def test_a_store_keeps_its_last_choice(tmp_path, wait):
+    with dengine.open(tmp_path, count_downtime=False) as store:
         store.put("k", "v", ttl=10 * HOUR_S)
-    for counts, hours in [(False, 10), (True, 10), (True, 9), (False, 9), (True, 9), (True, 8)]:
+    for counts, hours in [(None, 10), (True, 10), (None, 9), (False, 9), (None, 9), (True, 9),
+                          (True, 8)]:
         wait(HOUR_S)
         assert remaining(tmp_path, counts) == hours
+
+
+@pytest.mark.parametrize("create", [dengine.open, dengine.connect, engine_on, None])
+def test_it_is_the_default_unless_a_configuration_created_the_store(tmp_path, wait, create):
+    node = Cluster(tmp_path, 1).nodes[1]
+    with create(node.data) if create else engine_on(node.config):
+        pass
+    with dengine.open(node.data) as store:
+        store.put("k", "v", ttl=10 * HOUR_S)
+    wait(HOUR_S)
+    assert remaining(node.data) == (9 if create else 10)
+
+
+def test_setting_the_clock_is_no_downtime(tmp_path, wait, reboot):
+    with dengine.open(tmp_path) as store:
+        store.put("k", "v", ttl=10 * HOUR_S)
+    wait(24 * HOUR_S, step=True)
+    assert remaining(tmp_path) == 10
+    wait(HOUR_S, step=True)
+    reboot()  # now only the wall clock can tell
+    assert remaining(tmp_path) == 9
+
+
+@pytest.mark.parametrize("opened", [dengine.open, engine_on])
+def test_a_step_is_recorded_before_a_power_cut(tmp_path, wait, reboot, opened):
+    with dengine.open(tmp_path) as store:
+        store.put("k", "v", ttl=10 * HOUR_S)
+    clock = tmp_path / "clock"
+    offset_ms = int(clock.read_bytes().split()[0])
+    with opened(tmp_path):
+        wait(24 * HOUR_S, step=True)
+        recorded = eventually("the step is recorded", lambda: (text := clock.read_bytes()) and (
+            int(text.split()[0]) > offset_ms + 1000 * HOUR_S) and text, 10)
+    clock.write_bytes(recorded)  # as if it had not been closed
+    reboot()
+    assert remaining(tmp_path) == 10
+
+
+@pytest.mark.parametrize("counts", [True, False])
+def test_backups_and_recovery_keep_the_choice(tmp_path, wait, monkeypatch, counts):
+    monkeypatch.chdir(tmp_path)
+    with dengine.open("store") as store:
+        store.put("k", "v", ttl=10 * HOUR_S)
+        store.snapshot()
+    with dengine.open("store", count_downtime=counts) as store:
+        shutil.copy(store.snapshot(), "online")
+    assert invoke.dengine("backup", "store", "offline").exit_code == 0
+    wait(2 * HOUR_S)
+    for command in (["restore", "online"], ["restore", "offline"], ["recover", "--yes", "store"]):
+        assert invoke.dengine(*command, "new").exit_code == 0
+        assert remaining("new") == (8 if counts else 10)
+        shutil.rmtree("new")
+
+
+def test_an_idle_node_writes_nothing_and_knows_a_retry(tmp_path, wait):
+    def put():
+        return request(node.http, "PUT", "/kv/k", b"v", {"Idempotency-Key": "one"}).json
+
+    cluster = Cluster(tmp_path, 1)
+    node = cluster.nodes[1]
+    wait(-HOUR_S)  # the server's clocks are real, so its last entry is an hour old
+    dengine.open(node.data).close()
+    with cluster, dengine.Client(f"127.0.0.1:{node.http}") as client:
+        applied = cluster.health(1)["applied"]
+        with client.watch("k", timeout=0.5) as events, pytest.raises(TimeoutError):
+            next(events)
+        assert cluster.health(1)["applied"] == applied
+        first = put()
+        eventually("ticks follow", lambda: cluster.health(1)["applied"] > applied + 4, 10)
+        assert put() == first == {"revision": 1}
+
+
+def test_it_lapses_with_a_second_member(tmp_path):
+    cluster = Cluster(tmp_path, 1)
+    node = cluster.nodes[1]
+    dengine.open(node.data).close()
+    with cluster:
+        assert (node.data / "clock").exists()
+        added = invoke.dengine("member", "add", "2", f"127.0.0.1:{cluster.join(2).raft}",
+                               "--health", f"127.0.0.1:{node.health}")
+        assert added.exit_code == 0, added.output
+        eventually("the file is removed", lambda: not (node.data / "clock").exists(), 10)
 
 
 @pytest.mark.parametrize("count_downtime", [False, True])

@@ -407,7 +407,8 @@ cdef class EngineBase:
         cdef Batch b = Batch.__new__(Batch)
         self.check()
         b.engine = self
-        b.large = self.core.machine.level >= 3
+        # A cluster that is still forming will start at the highest version.
+        b.large = self.core.machine.level >= 3 or self.core.machine.applied == 0
         b.timeout = timeout
         b.if_revisions = if_revisions
         b.fence = fence

@@ -1,26 +1,37 @@
 """Lets the replicated clock of a single node catch up with the time for which it was closed."""
-from libc.stdint cimport uint64_t
+from libc.stdint cimport int64_t, uint64_t
+from posix.time cimport CLOCK_REALTIME, clock_gettime, timespec
 
 from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Driver
 
 
-def clock_ms(Driver driver not None) -> int:
-    return driver.core.machine.clock.now_ms
+def system_clocks(Driver driver not None) -> tuple:
+    cdef timespec wall
+    clock_gettime(CLOCK_REALTIME, &wall)
+    return (<int64_t>wall.tv_sec * 1000 + wall.tv_nsec // 1000000,
+            driver.core.io.now_us(driver.core.io.ctx) // 1000)
 
 
-def resume(Driver driver not None, uint64_t now_ms) -> bool:
+def is_new(Driver driver not None) -> bool:
+    return driver.core.log.last == 0
+
+
+def resume(Driver driver not None, uint64_t now_ms) -> None:
     cdef Core core = driver.core
     if core.alone:
         core.machine.clock.continuous = True
         core.machine.clock.since_us = core.io.now_us(core.io.ctx)
         core.machine.clock.since_ms = now_ms
-        core.machine.clock.ticked_us = 0        # the next step appends a tick
-    return core.alone
+        core.machine.clock.ticked_us = 0        # the first tick is due at once
 
 
-def is_expiring(Driver driver not None, uint64_t now_ms) -> bool:
+def clock_ms(Driver driver not None):
     cdef Core core = driver.core
-    if core.failed is not None or core.prealloc.full or core.machine.leases.count == 0:
-        return False
-    return core.machine.clock.now_ms < now_ms or core.machine.leases.due(now_ms) != NULL
+    if not core.machine.clock.continuous:
+        return None
+    return core.machine.clock.stamp(core.io.now_us(core.io.ctx))
+
+
+def set_wall_offset(Driver driver not None, int64_t offset_ms) -> None:
+    driver.core.machine.clock.wall_offset_ms = offset_ms

@@ -102,13 +102,12 @@ cdef class Requests:
     cdef int take_write(self, Waiter waiter, uint64_t now_us) except -1:
         cdef int status = self.admit(waiter)
         cdef size_t n = PyBytes_GET_SIZE(waiter.command)
+        cdef bint keyed = PyBytes_AS_STRING(waiter.command)[0] & (KEYED | IN_SESSION) == KEYED
         if unlikely(status != OK):
             return self.core.results.add_status(waiter, status)
-        if unlikely(now_us < self.stale_us) and (
-                PyBytes_AS_STRING(waiter.command)[0] & (KEYED | IN_SESSION) == KEYED):
+        if keyed and unlikely(now_us < self.stale_us):
             return self.core.results.add_status(waiter, NOT_PROPOSED)
-        if PyBytes_AS_STRING(waiter.command)[0] & (KEYED | IN_SESSION) == KEYED and (
-                self.replay_result(waiter)):
+        if keyed and self.replay_result(waiter):
             return 0
         if unlikely(self.backlog.count >= self.waiting_writes
                     or self.backlog_bytes >= self.waiting_bytes
@@ -117,6 +116,10 @@ cdef class Requests:
             return self.core.results.add_status(waiter, OVERLOADED)
         push(&self.backlog, waiter)
         self.backlog_bytes += n
+        if keyed and unlikely(self.core.machine.clock.continuous):
+            # An idle node appends no ticks. With the time of the last one, the result that is kept
+            # for retries would expire at once.
+            self.advance_clock(now_us)
         return 0
 
     cdef bint replay_result(self, Waiter waiter) except -1:
@@ -246,8 +249,9 @@ cdef class Requests:
                                 or core.machine.leases.count != 0 or self.renewals.count != 0)
         cdef bint overdue = core.machine.overdue
         core.machine.overdue = False
-        clock.continuous &= core.alone
-        can_expire |= clock.continuous          # or new idempotency results would get an old time
+        if not core.alone:
+            clock.continuous, clock.wall_offset_ms = False, 0
+        can_expire |= clock.continuous and self.backlog.count != 0      # see take_write
         if not can_expire and core.machine.applied >= self.stamped:
             clock.stop()
             return 0

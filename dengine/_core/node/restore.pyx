@@ -82,7 +82,7 @@ def restore(bytes file not None, bytes directory not None, setup, progress) -> d
     h.term = reader.header.term
     h.last_crc = reader.header.last_crc
     return create_single_node(io, directory, setup, machine, &h) | {
-        "from_cluster": reader.header.cluster}
+        "from_cluster": reader.header.cluster, "wall_offset_ms": machine.clock.wall_offset_ms}
 
 
 cdef dict create_single_node(const Io *io, bytes directory, object setup, Machine old,

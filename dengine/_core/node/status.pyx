@@ -10,6 +10,7 @@ from dengine._core.node.driver cimport Driver
 from dengine._core.raft.members cimport OTHER_SELF, PROMOTING, VOTER, VOTER_OLD, Members, is_joint
 from dengine._core.raft.messages cimport FOLLOWER, LEADER
 from dengine._core.raft.quorum cimport is_voter
+from dengine._core.store.clock cimport Clock
 from dengine._core.store.command cimport LEVEL
 
 ROLES = ("follower", "precandidate", "candidate", "leader")
@@ -131,6 +132,24 @@ def has_replayed(Driver driver not None) -> bool:
     cdef Core core = driver.core
     return core.failed is not None or core.machine.applied >= (
         core.checkpoint.replayed if core.alone else driver.committed)
+
+
+def is_starting(Driver driver not None) -> bool:
+    """Return whether a single node has work left that it must do before it serves.
+
+    It may be open for only a moment at a time. So it first reaches its cluster version, deletes the
+    keys that expired while it was closed, and completes a snapshot that is overdue.
+    """
+    cdef Core core = driver.core
+    cdef Clock clock = core.machine.clock
+    if not core.alone or core.failed is not None or core.prealloc.full:
+        return False
+    if core.raft.role != LEADER or core.raft.begin or core.machine.applied < core.raft.noop:
+        return True
+    if clock.continuous and core.machine.leases.count and (
+            clock.now_ms < clock.since_ms or core.machine.leases.due(clock.since_ms) != NULL):
+        return True
+    return core.checkpoint.writer is not None and core.checkpoint.taken == 0
 
 
 def is_primary(Driver driver not None) -> bool:

@@ -6,7 +6,7 @@
 #     u64 node, u64 incarnation, u64 nonce, u64 id, u64 floor, u32 number of results, and for each:
 #       u64 sequence, u64 revision, u8 status, [u64 number]
 #   [u32 cluster version, u64 lease ids issued, u64 Machine.compacted, u64 number of commands
-#    included in the state machines' saved state, RESERVED times u64 0]
+#    included in the state machines' saved state, i64 Clock.wall_offset_ms (0 below format 4)]
 #   u64 replicated time in ms
 #   u64 time before which results stored under an Idempotency-Key may expire
 # Those results, leases, state machine commands, tokens and client sessions have their own frames.
@@ -14,9 +14,6 @@ from libc.stdint cimport uint32_t
 
 from dengine._core.snapshot.file cimport SnapshotReader
 from dengine._core.store.machine cimport Machine
-
-cdef enum:
-    RESERVED = 1                # slots for future replicated counters
 
 # Return the snapshot format for this machine's cluster version. dengine 0.1 reads format 1.
 cdef uint32_t format_of(Machine machine) noexcept

@@ -1,6 +1,6 @@
 """Encodes and decodes the engine's metadata in a snapshot. See metadata.pxd."""
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from libc.stdint cimport uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memset
 
 from dengine._core.base.fault cimport FORMAT
@@ -20,7 +20,7 @@ cdef enum:
     ENGINE_BYTES = 32           # fixed fields, without configuration and sessions
     SESSION_BYTES = 44          # a session's fields plus its result count
     RESULT_BYTES = 17           # a result without its `number`
-    LEVEL_BYTES = 4 + 8 * (3 + RESERVED)
+    LEVEL_BYTES = 4 + 8 * 4     # the fields that format 2 adds
 
 
 cdef uint32_t format_of(Machine machine) noexcept:
@@ -35,7 +35,7 @@ cdef bytes engine_encode(tuple config, Machine machine):
     cdef size_t size = ENGINE_BYTES + PyBytes_GET_SIZE(payload) + (LEVEL_BYTES if numbered else 0)
     cdef Writer w
     cdef bytes out
-    cdef int i, _
+    cdef int i
     for i in range(sessions.count):
         counts[i] = results_of(&sessions.table[i], numbered, NULL)
         size += SESSION_BYTES + (RESULT_BYTES + (8 if numbered else 0)) * counts[i]
@@ -56,8 +56,7 @@ cdef bytes engine_encode(tuple config, Machine machine):
         put_u64(&w, machine.leases.next_id)
         put_u64(&w, machine.compacted)
         put_u64(&w, machine.machine_log.state_number)
-        for _ in range(<int>RESERVED):
-            put_u64(&w, 0)
+        put_u64(&w, <uint64_t>machine.clock.wall_offset_ms if machine.level >= 4 else 0)
     put_u64(&w, machine.clock.now_ms)
     put_u64(&w, machine.idempotency.horizon_ms)
     if w.bad or w.at != w.end:
@@ -127,8 +126,8 @@ cdef tuple engine_decode(SnapshotReader loaded, Machine machine):
     machine.clients = clients_from(loaded.clients)
     machine.machine_log = decode_machine_log(take_u64(&r) if numbered else 0, loaded.states,
                                              loaded.commands)
-    for _ in range(<uint32_t>RESERVED if numbered else 0):
-        r.bad |= take_u64(&r) != 0
+    machine.clock.wall_offset_ms = <int64_t>take_u64(&r) if numbered else 0
+    r.bad |= machine.clock.wall_offset_ms != 0 and machine.level < 4
     machine.clock.now_ms = take_u64(&r)
     machine.idempotency = loaded.idempotency
     machine.idempotency.horizon_ms = take_u64(&r)

@@ -4,7 +4,7 @@
 # Tick entries carry the time, as do entries that need it to the millisecond. The leader stamps
 # those when it appends them (`stamp_time` in command.pxd).
 cimport cython
-from libc.stdint cimport uint64_t
+from libc.stdint cimport int64_t, uint64_t
 
 cdef enum:
     TICK_US = 100000            # interval between ticks
@@ -14,6 +14,7 @@ cdef enum:
 cdef class Clock:
     cdef uint64_t now_ms                    # replicated: from the latest applied entry with a time
     cdef bint continuous                    # single node only: `stop` has no effect
+    cdef int64_t wall_offset_ms             # then: the wall clock minus this one, for backups; or 0
     # leader only
     cdef uint64_t since_us                  # local clock at `since_ms`; 0 while not counting
     cdef uint64_t since_ms
