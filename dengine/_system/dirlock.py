@@ -10,9 +10,9 @@ import fcntl
 import logging
 import os
 import re
-import time
 
 from dengine._system.backend import PORTABLE
+from dengine._system.clock import monotonic
 from dengine._system.files import DIRECTORY_MODE, UNSUPPORTED, Files
 from dengine.errors import LockedError, StorageError
 
@@ -172,7 +172,7 @@ class LockTimeout:
         """Return the seconds until the next attempt, or raise the error if there will be none."""
         if error.here or self._seconds <= 0:
             raise error
-        now = time.monotonic()
+        now = monotonic()
         if not self._until:
             self._until = now + self._seconds
             log.info("%s; waiting up to %g s", str(error).rpartition("; ")[0], self._seconds)

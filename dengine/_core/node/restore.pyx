@@ -83,7 +83,7 @@ def restore(bytes file not None, directory, setup, progress) -> dict:
     h.term = reader.header.term
     h.last_crc = reader.header.last_crc
     return create_single_node(directory, setup, machine, &h) | {
-        "from_cluster": reader.header.cluster}
+        "from_cluster": reader.header.cluster, "wall_offset_ms": machine.clock.wall_offset_ms}
 
 
 cdef dict create_single_node(object files, object setup, Machine old, SnapshotHeader *h):
