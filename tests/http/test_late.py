@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from dengine._server.http.handler import Response
 from tests.http.harness import Client, Server, get, request, serving
 
 KEYED = request(b"PUT", b"/kv/k", b"Idempotency-Key: a", body=b"value")
@@ -30,6 +31,21 @@ def test_possibly_stale_write_is_rejected(cut: int) -> None:
             assert (await client.fetch(KEYED)).json == {"revision": 2}, "a retry must succeed"
 
     serving(test, late_ms=300, idle_timeout_ms=800)
+
+
+def test_possibly_stale_write_reaches_no_handler() -> None:
+    keyed, handled = request(b"POST", b"/txn", b"Idempotency-Key: a", body=b"{}"), []
+
+    async def test(server: Server) -> None:
+        server.table["/txn"] = {"POST": lambda each: handled.append(each) or Response(b"{}")}
+        async with server.client() as client:
+            client.send(keyed[:-1])
+            await pause(client, 0.5)
+            late = await client.fetch(keyed[-1:])
+            assert (late.status, late.code, handled) == (503, "not_proposed", [])
+            assert (await client.fetch(keyed)).status == 200, "a retry must succeed"
+
+    serving(test, late_ms=400, idle_timeout_ms=800)
 
 
 def test_write_without_a_key_is_never_stale() -> None:

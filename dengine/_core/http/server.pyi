@@ -37,6 +37,10 @@ class ResponseWriter:
         """Whether the response must carry Connection: close."""
 
     @property
+    def is_late(self) -> bool:
+        """Whether a write with an Idempotency-Key may be too old to be recognized as a retry."""
+
+    @property
     def peer(self) -> str:
         """The client's address as seen by this node."""
 

@@ -108,6 +108,13 @@ cdef class ResponseWriter:
     def closes(self) -> bool:
         return self.slot is not None and self.slot.shape.persistence == CLOSE
 
+    @property
+    def is_late(self) -> bool:
+        if self.slot is None:
+            return True
+        # The handler's write has a timeout of its own, so leave it some time to be proposed.
+        return now_us() + self.slot.connection.server.late_us // 16 > late_at(self.slot.connection)
+
     def write(self, bytes data not None):
         cdef Connection connection
         if self.slot is None:
@@ -231,6 +238,11 @@ cdef class ResponseWriter:
             self.stopping = False
             self.task.cancel()
         return 0
+
+
+cdef inline uint64_t late_at(Connection connection) noexcept:
+    cdef HttpServer server = connection.server
+    return server.began_us + connection.sent_after * server.sweep_us + server.late_us
 
 
 cdef int abandon(Slot slot) except -1:
@@ -685,9 +697,7 @@ cdef class Connection(RequestSink):
         """Return the deadline for a write with an Idempotency-Key. It may be an attempt that was
         abandoned long ago, so it must be proposed while the result of any other attempt is still
         retained (see dengine/_server/http/idempotency.py)."""
-        cdef HttpServer server = self.server
-        return min(slot.deadline_us,
-                   server.began_us + self.sent_after * server.sweep_us + server.late_us)
+        return min(slot.deadline_us, late_at(self))
 
     cdef int begin_shutdown(self) except -1:
         """Prepare for shutdown: mark the last response with Connection: close. An idle client gets

@@ -33,7 +33,7 @@ async def respond(handler: Handler, request: Request, writer: ResponseWriter) ->
     try:
         with Hold() as hold:
             try:
-                response = await hold.run(partial(prepare, handler, request, hold), WAIT_S)
+                response = await hold.run(partial(prepare, handler, request, writer, hold), WAIT_S)
             except OverloadedError as error:
                 response = error_response(error, "overloaded")
             if isinstance(response, Problem):
@@ -55,12 +55,16 @@ async def respond(handler: Handler, request: Request, writer: ResponseWriter) ->
             finish(writer, INTERNAL_ERROR)
 
 
-async def prepare(handler: Handler, request: Request, hold: Hold) -> Response | Problem:
+async def prepare(handler: Handler, request: Request, writer: ResponseWriter,
+                  hold: Hold) -> Response | Problem:
+    writes = request.method not in ("GET", "HEAD")
+    if writes and "idempotency-key" in request.headers and writer.is_late:
+        return Problem.PROPOSED_NOTHING     # see idempotency.py
     response = handler(request)
     if isawaitable(response):
         response = await response
     if isinstance(response, Response) and isinstance(response.body, bytes):
-        hold.is_final = request.method not in ("GET", "HEAD")
+        hold.is_final = writes
         hold.reserve(len(response.body))
     return response
 
