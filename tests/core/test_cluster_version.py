@@ -40,14 +40,14 @@ def test_first_new_operation_raises_the_version(make, strategy):
     assert wait_for(c, *requests) == [OK] * 3
     assert max(x.ended_us - x.began_us for x in requests) < 150 * MS
     converge(c)
-    assert [c.level(i) for i in range(3)] == [3] * 3
+    assert [c.level(i) for i in range(3)] == [4] * 3
     assert c.counts["switch proposed"] == 1
 
 
 def test_single_node_raises_the_version_immediately(make):
     c = make(nodes=1)
     assert wait_for(c, c.rise(0), within_us=100 * MS) == [OK]
-    assert c.level(0) == 3
+    assert c.level(0) == 4
 
 
 def test_older_node_blocks_the_upgrade_and_is_named(mixed):
@@ -123,7 +123,7 @@ def test_older_nodes_are_rejected_after_the_upgrade(make):
     assert c.level(node) == 1
     assert c.items(node) == c.items(leader)
     restart(c, node)
-    assert c.level(node) == 3
+    assert c.level(node) == 4
     converge(c)
 
 
@@ -138,18 +138,18 @@ def test_snapshots_preserve_the_version(make):
     c.boot(node)
     converge(c)
     assert c.counts["snapshot installed"] > before
-    assert c.level(node) == 3
+    assert c.level(node) == 4
     for i in range(3):
         c.stop(i)
         c.boot(i)
-        assert c.level(i) == 3
+        assert c.level(i) == 4
     converge(c)
 
 
 def test_snapshot_format_follows_the_cluster_version(make):
     """Until the upgrade, older releases must be able to read snapshots."""
     c = make(nodes=1, snapshot_entries=5)
-    for level in (1, 3):
+    for level in (1, 4):
         write(c, 12)
         c.run_for(SECOND)
         newest = c.nodes[0].disk.read(f"/node/snapshot/{c.snapshots(0)[-1]}")
