@@ -54,7 +54,7 @@ def module_of(patch: Path) -> Path:
 
 
 def is_python(patch: Path) -> bool:
-    return patch.relative_to(PATCHES).parts[0].startswith("_")
+    return patch.is_relative_to(PATCHES) and patch.relative_to(PATCHES).parts[0].startswith("_")
 
 
 def code(lines: list[str], marker: int = 0) -> list[str]:
