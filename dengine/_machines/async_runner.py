@@ -146,8 +146,9 @@ class AsyncRunner:
         """Stop running commands, and fail all pending calls."""
         self.ended = True
         self.runner.close()
-        for pending in filter(None, (self.timer, self.agreement.transfer)):
-            pending.cancel()
+        for pending in (self.timer, self.agreement.transfer):
+            if pending is not None:
+                pending.cancel()
         engine = self._engine()
         self.fail_waiters(outcome_unknown("had no final outcome when the engine was closed"),
                           ClosedError(CLOSED) if engine is None else engine.closed_error())

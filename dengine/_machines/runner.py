@@ -140,8 +140,8 @@ class Runner(MachineSet):
         if self.stuck or self.missing[0]:       # keep reading: a peer's state arrives in the log
             self.batch += machine_log.take(max(0, self.verdicts.read - machine_log.taken))
             return False
-        try:
-            if self.settled <= before:          # else report first: the next command may be slow
+        try:                                    # report results before new, maybe slow commands
+            if self.settled <= before or self.verdicts.confirmed == self.verdicts.read:
                 self.run_commands(machine_log, until, awaited)
         except ReplayError:                     # find that command, and treat it like any other
             if self.unreplayable == self.number:

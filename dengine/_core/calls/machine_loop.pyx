@@ -104,7 +104,7 @@ cdef class CommandContext:
     cdef public object error
     cdef public bint stopped                # the runner has stopped running commands
 
-    def enter(self, bytes command not None):
+    cpdef tuple enter(self, bytes command):
         """Make `command` current. Return (key, whether to keep its result, arguments)."""
         cdef const char *p = PyBytes_AS_STRING(command)
         cdef size_t n = PyBytes_GET_SIZE(command), head = header_size(command), k

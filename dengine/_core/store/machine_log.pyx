@@ -1,7 +1,7 @@
 """The log of commands for user-defined state machines. See machine_log.pxd."""
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport uint8_t, uint32_t
-from libc.string cimport memcpy
+from libc.string cimport memcpy, memset
 
 from dengine.errors import FormatError
 
@@ -26,8 +26,13 @@ cdef class MachineLog:
         cdef bytes command
         if n < head or <uint8_t>p[head - 1] > KEEP_RESULT:
             return self.add(p, n)
-        command = p[:head - 1] + bytes([p[head - 1] | SETTLED]) + bytes(8) + p[head:n]
-        return self.add(command, len(command))
+        command = PyBytes_FromStringAndSize(NULL, n + 8)
+        cdef char *to = PyBytes_AS_STRING(command)
+        memcpy(to, p, head)
+        to[head - 1] |= SETTLED
+        memset(to + head, 0, 8)
+        memcpy(to + head + 8, p + head, n - head)
+        return self.add(to, n + 8)
 
     cdef PinnedMachineLog pin(self):
         cdef PinnedMachineLog pin = PinnedMachineLog.__new__(PinnedMachineLog)
