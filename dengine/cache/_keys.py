@@ -53,9 +53,10 @@ class Keys:
 
     def key(self, args: tuple[Any, ...], named: dict[str, Any]) -> str:
         prefix, variables = known = self.known
-        for read, value in variables:
-            if read() is not value:
-                prefix = ""
+        if variables:
+            for read, value in variables:
+                if read() is not value:
+                    prefix = ""
         prefix = prefix or self._examine(known)
         try:
             if named:

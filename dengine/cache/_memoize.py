@@ -22,7 +22,7 @@ from dengine._model.arguments import Duration
 from dengine._model.codecs import Codec, codec_of
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.once import exclusively, holding, is_async, not_async
-from dengine.cache._entries import Entries, deadline_after, digest
+from dengine.cache._entries import LONG_KEY, Entries, deadline_after, digest
 from dengine.cache._keys import Keys, examine_code, name_of
 from dengine.cache._layout import HEADER_BYTES, ID_BYTES
 from dengine.errors import (
@@ -139,7 +139,8 @@ class Results:
         entries, entry = self.cache._entries, None
         try:
             if not (self.resume_at and self.is_paused()):
-                entry = entries.store.get(entries.key(key))
+                entry = entries.store.get(entries.key(key) if self.owner or len(key) >= LONG_KEY
+                                          else entries.short + key)
         except STORE_ERRORS as error:
             self.note(key, error)
         value = entries.value_of(key, entry, self.codec or self.make_codec(), self)

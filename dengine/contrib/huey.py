@@ -64,6 +64,7 @@ MAX_UNRECORDED = 16  # such claims of one process; a task whose result does not 
 CHORD_TTL_S = 86400  # how long a finished chord ignores repeated runs of its tasks
 SCHEDULE_BATCH = 1000
 ID_BYTES = 48
+NO_PRIORITY = sortable(0).encode()
 MIN_CANDIDATES, MAX_CANDIDATES = 4, 64
 FEW_KEYS = 2  # are read one by one, which a shared store serves from its cache
 Key = str | bytes
@@ -107,7 +108,7 @@ class DengineStorage(Backend, BaseStorage):
 
     # ------------------------------------------------------------------------------------- queue
     def enqueue(self, data: bytes, priority: float | None = None) -> None:
-        id = sortable(-(priority or 0)).encode() + self._unique()
+        id = (sortable(-priority).encode() if priority else NO_PRIORITY) + self._unique()
         then = [{"put": {"key": self._tasks + id, "value": data}},
                 {"put": {"key": self._queue + id, "value": b""}}]
         compare, before = _move.get() or ([], [])
@@ -181,10 +182,11 @@ class DengineStorage(Backend, BaseStorage):
             won = [(key, self.store.get(self._tasks + key[-ID_BYTES:]))
                    for key, value in self.store.items(claimed) if value == attempt]
         else:
-            branches = outcome.results
-            won = [(key, branch.results[0]) for key, branch in zip(keys, branches, strict=True)
-                   if branch.succeeded]
-            taken = next((i for i, branch in enumerate(branches) if branch.succeeded), len(keys))
+            won, taken = [], len(keys)
+            for position, branch in enumerate(outcome.results):
+                if branch.succeeded:
+                    won, taken = [(keys[position], branch.results[0])], position
+                    break
             self._candidates = min(max(2 * taken, self._candidates - 1, MIN_CANDIDATES),
                                    MAX_CANDIDATES)
         for key, data in won:
@@ -198,8 +200,9 @@ class DengineStorage(Backend, BaseStorage):
         id = receipt[-ID_BYTES:]
         self._unrecorded.discard(receipt)
         try:
-            self.store.txn((), [{"delete": {"key": receipt}}, {"delete": {"key": self._queue + id}},
-                                {"delete": {"key": self._tasks + id}}])
+            with self.store.batch() as batch:
+                for key in (receipt, self._queue + id, self._tasks + id):
+                    del batch[key]
         except Error:
             self._consumer.release()  # or the task would stay claimed until this process ends
             raise
@@ -290,7 +293,9 @@ class DengineStorage(Backend, BaseStorage):
     def peek_many(self, keys: Iterable[Key]) -> dict[Key, bytes]:
         names, values = list(keys), []
         if len(names) <= FEW_KEYS:
-            return dict(super().peek_many(names))
+            get = self.store.get
+            return {key: value for key in names
+                    if (value := unpack(get(self._data + as_bytes(key)))) is not EmptyData}
         for start in range(0, len(names), MAX_KEYS):
             values += self.store.get_many([self._data + as_bytes(key)
                                            for key in names[start:start + MAX_KEYS]])
