@@ -28,7 +28,7 @@ def test_every_error_arrives_as_itself():
 
 @pytest.mark.parametrize(("limit", "size", "error", "flag"), [
     pytest.param("AS", 512 << 20, "NoMemoryError", "-v", marks=pytest.mark.long),
-    pytest.param("FSIZE", 512 << 10, "NoSpaceError", "-f", marks=pytest.mark.long)])
+    pytest.param("FSIZE", 2 << 20, "NoSpaceError", "-f", marks=pytest.mark.long)])
 def test_error_names_the_inherited_limit(path, limit, size, error, flag):
     output = output_of(f"""import resource
 resource.setrlimit(resource.RLIMIT_{limit}, ({size}, {size}))
