@@ -100,10 +100,10 @@ def new_codec(name: str, kind: Any) -> Codec:
 
 def advice(failed: str, kind: Any, value: Any) -> str:
     """Name a codec that can store the value, after trying it."""
-    with suppress(Exception):
-        msgspec_codec(other := "json" if failed == "msgpack" else "msgpack", kind).dumps(value)
+    with suppress(ArgumentError, TypeError):
+        msgspec_codec(other := "json" if failed == "msgpack" else "msgpack", kind).encode("", value)
         return f"codec={other!r} can store it"
-    with suppress(Exception):
-        checked_codec("pickle", kind).dumps(value)
+    with suppress(ArgumentError):
+        checked_codec("pickle", kind).encode("", value)
         return "declare its exact type, or use codec='pickle'"
     return "codec='pickle' cannot store it either"
