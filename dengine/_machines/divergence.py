@@ -14,9 +14,9 @@ import logging
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from hashlib import blake2b
 from typing import TYPE_CHECKING, Any
 
+from dengine._digest import blake2b
 from dengine._machines.base import DECODER
 from dengine._machines.state import SAMPLES, STATE, label
 from dengine._system import fork
@@ -176,7 +176,7 @@ def run_in_child(loop: asyncio.AbstractEventLoop, work: Callable[[], bytes],
 
 
 def digest(state: bytes) -> bytes:
-    return blake2b(state, digest_size=HASH_BYTES).digest()
+    return blake2b(state, HASH_BYTES)
 
 
 def first_difference(one: Sequence[int] | None, two: Sequence[int]) -> int:

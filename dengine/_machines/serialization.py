@@ -15,12 +15,12 @@ from decimal import Decimal
 from enum import Enum
 from fractions import Fraction
 from functools import cache
-from hashlib import blake2b
 from typing import Any
 from uuid import UUID
 
 import msgspec
 
+from dengine._digest import blake2b
 from dengine._model.records import is_model
 
 PROTOCOL = 5
@@ -123,14 +123,14 @@ def canonical(value: object) -> bytes:
 
 def dumps(attributes: dict[str, Any]) -> bytes:
     """Serialize the attributes. Raise TypeError, naming the attribute, if one is not plain data."""
-    digest = blake2b(digest_size=DIGEST)
+    out = io.BytesIO()
     for name, value in sorted(attributes.items()):
         try:
-            digest.update(canonical((name, value)))
+            out.write(canonical((name, value)))
         except (TypeError, ValueError, AttributeError, RecursionError, pickle.PickleError) as error:
             raise TypeError(f"the attribute {name} cannot be saved: {error}") from None
-    out = io.BytesIO()
-    out.write(digest.digest())
+    digest, out = blake2b(out.getvalue(), DIGEST), io.BytesIO()
+    out.write(digest)
     ByName(out, PROTOCOL).dump(attributes)
     return out.getvalue()
 

@@ -17,11 +17,11 @@ from time import monotonic, time
 from typing import Any
 from weakref import WeakKeyDictionary
 
+from dengine._digest import blake2b
 from dengine._model.arguments import Duration, seconds
 from dengine._model.codecs import Codec
 from dengine._recipes.blocking import run_blocking
 from dengine._recipes.once import is_async
-from dengine.cache._digest import blake2b
 from dengine.cache._index import SAMPLE, SPARE_SHARE, Index
 from dengine.cache._layout import (
     HEADER,

@@ -21,7 +21,7 @@ from limits.errors import ConfigurationError
 from limits.storage import MovingWindowSupport, SlidingWindowCounterSupport, Storage
 from limits.storage.base import TimestampedSlidingWindow
 
-from dengine.cache._digest import blake2b
+from dengine._digest import blake2b
 from dengine.contrib._backend import Backend, segment, unchanged, warn_once
 from dengine.errors import ConfigError, Error
 

@@ -25,6 +25,7 @@ LAYERS = """
     errors version
     _model _system
     _core config
+    _digest
     _fsck _machines _recipes _security
     _local _node cache typed
     _shared

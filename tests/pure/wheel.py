@@ -16,7 +16,7 @@ ROOT = Path(__file__).resolve().parents[2]
 TAG = "py3-none-macosx_10_9_universal2.win32.win_amd64.win_arm64"
 DEPENDENCIES = ("click", "httptools", "msgspec", "rich")
 INCLUDED = re.compile(r"""dengine/(py\.typed | (
-    __init__ | __main__ | _connect | errors | version
+    __init__ | __main__ | _connect | _digest | errors | version
     | (_model | _recipes | cache | client | contrib | typed)/.*
     | _machines/(__init__ | base | serialization)
     | _security/(__init__ | tokens)

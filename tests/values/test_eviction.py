@@ -7,6 +7,7 @@ import pytest
 
 import dengine
 from benchmarks.hit_rates import WORKLOADS, hit_rates
+from dengine._machines import serialization
 from dengine.cache import _entries
 from dengine.contrib._cache import FrameworkCache
 from tests.values.test_cache import listed_bytes
@@ -155,11 +156,13 @@ def test_entries_without_a_recorded_use_go_first(store):
     assert (store.count("cache/k/new/"), "old/0000" in cache) == (1000, True)
 
 
-def test_long_keys_are_found_where_hashlib_refuses_blake2(store, monkeypatch):
+def test_hashes_are_the_same_where_hashlib_refuses_blake2(store, monkeypatch):
     def refuse(*_, **__):
         raise ValueError("disabled for FIPS")
 
     dengine.Cache(store).set("k" * 600, 1)
     assert f"cache/h/{hashlib.blake2b(b'k' * 600, digest_size=20).hexdigest()}" in store
+    state = serialization.dumps({"a": 1})
     monkeypatch.setattr(hashlib, "blake2b", refuse)
+    assert serialization.dumps({"a": 1}) == state
     assert dengine.Cache(store).get("k" * 600) == 1

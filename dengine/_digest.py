@@ -1,4 +1,4 @@
-"""The hash in stored keys, which is the same on a machine that allows only FIPS 140 algorithms."""
+"""The hash in stored data, which is the same on a machine that allows only FIPS 140 algorithms."""
 import hashlib
 
 
