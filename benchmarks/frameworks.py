@@ -1,6 +1,7 @@
 """The cache, typed views and framework backends on a shared store, against their usual peers.
 
     python -m benchmarks.frameworks
+    python -m benchmarks.frameworks --against build/released/5ba338b    after `make released`
 
 Four processes use 10,000 keys of 256 bytes. The shared store is MemFirst. Redis listens on a Unix
 socket, with an append-only file and hiredis. diskcache has its defaults.
@@ -17,7 +18,8 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -142,15 +144,46 @@ def worker(name: str, system: str, directory: Path, keys: list[str], seconds: fl
     results.put(done / elapsed)
 
 
-def measure(name: str, system: str, directory: Path, keys: list[str], options: Any) -> float:
+@contextmanager
+def importing_from(tree: Path | None) -> Iterator[None]:
+    """Make the processes that are spawned meanwhile use the dengine in `tree`."""
+    before = sys.path.copy()
+    sys.path[:0] = [str(tree.resolve())] if tree else []
+    try:
+        yield
+    finally:
+        sys.path[:] = before
+
+
+def fill(directory: Path, keys: list[str]) -> str:
+    """Store the keys, and keep the store open. Return the path of the dengine that did it."""
+    cache = django_cache("dengine", directory)
+    cache.store.typed("users/", User).update(dict.fromkeys(keys, User("Ada Lovelace", 36, False)))
+    cache.set_many(dict.fromkeys(keys, VALUE), 3600)
+    return dengine.__file__
+
+
+@contextmanager
+def filled_store(directory: Path, keys: list[str], tree: Path | None = None) -> Iterator[None]:
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+        with importing_from(tree):
+            used = Path(pool.submit(fill, directory, keys).result())
+        if tree and used.parents[1] != tree.resolve():
+            sys.exit(f"{tree} contains no dengine")
+        yield
+
+
+def measure(name: str, system: str, directory: Path, keys: list[str], options: Any,
+            tree: Path | None = None) -> float:
     """Return the operations per second of all processes together."""
     context = multiprocessing.get_context("spawn")
     barrier, results = context.Barrier(options.processes), context.Queue()
     processes = [context.Process(target=worker, daemon=True, args=(
         name, system, directory, keys, options.seconds, barrier, results))
         for _ in range(options.processes)]
-    for process in processes:
-        process.start()
+    with importing_from(tree):
+        for process in processes:
+            process.start()
     rate = sum(results.get(timeout=WAIT_S) for _ in processes)
     for process in processes:
         process.join()
@@ -172,21 +205,27 @@ def redis_server(directory: Path) -> Iterator[None]:
 def main() -> None:
     parser = argument_parser(__doc__, seconds=2.0, rounds=3, processes=4, keys=10_000)
     parser.add_argument("--only", default="", help="run the work whose name contains this text")
+    parser.add_argument("--against", type=Path, help="a built checkout to use as the only peer")
     options = parser.parse_args()
     versions = {name: installed(name) or "" for name in ("django", "redis", "diskcache", "huey")}
     if not all(versions.values()) or not shutil.which("redis-server"):
         sys.exit("this needs redis-server and the extra `bench`")
     keys, measurements, rows = [f"key{i}" for i in range(options.keys)], {}, []
-    with scratch(options) as directory, redis_server(directory), dengine.connect(
-            url(directory)) as store:
-        store.typed("users/", User).update(dict.fromkeys(keys, User("Ada Lovelace", 36, False)))
-        for system in ("dengine", "Redis"):
-            django_cache(system, directory).set_many(dict.fromkeys(keys, VALUE), 3600)
+    with scratch(options) as directory, filled_store(directory, keys), ExitStack() as stack:
+        if tree := options.against:
+            stack.enter_context(filled_store(directory / "peer", keys, tree))
+        else:
+            stack.enter_context(redis_server(directory))
+            django_cache("Redis", directory).set_many(dict.fromkeys(keys, VALUE), 3600)
         for name, (_, peer, goal, _) in WORK.items():
             if options.only in name:
+                other = partial(measure, name, peer, directory, keys, options)
+                if tree:
+                    peer, goal, other = f"{tree.name}/", 1, partial(
+                        measure, name, "dengine", directory / "peer", keys, options, tree)
                 measurements[name] = rates = in_turns(name, options.rounds, {
-                    system: partial(measure, name, system, directory, keys, options)
-                    for system in ("dengine", peer)})
+                    "dengine": partial(measure, name, "dengine", directory, keys, options),
+                    peer: other})
                 ours, theirs = map(statistics.median, rates.values())
                 rows.append([name, f"{ours:,.0f}", peer, f"{theirs:,.0f}", f"{ours / theirs:.2f}",
                              f"{goal:.2f}", "met" if ours / theirs >= goal else "missed"])

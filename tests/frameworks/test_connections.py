@@ -29,9 +29,8 @@ def backends(tmp_path, monkeypatch):
 def test_the_last_backend_to_close_stops_the_node(backends):
     cache, *others = backends
     store = cache.store
-    cache.close()
-    for backend in others:
-        backend.disconnect()
+    for backend in backends:
+        backend.close()
     assert store.get("jobs") == b"1"  # Django calls `close` after every request
     cache.disconnect()
     dengine.open("data", lock_timeout=0).close()

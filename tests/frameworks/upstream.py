@@ -1,6 +1,7 @@
 """Runs the frameworks' own test bodies against dengine.contrib.
 
     python -m tests.frameworks.upstream         all of them, on a shared store and on three nodes
+    python -m tests.frameworks.upstream lowest  with the lowest versions that the extras allow
 
 The tests come from the source packages of the installed versions, which pip downloads into
 build/frameworks. The files in suites/ only point them at dengine. Each suite runs in its own
@@ -8,11 +9,13 @@ pytest. Many of these tests assert on elapsed time, so a failed one gets two mor
 """
 import fcntl
 import os
+import re
 import shutil
 import subprocess
 import sys
 import tarfile
 import tempfile
+import tomllib
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -22,6 +25,7 @@ from pathlib import Path
 from tests.support.cluster import ROOT, Cluster
 
 SOURCES = ROOT / "build" / "frameworks"
+LOWEST = SOURCES / "lowest"
 # The directory of each source package from which its tests are imported. huey's are in its wheel.
 IMPORT_ROOTS = {"django": "tests", "cachelib": "tests", "limits": ".", "apscheduler": ".",
                 "huey": None}
@@ -61,9 +65,9 @@ def source(package: str) -> Path:
                                 f"{package}=={version(package)}"], check=True, timeout=TIMEOUT_S)
                 with tarfile.open(next(Path(scratch).glob("*.tar.gz"))) as archive:
                     for member in archive:
-                        if member.isfile() and member.name.startswith(
-                                f"{found.name}/tests/") and ".." not in member.name.split("/"):
-                            path = Path(scratch, member.name)
+                        parts = member.name.split("/")[1:]  # the first one's spelling varies
+                        if member.isfile() and parts[:1] == ["tests"] and ".." not in parts:
+                            path = Path(scratch, found.name, *parts)
                             path.parent.mkdir(parents=True, exist_ok=True)
                             path.write_bytes(archive.extractfile(member).read())
                 Path(scratch, found.name).rename(found)
@@ -76,7 +80,8 @@ def run_suite(package: str, url: str, directory: Path, skip: tuple[str, ...]) ->
     shutil.copy(Path(__file__).with_name("suites") / f"{package}_suite.py", directory)
     (directory / "pytest.ini").write_text("[pytest]\nfilterwarnings = ignore:Unknown pytest.mark\n")
     root = IMPORT_ROOTS[package]
-    paths = [*([] if root is None else [source(package) / root]), ROOT]
+    paths = [*([] if root is None else [source(package) / root]), ROOT,
+             *([LOWEST] if str(LOWEST) in sys.path else [])]
     environment = {name: value for name, value in os.environ.items()
                    if not name.startswith(("DENGINE", "PYTEST"))}
     environment |= {"PYTHONPATH": os.pathsep.join(map(str, paths)), "SUITE_URL": url,
@@ -103,7 +108,20 @@ def run_all(setup: str, directory: Path, skip: tuple[str, ...] = (),
             strict=True))
 
 
+def use_lowest_versions() -> None:
+    """Install them beside the environment, and put them first on the path."""
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    pins = [re.sub(r">=([\d.]+).*", r"==\1", requirement) for package in IMPORT_ROOTS
+            for requirement in project["optional-dependencies"][package]]
+    shutil.rmtree(LOWEST, ignore_errors=True)
+    subprocess.run([sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--no-compile",
+                    "--target", LOWEST, *pins], check=True, timeout=TIMEOUT_S)
+    sys.path.insert(0, str(LOWEST))
+
+
 def main() -> int:
+    if "lowest" in sys.argv:
+        use_lowest_versions()
     failed = False
     for setup in [name for name in SETUPS if name in sys.argv] or SETUPS:
         with tempfile.TemporaryDirectory() as directory:

@@ -1,0 +1,46 @@
+"""Cache entries and rate limits of 0.3, also while workers of both versions use them."""
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import dengine
+from dengine.contrib import cachelib
+from tests.frameworks.upstream import cluster_url
+from tests.released import caches, versions
+from tests.values.test_cache import listed_bytes
+
+OLD, NEW = versions.RELEASED["5ba338b"], versions.THIS
+pytestmark = [pytest.mark.long, pytest.mark.skipif(
+    not versions.is_built("5ba338b"), reason="`make released` builds that version")]
+
+
+def run(tree, *arguments):
+    done = versions.run(tree, caches.__file__, *arguments)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def test_entries_and_limits_in_a_directory_are_kept(tmp_path):
+    run(OLD, tmp_path, "old", "fill")
+    run(NEW, tmp_path, "old", "check")
+
+
+def test_workers_of_both_versions_share_a_cluster(tmp_path):
+    with (versions.Mixed(tmp_path, {1: OLD, 3: OLD}) as cluster, ThreadPoolExecutor(2) as pool,
+          dengine.connect(url := cluster_url(cluster)) as client):
+        def both(what, names):
+            return list(pool.map(lambda tree, name: run(tree, url, name, what), (OLD, NEW), names))
+
+        both("fill", ("old", "new"))
+        assert sum(map(int, both("work", ("old", "new")))) == caches.LIMIT
+        both("check", ("new", "old"))
+        counters = cachelib.DengineCache(url)
+        assert counters.get("rounds") == 2 * caches.ROUNDS
+        counters.close()
+        stored = sum(len(key) + len(value) for key, value in client.items("cache/"))
+        assert 0 < stored <= listed_bytes(client) <= caches.MAX_BYTES
+
+        cache = dengine.Cache(client, max_bytes=caches.MAX_BYTES)
+        cache.clear()
+        cache.set("k", 1)  # removes the uses of the entries that 0.3 has deleted
+        assert [client.count(f"cache/{part}/") for part in "kiu"] == [1, 1, 1]
