@@ -33,7 +33,8 @@ def main(url: str, name: str, what: str) -> None:
         full, rng = dengine.Cache(storage.store, max_bytes=MAX_BYTES), random.Random(name)
         with storage.store.watch("started", timeout=60) as starts:
             if storage.store.add("started") == 1:
-                next(event for event in starts if event.value == b"2")
+                next(starts)
+                next(starts)  # of the other worker
         admitted = 0
         for _ in range(ROUNDS):
             key, other = str(rng.randrange(100)), str(rng.randrange(100))
