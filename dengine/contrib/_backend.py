@@ -65,7 +65,7 @@ class Connection:
             store.close()
 
 
-connection_to: Callable[[Url], Connection] = cache(Connection)
+connection_to: Callable[[Any], Connection] = cache(Connection)
 
 
 def store_at(url: Url) -> Any:
