@@ -18,6 +18,7 @@ STRATEGY = "raft.persistence.strategy"
 # A process is not attached to a node that differs in one of these. Other differences are logged.
 ESSENTIAL = ("cluster.node_id", "cluster.name", "access.required", "tls.", "machines")
 IGNORED = ("cluster.db_root_dir", "cluster.lock_timeout_ms")
+NEW_KEYS = ("limits", "memory_bytes"), ("etcd", "max_txn_ops")  # processes of 0.3 reject these
 TO_CHANGE = "the options take effect once all processes have closed the store"
 
 
@@ -52,8 +53,9 @@ def flattened(table: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str,
 def options_of(config: configuration.Config, from_directory: bool,
                machines: Mapping[str, object] | None, health: list[Any] | None = None) -> Options:
     settings = configuration.as_table(config)
-    if config.limits.memory_bytes < 0:  # processes of 0.3 cannot read options with this key
-        del settings["limits"]["memory_bytes"]
+    for section, key in NEW_KEYS:
+        if settings[section][key] == FIELDS[f"{section}.{key}"].default:
+            del settings[section][key]
     settings["machines"] = {**settings["machines"], **{
         name: import_path(name, machine) for name, machine in (machines or {}).items()}}
     try:
