@@ -19,6 +19,8 @@ STRATEGY = "raft.persistence.strategy"
 ESSENTIAL = ("cluster.node_id", "cluster.name", "access.required", "tls.", "machines")
 IGNORED = ("cluster.db_root_dir", "cluster.lock_timeout_ms")
 TO_CHANGE = "the options take effect once all processes have closed the store"
+# Processes of 0.3 cannot read options with these settings, so their defaults are left out.
+NEWER = ("limits", "memory_bytes"), ("etcd", "max_txn_ops")
 
 
 class Options(NamedTuple):
@@ -52,8 +54,9 @@ def flattened(table: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str,
 def options_of(config: configuration.Config, from_directory: bool,
                machines: Mapping[str, object] | None, health: list[Any] | None = None) -> Options:
     settings = configuration.as_table(config)
-    if config.limits.memory_bytes < 0:  # processes of 0.3 cannot read options with this key
-        del settings["limits"]["memory_bytes"]
+    for section, name in NEWER:
+        if settings[section][name] == getattr(type(getattr(config, section))(), name):
+            del settings[section][name]
     settings["machines"] = {**settings["machines"], **{
         name: import_path(name, machine) for name, machine in (machines or {}).items()}}
     try:

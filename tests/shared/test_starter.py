@@ -1,11 +1,15 @@
 """The helper and the process that starts it: limits, code, working directory and descriptors."""
+import json
+
 import pytest
 
 import dengine
 from dengine import errors
 from dengine._model.remote_errors import pack_error, unpack_error
+from dengine._shared.options import flattened, options_of
+from dengine.config import single
 from tests.shared.ledger import Ledger
-from tests.support.cluster import Cluster, request
+from tests.support.cluster import ROOT, Cluster, request
 from tests.support.processes import child, finish
 
 ERRORS = [each for each in vars(errors).values()
@@ -16,6 +20,12 @@ def output_of(program, *arguments):
     status, out, err = finish(child("import dengine, os, sys\n" + program, *arguments))
     assert (status, err) == (0, "")
     return out.strip()
+
+
+def test_default_options_have_only_settings_that_the_last_release_knows(path):
+    known = json.loads((ROOT / "tests/released/surface-0.3.json").read_text())["settings"]
+    sent = dict(flattened(options_of(single(path), True, None).settings))
+    assert sent.keys() <= {*known, "machines"}
 
 
 def test_every_error_arrives_as_itself():
