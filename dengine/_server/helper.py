@@ -221,6 +221,9 @@ def drop_root(files: Files, options: Options) -> None:
     if os.geteuid() == 0 and options.user is not None and options.user[0] != 0:
         become(*options.user)
     elif owner := helper_user(files):
+        other_files = options.absolute_paths().keys() - {"cluster.db_root_dir"}
+        if (options.settings["machines"] or other_files) and not files.stat("meta"):
+            return  # that user may be unable to read root's modules or keys
         try:
             become(*owner)
         except OSError:  # a container may forbid it; a new store then belongs to root

@@ -335,6 +335,18 @@ def test_root_creates_a_store_for_the_owner_of_the_directory(path):
 
 
 @needs_root
+def test_root_keeps_a_new_store_that_needs_its_modules(path, tmp_path, monkeypatch):
+    """As in a container whose volume belongs to a user of the host."""
+    path.mkdir()
+    os.chown(path, NOBODY, NOBODY)
+    os.chmod(shutil.copy(Path(__file__).with_name("ledger.py"), tmp_path / "private.py"), 0o600)
+    monkeypatch.syspath_prepend(tmp_path)
+    for total in (1, 2):
+        with dengine.open(path, shared=True, machines={"a": "private:Ledger"}) as store:
+            assert store.machine("a").pay(1) == total
+
+
+@needs_root
 def test_root_restarts_a_node_as_its_previous_user(public):
     """That user chose its options, which may name modules to import."""
     dengine.open(public).close()
