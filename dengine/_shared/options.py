@@ -20,6 +20,8 @@ ESSENTIAL = ("cluster.node_id", "cluster.name", "access.required", "tls.", "mach
 IGNORED = ("cluster.db_root_dir", "cluster.lock_timeout_ms")
 NEW_KEYS = ("limits", "memory_bytes"), ("etcd", "max_txn_ops")  # processes of 0.3 reject these
 TO_CHANGE = "the options take effect once all processes have closed the store"
+# Processes of 0.3 cannot read options with these settings, so their defaults are left out.
+NEWER = ("limits", "memory_bytes"), ("etcd", "max_txn_ops")
 
 
 class Options(NamedTuple):
@@ -53,9 +55,9 @@ def flattened(table: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str,
 def options_of(config: configuration.Config, from_directory: bool,
                machines: Mapping[str, object] | None, health: list[Any] | None = None) -> Options:
     settings = configuration.as_table(config)
-    for section, key in NEW_KEYS:
-        if settings[section][key] == FIELDS[f"{section}.{key}"].default:
-            del settings[section][key]
+    for section, name in NEWER:
+        if settings[section][name] == getattr(type(getattr(config, section))(), name):
+            del settings[section][name]
     settings["machines"] = {**settings["machines"], **{
         name: import_path(name, machine) for name, machine in (machines or {}).items()}}
     try:
