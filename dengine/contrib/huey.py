@@ -62,6 +62,7 @@ RECOVERY_INTERVAL_S = 1.0
 SWEEP_INTERVAL_S = 10.0  # between searches for tasks that were claimed in a full store
 MAX_UNRECORDED = 16  # such claims of one process; a task whose result does not fit runs in vain
 CHORD_TTL_S = 86400  # how long a finished chord ignores repeated runs of its tasks
+MAX_CHORD = MAX_KEYS // 2  # results that the transaction which ends a chord deletes
 SCHEDULE_BATCH = 1000
 ID_BYTES = 48
 MIN_CANDIDATES, MAX_CANDIDATES = 4, 64
@@ -360,8 +361,9 @@ class DengineStorage(Backend, BaseStorage):
                     break
                 results.append(found)
             else:
+                deletes = [{"delete_range": {"prefix": prefix}}] if size <= MAX_CHORD else []
                 return results[::-1], ([{"key": ended, "exists": False}], [
-                    {"delete_range": {"prefix": prefix}}, {"delete": {"key": counter}},
+                    *deletes, {"delete": {"key": counter}},
                     {"put": {"key": ended, "value": b"1", "ttl": CHORD_TTL_S}}])
             if self.store.get(own) is not None or self.store.txn(
                     [{"key": each, "exists": False} for each in (own, key, ended)],
@@ -430,6 +432,8 @@ class DengineHuey(Huey):
             results, cc.callback.dengine_move = end
             cc.callback.extend_data(([*map(self.serializer.deserialize, results)],))
             self.enqueue(cc.callback)
+            if cc.size > MAX_CHORD:
+                self.storage.store.delete_range(self.storage._data + f"chord:{cc.cid}:".encode())
 
 
 def without_exit(execute: Callable[[], Any]) -> Any:

@@ -1,12 +1,14 @@
 """huey with tasks that run twice, exit or cannot be loaded, and with a full store."""
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
 from huey import chord
+from huey.api import ChordConfig
 from huey.exceptions import TaskException
 
-from dengine.contrib.huey import DengineHuey
+from dengine.contrib.huey import FOREVER, DengineHuey
 from tests.support.volumes import needs_mounts, run_on_volume
 
 
@@ -51,6 +53,21 @@ def test_a_chord_ends_once_although_its_tasks_run_twice(huey, threads):
         list(pool.map(huey.execute, twice))
     assert (drain(huey), result.get()) == (1, [0, 1, 2, 3, 4, 5])
     assert not [key for key in huey.all_results() if key.startswith("chord")]
+
+
+def test_a_chord_with_more_results_than_a_transaction_can_delete(tmp_path):
+    huey = DengineHuey(url=tmp_path, read_timeout=0.01)
+    task = huey.task()(echo)
+    with closing(huey.storage):
+        result = huey.enqueue(chord([task.s(1)], task.s()))
+        last = huey.deserialize_task(huey.storage.dequeue())
+        last.chord_config = config = ChordConfig(
+            last.chord_config.cid, 10_001, 0, last.chord_config.callback)
+        huey.storage.store.update({
+            f"huey/huey/data/chord:{config.cid}:{index}": FOREVER + huey.serializer.serialize(1)
+            for index in range(1, config.size)})
+        huey.execute(last)
+        assert (drain(huey), result.get(), huey.result_count()) == (1, [1] * config.size, 1)
 
 
 def test_a_task_that_exits_fails_like_any_other(huey):
