@@ -34,7 +34,7 @@ def fields_of(value: Any) -> dict[str, Any] | None:
         return None
     fields = {name: each for name in names
               if (each := getattr(value, name, msgspec.UNSET)) is not msgspec.UNSET}
-    if hasattr(value, "__pydantic_extra__"):
+    if hasattr(value.__class__, "__pydantic_extra__"):
         fields |= (value.__pydantic_extra__ or {}) | (value.__pydantic_private__ or {})
     return fields
 

@@ -9,6 +9,7 @@ It must be equal, field by field, apart from two kinds of conversion:
 from __future__ import annotations
 
 from collections import abc
+from contextlib import suppress
 from datetime import date, datetime, time
 from decimal import Decimal
 from functools import lru_cache
@@ -105,8 +106,10 @@ class RoundTrip:
         return not (self.is_untyped and isinstance(written, SETS))
 
     def _is_among(self, written: Any, read: dict[Any, Any]) -> bool:
-        is_equal = isinstance(written, abc.Hashable) and written in read
-        for each in [read[written]] if is_equal else read:
+        candidates: abc.Iterable[Any] = read
+        with suppress(KeyError, TypeError):
+            candidates = [read[tuple(written) if isinstance(written, list) else written]]
+        for each in candidates:
             try:
                 self.check(written, each)
             except Changed:

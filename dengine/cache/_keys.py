@@ -29,6 +29,7 @@ log = logging.getLogger("dengine.cache")
 PLAIN = frozenset((str, int, float, bool, bytes, type(None)))  # their reprs identify them
 PRINTABLE = PLAIN | {Decimal, UUID, date, timedelta, type(...)}
 SCRIPTS = ("__main__", "__mp_main__")
+LONG_TEXT = 500  # is hashed, as a text repeats every object that is shared
 FUNCTIONS = 1024  # bounds the caches
 Variable = tuple[Callable[[], Any], Any]  # a function that reads it, and the value that it had
 _names: set[str] = set()  # of the functions that were memoized so far
@@ -103,15 +104,34 @@ class Describer:
 
     def __init__(self, stand_in: Callable[[Any], str] = identity, store: object = None) -> None:
         self.stand_in, self.store = stand_in, store  # the one that has the cache
-        self.functions: list[object] = []
-        self.variables: list[tuple[str, Variable]] = []  # that those functions read
+        self.is_captured = False  # the value that is being described
+        self.seen: dict[tuple[int, bool], tuple[str, object]] = {}  # holding it keeps its ID unique
+        self.repeated: set[str] = set()
+        self.variables: list[tuple[str, Variable]] = []  # that the described functions read
         self.assigned: set[str] = set()  # and those that they write
 
     def describe(self, value: Any) -> str:
-        """Raise TypeError for an object without a value."""
-        kind = type(value)
-        if kind in PRINTABLE:
+        """Raise TypeError for an object without a value, unless it is captured."""
+        if type(value) in PRINTABLE:
             return repr(value)
+        if seen := self.seen.get(place := (id(value), self.is_captured)):
+            self.repeated.add(seen[0])
+            return seen[0]
+        label = f"@{len(self.seen)}"  # stands for an object inside itself
+        self.seen[place] = label, value
+        try:
+            text = self._contents(value)
+        except Exception as error:  # a lazy proxy may raise anything
+            if not self.is_captured or isinstance(error, RecursionError):
+                raise
+            text = self.stand_in(value)
+        text = f"{label}={text}" if label in self.repeated else text
+        text = f"#{digest(text)}" if len(text) > LONG_TEXT else text
+        self.seen[place] = text, value
+        return text
+
+    def _contents(self, value: Any) -> str:
+        kind = type(value)
         if kind in (list, tuple):
             parts = [*map(self.describe, value)]
         elif kind in (set, frozenset):
@@ -125,13 +145,16 @@ class Describer:
 
     def captured(self, value: Any) -> str:
         """Describe a value that the caller did not pass, and that is therefore never refused."""
+        before, self.is_captured = self.is_captured, True
         try:
             return self.describe(value)
-        except Exception:  # a lazy proxy may raise anything
+        except (RecursionError, ValueError):  # too deep, or too many digits
             return self.stand_in(value)
+        finally:
+            self.is_captured = before
 
     def _parts(self, value: Any) -> list[str]:
-        from dengine._model.records import fields_of  # lazy, as it imports msgspec
+        from dengine._model.records import fields_of, is_model  # lazy, as it imports msgspec
 
         kind: Any = type(value)
         if kind in (datetime, time):
@@ -151,7 +174,7 @@ class Describer:
         if (fields := fields_of(value)) is not None and not isinstance(value, (dict, list, set)):
             slots = [name for base in kind.__mro__ for name in vars(base).get("__slots__", ())]
             others = {*getattr(value, "__dict__", ()), *slots} - {*fields}
-            return [self.describe([fields, getattr(value, "__pydantic_fields_set__", None)]), *(
+            return [self.describe([fields, is_model(kind) and value.model_fields_set]), *(
                 f"{name}={self.captured(getattr(value, name, None))}" for name in sorted(others)
                 if name[:2] != "__" and not isinstance(getattr(kind, name, None), cached_property))]
         if "__wrapped__" in getattr(value, "__dict__", ()) and kind.__module__.startswith(
@@ -175,14 +198,13 @@ class Describer:
         if isinstance(reduced, str):
             return [f"{getattr(value, '__module__', '')}.{reduced}"]
         build, arguments, *rest = reduced
+        if rest and isinstance(value, (dict, list, tuple, set, frozenset)):
+            rest[0] = self.captured(rest[0])  # the attributes of a subclass, as for a record
         return [getattr(build, "__qualname__", ""),
                 self.describe([each for each in arguments if each is not type(value)]),
                 *(self.describe([*each] if isinstance(each, Iterator) else each) for each in rest)]
 
     def _function(self, function: FunctionType) -> list[str]:
-        if function in self.functions:
-            return [str(self.functions.index(function))]
-        self.functions.append(function)
         code, used, assigned = examine_code(function.__code__)
         self.assigned |= assigned
         readers: list[tuple[str, Callable[[], Any]]] = [

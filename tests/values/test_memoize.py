@@ -156,6 +156,51 @@ def test_keys_are_equal_exactly_if_the_values_are(containers):
     assert keys == [key for value in values for key in keys_with(deepcopy(value))]
 
 
+@dataclass
+class Tree:
+    children: list
+
+    def __post_init__(self):
+        for child in self.children:
+            child.parent = self
+
+    def __getattr__(self, name):
+        raise KeyError(name)
+
+
+class Rows(list):
+    pass
+
+
+def test_keys_of_values_with_cycles_and_shared_parts():
+    def values():
+        shared, outer, inner, rows = Tree([]), [[]], [[]], Rows([1])
+        for _ in range(30):
+            shared = Tree([shared, shared])
+        outer[0].append(outer)
+        inner[0].append(inner[0])
+        rows.lock = lock
+        return [shared, *shared.children[:1], outer, inner, rows, Rows([2])]
+
+    lock = threading.Lock()
+    keys = [Keys(nest, None).key((each,), {}) for each in values() + values()]
+    assert (keys[:6], len(set(keys))) == (keys[6:], 6)
+
+
+def test_an_object_without_a_value_hides_nothing_beside_it():
+    def key_in_new_process(language):
+        options = {"language": language, "lock": threading.Lock()}
+
+        def load(options=options):
+            pass
+
+        keys = Keys(load, None)
+        keys.is_unique = True  # as for a module's function
+        return keys.key((), {})
+
+    assert key_in_new_process("en") == key_in_new_process("en") != key_in_new_process("de")
+
+
 def test_a_captured_variable_counts_with_its_current_value(store):
     runs = 0
 
