@@ -49,6 +49,7 @@ class DengineJobStore(Backend, BaseJobStore):
         self._lock: Lock | None = None  # of the latest term as leader
         self._is_candidate = False
         self._starting: dict[str, StoredJob] = {}  # due jobs, until the scheduler has started them
+        self._conflicting: Job | None = None  # `replace_existing` passes it to `update_job` next
         # By their keys under due/: the jobs that cannot be loaded, and the next run times of those
         # whose last run could not be recorded.
         self._unreadable: set[bytes] = set()
@@ -149,6 +150,7 @@ class DengineJobStore(Backend, BaseJobStore):
 
     def add_job(self, job: Job) -> None:
         if not self._replace(job.id, lambda _: job, exists=False):
+            self._conflicting = job
             raise ConflictingIdError(job.id)
 
     def update_job(self, job: Job) -> None:
@@ -161,6 +163,9 @@ class DengineJobStore(Backend, BaseJobStore):
 
         if isinstance(job, StoredJob) and self._starting.get(job.id) is job:
             self._record_run(job, job.next_run_time)
+        elif job is self._conflicting:  # another process may have removed the old job since
+            self._conflicting = None
+            self._replace(job.id, lambda _: job, exists=None)
         elif not self._replace(job.id, merge):
             raise JobLookupError(job.id)
 
@@ -200,13 +205,13 @@ class DengineJobStore(Backend, BaseJobStore):
             self._replace(key[len(self._jobs):].decode(), lambda _: None)
 
     def _replace(self, job_id: str, new: Callable[[Any], Job | None], *,
-                 exists: bool = True) -> bool:
+                 exists: bool | None = True) -> bool:
         """Atomically replace a job with `new(its bytes)`. Return False unless `exists` holds."""
         id = job_id.encode()
 
         def change(t: Transaction) -> bool:
             old = t.get(self._jobs + id)
-            if (old is not None) != exists:
+            if exists not in (None, old is not None):
                 return False
             if old is not None:
                 del t[self._due_key(id, old)]

@@ -7,6 +7,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 from apscheduler.executors.debug import DebugExecutor
+from apscheduler.schedulers.background import BackgroundScheduler
 from apscheduler.schedulers.base import BaseScheduler
 
 from dengine.contrib.apscheduler import DengineJobStore
@@ -129,3 +130,20 @@ def test_the_lowest_allowed_version(tmp_path):
     subprocess.run([sys.executable, "-m", "pytest", "-q", "-k", "shared", "-m", "not long",
                     f"--basetemp={tmp_path}/tmp", __file__], cwd=ROOT, check=True,
                    env=os.environ | {"PYTHONPATH": str(tmp_path)})
+
+
+def test_a_job_replaces_one_that_is_removed_meanwhile(url):
+    class Overtaken(DengineJobStore):
+        def update_job(self, job):
+            DengineJobStore(url).remove_job(job.id)
+            super().update_job(job)
+
+    scheduler = BackgroundScheduler(jobstores={"default": Overtaken(url)})
+    scheduler.start(paused=True)
+    try:
+        for name in ("old", "new"):
+            scheduler.add_job("builtins:print", "interval", hours=1, id="job", name=name,
+                              replace_existing=True)
+        assert [job.name for job in scheduler.get_jobs()] == ["new"]
+    finally:
+        scheduler.shutdown()
