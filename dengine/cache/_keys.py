@@ -10,6 +10,7 @@ import copyreg
 import dis
 import logging
 import os
+import threading
 import weakref
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
@@ -28,6 +29,7 @@ from dengine.errors import ArgumentError
 log = logging.getLogger("dengine.cache")
 PLAIN = frozenset((str, int, float, bool, bytes, type(None)))  # their reprs identify them
 PRINTABLE = PLAIN | {Decimal, UUID, date, timedelta, type(...)}
+WITHOUT_DATA = {object, type(threading.Lock()), type(threading.RLock())}
 SCRIPTS = ("__main__", "__mp_main__")
 LONG_TEXT = 500  # is hashed, as a text repeats every object that is shared
 FUNCTIONS = 1024  # bounds the caches
@@ -44,7 +46,7 @@ class Keys:
                 function, "__self__"):
             raise ArgumentError(f"{function!r} has no name of its own; pass key= to memoize")
         self.function, self.name, self.store = function, name_of(function), store
-        # The name of a module's function stands for the objects in its decorators and defaults.
+        # The name of a module's function stands for the objects in its decorators.
         self.is_unique = "<locals>" not in self.name and self.name not in _names
         _names.add(self.name)
         self.known: tuple[str, list[Variable]] = "", []
@@ -74,6 +76,7 @@ class Keys:
 
     def _examine(self, outdated: object) -> str:
         """Hash the function, on its first call and after a captured variable was assigned."""
+        self.is_unique &= not has_opaque_default(unwrap(self.function), self.store)
         describer = Describer(self._stand_in, self.store)
         prefix = f"{self.name}#{digest(describer.captured(self.function))[:16]}"
         variables = [variable for name, variable in describer.variables
@@ -88,6 +91,19 @@ class Keys:
             return type(value).__qualname__
         warn_unshared(self.name, type(value).__qualname__)
         return identity(value)
+
+
+def has_opaque_default(function: Any, store: object) -> bool:
+    """Return whether a default may differ between processes unseen, as a connection does."""
+    kinds: set[type] = set()
+
+    def note(value: Any) -> str:
+        kinds.add(type(value))
+        return ""
+
+    Describer(note, store).captured([getattr(function, name, None)
+                                     for name in ("__defaults__", "__kwdefaults__")])
+    return not kinds <= WITHOUT_DATA
 
 
 def identity(value: Any) -> str:

@@ -354,3 +354,17 @@ users = joblib.Parallel(2)(map(joblib.delayed(load), range(2)))
 print([user.made_by == os.getpid() for user in users], users == [load(0), load(1)])""")
     assert subprocess.check_output([sys.executable, "script.py"], cwd=tmp_path) == (
         b"[True, False] True\n")
+
+
+def test_runs_with_different_connections_as_defaults_share_no_result(tmp_path):
+    script = tmp_path / "report.py"
+    script.write_text("""import sqlite3, sys, dengine
+with dengine.open(sys.argv[1]) as store:
+    @dengine.Cache(store).memoize()
+    def file_of(database=sqlite3.connect(sys.argv[2])):
+        return database.execute("pragma database_list").fetchone()[2]
+    print(file_of())
+""")
+    for file in (tmp_path / "a.db", tmp_path / "b.db"):
+        assert subprocess.check_output([sys.executable, script, tmp_path / "data", file],
+                                       text=True) == f"{file}\n"
