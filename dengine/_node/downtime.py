@@ -65,7 +65,7 @@ class Downtime:
             wall_ms, boot_ms = downtime.system_clocks(driver)
             if saved is None:
                 now_ms = 0
-            elif saved.boot and saved.boot == self._boot:  # nobody can set this clock
+            elif saved.boot and saved.boot == self._boot:  # this clock cannot be set
                 now_ms = boot_ms - saved.boot_ms
             else:
                 now_ms = wall_ms - saved.wall_ms

@@ -18,7 +18,6 @@ STRATEGY = "raft.persistence.strategy"
 # A process is not attached to a node that differs in one of these. Other differences are logged.
 ESSENTIAL = ("cluster.node_id", "cluster.name", "access.required", "tls.", "machines")
 IGNORED = ("cluster.db_root_dir", "cluster.lock_timeout_ms")
-NEW_KEYS = ("limits", "memory_bytes"), ("etcd", "max_txn_ops")  # processes of 0.3 reject these
 TO_CHANGE = "the options take effect once all processes have closed the store"
 # Processes of 0.3 cannot read options with these settings, so their defaults are left out.
 NEWER = ("limits", "memory_bytes"), ("etcd", "max_txn_ops")

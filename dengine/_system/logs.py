@@ -29,10 +29,10 @@ if TYPE_CHECKING:
 LEVELS = ("debug", "info", "warning", "error")
 VARIABLE = "DENGINE_LOG"
 # Every dengine logger must be listed, because a filter only sees its own logger's records.
-LOGGERS = ("dengine", "dengine.audit", "dengine.cache", "dengine.engine", "dengine.http",
-           "dengine.join", "dengine.leases", "dengine.lock", "dengine.locks", "dengine.machines",
-           "dengine.mirror", "dengine.node", "dengine.ports", "dengine.server", "dengine.shared",
-           "dengine.storage", "dengine.store", "dengine.tls")
+LOGGERS = ("dengine", "dengine.audit", "dengine.cache", "dengine.contrib", "dengine.engine",
+           "dengine.http", "dengine.join", "dengine.leases", "dengine.lock", "dengine.locks",
+           "dengine.machines", "dengine.mirror", "dengine.node", "dengine.ports", "dengine.server",
+           "dengine.shared", "dengine.storage", "dengine.store", "dengine.tls")
 FLUSH_TIMEOUT_S = 1.0  # how long a blocking call or a closing node waits for the handlers
 PAUSE_S, LONGEST_PAUSE_S = 60.0, 3600.0  # initial and maximum interval between repeats
 MAX_KEYS = 200  # maximum keys that a rate limiter remembers

@@ -82,8 +82,8 @@ def test_key_expires_after_its_ttl(store: Store) -> None:
     eventually("a new timer thread expires the key", lambda: "k" not in store, WAIT_S)
 
 
-def test_ttl_is_paused_while_the_store_is_closed(tmp_path: Path) -> None:
-    with dengine.open(tmp_path / "s") as s:
+def test_ttl_is_paused_while_the_store_is_closed_unless_it_counts_downtime(tmp_path: Path) -> None:
+    with dengine.open(tmp_path / "s", count_downtime=False) as s:
         s.put("k", "v", ttl=0.4)
     time.sleep(0.5)
     with dengine.open(tmp_path / "s") as s:

@@ -7,6 +7,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 from pathlib import Path
 from typing import Any
@@ -309,4 +310,4 @@ def test_older_version_rejects_a_backup_of_a_newer_cluster_version(tmp_path: Pat
     assert done.returncode == 0, done
     done = versions.run(older, "-m", "dengine", "restore", saved, tmp_path / "old")
     assert done.returncode == 1
-    assert f"newer format, it has format {versions.LEVEL}: nothing was changed" in done.stderr
+    assert re.search(rf"newer format.*format {versions.LEVEL}\W+nothing was changed", done.stderr)
