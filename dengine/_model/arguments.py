@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from operator import index
 from reprlib import repr as shortened
-from typing import Any, TypeVar, get_args
+from typing import Any, TypeVar, cast, get_args
 
 from dengine._model.types import Bytes, Consistency
 from dengine.errors import ArgumentError, RequestError, RevisionError, TooLargeError
@@ -59,7 +59,7 @@ def pairs_of(source: Any) -> Iterable[tuple[Any, Any]]:
         return source.items()  # of one revision, if it is a store
     if hasattr(source, "keys"):
         return ((key, source[key]) for key in source.keys())  # noqa: SIM118 - a row iterates values
-    return iter(source)
+    return cast("Iterable[tuple[Any, Any]]", source)
 
 
 def seconds(duration: T | timedelta) -> T | float:

@@ -163,7 +163,7 @@ class DengineJobStore(Backend, BaseJobStore):
 
         if isinstance(job, StoredJob) and self._starting.get(job.id) is job:
             self._record_run(job, job.next_run_time)
-        elif job is self._conflicting:  # another process may have removed the old job since
+        elif self._conflicting and job is self._conflicting:  # the old job may be gone by now
             self._conflicting = None
             self._replace(job.id, lambda _: job, exists=None)
         elif not self._replace(job.id, merge):

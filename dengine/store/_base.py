@@ -272,7 +272,7 @@ class BaseStore(ValueMethods, MutableMapping[Any, bytes]):
                 return as_bytes(default)
         return value
 
-    def update(  # type: ignore[override]
+    def update(
             self, other: SupportsKeysAndGetItem[Any, Bytes] | Iterable[tuple[Bytes, Bytes]] = (), /,
             **more: Bytes) -> None:
         """Set keys as `dict.update` does, in as few batches as possible. Each batch is atomic."""

@@ -102,7 +102,7 @@ cdef class Requests:
     cdef int take_write(self, Waiter waiter, uint64_t now_us) except -1:
         cdef int status = self.admit(waiter)
         cdef size_t n = PyBytes_GET_SIZE(waiter.command)
-        cdef bint keyed = PyBytes_AS_STRING(waiter.command)[0] & (KEYED | IN_SESSION) == KEYED
+        cdef bint keyed = is_keyed(waiter)
         if unlikely(status != OK):
             return self.core.results.add_status(waiter, status)
         if keyed and unlikely(now_us < self.stale_us):
@@ -252,7 +252,7 @@ cdef class Requests:
         core.machine.overdue = False
         if not core.alone:
             clock.continuous, clock.wall_offset_ms = False, 0
-        can_expire |= clock.continuous and self.backlog.count != 0      # see take_write
+        can_expire = can_expire or (clock.continuous and has_keyed_write(self))     # see take_write
         if not can_expire and core.machine.applied >= self.stamped:
             clock.stop()
             return 0
@@ -599,3 +599,16 @@ cdef bint is_delete(Waiter waiter) except -1:
 cdef void end_deadline(PyObject *waiter) noexcept:
     if waiter != NULL and (<Waiter>waiter).can_fail_over:
         (<Waiter>waiter).deadline_us = 0
+
+
+cdef inline bint is_keyed(Waiter write) noexcept:
+    """Return whether a write has an Idempotency-Key, and not a client session."""
+    return PyBytes_AS_STRING(write.command)[0] & (KEYED | IN_SESSION) == KEYED
+
+
+cdef bint has_keyed_write(Requests self) noexcept:
+    cdef size_t i
+    for i in range(self.backlog.count):
+        if is_keyed(<Waiter>self.backlog.waiters[self.backlog.first + i]):
+            return True
+    return False
