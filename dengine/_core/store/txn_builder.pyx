@@ -289,6 +289,7 @@ def build_txn(compare, then, otherwise) -> bytes:
 
 cdef int write_branches(TxnBuilder builder, object compare, object then, object otherwise,
                         bint nested) except -1:
+    cdef Py_ssize_t i
     builder.open(0)
     for i, spec in enumerate(as_list(compare, "compare")):
         try:
@@ -312,6 +313,7 @@ cdef object as_list(object x, str name):
 
 
 cdef int read_operations(TxnBuilder builder, object operations, str name, bint nested) except -1:
+    cdef Py_ssize_t i
     for i, spec in enumerate(operations):
         try:
             read_operation(builder, spec, nested)
@@ -343,16 +345,15 @@ cdef int read_comparison(TxnBuilder builder, object spec) except -1:
         raise RequestError(f"{short_repr(spec)} is not a comparison; use a dict such as "
                            '{"key": "a", "revision": 5}')
     for name, argument in (<dict>spec).items():
-        known = TARGETS.get(name)
-        if known is not None:
+        if name == "key":
+            key_argument = argument
+            ranged = False
+        elif (known := TARGETS.get(name)) is not None:
             if field is not None:
                 raise RequestError(f"cannot compare both {field} and {name}; use one dict for each")
             field = name
             target = known
             expected = argument
-        elif name == "key":
-            key_argument = argument
-            ranged = False
         elif name in BOUNDS:
             bounded = True
         else:
