@@ -237,7 +237,7 @@ def test_exit_without_close_leaves_a_clean_directory(
         f"for i in range(100): s[str(i)] = 'v'\n{ending}", directory, strategy))
     assert code == {"pass": 0, "del s": 0, "1 / 0": 1}.get(ending, 3)
     assert "ZeroDivisionError" in err if code == 1 else err == ""
-    assert sorted(p.name for p in directory.iterdir()) == ["lock", "log", "meta", "snapshot"]
+    assert {p.name for p in directory.iterdir()} == {"clock", "lock", "log", "meta", "snapshot"}
     with contextlib.closing(Directory(directory)) as opened:
         driver = opened.open_driver(setup_of(config.single(directory), from_directory=True))
         assert not driver.core.notes
