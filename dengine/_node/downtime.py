@@ -103,9 +103,11 @@ class Downtime:
 
 def boot_clock_id(boot_id: bytes) -> bytes:
     """Return an ID that is the same wherever the time since boot is, or b"" if there is none."""
+    if PORTABLE:
+        return b""
     with suppress(OSError):  # a container may have a time namespace
         boot_id += Path("/proc/self/timens_offsets").read_bytes()
-    return b"" if PORTABLE else hashed(boot_id, 8).hex().encode()
+    return hashed(boot_id, 8).hex().encode()
 
 
 def read_offsets(files: Files) -> Offsets | None:
