@@ -46,7 +46,7 @@
 #define sync_data fdatasync
 #define sync_all fsync
 #define CONDITION_CLOCK CLOCK_MONOTONIC
-#define FILES_EXTRA (1 << 16)               /* descriptors available above the limit; see files.h */
+#define FILES_EXTRA (1 << 16)               /* descriptors above the limit; see kernel.pyx */
 
 static inline int is_portable(void)         /* PORTABLE of backend.py, for code without Python */
 {

@@ -16,12 +16,13 @@ cdef enum EntryKind:
     ENTRY_TICK = 4
     ENTRY_SWITCH = 5            # cluster version switch; dengine 0.1 rejects such a log
     ENTRY_RENEWAL = 6           # a tick that also renews leases
-    # A switch to cluster version 3 or higher. dengine 0.2 rejects a log that contains one, instead
-    # of mistaking the large records after it for corruption.
+    # Each later cluster version has a kind of its own, so that older releases reject such a log
+    # before they change a file, or mistake the records after it for corruption.
     ENTRY_SWITCH3 = 7
+    ENTRY_SWITCH4 = 8
 
 cdef inline bint is_switch(uint8_t kind) noexcept nogil:
-    return kind == ENTRY_SWITCH or kind == ENTRY_SWITCH3
+    return kind == ENTRY_SWITCH or kind == ENTRY_SWITCH3 or kind == ENTRY_SWITCH4
 
 cdef packed struct Record:
     uint32_t length

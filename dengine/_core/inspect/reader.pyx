@@ -32,7 +32,8 @@ SLOT_BYTES, HEADER_BYTES, MARK_BYTES = sizeof(MetaSlot), sizeof(SegmentHeader), 
 # Where the optional extension lies within a meta slot.
 EXTENSION_START, EXTENSION_END = EXTENSION_AT, EXTENSION_AT + sizeof(SlotExtension)
 # These names appear in the output of `dengine log`, so they must not change.
-KINDS = {1: "noop", 2: "command", 3: "config", 4: "tick", 5: "switch", 6: "renewal", 7: "switch"}
+KINDS = {1: "noop", 2: "command", 3: "config", 4: "tick", 5: "switch", 6: "renewal", 7: "switch",
+         8: "switch"}
 OPS = {1: "put", 2: "delete", 3: "put_if", 4: "delete_if", 5: "batch", 6: "txn", 7: "grant",
        8: "revoke", 9: "compact", 10: "order", 11: "token", 15: "rise", 16: "register"}
 
