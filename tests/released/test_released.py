@@ -284,7 +284,8 @@ def test_older_version_cannot_rejoin_after_the_upgrade(tmp_path: Path, older: Pa
             files = contents(node.data)
             node.process = cluster.spawn(3)
             assert node.process.wait(15) == 1
-            assert "does not know: nothing was changed" in node.log.read_text().splitlines()[-1]
+            assert re.search("(does not know:|unknown to this version;) nothing was changed",
+                             node.log.read_text().splitlines()[-1])
             assert contents(node.data) == files
             if not taken:                   # advance the log while it is down
                 assert cluster.put(1, "k", "w").status == 200
