@@ -291,7 +291,7 @@ def test_older_version_cannot_rejoin_after_the_upgrade(tmp_path: Path, older: Pa
                 assert cluster.put(1, "k", "w").status == 200
         node.data.rename(tmp_path / "aside")
         node.process = cluster.spawn(3)
-        eventually("it is rejected", lambda: "it said: node 3 runs an older version of dengine"
+        eventually("it is rejected", lambda: ": node 3 runs an older version of dengine"
                    in node.log.read_text(), 15)
         assert cluster.terminate(3) == 0
         shutil.rmtree(node.data)
