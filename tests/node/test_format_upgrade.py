@@ -72,7 +72,7 @@ def test_upgrade_works_and_rollback_needs_a_backup(tmp_path: Path) -> None:
     create_store(directory)
     assert run("-m", "dengine", "backup", directory, tmp_path / "old", next_format=False)[0] == "0"
     before = formats(directory)
-    assert all(n == (3 if name.endswith(".snap") else 1) for name, n in before.items())
+    assert all(n == (4 if name.endswith(".snap") else 1) for name, n in before.items())
 
     assert run("-c", PROGRAM, directory, 101, 0, 0)[0] == "0"       # opened, nothing written
     assert formats(directory)["meta"] == 2
@@ -82,7 +82,7 @@ def test_upgrade_works_and_rollback_needs_a_backup(tmp_path: Path) -> None:
         name: n for name, n in before.items() if name != "meta"}    # old files are not rewritten
     assert {n for name, n in after.items() if name not in before} == {2}
     assert run("-c", PROGRAM, directory, 151, 0, 1)[0] == "0"
-    assert 4 in {n for name, n in formats(directory).items() if name.endswith(".snap")}
+    assert 5 in {n for name, n in formats(directory).items() if name.endswith(".snap")}
     assert "intact" in run("-m", "dengine", "check", directory)
     assert run("-c", PROGRAM, directory, 151, 0, 0)[0] == "0"
 
