@@ -152,7 +152,7 @@ with dengine.open(sys.argv[1], strategy="MemFirst", memory_bytes=256 << 20) as s
 
 @pytest.mark.long
 def test_deleted_values_make_room_for_values_of_any_size(tmp_path: Path) -> None:
-    code, out, err = finish(child(REFILL, tmp_path / "s"), timeout=120)  # it writes about 700 MB
+    code, out, err = finish(child(REFILL, tmp_path / "s"))
     assert (code, err) == (0, "")
     for line in out.splitlines():
         data_mib, used_mib = map(int, line.split())

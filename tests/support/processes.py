@@ -20,10 +20,10 @@ def child(code: str, *arguments: object, **more: Any) -> "subprocess.Popen[bytes
                             stdout=subprocess.PIPE, stderr=subprocess.PIPE, **more)
 
 
-def finish(process: "subprocess.Popen[bytes]", timeout: float = WAIT_S) -> tuple[int, str, str]:
+def finish(process: "subprocess.Popen[bytes]") -> tuple[int, str, str]:
     """Wait for the process and return its exit status, stdout and stderr."""
     try:
-        out, err = process.communicate(timeout=timeout)
+        out, err = process.communicate(timeout=WAIT_S)
     finally:
         process.kill()
     return process.returncode, out.decode(), err.decode()
