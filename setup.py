@@ -13,6 +13,7 @@ Each flavour is built incrementally in build/<flavour>. `python setup.py build_e
 it into the source tree, so the flavour built last is the one that is imported. The generated C is
 in build/c, or in build/c-debug for the debug flavour.
 """
+
 import gc
 import multiprocessing
 import os
@@ -32,7 +33,7 @@ from setuptools import Extension, setup
 from setuptools.command.build import build
 from setuptools.command.build_ext import build_ext
 
-gc.set_threshold(200_000)       # Cython creates little garbage; this saves a fifth of its time
+gc.set_threshold(200_000)  # Cython creates little garbage; this saves a fifth of its time
 # Cython searches each .pxd for cython.pymutex every time it is cimported, which takes a sixth of
 # its time. We use none.
 Scope.find_shared_usages_of_type = lambda *_: False
@@ -47,33 +48,52 @@ COMPILE = {
     "release": ["-O2", "-g0", *(["-fno-plt"] if LINUX else [])],
     "debug": ["-Og", "-g1"],
     "faults": ["-Og", "-g0"],
-    "asan": ["-O0", "-g1", "-fno-omit-frame-pointer", "-fsanitize=address,undefined",
-             "-fno-sanitize-recover=undefined"],        # -O1 takes twice as long to build
+    "asan": [
+        "-O0",
+        "-g1",
+        "-fno-omit-frame-pointer",
+        "-fsanitize=address,undefined",
+        "-fno-sanitize-recover=undefined",
+    ],  # -O1 takes twice as long to build
     # Without -O1, TSan reports node_copy's read of a reference count that it then overwrites.
     "tsan": ["-O1", "-g1", "-fno-omit-frame-pointer", "-fsanitize=thread", "-Wno-tsan"],
 }
 # The test modules are as large as the core, so most get little optimisation and no ASan.
 COMPILE_TESTS = {**COMPILE, "release": ["-O1", "-g0"], "asan": ["-O0", "-g1"]}
-OPTIMISED_TESTS = {"sanitize", "work.pyx"}      # compiled like the core; `make guard` uses work.pyx
+OPTIMISED_TESTS = {"sanitize", "work.pyx"}  # compiled like the core; `make guard` uses work.pyx
 # Every step of a node calls many small methods of these modules. Cython's error handling makes
 # them too long for the compiler's default inlining limits.
-HOT = {"node/driver", "node/requests", "disk/log", "raft/raft", "store/machine", "store/results",
-       "store/writes", "store/kv", "store/command", "calls/store", "calls/engine",
-       "calls/future"}
-INLINE = ["--param=max-inline-insns-auto=120",
-          "--param=max-inline-insns-single=200"] if LINUX else []
+HOT = {
+    "node/driver",
+    "node/requests",
+    "disk/log",
+    "raft/raft",
+    "store/machine",
+    "store/results",
+    "store/writes",
+    "store/kv",
+    "store/command",
+    "calls/store",
+    "calls/engine",
+    "calls/future",
+}
+INLINE = (
+    ["--param=max-inline-insns-auto=120", "--param=max-inline-insns-single=200"] if LINUX else []
+)
 # These do little work per request, or spend it in the interpreter and other modules. -O1 compiles
 # them in 60 % of the time; `make guard` shows what that costs.
-COLD = set("""
+COLD = set(
+    """
     base/kernel base/linux calls/history calls/leases calls/machines calls/tokens calls/watch
     disk/budget disk/hard_state disk/preallocation disk/recovery http/access http/body http/headers
     inspect/reader node/change node/cluster_version node/control node/membership node/open
     node/renewals node/restore node/snapshots node/status raft/members snapshot/checkpoint
     snapshot/file snapshot/leases snapshot/metadata snapshot/transfer store/numbers store/tokens
-""".split())  # noqa: SIM905
+""".split()
+)  # noqa: SIM905
 # Cython's support code is compiled once, into this module, instead of into every module.
 RUNTIME = "dengine._core.base.cython_runtime"
-HTTP2 = Path("dengine/_core/http/http2.pyx")    # optional: it needs the headers of libnghttp2
+HTTP2 = Path("dengine/_core/http/http2.pyx")  # optional: it needs the headers of libnghttp2
 LINUX_ONLY = Path("dengine/_core/base/linux.pyx")
 if FLAVOUR not in COMPILE:
     sys.exit(f"DENGINE_BUILD = {FLAVOUR!r}: unknown; use one of {', '.join(COMPILE)}")
@@ -95,9 +115,14 @@ DIRECTIVES = {
     "auto_pickle": False,  # a copy would share buffers and pointers
     "freethreading_compatible": False,  # the core relies on the GIL
 }
-WARNINGS = ["-std=gnu11", "-Wall", "-Wno-unused-function", "-Wno-attributes",
-            "-Wno-misleading-indentation",              # slow, and Cython does the indenting
-            "-Werror=incompatible-pointer-types"]       # GCC 14's default
+WARNINGS = [
+    "-std=gnu11",
+    "-Wall",
+    "-Wno-unused-function",
+    "-Wno-attributes",
+    "-Wno-misleading-indentation",  # slow, and Cython does the indenting
+    "-Werror=incompatible-pointer-types",
+]  # GCC 14's default
 SANITIZE = [option for option in COMPILE[FLAVOUR] if option.startswith("-fsanitize=")]
 MACROS = [("DENGINE_DEBUG", "1")] if DEBUG else [("CYTHON_WITHOUT_ASSERTIONS", "1")]
 # Cython marks module initialisation with this macro. It runs once and is not worth optimising.
@@ -131,14 +156,23 @@ def compiler() -> list[str]:
 @cache
 def has_nghttp2() -> bool:
     """Return whether a program can be linked with libnghttp2, in a version that is new enough."""
-    program = ("#include <nghttp2/nghttp2.h>\n#if NGHTTP2_VERSION_NUM < 0x012100\n#error\n#endif\n"
-               "int main(void) { return !nghttp2_version(0); }\n")
-    flags = shlex.split(" ".join(os.environ.get(name, "")
-                                 for name in ("CPPFLAGS", "CFLAGS", "LDFLAGS")))
+    program = (
+        "#include <nghttp2/nghttp2.h>\n#if NGHTTP2_VERSION_NUM < 0x012100\n#error\n#endif\n"
+        "int main(void) { return !nghttp2_version(0); }\n"
+    )
+    flags = shlex.split(
+        " ".join(os.environ.get(name, "") for name in ("CPPFLAGS", "CFLAGS", "LDFLAGS"))
+    )
     with tempfile.TemporaryDirectory() as directory:
-        return shutil.which(compiler()[0]) is not None and not subprocess.run(
-            [*compiler(), *flags, "-xc", "-", "-lnghttp2", "-o", f"{directory}/program"],
-            input=program, capture_output=True, text=True).returncode
+        return (
+            shutil.which(compiler()[0]) is not None
+            and not subprocess.run(
+                [*compiler(), *flags, "-xc", "-", "-lnghttp2", "-o", f"{directory}/program"],
+                input=program,
+                capture_output=True,
+                text=True,
+            ).returncode
+        )
 
 
 def extensions() -> list[Extension]:
@@ -148,7 +182,7 @@ def extensions() -> list[Extension]:
     if LINUX_ONLY in sources and not LINUX:
         sources.remove(LINUX_ONLY)
     if sources:
-        sources.append(Path(RUNTIME.replace(".", os.sep) + ".c"))       # Cython generates it
+        sources.append(Path(RUNTIME.replace(".", os.sep) + ".c"))  # Cython generates it
     return [
         Extension(
             str(source.with_suffix("")).replace(os.sep, "."),
@@ -179,7 +213,10 @@ def require_compiler() -> None:
     else:
         tried = subprocess.run(
             [*command, *(f"-I{path}" for path in include), "-xc", "-", "-fsyntax-only"],
-            input=program, capture_output=True, text=True)
+            input=program,
+            capture_output=True,
+            text=True,
+        )
         if tried.returncode == 0:
             return
         why = next((line for line in tried.stderr.splitlines() if "error" in line), "")

@@ -51,10 +51,14 @@ def select(mode: str, only: Sequence[str]) -> dict[str, list[str]]:
     known = PROGRAMS | DIAGNOSTICS
     names = {name for given in only for name in ALIASES.get(given, [given])} or set(PROGRAMS)
     if unknown := names - set(known):
-        raise ValueError(f"unknown benchmark {', '.join(sorted(unknown))}; "
-                         f"choose from {', '.join(known)}")
-    return {name: {"quick": quick, "all": normal, "peers": ""}[mode].split()
-            for name, (quick, normal) in known.items() if name in names}
+        raise ValueError(
+            f"unknown benchmark {', '.join(sorted(unknown))}; choose from {', '.join(known)}"
+        )
+    return {
+        name: {"quick": quick, "all": normal, "peers": ""}[mode].split()
+        for name, (quick, normal) in known.items()
+        if name in names
+    }
 
 
 def execute(run: Run, programs: dict[str, list[str]], parent: Path | None) -> list[str]:
@@ -63,8 +67,15 @@ def execute(run: Run, programs: dict[str, list[str]], parent: Path | None) -> li
     load, before = machine.background_load(), machine.ticks()
     for name, arguments in programs.items():
         with tempfile.NamedTemporaryFile("r", suffix=".json") as output:
-            command = [sys.executable, "-m", f"benchmarks.{name}", *arguments,
-                       "--json", output.name, *(["--dir", str(parent.resolve())] if parent else [])]
+            command = [
+                sys.executable,
+                "-m",
+                f"benchmarks.{name}",
+                *arguments,
+                "--json",
+                output.name,
+                *(["--dir", str(parent.resolve())] if parent else []),
+            ]
             if subprocess.run(command, cwd=ROOT, check=False).returncode:
                 failed.append(name)
                 continue
@@ -78,19 +89,30 @@ def execute(run: Run, programs: dict[str, list[str]], parent: Path | None) -> li
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__,
-                                     formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        prog="python -m benchmarks",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument("mode", choices=COMMANDS)
-    parser.add_argument("--only", type=comma_separated(str), default=[], metavar="NAMES",
-                        help=f"comma-separated: {', '.join(PROGRAMS | DIAGNOSTICS)}")
+    parser.add_argument(
+        "--only",
+        type=comma_separated(str),
+        default=[],
+        metavar="NAMES",
+        help=f"comma-separated: {', '.join(PROGRAMS | DIAGNOSTICS)}",
+    )
     parser.add_argument("--dir", type=Path, help="parent of the temporary data directories")
     options = parser.parse_args()
     try:
         programs = select(options.mode, options.only)
     except ValueError as error:
         parser.error(str(error))
-    run = Run(COMMANDS[options.mode], machine.describe(),
-              versions={"dengine": dengine.__version__, "Python": platform.python_version()})
+    run = Run(
+        COMMANDS[options.mode],
+        machine.describe(),
+        versions={"dengine": dengine.__version__, "Python": platform.python_version()},
+    )
     failed = execute(run, programs, options.dir)
     path = ROOT / "build" / "bench" / f"{'-'.join([options.mode, *options.only])}.json"
     path.parent.mkdir(parents=True, exist_ok=True)

@@ -22,19 +22,30 @@ def measure_leader(server: servers.Server, load: Load) -> Sample:
 
 
 def main() -> None:
-    options = argument_parser(__doc__, rounds=5, seconds=3.0, keys=10_000,
-                              value_bytes=256).parse_args()
-    loads = {name: Load(operation, clients, options.seconds, options.keys, options.value_bytes)
-             for name, (operation, clients) in WORKLOADS.items()}
+    options = argument_parser(
+        __doc__, rounds=5, seconds=3.0, keys=10_000, value_bytes=256
+    ).parse_args()
+    loads = {
+        name: Load(operation, clients, options.seconds, options.keys, options.value_bytes)
+        for name, (operation, clients) in WORKLOADS.items()
+    }
     first = next(iter(loads.values()))
     with scratch(options) as directory, servers.running(directory) as clusters:
         for server in clusters.values():
-            preload(server.leader_port(), server.protocol,
-                    ((key, first.value) for key in first.keys))
+            preload(
+                server.leader_port(), server.protocol, ((key, first.value) for key in first.keys)
+            )
         samples = {
-            name: in_turns(name, options.rounds, {system: partial(measure_leader, server, load)
-                                                  for system, server in clusters.items()})
-            for name, load in loads.items()}
+            name: in_turns(
+                name,
+                options.rounds,
+                {
+                    system: partial(measure_leader, server, load)
+                    for system, server in clusters.items()
+                },
+            )
+            for name, load in loads.items()
+        }
     title = servers.title("Latency of three servers that fsync every write")
     save(options, report(title, samples), servers.versions())
 

@@ -19,17 +19,27 @@ COMMIT = "5ba338b"
 
 
 def main() -> None:
-    options = argument_parser(__doc__, rounds=7, seconds=1.0, tasks=100, keys=10_000,
-                              value_bytes=256).parse_args()
+    options = argument_parser(
+        __doc__, rounds=7, seconds=1.0, tasks=100, keys=10_000, value_bytes=256
+    ).parse_args()
     if not is_built(COMMIT):
         sys.exit("release 0.3 is not built; run `python -m tests.released.versions`")
     load = Load("command", options.tasks, options.seconds, options.keys, options.value_bytes)
     name = f"{options.tasks} tasks"
     with scratch(options) as directory, ExitStack() as stack:
-        samples = in_turns(name, options.rounds, {
-            version: partial(stack.enter_context(
-                engines(directory / version, "MemFirst", tree=tree)).measure, load)
-            for version, tree in (("current", ROOT), ("0.3", RELEASED[COMMIT]))})
+        samples = in_turns(
+            name,
+            options.rounds,
+            {
+                version: partial(
+                    stack.enter_context(
+                        engines(directory / version, "MemFirst", tree=tree)
+                    ).measure,
+                    load,
+                )
+                for version, tree in (("current", ROOT), ("0.3", RELEASED[COMMIT]))
+            },
+        )
     save(options, report("Commands on three embedded nodes, no fsync", {name: samples}))
     current, old = (median(sample.rate for sample in rounds) for rounds in samples.values())
     print(f"{current / old:.2f} times the rate of 0.3")

@@ -23,8 +23,12 @@ from benchmarks.report.figures import amount
 
 def main() -> None:
     parser = argument_parser(__doc__, rounds=5, seconds=3.0)
-    parser.add_argument("--clients", type=comma_separated(int), default=[1, 64, 100, 1000],
-                        help="numbers of concurrent tasks; default: 1,64,100,1000")
+    parser.add_argument(
+        "--clients",
+        type=comma_separated(int),
+        default=[1, 64, 100, 1000],
+        help="numbers of concurrent tasks; default: 1,64,100,1000",
+    )
     options = parser.parse_args()
     results: Measurements = {}
     rows = []
@@ -35,16 +39,22 @@ def main() -> None:
     ):
         for tasks in options.clients:
             load, name = Load("put", tasks, options.seconds), f"concurrency {tasks:,}"
-            responses = in_turns(name, options.rounds, {
-                "MemFirst": partial(mem_first.request, load),
-                "DiskFirst": partial(disk_first.request, load)})
+            responses = in_turns(
+                name,
+                options.rounds,
+                {
+                    "MemFirst": partial(mem_first.request, load),
+                    "DiskFirst": partial(disk_first.request, load),
+                },
+            )
             for strategy, rounds in responses.items():
                 rates = [response["sample"]["rate"] for response in rounds]
                 syncs = [response["syncs_per_write"] for response in rounds]
                 results.setdefault(f"{name}: rate", {})[strategy] = rates
                 results.setdefault(f"{name}: fsyncs per put", {})[strategy] = syncs
-                rows.append([f"{name}: {strategy}", amount(median(rates), "/s"),
-                             f"{median(syncs):.4f}"])
+                rows.append(
+                    [f"{name}: {strategy}", amount(median(rates), "/s"), f"{median(syncs):.4f}"]
+                )
     print_table("Three embedded nodes, 256-byte values", ["", "puts", "fsyncs per put"], rows)
     save(options, results)
 

@@ -17,20 +17,27 @@ WORKLOADS = {"command, 1 task": ("command", 1), "put, 1,000 tasks": ("put", 1000
 
 
 def main() -> None:
-    options = argument_parser(__doc__, rounds=5, seconds=2.0, keys=10_000,
-                              value_bytes=256).parse_args()
+    options = argument_parser(
+        __doc__, rounds=5, seconds=2.0, keys=10_000, value_bytes=256
+    ).parse_args()
     title, versions, samples = "Three embedded nodes, no fsync", {}, {}
     with scratch(options) as directory, ExitStack() as stack:
         clusters = {"dengine": stack.enter_context(engines(directory, "MemFirst"))}
         if version := installed("pysyncobj"):
             title, versions = f"{title} (PySyncObj {version})", {"PySyncObj": version}
             addresses = [f"{HOST}:{port}" for port in free_ports(3)]
-            clusters["PySyncObj"] = stack.enter_context(Workers(
-                "benchmarks.rivals.pysyncobj_node", {i: [str(i), *addresses] for i in range(3)}))
+            clusters["PySyncObj"] = stack.enter_context(
+                Workers(
+                    "benchmarks.rivals.pysyncobj_node", {i: [str(i), *addresses] for i in range(3)}
+                )
+            )
         for name, (operation, tasks) in WORKLOADS.items():
             load = Load(operation, tasks, options.seconds, options.keys, options.value_bytes)
-            samples[name] = in_turns(name, options.rounds, {
-                system: partial(workers.measure, load) for system, workers in clusters.items()})
+            samples[name] = in_turns(
+                name,
+                options.rounds,
+                {system: partial(workers.measure, load) for system, workers in clusters.items()},
+            )
     save(options, report(title, samples), versions)
 
 

@@ -38,12 +38,15 @@ from tests.etcd.clients.gateways import Gateways
 from tests.support.cluster import request
 
 # The operation, the number of clients, and whether they share one connection.
-WORKLOADS = {"put, 64 clients": ("put", 64, False), "put, 256 clients": ("put", 256, False),
-             "linearizable range, 64 clients": ("get", 64, False),
-             "linearizable range, 64 on one connection": ("get", 64, True)}
+WORKLOADS = {
+    "put, 64 clients": ("put", 64, False),
+    "put, 256 clients": ("put", 256, False),
+    "linearizable range, 64 clients": ("get", 64, False),
+    "linearizable range, 64 on one connection": ("get", 64, True),
+}
 UNITS = {"CPU per request": "s", "rate": "/s", "p99": "s", "memory": "B", "growth": "B"}
 PAGE_KEYS, PAGES = 500, 10
-TXN_PUTS = 50           # puts per transaction that prepares the page; they fit in one frame
+TXN_PUTS = 50  # puts per transaction that prepares the page; they fit in one frame
 STREAMS_PER_CONNECTION = 100
 SETTLE_S = 1.0
 Figures = dict[str, float]
@@ -69,21 +72,34 @@ def cpu_seconds(server: Server) -> float:
     return sum(time.clock_gettime(~server.pid(node) << 3 | 2) for node in server.alive())
 
 
-def measure(server: Server, requests: Iterable[bytes], clients: int, seconds: float,
-            protocol: Callable[[Round], GrpcConnection] = GrpcConnection) -> Figures:
+def measure(
+    server: Server,
+    requests: Iterable[bytes],
+    clients: int,
+    seconds: float,
+    protocol: Callable[[Round], GrpcConnection] = GrpcConnection,
+) -> Figures:
     port, before = server.leader_port(), cpu_seconds(server)
     round = uvloop.run(drive(port, protocol, requests, clients, seconds))
     sample = Sample.of(round.latencies_ns, time.perf_counter() - round.started)
-    return {"CPU per request": (cpu_seconds(server) - before) / len(round.latencies_ns),
-            "rate": sample.rate, "p99": sample.p99}
+    return {
+        "CPU per request": (cpu_seconds(server) - before) / len(round.latencies_ns),
+        "rate": sample.rate,
+        "p99": sample.p99,
+    }
 
 
 def measure_load(server: Server, load: Load, shared: bool = False) -> Figures:
-    requests = [GrpcConnection.encode_put(key, load.value) if load.operation == "put"
-                else GrpcConnection.encode_get(key) for key in load.keys]
+    requests = [
+        GrpcConnection.encode_put(key, load.value)
+        if load.operation == "put"
+        else GrpcConnection.encode_get(key)
+        for key in load.keys
+    ]
     if shared:
-        return measure(server, cycle(requests), 1, load.seconds,
-                       partial(SharedConnection, load.clients))
+        return measure(
+            server, cycle(requests), 1, load.seconds, partial(SharedConnection, load.clients)
+        )
     return measure(server, cycle(requests), load.clients, load.seconds)
 
 
@@ -93,7 +109,7 @@ class SharedConnection(GrpcConnection):
     def __init__(self, callers: int, round: Round) -> None:
         super().__init__(round)
         self.callers = callers
-        self.started: dict[int, int] = {}       # nanoseconds, by stream
+        self.started: dict[int, int] = {}  # nanoseconds, by stream
         self.answered: set[int] = set()
 
     def send_next(self) -> None:
@@ -119,13 +135,21 @@ def prepare_page(server: Server, load: Load) -> bytes:
     """Write all keys twice, and return the request for the first page of their first versions."""
     port, value = server.leader_port(), field(2, load.value)
     puts = [field(2, field(2, field(1, key.encode()) + value)) for key in load.keys]
-    txns = [call("KV/Txn", b"".join(puts[at:at + TXN_PUTS]))
-            for at in range(0, len(puts), TXN_PUTS)]
+    txns = [
+        call("KV/Txn", b"".join(puts[at : at + TXN_PUTS])) for at in range(0, len(puts), TXN_PUTS)
+    ]
     measure(server, txns, 8, 600.0)
     revision = request(port, "POST", "/v3/kv/range", b'{"key":"AA=="}').json["header"]["revision"]
     measure(server, txns, 8, 600.0)
-    return call("KV/Range", field(1, b"k") + field(2, b"l") + b"\x18" + varint(PAGE_KEYS)
-                + b"\x20" + varint(int(revision)))
+    return call(
+        "KV/Range",
+        field(1, b"k")
+        + field(2, b"l")
+        + b"\x18"
+        + varint(PAGE_KEYS)
+        + b"\x20"
+        + varint(int(revision)),
+    )
 
 
 def measure_page(server: Server, page: bytes) -> Figures:
@@ -161,7 +185,8 @@ async def hold_watches(port: int, pid: int, streams: int) -> Figures:
     with ExitStack() as stack:
         for at in range(0, streams, STREAMS_PER_CONNECTION):
             transport, connection = await asyncio.get_running_loop().create_connection(
-                partial(WatchConnection, requests[at:at + STREAMS_PER_CONNECTION]), HOST, port)
+                partial(WatchConnection, requests[at : at + STREAMS_PER_CONNECTION]), HOST, port
+            )
             stack.callback(transport.abort)
             async with asyncio.timeout(60):
                 await connection.done.wait()
@@ -174,15 +199,19 @@ def measure_watches(server: Server, streams: int) -> Figures:
 
 
 def main() -> None:
-    options = argument_parser(__doc__, rounds=5, seconds=3.0, changes=120_000,
-                              streams=10_000).parse_args()
+    options = argument_parser(
+        __doc__, rounds=5, seconds=3.0, changes=120_000, streams=10_000
+    ).parse_args()
     kinds = {"dengine": Dengine, "etcd": etcd.Etcd} if etcd.newest() else {"dengine": Dengine}
     results: dict[str, dict[str, list[Figures]]] = {}
     with scratch(options) as directory, ExitStack() as stack:
+
         def start(purpose: str) -> dict[str, Server]:
             stack.close()
-            return {name: stack.enter_context(kind(directory / purpose / name))
-                    for name, kind in kinds.items()}
+            return {
+                name: stack.enter_context(kind(directory / purpose / name))
+                for name, kind in kinds.items()
+            }
 
         clusters = start("load")
         load = Load("put", 1, 0)
@@ -190,23 +219,52 @@ def main() -> None:
             preload(server.leader_port(), GrpcConnection, ((key, load.value) for key in load.keys))
         for name, (operation, clients, shared) in WORKLOADS.items():
             load = Load(operation, clients, options.seconds)
-            results[name] = in_turns(name, options.rounds, {
-                system: partial(measure_load, server, load, shared)
-                for system, server in clusters.items()})
+            results[name] = in_turns(
+                name,
+                options.rounds,
+                {
+                    system: partial(measure_load, server, load, shared)
+                    for system, server in clusters.items()
+                },
+            )
         name = f"page of {PAGE_KEYS} keys behind {options.changes:,} changes"
-        results[name] = in_turns(name, options.rounds, {
-            system: partial(measure_page, server,
-                            prepare_page(server, Load("put", 1, 0, options.changes)))
-            for system, server in start("page").items()})
+        results[name] = in_turns(
+            name,
+            options.rounds,
+            {
+                system: partial(
+                    measure_page, server, prepare_page(server, Load("put", 1, 0, options.changes))
+                )
+                for system, server in start("page").items()
+            },
+        )
         name = f"{options.streams:,} watch streams"
-        results[name] = in_turns(name, 1, {system: partial(measure_watches, server, options.streams)
-                                           for system, server in start("watch").items()})
-    rows = {f"{name}: {figure}": {system: [each[figure] for each in rounds]
-                                  for system, rounds in systems.items()}
-            for name, systems in results.items() for figure in systems["dengine"][0]}
-    print_table(servers.title("etcd's gRPC API on three servers"), ["", *kinds], (
-        [row, *(amount(median(each), UNITS[row.rpartition(": ")[2]]) for each in found.values())]
-        for row, found in rows.items()))
+        results[name] = in_turns(
+            name,
+            1,
+            {
+                system: partial(measure_watches, server, options.streams)
+                for system, server in start("watch").items()
+            },
+        )
+    rows = {
+        f"{name}: {figure}": {
+            system: [each[figure] for each in rounds] for system, rounds in systems.items()
+        }
+        for name, systems in results.items()
+        for figure in systems["dengine"][0]
+    }
+    print_table(
+        servers.title("etcd's gRPC API on three servers"),
+        ["", *kinds],
+        (
+            [
+                row,
+                *(amount(median(each), UNITS[row.rpartition(": ")[2]]) for each in found.values()),
+            ]
+            for row, found in rows.items()
+        ),
+    )
     save(options, rows, servers.versions())
 
 

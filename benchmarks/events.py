@@ -20,9 +20,9 @@ from benchmarks.harness.sample import Sample, report
 
 PREFIXES = [f"p{i:02}/" for i in range(100)]
 WRITERS = 25
-SETTLE_S = 1.0          # for the watches to be registered
-DRAIN_S = 10.0          # for the last events to arrive
-STAMP = b"@%019d@"      # nanoseconds of the monotonic clock
+SETTLE_S = 1.0  # for the watches to be registered
+DRAIN_S = 10.0  # for the last events to arrive
+STAMP = b"@%019d@"  # nanoseconds of the monotonic clock
 BLANK = STAMP % 0
 STAMP_PATTERN = re.compile(rb"@(\d{19})@")
 
@@ -39,12 +39,12 @@ class Watcher(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         now, data = time.monotonic_ns(), self.buffer + data
         self.latencies_ns.extend(now - int(sent) for sent in STAMP_PATTERN.findall(data))
-        self.buffer = data[1 - len(BLANK):]     # too short to hold a whole timestamp
+        self.buffer = data[1 - len(BLANK) :]  # too short to hold a whole timestamp
 
 
 def paced(protocol: type[Connection], interval: float) -> type[Connection]:
     """Return a connection class that timestamps its requests and sends one per interval."""
-    offsets = count(0.0, interval / WRITERS)    # so that the writers do not send in bursts
+    offsets = count(0.0, interval / WRITERS)  # so that the writers do not send in bursts
 
     class Paced(protocol):  # type: ignore[misc, valid-type]
         def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -66,9 +66,12 @@ async def watch(port: int, protocol: type[Connection], seconds: float, rate: int
     """Run one round. Raise RuntimeError unless every put produced exactly one event."""
     loop = asyncio.get_running_loop()
     latencies: list[int] = []
-    watches = [await loop.create_connection(
-        partial(Watcher, protocol.encode_watch(prefix), latencies), HOST, port)
-        for prefix in PREFIXES]
+    watches = [
+        await loop.create_connection(
+            partial(Watcher, protocol.encode_watch(prefix), latencies), HOST, port
+        )
+        for prefix in PREFIXES
+    ]
     await asyncio.sleep(SETTLE_S)
     puts = cycle([protocol.encode_put(f"{prefix}k", BLANK) for prefix in PREFIXES])
     round = await drive(port, paced(protocol, WRITERS / rate), puts, WRITERS, seconds)
@@ -87,12 +90,16 @@ def main() -> None:
     options = argument_parser(__doc__, rounds=5, seconds=3.0, rate=1000).parse_args()
 
     def measure(server: servers.Server) -> Sample:
-        return uvloop.run(watch(server.leader_port(), server.protocol, options.seconds,
-                                options.rate))
+        return uvloop.run(
+            watch(server.leader_port(), server.protocol, options.seconds, options.rate)
+        )
 
     with scratch(options) as directory, servers.running(directory) as clusters:
-        samples = in_turns("watch", options.rounds, {
-            system: partial(measure, server) for system, server in clusters.items()})
+        samples = in_turns(
+            "watch",
+            options.rounds,
+            {system: partial(measure, server) for system, server in clusters.items()},
+        )
     title = servers.title("Latency from a put to its watch event")
     save(options, report(title, {"watch": samples}), servers.versions())
 

@@ -15,8 +15,8 @@ from benchmarks.report.figures import amount
 from tests.support.cluster import eventually
 
 LIMIT_S = 30.0
-ATTEMPT_S = 0.1         # a put forwarded to the dead leader would wait for the server's timeout
-SETTLE_S = 1.0          # a restarted node does not vote within the minimum election timeout
+ATTEMPT_S = 0.1  # a put forwarded to the dead leader would wait for the server's timeout
+SETTLE_S = 1.0  # a restarted node does not vote within the minimum election timeout
 
 
 def fail_over(server: servers.Server) -> float:
@@ -25,8 +25,11 @@ def fail_over(server: servers.Server) -> float:
     leader = server.wait_leader()
 
     def first_write(node: int) -> float:
-        eventually(f"node {node} acknowledges a put",
-                   lambda: server.put(node, "k", "v", ATTEMPT_S).status == 200, LIMIT_S)
+        eventually(
+            f"node {node} acknowledges a put",
+            lambda: server.put(node, "k", "v", ATTEMPT_S).status == 200,
+            LIMIT_S,
+        )
         return time.monotonic()
 
     killed = time.monotonic()
@@ -41,12 +44,19 @@ def fail_over(server: servers.Server) -> float:
 def main() -> None:
     options = argument_parser(__doc__, rounds=11).parse_args()
     with scratch(options) as directory, servers.running(directory) as clusters:
-        seconds = in_turns("failover", options.rounds, {
-            system: partial(fail_over, server) for system, server in clusters.items()})
-    print_table(servers.title("Time without writes after kill -9 of the leader"),
-                ["", "min", "median", "max"],
-                ([system, *(amount(f(values), "s") for f in (min, median, max))]
-                 for system, values in seconds.items()))
+        seconds = in_turns(
+            "failover",
+            options.rounds,
+            {system: partial(fail_over, server) for system, server in clusters.items()},
+        )
+    print_table(
+        servers.title("Time without writes after kill -9 of the leader"),
+        ["", "min", "median", "max"],
+        (
+            [system, *(amount(f(values), "s") for f in (min, median, max))]
+            for system, values in seconds.items()
+        ),
+    )
     save(options, {"failover": seconds}, servers.versions())
 
 

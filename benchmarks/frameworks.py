@@ -127,14 +127,21 @@ WORK = {
 }
 
 
-def worker(name: str, system: str, directory: Path, keys: list[str], seconds: float,
-           barrier: Any, results: Any) -> None:
+def worker(
+    name: str,
+    system: str,
+    directory: Path,
+    keys: list[str],
+    seconds: float,
+    barrier: Any,
+    results: Any,
+) -> None:
     workload, _, _, reads = WORK[name]
     operation = workload(system, directory)
     random.shuffle(keys)
     for key in keys if reads else keys[:50]:
         assert operation(key) or not reads, "a read missed"
-    batches = [keys[i:i + 50] for i in range(0, len(keys), 50)]
+    batches = [keys[i : i + 50] for i in range(0, len(keys), 50)]
     barrier.wait(WAIT_S)
     done, began = 0, time.perf_counter()
     while (elapsed := time.perf_counter() - began) < seconds:
@@ -173,14 +180,20 @@ def filled_store(directory: Path, keys: list[str], tree: Path | None = None) -> 
         yield
 
 
-def measure(name: str, system: str, directory: Path, keys: list[str], options: Any,
-            tree: Path | None = None) -> float:
+def measure(
+    name: str, system: str, directory: Path, keys: list[str], options: Any, tree: Path | None = None
+) -> float:
     """Return the operations per second of all processes together."""
     context = multiprocessing.get_context("spawn")
     barrier, results = context.Barrier(options.processes), context.Queue()
-    processes = [context.Process(target=worker, daemon=True, args=(
-        name, system, directory, keys, options.seconds, barrier, results))
-        for _ in range(options.processes)]
+    processes = [
+        context.Process(
+            target=worker,
+            daemon=True,
+            args=(name, system, directory, keys, options.seconds, barrier, results),
+        )
+        for _ in range(options.processes)
+    ]
     with importing_from(tree):
         for process in processes:
             process.start()
@@ -193,8 +206,20 @@ def measure(name: str, system: str, directory: Path, keys: list[str], options: A
 @contextmanager
 def redis_server(directory: Path) -> Iterator[None]:
     socket = directory / "redis.sock"
-    with subprocess.Popen(["redis-server", "--port", "0", "--unixsocket", socket, "--dir",
-                           directory, "--appendonly", "yes"], stdout=subprocess.DEVNULL) as process:
+    with subprocess.Popen(
+        [
+            "redis-server",
+            "--port",
+            "0",
+            "--unixsocket",
+            socket,
+            "--dir",
+            directory,
+            "--appendonly",
+            "yes",
+        ],
+        stdout=subprocess.DEVNULL,
+    ) as process:
         try:
             eventually("Redis starts", socket.exists, WAIT_S)
             yield
@@ -221,16 +246,36 @@ def main() -> None:
             if options.only in name:
                 other = partial(measure, name, peer, directory, keys, options)
                 if tree:
-                    peer, goal, other = f"{tree.name}/", 1, partial(
-                        measure, name, "dengine", directory / "peer", keys, options, tree)
-                measurements[name] = rates = in_turns(name, options.rounds, {
-                    "dengine": partial(measure, name, "dengine", directory, keys, options),
-                    peer: other})
+                    peer, goal, other = (
+                        f"{tree.name}/",
+                        1,
+                        partial(measure, name, "dengine", directory / "peer", keys, options, tree),
+                    )
+                measurements[name] = rates = in_turns(
+                    name,
+                    options.rounds,
+                    {
+                        "dengine": partial(measure, name, "dengine", directory, keys, options),
+                        peer: other,
+                    },
+                )
                 ours, theirs = map(statistics.median, rates.values())
-                rows.append([name, f"{ours:,.0f}", peer, f"{theirs:,.0f}", f"{ours / theirs:.2f}",
-                             f"{goal:.2f}", "met" if ours / theirs >= goal else "missed"])
-    print_table(f"Operations per second, {options.processes} processes, median of {options.rounds}",
-                ["work", "dengine", "peer", "its rate", "ratio", "goal", ""], rows)
+                rows.append(
+                    [
+                        name,
+                        f"{ours:,.0f}",
+                        peer,
+                        f"{theirs:,.0f}",
+                        f"{ours / theirs:.2f}",
+                        f"{goal:.2f}",
+                        "met" if ours / theirs >= goal else "missed",
+                    ]
+                )
+    print_table(
+        f"Operations per second, {options.processes} processes, median of {options.rounds}",
+        ["work", "dengine", "peer", "its rate", "ratio", "goal", ""],
+        rows,
+    )
     save(options, measurements, versions)
 
 

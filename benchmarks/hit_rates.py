@@ -21,9 +21,11 @@ VALUE = bytes(200)
 ENTRY_BYTES = size_of("cache/k/00000000", HEADER_BYTES + 2 + len(VALUE))  # msgpack adds two bytes
 KEYS_PER_ENTRY, REQUESTS_PER_ENTRY = 20, 18
 # name: (the TTLs, whether the cache begins full of entries that have none and are never read)
-WORKLOADS = {"one TTL": ([3600], False),
-             "mixed TTLs": ([1800, 3600, 86400, None], False),
-             "behind old entries without a TTL": ([3600], True)}
+WORKLOADS = {
+    "one TTL": ([3600], False),
+    "mixed TTLs": ([1800, 3600, 86400, None], False),
+    "behind old entries without a TTL": ([3600], True),
+}
 
 
 def hit_rates(stores: Sequence[Any], workload: str, entries: int, seed: int) -> tuple[float, float]:
@@ -53,13 +55,19 @@ def hit_rates(stores: Sequence[Any], workload: str, entries: int, seed: int) -> 
 def main() -> None:
     options = argument_parser(__doc__, entries=5000, handles=4, seed=1).parse_args()
     with scratch(options) as directory, ExitStack() as stack:
-        stores = [stack.enter_context(dengine.connect(f"file:{directory}?strategy=MemFirst"))
-                  for _ in range(options.handles)]
+        stores = [
+            stack.enter_context(dengine.connect(f"file:{directory}?strategy=MemFirst"))
+            for _ in range(options.handles)
+        ]
         rates = {name: hit_rates(stores, name, options.entries, options.seed) for name in WORKLOADS}
-    print_table(f"Hits in percent, {options.entries:,} entries, {options.handles} handles",
-                ["workload", "dengine", "LRU", "difference"],
-                [[name, f"{ours:.1f}", f"{lru:.1f}", f"{ours - lru:+.1f}"]
-                 for name, (ours, lru) in rates.items()])
+    print_table(
+        f"Hits in percent, {options.entries:,} entries, {options.handles} handles",
+        ["workload", "dengine", "LRU", "difference"],
+        [
+            [name, f"{ours:.1f}", f"{lru:.1f}", f"{ours - lru:+.1f}"]
+            for name, (ours, lru) in rates.items()
+        ],
+    )
 
 
 if __name__ == "__main__":

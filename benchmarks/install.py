@@ -84,8 +84,14 @@ def main() -> None:
         port = nodes.nodes[leader].http
         first, second = (i for i in nodes.nodes if i != leader)
         nodes.kill(first)
-        preload(port, Connection, ((f"big{i:08d}", os.urandom(VALUE_BYTES))     # incompressible
-                                   for i in range(int(options.gib * 2**30 / VALUE_BYTES))))
+        preload(
+            port,
+            Connection,
+            (
+                (f"big{i:08d}", os.urandom(VALUE_BYTES))  # incompressible
+                for i in range(int(options.gib * 2**30 / VALUE_BYTES))
+            ),
+        )
         compact(nodes, leader, load)
         before = [measure(port, Connection, load) for _ in range(options.slices)]
         during = puts_during_transfer(nodes, port, first, load)
@@ -93,10 +99,14 @@ def main() -> None:
         nodes.kill(second)
         size = compact(nodes, leader, load)
         received, kills = interrupted_transfer(nodes, second, size)
-    results = report("Puts on the leader around a snapshot transfer",
-                     {"put": {"before": before, "during": during}})
-    console.print(f"A follower killed {kills} times received at least {received / 1e6:,.1f} MB "
-                  f"for a snapshot of {size / 1e6:,.1f} MB.")
+    results = report(
+        "Puts on the leader around a snapshot transfer",
+        {"put": {"before": before, "during": during}},
+    )
+    console.print(
+        f"A follower killed {kills} times received at least {received / 1e6:,.1f} MB "
+        f"for a snapshot of {size / 1e6:,.1f} MB."
+    )
     save(options, results | {"transfer bytes": {"received": [received], "snapshot": [size]}})
 
 

@@ -40,19 +40,28 @@ def measure_redis(options: Namespace) -> tuple[int, int]:
 
 def main() -> None:
     options = argument_parser(__doc__, rounds=3, keys=100_000).parse_args()
-    systems = {name: partial(measure_server, kind, options)
-               for name, kind in servers.available().items()}
+    systems = {
+        name: partial(measure_server, kind, options) for name, kind in servers.available().items()
+    }
     versions = servers.versions()
     if version := redis.version():
         systems["Redis"], versions["Redis"] = partial(measure_redis, options), version
     results = in_turns("memory", options.rounds, systems)
-    columns = {name: {system: [float(pair[i]) for pair in pairs]
-                      for system, pairs in results.items()}
-               for i, name in enumerate(("memory, empty", f"memory, {options.keys:,} keys"))}
-    print_table("Resident memory of one server", ["", *columns], (
-        [f"{system} {versions.get(system, '')}",
-         *(amount(median(column[system]), "B") for column in columns.values())]
-        for system in systems))
+    columns = {
+        name: {system: [float(pair[i]) for pair in pairs] for system, pairs in results.items()}
+        for i, name in enumerate(("memory, empty", f"memory, {options.keys:,} keys"))
+    }
+    print_table(
+        "Resident memory of one server",
+        ["", *columns],
+        (
+            [
+                f"{system} {versions.get(system, '')}",
+                *(amount(median(column[system]), "B") for column in columns.values()),
+            ]
+            for system in systems
+        ),
+    )
     save(options, columns, versions)
 
 

@@ -32,15 +32,18 @@ def read(files: Sequence[Path]) -> Run:
     merged = runs[0]
     for file, run in zip(files, runs, strict=True):
         if run.machine != merged.machine or any(
-                merged.versions.setdefault(name, version) != version
-                for name, version in run.versions.items()):
+            merged.versions.setdefault(name, version) != version
+            for name, version in run.versions.items()
+        ):
             raise ValueError(f"{file} and {files[0]} differ in their machine or versions")
         merged.measurements |= run.measurements
         merged.noise = max(merged.noise, run.noise)
     measured = [row.figure for row in merged.rows()]
     if missing := [f"{f.label} ({f.peer})" for f in FIGURES if f not in measured]:
-        raise ValueError(f"not measured: {'; '.join(missing)}. Install the missing peers and run "
-                         "`make bench-peers`")
+        raise ValueError(
+            f"not measured: {'; '.join(missing)}. Install the missing peers and run "
+            "`make bench-peers`"
+        )
     return merged
 
 
@@ -54,19 +57,31 @@ def replaced(path: Path, markers: tuple[str, str], content: str) -> str:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__,
-                                     formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("files", type=Path, nargs="*", default=[ROOT / "build/bench/peers.json"],
-                        help="default: build/bench/peers.json")
-    for name, default in (("markdown", "docs/benchmarks.md"), ("chart", "docs/benchmarks.svg"),
-                          ("readme", "README.md")):
-        parser.add_argument(f"--{name}", type=Path, default=ROOT / default,
-                            help=f"default: {default}")
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument(
+        "files",
+        type=Path,
+        nargs="*",
+        default=[ROOT / "build/bench/peers.json"],
+        help="default: build/bench/peers.json",
+    )
+    for name, default in (
+        ("markdown", "docs/benchmarks.md"),
+        ("chart", "docs/benchmarks.svg"),
+        ("readme", "README.md"),
+    ):
+        parser.add_argument(
+            f"--{name}", type=Path, default=ROOT / default, help=f"default: {default}"
+        )
     options = parser.parse_args()
     try:
         run = read(options.files)
-        texts = {options.markdown: replaced(options.markdown, TABLE, tables.markdown(run)),
-                 options.readme: replaced(options.readme, HEADLINES, tables.headlines(run))}
+        texts = {
+            options.markdown: replaced(options.markdown, TABLE, tables.markdown(run)),
+            options.readme: replaced(options.readme, HEADLINES, tables.headlines(run)),
+        }
     except (OSError, ValueError) as error:
         sys.exit(f"error: {error}")
     from benchmarks.report import chart  # the tests import this module without matplotlib
@@ -74,8 +89,11 @@ def main() -> None:
     chart.draw(run, options.chart)
     for path, text in texts.items():
         path.write_text(text)
-    print(f"wrote {options.markdown}, {options.chart} and {options.readme}",
-          *tables.noise_warning(run), sep="\n")
+    print(
+        f"wrote {options.markdown}, {options.chart} and {options.readme}",
+        *tables.noise_warning(run),
+        sep="\n",
+    )
 
 
 if __name__ == "__main__":

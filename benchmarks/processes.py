@@ -42,9 +42,9 @@ from tests.support.cluster import Cluster
 ROWS = ("shared", "client", "async", "attach", "memory")
 PROCESSES = 4
 TASKS = 100
-ATTACH_S = 0.010                # the goal
-CACHE_BYTES = 32 << 20          # the default size of a process's cache, and the goal for its growth
-LARGE_VALUE_BYTES = 4000        # in the large store
+ATTACH_S = 0.010  # the goal
+CACHE_BYTES = 32 << 20  # the default size of a process's cache, and the goal for its growth
+LARGE_VALUE_BYTES = 4000  # in the large store
 PROBE_S = 300.0
 
 # These run in new interpreters, so that nothing has been imported or allocated before.
@@ -97,11 +97,21 @@ def compare_shared(options: Namespace, pool: Pool, peers: dict[str, str]) -> Mea
             stack.enter_context(redis.running(directory, "--unixsocket", path))
             systems["redis-py"] = partial(redis.open_client, value, unix_socket_path=path)
         stack.enter_context(pool.opened(systems, options.keys))
-        return {name: in_turns(name, options.rounds, {
-            system: partial(pool.rate, PROCESSES, system, load, options.seconds)
-            for system in systems})
-            for name, load in (("shared get", "get"), ("shared, 5% puts", "mixed"),
-                               ("shared put", "put"))}
+        return {
+            name: in_turns(
+                name,
+                options.rounds,
+                {
+                    system: partial(pool.rate, PROCESSES, system, load, options.seconds)
+                    for system in systems
+                },
+            )
+            for name, load in (
+                ("shared get", "get"),
+                ("shared, 5% puts", "mixed"),
+                ("shared put", "put"),
+            )
+        }
 
 
 def compare_clients(options: Namespace, pool: Pool, peers: dict[str, str]) -> Measurements:
@@ -114,32 +124,39 @@ def compare_clients(options: Namespace, pool: Pool, peers: dict[str, str]) -> Me
         if "redis-py" in peers:
             port, _ = stack.enter_context(redis.running(directory))
             systems["redis-py"] = partial(redis.open_client, value, host=HOST, port=port)
-            async_systems["redis-py"] = partial(redis.open_async_client, value, host=HOST,
-                                                port=port, max_connections=TASKS)
+            async_systems["redis-py"] = partial(
+                redis.open_async_client, value, host=HOST, port=port, max_connections=TASKS
+            )
         stack.enter_context(pool.opened(systems, min(options.keys, 100)))
         workloads = {}
         for load in ("get", "put") if "client" in options.only else ():
             for count, label in ((1, "1 process"), (PROCESSES, f"{PROCESSES} processes")):
                 workloads[f"Client {load}, {label}"] = {
                     system: partial(pool.rate, count, system, load, options.seconds)
-                    for system in systems}
+                    for system in systems
+                }
         for load in ("get", "put") if "async" in options.only else ():
             workloads[f"AsyncClient {load}, {TASKS} tasks"] = {
                 system: partial(pool.async_rate, open_, TASKS, load, options.seconds)
-                for system, open_ in async_systems.items()}
+                for system, open_ in async_systems.items()
+            }
         return {name: in_turns(name, options.rounds, each) for name, each in workloads.items()}
 
 
 def probe(options: Namespace, program: str, keys: int, rounds: int) -> list[float]:
     """Fill a shared store, keep it open, and return what `program` prints in each round."""
     value = bytes(LARGE_VALUE_BYTES)
-    with scratch(options) as directory, dengine.open(
-            directory / "dengine", strategy="MemFirst", shared=True) as store:
+    with (
+        scratch(options) as directory,
+        dengine.open(directory / "dengine", strategy="MemFirst", shared=True) as store,
+    ):
         for i in range(keys):
             store[b"%d" % i] = value
         command = [sys.executable, "-c", program, str(directory / "dengine"), str(keys)]
-        return [float(subprocess.check_output(command, cwd=ROOT, timeout=PROBE_S))
-                for _ in range(rounds)]
+        return [
+            float(subprocess.check_output(command, cwd=ROOT, timeout=PROBE_S))
+            for _ in range(rounds)
+        ]
 
 
 def installed_peers() -> dict[str, str]:
@@ -150,15 +167,24 @@ def installed_peers() -> dict[str, str]:
         print(f"not installed, so not compared: {', '.join(missing)}")
     if found["redis"] and found["hiredis"] and found["redis-server"]:
         found["redis-py"], found["Redis"] = found["redis"], found["redis-server"]
-    return {name: version for name in ("lmdb", "diskcache", "redis-py", "Redis")
-            if (version := found.get(name))}
+    return {
+        name: version
+        for name in ("lmdb", "diskcache", "redis-py", "Redis")
+        if (version := found.get(name))
+    }
 
 
 def main() -> None:
-    parser = argument_parser(__doc__, rounds=7, seconds=0.5, keys=10_000, value_bytes=256,
-                             store_mb=500)
-    parser.add_argument("--only", type=comma_separated(str), default=ROWS, metavar="ROWS",
-                        help=f"comma-separated: {', '.join(ROWS)}")
+    parser = argument_parser(
+        __doc__, rounds=7, seconds=0.5, keys=10_000, value_bytes=256, store_mb=500
+    )
+    parser.add_argument(
+        "--only",
+        type=comma_separated(str),
+        default=ROWS,
+        metavar="ROWS",
+        help=f"comma-separated: {', '.join(ROWS)}",
+    )
     options = parser.parse_args()
     if unknown := set(options.only) - set(ROWS):
         parser.error(f"unknown row {', '.join(sorted(unknown))}; choose from {', '.join(ROWS)}")
@@ -171,11 +197,14 @@ def main() -> None:
             results |= compare_clients(options, pool, peers)
     systems = list(dict.fromkeys(system for rates in results.values() for system in rates))
     if results:
-        print_table("Calls per second of all processes together",
-                    ["", *(f"{system} {peers.get(system, '')}".strip() for system in systems)],
-                    ([name, *(amount(median(rates[s]), "/s") if s in rates else ""
-                              for s in systems)]
-                     for name, rates in results.items()))
+        print_table(
+            "Calls per second of all processes together",
+            ["", *(f"{system} {peers.get(system, '')}".strip() for system in systems)],
+            (
+                [name, *(amount(median(rates[s]), "/s") if s in rates else "" for s in systems)]
+                for name, rates in results.items()
+            ),
+        )
     if "attach" in options.only:
         seconds = probe(options, ATTACH, 1, options.rounds)
         results["shared attach"] = {"dengine": seconds, LIMIT: [ATTACH_S] * len(seconds)}

@@ -24,8 +24,8 @@ from dengine import Client
 from tests.etcd.grpc_client import Channel
 
 TTL_S = 10
-IDLE_S = 0.023          # between watched puts; not a divisor of the heartbeat interval
-GRANTS = 100            # in flight at once
+IDLE_S = 0.023  # between watched puts; not a divisor of the heartbeat interval
+GRANTS = 100  # in flight at once
 
 
 def latency(call: Callable[[], object], count: int, pause_s: float = 0.0) -> float:
@@ -47,7 +47,8 @@ def measure(server: Server, count: int) -> dict[str, float]:
             lease, stream = channel("LeaseGrant", TTL=600).ID, channel.open("LeaseKeepAlive")
             found[f"gRPC put, {role}"] = latency(partial(channel, "Put", key=b"k"), count)
             found[f"gRPC renewal, {role}"] = latency(
-                lambda lease=lease, stream=stream: (stream.send(ID=lease), stream.next()), count)
+                lambda lease=lease, stream=stream: (stream.send(ID=lease), stream.next()), count
+            )
         if isinstance(server, Dengine):
             with Client(f"{HOST}:{server.nodes[node].http}") as client:
                 found[f"HTTP put, {role}"] = latency(partial(client.put, "k", ""), count)
@@ -57,7 +58,8 @@ def measure(server: Server, count: int) -> dict[str, float]:
         watch.send(create_request={"key": b"w"})
         watch.next()
         found["watch event, follower"] = latency(
-            lambda: (writer.start("Put", key=b"w"), watch.next()), count // 5 + 1, IDLE_S)
+            lambda: (writer.start("Put", key=b"w"), watch.next()), count // 5 + 1, IDLE_S
+        )
     return found
 
 
@@ -68,8 +70,9 @@ def keep_alive(server: Dengine, count: int) -> list[str]:
     with Channel(server.ports[node]) as channel:
         stream, ids = channel.open("LeaseKeepAlive"), range(1, count + 1)
         for at in range(0, count, GRANTS):
-            for call in [channel.start("LeaseGrant", TTL=TTL_S, ID=id)
-                         for id in ids[at:at + GRANTS]]:
+            for call in [
+                channel.start("LeaseGrant", TTL=TTL_S, ID=id) for id in ids[at : at + GRANTS]
+            ]:
                 call.result()
         before, started = server.metrics(leader)["commit"], time.monotonic()
         order, sent = cycle(ids), 0
@@ -89,20 +92,38 @@ def main() -> None:
     options = argument_parser(__doc__, rounds=5, requests=200, leases=10_000).parse_args()
     kinds = {"dengine": Dengine, "etcd": etcd.Etcd} if etcd.newest() else {"dengine": Dengine}
     with scratch(options) as directory, ExitStack() as stack:
-        clusters = {name: stack.enter_context(kind(directory / name))
-                    for name, kind in kinds.items()}
-        results = in_turns("latency", options.rounds, {
-            name: partial(measure, server, options.requests) for name, server in clusters.items()})
+        clusters = {
+            name: stack.enter_context(kind(directory / name)) for name, kind in kinds.items()
+        }
+        results = in_turns(
+            "latency",
+            options.rounds,
+            {name: partial(measure, server, options.requests) for name, server in clusters.items()},
+        )
         stack.close()
         with Dengine(directory / "leases") as server:
             stream = keep_alive(server, options.leases)
-    rows = {row: {name: [each[row] for each in rounds] for name, rounds in results.items()
-                  if row in rounds[0]} for row in results["dengine"][0]}
-    print_table(servers.title("Median latency on three servers"), ["", *kinds], (
-        [row, *(amount(median(each), "s") for each in found.values())]
-        for row, found in rows.items()))
-    print_table("One stream of renewals", ["leases", "alive at the end", "renewals/s", "entries/s"],
-                [stream])
+    rows = {
+        row: {
+            name: [each[row] for each in rounds]
+            for name, rounds in results.items()
+            if row in rounds[0]
+        }
+        for row in results["dengine"][0]
+    }
+    print_table(
+        servers.title("Median latency on three servers"),
+        ["", *kinds],
+        (
+            [row, *(amount(median(each), "s") for each in found.values())]
+            for row, found in rows.items()
+        ),
+    )
+    print_table(
+        "One stream of renewals",
+        ["leases", "alive at the end", "renewals/s", "entries/s"],
+        [stream],
+    )
     save(options, rows, servers.versions())
 
 

@@ -23,12 +23,13 @@ from benchmarks.report.figures import amount
 from tests.support.stats import quantile
 
 VALUE = b"v" * 64
-MEMORY_EVERY = 500      # puts between two readings of the memory use
+MEMORY_EVERY = 500  # puts between two readings of the memory use
 COLUMNS = {"duration": "s", "p50": "s", "p99.9": "s", "max": "s", "peak memory": "B"}
 
 
-def overwrite(store: dengine.Store, keys: int, rate: float,
-              is_done: Callable[[float], bool]) -> list[float]:
+def overwrite(
+    store: dengine.Store, keys: int, rate: float, is_done: Callable[[float], bool]
+) -> list[float]:
     """Put until `is_done(elapsed seconds)`, and return the values of COLUMNS."""
     rng, clock = random.Random(1), time.perf_counter
     latencies: list[float] = []
@@ -59,8 +60,12 @@ def measure(store: dengine.Store, keys: int, rate: float, seconds: float) -> dic
 
 def main() -> None:
     parser = argument_parser(__doc__, rate=20_000.0, seconds=8.0)
-    parser.add_argument("--keys", type=comma_separated(int), default=[1_000_000, 5_000_000],
-                        help="sizes of the store; default: 1000000,5000000")
+    parser.add_argument(
+        "--keys",
+        type=comma_separated(int),
+        default=[1_000_000, 5_000_000],
+        help="sizes of the store; default: 1000000,5000000",
+    )
     options = parser.parse_args()
     results: Measurements = {}
     rows = []

@@ -34,11 +34,11 @@ from benchmarks.rivals.stores import Loops
 
 THREADS = 100
 PUTS_PER_THREAD = 200
-FSYNC_KEYS = 1000       # at most, because preloading fsyncs each one
+FSYNC_KEYS = 1000  # at most, because preloading fsyncs each one
 NO_WRITEMAP = "lmdb without writemap"
 Open = Callable[[Path, bool, bytes], AbstractContextManager[Loops]]
 Loop = Callable[[Sequence[bytes]], None]
-PEERS: dict[str, tuple[Open, str | None]] = {       # name -> how to open it, installed version
+PEERS: dict[str, tuple[Open, str | None]] = {  # name -> how to open it, installed version
     "lmdb": (stores.open_lmdb, installed("lmdb")),
     "SQLite": (stores.open_sqlite, sqlite3.sqlite_version),
     "diskcache": (stores.open_diskcache, installed("diskcache")),
@@ -84,29 +84,39 @@ def threaded_rate(put: Loop, keys: Sequence[bytes]) -> float:
 def compare(options: Namespace, peers: Sequence[str], fsync: bool) -> Measurements:
     keys = [b"k%07d" % i for i in range(min(options.keys, FSYNC_KEYS) if fsync else options.keys)]
     openers: dict[str, Open] = {"dengine": open_dengine} | {peer: PEERS[peer][0] for peer in peers}
-    if fsync and "lmdb" in peers:       # the faster setting depends on the file system
+    if fsync and "lmdb" in peers:  # the faster setting depends on the file system
         openers[NO_WRITEMAP] = partial(stores.open_lmdb, writemap=False)
     with scratch(options) as directory, ExitStack() as stack:
-        opened = {name: stack.enter_context(open_(directory / name, fsync,
-                                                  bytes(options.value_bytes)))
-                  for name, open_ in openers.items()}
+        opened = {
+            name: stack.enter_context(open_(directory / name, fsync, bytes(options.value_bytes)))
+            for name, open_ in openers.items()
+        }
         for loops in opened.values():
             loops.put(keys)
         random.Random(1).shuffle(keys)
-        puts = {name: partial(rate, loops.put, keys, options.seconds)
-                for name, loops in opened.items()}
-        gets = {name: partial(rate, loops.get, keys, options.seconds)
-                for name, loops in opened.items()}
+        puts = {
+            name: partial(rate, loops.put, keys, options.seconds) for name, loops in opened.items()
+        }
+        gets = {
+            name: partial(rate, loops.get, keys, options.seconds) for name, loops in opened.items()
+        }
         if fsync:
             threaded = {name: put for name, put in puts.items() if name.startswith("lmdb")}
-            workloads = {"put, fsync": puts, f"put, fsync, {THREADS} threads": {
-                "dengine": partial(threaded_rate, opened["dengine"].put, keys), **threaded}}
+            workloads = {
+                "put, fsync": puts,
+                f"put, fsync, {THREADS} threads": {
+                    "dengine": partial(threaded_rate, opened["dengine"].put, keys),
+                    **threaded,
+                },
+            }
         else:
             workloads = {"get": gets, "put, no fsync": puts}
-        results = {f"store {name}": in_turns(name, options.rounds, systems)
-                   for name, systems in workloads.items()}
+        results = {
+            f"store {name}": in_turns(name, options.rounds, systems)
+            for name, systems in workloads.items()
+        }
     for rates in results.values():
-        if NO_WRITEMAP in rates:        # by median: the best of each round would reward noise
+        if NO_WRITEMAP in rates:  # by median: the best of each round would reward noise
             rates["lmdb"] = max(rates["lmdb"], rates.pop(NO_WRITEMAP), key=median)
     return results
 
@@ -114,24 +124,37 @@ def compare(options: Namespace, peers: Sequence[str], fsync: bool) -> Measuremen
 def main() -> None:
     parser = argument_parser(__doc__, rounds=7, seconds=0.5, keys=10_000, value_bytes=256)
     names = [name.lower() for name in PEERS]
-    parser.add_argument("--peers", type=comma_separated(str.lower), default=names,
-                        help=f"default: {','.join(names)}")
+    parser.add_argument(
+        "--peers",
+        type=comma_separated(str.lower),
+        default=names,
+        help=f"default: {','.join(names)}",
+    )
     parser.add_argument("--strategy", choices=["MemFirst", "DiskFirst", "both"], default="both")
     options = parser.parse_args()
     if unknown := set(options.peers) - set(names):
         parser.error(f"unknown peer {', '.join(sorted(unknown))}; choose from {', '.join(names)}")
-    versions = {name: version for name, (_, version) in PEERS.items()
-                if version and name.lower() in options.peers}
+    versions = {
+        name: version
+        for name, (_, version) in PEERS.items()
+        if version and name.lower() in options.peers
+    }
     results: Measurements = {}
     for strategy in ("MemFirst", "DiskFirst"):
         if options.strategy in (strategy, "both"):
             results |= compare(options, list(versions), fsync=strategy == "DiskFirst")
     systems = ["dengine", *versions]
-    print_table("Embedded stores, one transaction per call",
-                ["", *(f"{system} {versions.get(system, '')}".strip() for system in systems)],
-                ([name.removeprefix("store "),
-                  *(amount(median(rates[s]), "/s") if s in rates else "" for s in systems)]
-                 for name, rates in results.items()))
+    print_table(
+        "Embedded stores, one transaction per call",
+        ["", *(f"{system} {versions.get(system, '')}".strip() for system in systems)],
+        (
+            [
+                name.removeprefix("store "),
+                *(amount(median(rates[s]), "/s") if s in rates else "" for s in systems),
+            ]
+            for name, rates in results.items()
+        ),
+    )
     save(options, results, versions)
 
 

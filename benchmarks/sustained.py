@@ -29,12 +29,15 @@ from benchmarks.report.figures import amount
 
 KEYS = [b"k%07d" % i for i in range(20_000)]
 VALUE = b"v" * 256
-ENTRY_BYTES = 328       # of one such put in the log
+ENTRY_BYTES = 328  # of one such put in the log
 SLICES = 20
-BATCH = 1000            # concurrent puts while the log for the recovery is written
+BATCH = 1000  # concurrent puts while the log for the recovery is written
 COLUMNS = {"mean put": "s", "longest put": "s", "steal time": "s", "on disk": "B"}
-NO_SNAPSHOTS: dict[str, object] = {"raft.persistence.strategy": "MemFirst",
-                                   "raft.snapshot.entries": 1 << 40, "raft.snapshot.bytes": 1 << 40}
+NO_SNAPSHOTS: dict[str, object] = {
+    "raft.persistence.strategy": "MemFirst",
+    "raft.snapshot.entries": 1 << 40,
+    "raft.snapshot.bytes": 1 << 40,
+}
 
 
 def write_slice(store: dengine.Store, directory: Path, puts: int) -> list[float]:
@@ -56,9 +59,14 @@ def sustained(directory: Path, gib: float) -> Measurements:
     with console.status("writing"), dengine.open(directory, strategy="MemFirst") as store:
         store.update(dict.fromkeys(KEYS, VALUE))
         slices = [write_slice(store, directory, puts) for _ in range(SLICES)]
-    print_table("Sustained writes", ["log written", *COLUMNS], (
-        [amount(n * puts * ENTRY_BYTES, "B"), *map(amount, values, COLUMNS.values())]
-        for n, values in enumerate(slices, 1)))
+    print_table(
+        "Sustained writes",
+        ["log written", *COLUMNS],
+        (
+            [amount(n * puts * ENTRY_BYTES, "B"), *map(amount, values, COLUMNS.values())]
+            for n, values in enumerate(slices, 1)
+        ),
+    )
     return {name: {"dengine": [values[i] for values in slices]} for i, name in enumerate(COLUMNS)}
 
 
@@ -68,8 +76,9 @@ async def write_log(directory: Path, puts: int) -> None:
         await engine.wait_leader()
         await engine.get(KEYS[0], consistency="linearizable")
         for at in range(0, puts, BATCH):
-            await asyncio.gather(*(engine.put(KEYS[(at + i) % len(KEYS)], VALUE)
-                                   for i in range(BATCH)))
+            await asyncio.gather(
+                *(engine.put(KEYS[(at + i) % len(KEYS)], VALUE) for i in range(BATCH))
+            )
 
 
 def recovery(directory: Path, gib: float) -> Measurements:
@@ -89,8 +98,11 @@ def recovery(directory: Path, gib: float) -> Measurements:
         return time.perf_counter() - started
 
     seconds = in_turns("recovery", 3, {"cat": lambda: cold(False), "dengine": lambda: cold(True)})
-    print_table(f"Recovery of {gib:g} GiB of log", ["", "time"],
-                ([name, amount(median(values), "s")] for name, values in seconds.items()))
+    print_table(
+        f"Recovery of {gib:g} GiB of log",
+        ["", "time"],
+        ([name, amount(median(values), "s")] for name, values in seconds.items()),
+    )
     return {"recovery": seconds}
 
 

@@ -48,8 +48,10 @@ class Cost(NamedTuple):
 
 def encode(load: Load, operation: str) -> list[bytes]:
     value = load.value
-    return [Connection.encode_put(key, value) if operation == "put" else Connection.encode_get(key)
-            for key in load.keys]
+    return [
+        Connection.encode_put(key, value) if operation == "put" else Connection.encode_get(key)
+        for key in load.keys
+    ]
 
 
 def measure(target: Target, load: Load) -> Cost:
@@ -57,17 +59,27 @@ def measure(target: Target, load: Load) -> Cost:
         return [time.perf_counter(), cpu_seconds(target.pid), time.process_time()]
 
     before: list[float] = []
-    round = uvloop.run(drive(target.port, Connection, cycle(encode(load, load.operation)),
-                             load.clients, load.seconds, WARMUP_S, tls=target.tls,
-                             on_warm=lambda: before.extend(clocks())))
+    round = uvloop.run(
+        drive(
+            target.port,
+            Connection,
+            cycle(encode(load, load.operation)),
+            load.clients,
+            load.seconds,
+            WARMUP_S,
+            tls=target.tls,
+            on_warm=lambda: before.extend(clocks()),
+        )
+    )
     elapsed, server, generator = (end - start for start, end in zip(before, clocks(), strict=True))
     count = len(round.latencies_ns)
     return Cost(count / elapsed, server / count, generator / count)
 
 
 @contextmanager
-def leaders(options: Namespace, certificates: Path, tls: ssl.SSLContext, nodes: int,
-            load: Load) -> Iterator[dict[str, Target]]:
+def leaders(
+    options: Namespace, certificates: Path, tls: ssl.SSLContext, nodes: int, load: Load
+) -> Iterator[dict[str, Target]]:
     """Run a plain and an encrypted cluster that hold the keys, and yield their leaders."""
     targets = {}
     with scratch(options) as directory, ExitStack() as stack:
@@ -77,15 +89,20 @@ def leaders(options: Namespace, certificates: Path, tls: ssl.SSLContext, nodes: 
                 cluster.encrypt(certificates)
             leader = stack.enter_context(cluster).wait_leader()
             targets[side] = Target(cluster.nodes[leader].http, cluster.pid(leader), context)
-            uvloop.run(drive(targets[side].port, Connection, encode(load, "put"), CLIENTS, 600,
-                             tls=context))
+            uvloop.run(
+                drive(
+                    targets[side].port, Connection, encode(load, "put"), CLIENTS, 600, tls=context
+                )
+            )
         yield targets
 
 
-def compare(name: str, rounds: int, targets: dict[str, Target],
-            load: Load) -> dict[str, list[Cost]]:
-    return in_turns(name, rounds, {side: partial(measure, target, load)
-                                   for side, target in targets.items()})
+def compare(
+    name: str, rounds: int, targets: dict[str, Target], load: Load
+) -> dict[str, list[Cost]]:
+    return in_turns(
+        name, rounds, {side: partial(measure, target, load) for side, target in targets.items()}
+    )
 
 
 def rows(name: str, sides: dict[str, list[Cost]]) -> Iterator[list[str]]:
@@ -98,10 +115,13 @@ def rows(name: str, sides: dict[str, list[Cost]]) -> Iterator[list[str]]:
 
 
 def main() -> None:
-    options = argument_parser(__doc__, rounds=5, seconds=2.0, keys=10_000,
-                              value_bytes=256).parse_args()
-    loads = {operation: Load(operation, CLIENTS, options.seconds, options.keys, options.value_bytes)
-             for operation in ("get", "put")}
+    options = argument_parser(
+        __doc__, rounds=5, seconds=2.0, keys=10_000, value_bytes=256
+    ).parse_args()
+    loads = {
+        operation: Load(operation, CLIENTS, options.seconds, options.keys, options.value_bytes)
+        for operation in ("get", "put")
+    }
     results = {}
     with scratch(options) as certificates:
         write_certificates(certificates, [CertSpec(f"n{i}", (HOST,)) for i in (1, 2, 3)], 1)
@@ -114,12 +134,21 @@ def main() -> None:
             with nginx.running(program, certificates, body) as (plain, secure, pid):
                 targets = {"plain": Target(plain, pid, None), "TLS": Target(secure, pid, tls)}
                 results["get, Nginx"] = compare("Nginx", options.rounds, targets, loads["get"])
-    print_table(f"TLS against plain HTTP, {CLIENTS} connections ({ssl.OPENSSL_VERSION})",
-                ["", "throughput", "server CPU", "generator CPU"],
-                (row for name, sides in results.items() for row in rows(name, sides)))
-    save(options, {f"{name}: {field}": {side: [getattr(cost, field) for cost in costs]
-                                        for side, costs in sides.items()}
-                   for name, sides in results.items() for field in Cost._fields})
+    print_table(
+        f"TLS against plain HTTP, {CLIENTS} connections ({ssl.OPENSSL_VERSION})",
+        ["", "throughput", "server CPU", "generator CPU"],
+        (row for name, sides in results.items() for row in rows(name, sides)),
+    )
+    save(
+        options,
+        {
+            f"{name}: {field}": {
+                side: [getattr(cost, field) for cost in costs] for side, costs in sides.items()
+            }
+            for name, sides in results.items()
+            for field in Cost._fields
+        },
+    )
 
 
 if __name__ == "__main__":

@@ -1,4 +1,5 @@
 """`connect`: one URL selects a directory or a cluster."""
+
 from __future__ import annotations
 
 import os
@@ -16,13 +17,16 @@ if TYPE_CHECKING:
     from dengine.store import Store
 
 Url = str | os.PathLike[str]
-FORMS = ("use a path such as ./data, file:./data, file:///var/lib/app?strategy=MemFirst, "
-         "unix:SOCKET, or http://HOST:PORT or https://HOST:PORT with commas between several nodes")
+FORMS = (
+    "use a path such as ./data, file:./data, file:///var/lib/app?strategy=MemFirst, "
+    "unix:SOCKET, or http://HOST:PORT or https://HOST:PORT with commas between several nodes"
+)
 SCHEME = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*):(.*)", re.DOTALL)
 BOOLEANS = {"true": True, "false": False}
 DIRECTORY_OPTIONS: dict[str, Any] = {
     "strategy": {"DiskFirst": "DiskFirst", "MemFirst": "MemFirst"}.__getitem__,
-    "count_downtime": BOOLEANS.__getitem__}
+    "count_downtime": BOOLEANS.__getitem__,
+}
 CLIENT_OPTIONS: dict[str, Any] = {"timeout": float}
 
 
@@ -71,17 +75,34 @@ def connect_async(url: Url) -> Engine | AsyncClient:
     from dengine.engine._shared import NOT_STARTED, SharedEngine
 
     if directory.endswith(".toml") and not os.path.isdir(directory):
-        return Engine.open(directory, shared=True, overrides={
-            STRATEGY: options.get("strategy"),
-            "cluster.count_downtime": options.get("count_downtime")})
+        return Engine.open(
+            directory,
+            shared=True,
+            overrides={
+                STRATEGY: options.get("strategy"),
+                "cluster.count_downtime": options.get("count_downtime"),
+            },
+        )
     # The same settings as for `connect`. Engine.open has other defaults.
-    settings = single(directory, strategy=options.get("strategy", "DiskFirst"),
-                      overrides={"cluster.count_downtime": options.get("count_downtime")})
+    settings = single(
+        directory,
+        strategy=options.get("strategy", "DiskFirst"),
+        overrides={"cluster.count_downtime": options.get("count_downtime")},
+    )
     shared = options_of(settings, True, None)
-    return cast("Engine", SharedEngine(Attachment(
-        settings.cluster.db_root_dir, shared,
-        required(shared, (STRATEGY,) if "strategy" in options else ()),
-        settings.cluster.lock_timeout_ms / 1000, None, NOT_STARTED)))
+    return cast(
+        "Engine",
+        SharedEngine(
+            Attachment(
+                settings.cluster.db_root_dir,
+                shared,
+                required(shared, (STRATEGY,) if "strategy" in options else ()),
+                settings.cluster.lock_timeout_ms / 1000,
+                None,
+                NOT_STARTED,
+            )
+        ),
+    )
 
 
 def parse(url: Url) -> Target:
@@ -108,8 +129,11 @@ def parse(url: Url) -> Target:
     hosts = [host.strip() for host in rest.removeprefix("//").split(",")]
     if not rest.startswith("//") or not all(hosts):
         raise ConfigError(f"the URL lacks a host; {FORMS}")
-    return Target("", [host if "://" in host else f"{scheme}://{host}" for host in hosts],
-                  options_in(query, CLIENT_OPTIONS))
+    return Target(
+        "",
+        [host if "://" in host else f"{scheme}://{host}" for host in hosts],
+        options_in(query, CLIENT_OPTIONS),
+    )
 
 
 def options_in(query: str, parsers: dict[str, Any]) -> dict[str, Any]:
@@ -120,5 +144,6 @@ def options_in(query: str, parsers: dict[str, Any]) -> dict[str, Any]:
         except (KeyError, ValueError):
             raise ConfigError(
                 f"invalid URL option {name!r}; a directory takes strategy=DiskFirst|MemFirst and "
-                "count_downtime=true|false, and a cluster takes timeout=SECONDS") from None
+                "count_downtime=true|false, and a cluster takes timeout=SECONDS"
+            ) from None
     return options

@@ -1,4 +1,5 @@
 """The hash in stored data, which is the same on a machine that allows only FIPS 140 algorithms."""
+
 import hashlib
 
 

@@ -1,35 +1,36 @@
 """The exceptions that dengine raises.
 
-    Error
-    ├── ConfigError           invalid configuration; nothing was opened
-    ├── RequestError          the request was rejected; nothing was changed
-    │   ├── ArgumentError     an argument is out of range (also a ValueError)
-    │   │   └── RevisionError    a revision is out of range (also an OverflowError)
-    │   ├── DecodeError       a stored value does not fit its type (also a ValueError)
-    │   ├── TooLargeError     a key or value exceeds its size limit
-    │   │   └── BatchFullError   the batch is full; commit it and start another
-    │   ├── NoSpaceError      the disk is full; free some space, no restart is needed
-    │   ├── ConflictError     a revision check failed
-    │   ├── LeaseLostError    a lease has ended, along with its keys, lock or leadership
-    │   ├── AccessError       authentication failed or permission was denied
-    │   ├── Refused           a state machine rejected a command
-    │   └── CompactedError    the history that a watch needs has been compacted
-    ├── UnavailableError      no leader was reached before the deadline
-    │   ├── NotProposedError  the write reached no leader; safe to retry
-    │   │   └── OverloadedError  the node is overloaded; retry after a delay
-    │   │       └── NoMemoryError   the node is low on memory (also a MemoryError)
-    │   └── OutcomeUnknownError  the write may or may not be applied; read before retrying
-    ├── ClosedError           the node or store was closed, by its owner or by a fatal error
-    │   └── ForkedError       used in a child of the process that opened it
-    └── FatalError            the node has stopped; every later call raises the same error
-        ├── StorageError      a disk operation failed; acknowledged writes are unaffected
-        │   ├── LockedError   another process has the data directory open
-        │   ├── FormatError   a file has a newer format or belongs to another node or cluster
-        │   └── CorruptionError  data that was synced to disk is corrupt
-        ├── OutOfMemoryError  the data does not fit in the memory of the process
-        ├── RemovedError      the node was removed from its cluster
-        └── InvariantError    an internal invariant was violated; please report it
+Error
+├── ConfigError           invalid configuration; nothing was opened
+├── RequestError          the request was rejected; nothing was changed
+│   ├── ArgumentError     an argument is out of range (also a ValueError)
+│   │   └── RevisionError    a revision is out of range (also an OverflowError)
+│   ├── DecodeError       a stored value does not fit its type (also a ValueError)
+│   ├── TooLargeError     a key or value exceeds its size limit
+│   │   └── BatchFullError   the batch is full; commit it and start another
+│   ├── NoSpaceError      the disk is full; free some space, no restart is needed
+│   ├── ConflictError     a revision check failed
+│   ├── LeaseLostError    a lease has ended, along with its keys, lock or leadership
+│   ├── AccessError       authentication failed or permission was denied
+│   ├── Refused           a state machine rejected a command
+│   └── CompactedError    the history that a watch needs has been compacted
+├── UnavailableError      no leader was reached before the deadline
+│   ├── NotProposedError  the write reached no leader; safe to retry
+│   │   └── OverloadedError  the node is overloaded; retry after a delay
+│   │       └── NoMemoryError   the node is low on memory (also a MemoryError)
+│   └── OutcomeUnknownError  the write may or may not be applied; read before retrying
+├── ClosedError           the node or store was closed, by its owner or by a fatal error
+│   └── ForkedError       used in a child of the process that opened it
+└── FatalError            the node has stopped; every later call raises the same error
+    ├── StorageError      a disk operation failed; acknowledged writes are unaffected
+    │   ├── LockedError   another process has the data directory open
+    │   ├── FormatError   a file has a newer format or belongs to another node or cluster
+    │   └── CorruptionError  data that was synced to disk is corrupt
+    ├── OutOfMemoryError  the data does not fit in the memory of the process
+    ├── RemovedError      the node was removed from its cluster
+    └── InvariantError    an internal invariant was violated; please report it
 """
+
 from typing import Self
 
 CLOSED = "the engine is closed: nothing was changed; open it again"
@@ -193,17 +194,22 @@ def out_of_memory() -> OutOfMemoryError:
     return OutOfMemoryError(
         "out of memory: the node's data does not fit in this process, so the node stopped; "
         "acknowledged writes are safe on disk; raise the memory limit (ulimit -v, or the "
-        "container's limit) and open it again")
+        "container's limit) and open it again"
+    )
 
 
 def forked(what: str) -> ForkedError:
     """Return the error for a store or engine that is used in a forked child."""
-    return ForkedError(f"the {what} was opened in the parent process: nothing was changed; to "
-                       "share data between processes, such as web server workers, open it with "
-                       "shared=True")
+    return ForkedError(
+        f"the {what} was opened in the parent process: nothing was changed; to "
+        "share data between processes, such as web server workers, open it with "
+        "shared=True"
+    )
 
 
 def without_machines(directory: str) -> FormatError:
     """Return the error for opening state machine data without any state machines."""
-    return FormatError(f"{directory} contains state machine data, but this program has none "
-                       "registered; open it with the program that defines the cluster's machines")
+    return FormatError(
+        f"{directory} contains state machine data, but this program has none "
+        "registered; open it with the program that defines the cluster's machines"
+    )

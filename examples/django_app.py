@@ -1,12 +1,13 @@
 """A Django project in one file, whose workers share a store in ./data.
 
-    pip install django gunicorn
-    gunicorn --workers 4 django_app:app                 also with --preload or -k gevent
-    python django_app.py runserver                      for development
+pip install django gunicorn
+gunicorn --workers 4 django_app:app                 also with --preload or -k gevent
+python django_app.py runserver                      for development
 
-    curl -X POST http://127.0.0.1:8000/visits/home      count a visit
-    curl http://127.0.0.1:8000/visits/home              read the count
+curl -X POST http://127.0.0.1:8000/visits/home      count a visit
+curl http://127.0.0.1:8000/visits/home              read the count
 """
+
 import os
 
 from django.conf import settings

@@ -1,14 +1,15 @@
 """A FastAPI application whose workers share one node: a store in ./data, or a cluster member.
 
-    pip install fastapi uvicorn
-    uvicorn fastapi_app:app --workers 4                 one machine; also with --reload
+pip install fastapi uvicorn
+uvicorn fastapi_app:app --workers 4                 one machine; also with --reload
 
-    dengine init --for local --hosts a,b,c              three machines
-    STORE=n2.toml uvicorn fastapi_app:app --workers 4   on machine b
+dengine init --for local --hosts a,b,c              three machines
+STORE=n2.toml uvicorn fastapi_app:app --workers 4   on machine b
 
-    curl -X POST http://127.0.0.1:8000/visits/home      count a visit
-    curl http://127.0.0.1:8000/visits/home              read the count
+curl -X POST http://127.0.0.1:8000/visits/home      count a visit
+curl http://127.0.0.1:8000/visits/home              read the count
 """
+
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -31,7 +32,7 @@ app = FastAPI(lifespan=lifespan)
 
 
 @app.post("/visits/{page}")
-async def visit(page: str) -> int:              # must be async: the engine needs a loop
+async def visit(page: str) -> int:  # must be async: the engine needs a loop
     return await app.state.engine.add(f"visits/{page}")
 
 

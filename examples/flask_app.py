@@ -1,12 +1,13 @@
 """A Flask application whose workers share a store in ./data.
 
-    pip install flask gunicorn
-    gunicorn --workers 4 flask_app:app                  also with --preload or -k gevent
-    flask --app flask_app run --debug --port 8000       for development
+pip install flask gunicorn
+gunicorn --workers 4 flask_app:app                  also with --preload or -k gevent
+flask --app flask_app run --debug --port 8000       for development
 
-    curl -X POST http://127.0.0.1:8000/visits/home      count a visit
-    curl http://127.0.0.1:8000/visits/home              read the count
+curl -X POST http://127.0.0.1:8000/visits/home      count a visit
+curl http://127.0.0.1:8000/visits/home              read the count
 """
+
 import os
 
 from flask import Flask, Response, jsonify

@@ -6,6 +6,7 @@ The revision is first raised to etcd's, so that no revision or fencing token is 
 attached to a lease are skipped, because their copies would never expire. It is safe to run again
 after an interruption.
 """
+
 import asyncio
 import json
 import sys
@@ -24,8 +25,11 @@ async def main(endpoints: str) -> None:
         dump = json.load(sys.stdin)
         found = dump.get("kvs", [])
         target = int(dump.get("header", {}).get("revision", 0))
-        permanent = [(b64decode(each["key"]), b64decode(each.get("value", "")))
-                     for each in found if not each.get("lease")]
+        permanent = [
+            (b64decode(each["key"]), b64decode(each.get("value", "")))
+            for each in found
+            if not each.get("lease")
+        ]
     except (ValueError, KeyError, TypeError, AttributeError):
         sys.exit('expected the output of: etcdctl get "" --prefix -w json')
     failed = 0
@@ -37,8 +41,9 @@ async def main(endpoints: str) -> None:
             except TooLargeError as error:
                 print(f"cannot copy {key[:80]!r}: {error}", file=sys.stderr)
                 failed += 1
-    print(f"copied {len(permanent) - failed} keys, "
-          f"skipped {len(found) - len(permanent)} leased keys")
+    print(
+        f"copied {len(permanent) - failed} keys, skipped {len(found) - len(permanent)} leased keys"
+    )
     print(f"to make running clients reload, run on dengine: etcdctl compaction {revision + 1}")
     if failed:
         sys.exit(f"{failed} keys were too large to copy")
@@ -46,6 +51,7 @@ async def main(endpoints: str) -> None:
 
 async def raise_revision(client: dengine.AsyncClient, target: int) -> int:
     """Write until the store's revision is above `target`, and return it."""
+
     async def write() -> None:
         while await client.put(SCRATCH, "") <= target:
             pass
@@ -55,8 +61,10 @@ async def raise_revision(client: dengine.AsyncClient, target: int) -> int:
         await asyncio.gather(*(write() for _ in range(WRITERS)))
     outcome = await client.txn(then=[{"delete": {"key": SCRATCH}}])
     if behind > MAX_WRITES:
-        sys.exit(f"nothing was copied, because etcd is {behind:,} revisions ahead; run `dengine "
-                 "backup` and `dengine restore`, which makes the revision jump, and try again")
+        sys.exit(
+            f"nothing was copied, because etcd is {behind:,} revisions ahead; run `dengine "
+            "backup` and `dengine restore`, which makes the revision jump, and try again"
+        )
     return outcome.revision
 
 

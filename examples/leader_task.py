@@ -8,6 +8,7 @@ Raft leadership is not a lock: a paused process can still believe that it is the
 therefore checks `is_leader` before each step and writes with `if_revision`, which rejects stale
 writes. To elect any of your processes, with a fencing token, use `Engine.lead` instead.
 """
+
 import asyncio
 import contextlib
 import sys
@@ -20,8 +21,9 @@ PAUSE_S = 0.1
 KEY = "ticks"
 
 
-async def while_leading(engine: dengine.Engine,
-                        task: Callable[[dengine.Engine], Awaitable[None]]) -> None:
+async def while_leading(
+    engine: dengine.Engine, task: Callable[[dengine.Engine], Awaitable[None]]
+) -> None:
     """Start `task` whenever this node becomes the leader, and cancel it when it steps down."""
     running: asyncio.Future[None] | None = None
     try:
@@ -49,16 +51,16 @@ async def tick(engine: dengine.Engine) -> None:
     """Increment a counter at regular intervals."""
     while True:
         await asyncio.sleep(PAUSE_S)
-        if not engine.is_leader:        # the leader lease has not started, or has expired
+        if not engine.is_leader:  # the leader lease has not started, or has expired
             continue
         try:
-            entry = await engine.entry(KEY)             # the value and its revision, or None
+            entry = await engine.entry(KEY)  # the value and its revision, or None
             count = int(entry.value) + 1 if entry else 1
             await engine.put(KEY, str(count), if_revision=entry.mod_revision if entry else 0)
             print(f"tick {count}", flush=True)
-        except ConflictError:           # another leader wrote first; the next step rereads
+        except ConflictError:  # another leader wrote first; the next step rereads
             pass
-        except (UnavailableError, NoSpaceError) as error:   # the next step rereads the key
+        except (UnavailableError, NoSpaceError) as error:  # the next step rereads the key
             print(f"no tick: {error}", flush=True)
 
 

@@ -11,6 +11,7 @@ processes with config/n1.toml, n2.toml and n3.toml. Then, on any of them:
 
 Every transfer that gets a 200 response is applied exactly once, even if a process crashes.
 """
+
 import asyncio
 import json
 import sys
@@ -32,7 +33,7 @@ class Ledger(dengine.Machine):
         if amount <= 0:
             raise dengine.Refused("the amount must be positive")
         self.accounts[account] = self.accounts.get(account, 0) + amount
-        self.last = self.now                    # the same on all nodes, unlike datetime.now()
+        self.last = self.now  # the same on all nodes, unlike datetime.now()
         return self.accounts[account]
 
     @dengine.command
@@ -40,7 +41,7 @@ class Ledger(dengine.Machine):
         if amount <= 0:
             raise dengine.Refused("the amount must be positive")
         if self.accounts.get(source, 0) < amount:
-            raise dengine.Refused("not enough money")       # check before changing any state
+            raise dengine.Refused("not enough money")  # check before changing any state
         self.accounts[source] -= amount
         self.accounts[target] = self.accounts.get(target, 0) + amount
         self.last = self.now
@@ -72,9 +73,9 @@ async def handle(engine: dengine.Engine, method: str, path: str) -> tuple[int, s
         return 409, f"{refused}\n"
     except (RequestError, ValueError) as error:
         return 400, f"{error}\n"
-    except NotProposedError:            # nothing was changed
+    except NotProposedError:  # nothing was changed
         return 503, "no leader: try again\n"
-    except OutcomeUnknownError:         # a retry could apply the command twice
+    except OutcomeUnknownError:  # a retry could apply the command twice
         return 504, "it may or may not have happened\n"
     except UnavailableError:
         return 503, "no leader: try again\n"
@@ -89,14 +90,16 @@ async def main(node: str, port: int) -> None:
             try:
                 request = (await reader.readline()).decode("latin-1").split()
                 while (await reader.readline()).strip():
-                    pass                # skip the headers
+                    pass  # skip the headers
                 if len(request) == 3:
                     status, text = await handle(engine, request[0], request[1])
-                    writer.write(f"HTTP/1.1 {status} -\r\nContent-Length: {len(text)}\r\n"
-                                 f"Connection: close\r\n\r\n{text}".encode())
+                    writer.write(
+                        f"HTTP/1.1 {status} -\r\nContent-Length: {len(text)}\r\n"
+                        f"Connection: close\r\n\r\n{text}".encode()
+                    )
                     await writer.drain()
             except (ConnectionError, ValueError):
-                pass                    # the client disconnected or sent an overlong line
+                pass  # the client disconnected or sent an overlong line
             finally:
                 writer.close()
 

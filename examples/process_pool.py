@@ -1,7 +1,8 @@
 """Run jobs in a process pool that saves its results in a store, and skip them on the next run.
 
-    python examples/process_pool.py DIRECTORY [fork|spawn|forkserver]
+python examples/process_pool.py DIRECTORY [fork|spawn|forkserver]
 """
+
 import multiprocessing
 import sys
 
@@ -22,7 +23,7 @@ def main(directory: str, start_method: str | None = None) -> None:
     with dengine.open(directory, shared=True) as store:
         jobs = [(store, number) for number in NUMBERS if f"steps/{number}" not in store]
         with multiprocessing.get_context(start_method).Pool(4) as pool:
-            pool.starmap(solve, jobs)           # the store is pickled like any other argument
+            pool.starmap(solve, jobs)  # the store is pickled like any other argument
         longest = max(int(steps) for _, steps in store.items(prefix="steps/"))
         print(f"ran {len(jobs)} jobs; the longest sequence has {longest} steps")
 

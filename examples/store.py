@@ -1,7 +1,8 @@
 """Count words in an embedded store, without a server or an event loop.
 
-    python examples/store.py [DIRECTORY]
+python examples/store.py [DIRECTORY]
 """
+
 import sys
 import tempfile
 
@@ -13,13 +14,13 @@ TEXT = "the quick brown fox jumps over the lazy dog and the cat"
 def add_one(store: dengine.Store, key: str) -> None:
     """Increment a counter with compare-and-swap. `store.add(key)` does this in one call."""
     while True:
-        entry = store.entry(key)                # the value and its revision, or None
+        entry = store.entry(key)  # the value and its revision, or None
         count = int(entry.value) + 1 if entry else 1
         try:
             store.put(key, str(count), if_revision=entry.mod_revision if entry else 0)
             return
         except dengine.errors.ConflictError:
-            pass                                # lost a race with another thread; retry
+            pass  # lost a race with another thread; retry
 
 
 def count_words(store: dengine.Store, text: str) -> None:
@@ -41,7 +42,7 @@ def main(directory: str) -> None:
         del store["word/dog"]
         print("word/dog" in store)
 
-    with dengine.open(directory) as store:      # the data would also survive kill -9
+    with dengine.open(directory) as store:  # the data would also survive kill -9
         print(f"{len(store)} words, word/fox = {store['word/fox'].decode()}")
 
 

@@ -10,6 +10,7 @@ Open http://127.0.0.1:5000/ in two windows, and switch the flag in one of them. 
 
 Either way, you can start more copies with other values of PORT.
 """
+
 import json
 import os
 import threading

@@ -20,28 +20,47 @@ PAGES = {"README.md": "index.md", "CHANGELOG.md": "changelog.md", "SECURITY.md":
 FENCED = re.compile(r"(^```.*?^```$)", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"\]\((?![a-z]+:)([^)#\s]+)(#[^)\s]*)?\)")
 CODE_IN_TABLE = re.compile(r"`[^`\n]*`")
-LANGUAGES = {".py": "python", ".toml": "toml", ".yaml": "yaml", ".yml": "yaml", ".conf": "nginx",
-             ".json": "json", ".sh": "sh"}
-EXTERNAL = re.compile(r"""<(?:link|script|img|iframe|source)\b[^>]*?\b(?:href|src)=["']?
+LANGUAGES = {
+    ".py": "python",
+    ".toml": "toml",
+    ".yaml": "yaml",
+    ".yml": "yaml",
+    ".conf": "nginx",
+    ".json": "json",
+    ".sh": "sh",
+}
+EXTERNAL = re.compile(
+    r"""<(?:link|script|img|iframe|source)\b[^>]*?\b(?:href|src)=["']?
                          (?:https?:)?//[^\s"'>]+ | (?:url\(|@import\s*)["']?(?:https?:)?//[^\s"')]+
-                      """, re.VERBOSE)
+                      """,
+    re.VERBOSE,
+)
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
     """Add the top-level pages, and a page for each source file that is linked to."""
     for source, name in PAGES.items():
         files.append(File.generated(config, name, content=(ROOT / source).read_text()))
-    linked = {target for page in files.documentation_pages()
-              for target in links(source_of(page), page.content_string)}
+    linked = {
+        target
+        for page in files.documentation_pages()
+        for target in links(source_of(page), page.content_string)
+    }
     for directory in [path for path in linked if (ROOT / path).is_dir()]:
         linked |= {str(file.relative_to(ROOT)) for file in files_in(ROOT / directory)}
     for path in sorted(linked - PAGES.keys()):
-        if (ROOT / path).exists() and not path.startswith("docs/"):     # MkDocs handles docs/
-            files.append(File.generated(config, page_of(path), content=render(path),
-                                        inclusion=InclusionLevel.NOT_IN_NAV))
+        if (ROOT / path).exists() and not path.startswith("docs/"):  # MkDocs handles docs/
+            files.append(
+                File.generated(
+                    config, page_of(path), content=render(path), inclusion=InclusionLevel.NOT_IN_NAV
+                )
+            )
     for name in ASSETS:
-        files.append(File.generated(config, f"assets/{name}",
-                                    abs_src_path=str(Path(__file__).with_name(name))))
+        files.append(
+            File.generated(
+                config, f"assets/{name}", abs_src_path=str(Path(__file__).with_name(name))
+            )
+        )
     return files
 
 
@@ -49,10 +68,14 @@ def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
     """Adapt GitHub-flavored Markdown to Python-Markdown, and rewrite links."""
     source = source_of(page.file)
     parts = FENCED.split(markdown)
-    for i in range(0, len(parts), 2):       # skip fenced code blocks
+    for i in range(0, len(parts), 2):  # skip fenced code blocks
         text = re.sub(r"^ {3}(?=[-*] )", " " * 4, parts[i], flags=re.MULTILINE)
-        text = re.sub(r"^\|.*", lambda row: CODE_IN_TABLE.sub(
-            lambda code: code[0].replace(r"\|", "|"), row[0]), text, flags=re.MULTILINE)
+        text = re.sub(
+            r"^\|.*",
+            lambda row: CODE_IN_TABLE.sub(lambda code: code[0].replace(r"\|", "|"), row[0]),
+            text,
+            flags=re.MULTILINE,
+        )
         text = re.sub(r"^(<!-- .* -->)\n(?=\|)", r"\1\n\n", text, flags=re.MULTILINE)
         parts[i] = LINK.sub(lambda link: f"]({rebase(link[1], source, page)}{link[2] or ''})", text)
     return "".join(parts)

@@ -36,8 +36,17 @@ WIDTH = 100
 START_TIMEOUT_S = 60
 # Members that lack an underscore only because other modules use them.
 INTERNAL = {
-    "Store": {"after_fork", "check", "commit", "disable", "driver", "pin", "start_ticking", "tick",
-              "ticking"},
+    "Store": {
+        "after_fork",
+        "check",
+        "commit",
+        "disable",
+        "driver",
+        "pin",
+        "start_ticking",
+        "tick",
+        "ticking",
+    },
     "Engine": {"attach", "closed_error", "commit", "disable", "driver", "pin"},
     "Refused": {"again"},
 }
@@ -58,6 +67,7 @@ Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 def table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
     """Return a Markdown table."""
+
     def line(cells: Sequence[object]) -> str:
         return "| " + " | ".join(" ".join(str(c).split()).replace("|", r"\|") for c in cells) + " |"
 
@@ -84,11 +94,12 @@ def parse(module: str) -> ast.Module:
 
 def resolve(module: str, name: str) -> tuple[str, ast.stmt] | None:
     """Follow imports to the definition of `name`. Return None if it is not part of dengine."""
-    for statement in reversed(parse(module).body):      # an implementation follows its overloads
+    for statement in reversed(parse(module).body):  # an implementation follows its overloads
         if isinstance(statement, Function | ast.ClassDef) and statement.name == name:
             return module, statement
         if isinstance(statement, ast.Assign | ast.AnnAssign) and re.match(
-                rf"{name}\b", ast.unparse(statement)):
+            rf"{name}\b", ast.unparse(statement)
+        ):
             return module, statement
     for node in ast.walk(parse(module)):
         if isinstance(node, ast.ImportFrom) and (node.module or "").startswith("dengine"):
@@ -101,10 +112,15 @@ def resolve(module: str, name: str) -> tuple[str, ast.stmt] | None:
 def attributes(constructor: Function) -> Iterator[Function]:
     """Yield, as properties, the attributes that are annotated and followed by a docstring."""
     for node, following in pairwise(constructor.body):
-        if isinstance(node, ast.AnnAssign) and isinstance(node.target, ast.Attribute) and (
-                isinstance(following, ast.Expr) and isinstance(following.value, ast.Constant)):
-            source = (f"@property\ndef {node.target.attr}(self) -> {ast.unparse(node.annotation)}: "
-                      f"{following.value.value!r}")
+        if (
+            isinstance(node, ast.AnnAssign)
+            and isinstance(node.target, ast.Attribute)
+            and (isinstance(following, ast.Expr) and isinstance(following.value, ast.Constant))
+        ):
+            source = (
+                f"@property\ndef {node.target.attr}(self) -> {ast.unparse(node.annotation)}: "
+                f"{following.value.value!r}"
+            )
             yield cast("Function", ast.parse(source).body[0])
 
 
@@ -129,7 +145,7 @@ def members(module: str, cls: ast.ClassDef) -> dict[str, list[Function]]:
         if found and isinstance(found[1], ast.ClassDef):
             for name, inherited in members(found[0], found[1]).items():
                 definitions = own.setdefault(name, inherited)
-                if not any(map(ast.get_docstring, definitions)):    # only narrows the types
+                if not any(map(ast.get_docstring, definitions)):  # only narrows the types
                     definitions[-1].body = inherited[-1].body
     return own
 
@@ -143,7 +159,8 @@ def signature(name: str, function: Function) -> str:
     returns = ast.unparse(function.returns) if function.returns else "None"
     arguments = re.sub(r"^(self|cls)\b(, )?(/, )?", "", ast.unparse(function.args))
     is_awaited = isinstance(function, ast.AsyncFunctionDef) and not any(
-        isinstance(node, ast.Yield) for node in ast.walk(function))
+        isinstance(node, ast.Yield) for node in ast.walk(function)
+    )
     text = f"{'async ' * is_awaited}{name}({arguments.replace('=', ' = ')})"
     if is_decorated(function, "property"):
         text = f"{name}: {returns}"
@@ -187,15 +204,17 @@ def describe(module: str, name: str) -> Iterator[str]:
             if not member.startswith("_") and member not in INTERNAL.get(name, ()):
                 yield f"### {name}.{member}"
                 is_factory = is_decorated(overloads[0], "classmethod")
-                yield from describe_function(f"{name}.{member}" if is_factory else member,
-                                             overloads)
+                yield from describe_function(
+                    f"{name}.{member}" if is_factory else member, overloads
+                )
     else:
         yield f"```python\n{ast.unparse(node)}\n```"
 
 
 def python_api() -> str:
-    names = [("dengine", name) for name in dict.fromkeys([*MAIN, *dengine.__all__])
-             if name != "errors"]
+    names = [
+        ("dengine", name) for name in dict.fromkeys([*MAIN, *dengine.__all__]) if name != "errors"
+    ]
     names += [("dengine.config", "load"), ("dengine.config", "single")]
     index = [f"[{name}](#{module.replace('.', '')}{name.lower()})" for module, name in names]
     blocks = [block for module, name in names for block in describe(module, name) if block]
@@ -215,18 +234,34 @@ def commands(command: click.Command, name: str, parent: click.Context | None = N
 
 
 def exceptions() -> str:
-    classes = [cls for cls in vars(errors).values()
-               if isinstance(cls, type) and issubclass(cls, errors.Error)]
-    return table(["Exception", "Base classes", "Meaning"], (
-        [f"`{cls.__name__}`", codes(base.__name__ for base in cls.__bases__), cls.__doc__]
-        for cls in classes))
+    classes = [
+        cls
+        for cls in vars(errors).values()
+        if isinstance(cls, type) and issubclass(cls, errors.Error)
+    ]
+    return table(
+        ["Exception", "Base classes", "Meaning"],
+        (
+            [f"`{cls.__name__}`", codes(base.__name__ for base in cls.__bases__), cls.__doc__]
+            for cls in classes
+        ),
+    )
 
 
 def problems() -> str:
     rows = sorted(OUTCOMES.values(), key=lambda row: (row.http, row.code))
-    return table(["Status", "Code", "Exception", "Description"], (
-        [row.http, f"`{row.code}`", f"`{row.error.__name__}`" if row.error else "", row.detail()]
-        for row in rows))
+    return table(
+        ["Status", "Code", "Exception", "Description"],
+        (
+            [
+                row.http,
+                f"`{row.code}`",
+                f"`{row.error.__name__}`" if row.error else "",
+                row.detail(),
+            ]
+            for row in rows
+        ),
+    )
 
 
 # ------------------------------------------------------------------------------- routes and metrics
@@ -236,27 +271,54 @@ def scrape(directory: Path) -> tuple[str, str]:
         sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(4)]
         port, health, raft, etcd = (str(each.getsockname()[1]) for each in sockets)
     command = [sys.executable, "-m", "dengine"]
-    options: dict[str, Any] = {"cwd": directory, "stdout": subprocess.DEVNULL, "env": {
-        name: value for name, value in os.environ.items() if not name.startswith("DENGINE")}}
-    subprocess.run([*command, "init", "--nodes", "1", "--secure", "--port", port, "--health-port",
-                    health, "--raft-port", raft, "--etcd-port", etcd], check=True, **options)
+    options: dict[str, Any] = {
+        "cwd": directory,
+        "stdout": subprocess.DEVNULL,
+        "env": {
+            name: value for name, value in os.environ.items() if not name.startswith("DENGINE")
+        },
+    }
+    subprocess.run(
+        [
+            *command,
+            "init",
+            "--nodes",
+            "1",
+            "--secure",
+            "--port",
+            port,
+            "--health-port",
+            health,
+            "--raft-port",
+            raft,
+            "--etcd-port",
+            etcd,
+        ],
+        check=True,
+        **options,
+    )
     ca = next(directory.rglob("ca.crt"))
-    opener = build_opener(ProxyHandler({}),
-                          HTTPSHandler(context=ssl.create_default_context(cafile=ca)))
+    opener = build_opener(
+        ProxyHandler({}), HTTPSHandler(context=ssl.create_default_context(cafile=ca))
+    )
 
     def get(port: str, path: str) -> str:
         token = next(directory.rglob("admin.token")).read_text().strip()
-        request = Request(f"https://127.0.0.1:{port}{path}",
-                          headers={"Authorization": f"Bearer {token}"})
+        request = Request(
+            f"https://127.0.0.1:{port}{path}", headers={"Authorization": f"Bearer {token}"}
+        )
         with opener.open(request, timeout=START_TIMEOUT_S) as response:
             return str(response.read().decode())
 
-    with subprocess.Popen([*command, "serve", "--config-path", "n1.toml", "--log-level", "error"],
-                          **options) as node:
+    with subprocess.Popen(
+        [*command, "serve", "--config-path", "n1.toml", "--log-level", "error"], **options
+    ) as node:
         try:
             # The client retries until the node is up, and is then rejected for lack of a token.
-            with (dengine.Client(f"https://127.0.0.1:{port}", START_TIMEOUT_S, ca=ca) as client,
-                  suppress(errors.AccessError)):
+            with (
+                dengine.Client(f"https://127.0.0.1:{port}", START_TIMEOUT_S, ca=ca) as client,
+                suppress(errors.AccessError),
+            ):
                 client.get("key")
             return get(port, "/openapi.json"), get(health, "/metrics")
         finally:
@@ -275,13 +337,22 @@ def fields(message: dict[str, Any], schemas: dict[str, Any]) -> str:
 
 def routes(openapi: dict[str, Any]) -> str:
     schemas = openapi.get("components", {}).get("schemas", {})
-    return table(["Request", "Description", "Parameters", "Body", "Response"], (
-        [f"`{method.upper()} {path}`", operation["summary"],
-         codes(each["name"] for each in operation.get("parameters", []) if each["in"] != "path"),
-         fields(operation.get("requestBody", {}), schemas),
-         fields(operation["responses"]["200"], schemas)]
-        for path, operations in openapi["paths"].items()
-        for method, operation in operations.items()))
+    return table(
+        ["Request", "Description", "Parameters", "Body", "Response"],
+        (
+            [
+                f"`{method.upper()} {path}`",
+                operation["summary"],
+                codes(
+                    each["name"] for each in operation.get("parameters", []) if each["in"] != "path"
+                ),
+                fields(operation.get("requestBody", {}), schemas),
+                fields(operation["responses"]["200"], schemas),
+            ]
+            for path, operations in openapi["paths"].items()
+            for method, operation in operations.items()
+        ),
+    )
 
 
 def metrics(exposition: str) -> str:
@@ -290,18 +361,24 @@ def metrics(exposition: str) -> str:
         if family.name.startswith("dengine_"):
             name = family.name + ("_total" if family.type == "counter" else "")
             labels = {label for sample in family.samples for label in sample.labels} - {"le"}
-            rows.append([f"`{name}`", family.type, codes(sorted(labels)),
-                         sentence(family.documentation)])
+            rows.append(
+                [f"`{name}`", family.type, codes(sorted(labels)), sentence(family.documentation)]
+            )
     return table(["Metric", "Type", "Labels", "Description"], sorted(rows))
 
 
 def main(target: Path) -> None:
     with tempfile.TemporaryDirectory() as directory:
         openapi, exposition = scrape(Path(directory))
-    values = {"python": python_api(), "commands": commands(root, "dengine"),
-              "settings": config.reference().strip(), "exceptions": exceptions(),
-              "problems": problems(), "routes": routes(json.loads(openapi)),
-              "metrics": metrics(exposition)}
+    values = {
+        "python": python_api(),
+        "commands": commands(root, "dengine"),
+        "settings": config.reference().strip(),
+        "exceptions": exceptions(),
+        "problems": problems(),
+        "routes": routes(json.loads(openapi)),
+        "metrics": metrics(exposition),
+    }
     for template in (ROOT / "site" / "templates").glob("*.md"):
         text = Template(template.read_text()).substitute(values)
         (target / template.name).write_text(NOTICE.format(template.name) + text)

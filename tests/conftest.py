@@ -3,6 +3,7 @@
 In a debug build, tests of the core and of Store fail if they leave memory of the core allocated.
 See dengine/_core/base/live.h.
 """
+
 import gc
 import importlib.util
 import logging
@@ -22,22 +23,37 @@ from tests.support.cluster import ROOT, eventually
 from tests.support.fake_node import Peer, serving
 
 COMPILED = importlib.util.find_spec("tests.sim.live") is not None
-LEAK_CHECKED = ("tests/core/", *(f"tests/store/test_{name}.py" for name in (
-    "store", "directory", "faults", "resources", "snapshots")))
+LEAK_CHECKED = (
+    "tests/core/",
+    *(
+        f"tests/store/test_{name}.py"
+        for name in ("store", "directory", "faults", "resources", "snapshots")
+    ),
+)
 FAILED = pytest.StashKey[bool]()
 COLLECTIONS = 5
-GARBAGE = 50_000                # allocations between two garbage collections
+GARBAGE = 50_000  # allocations between two garbage collections
 # The debug build runs only the tests that profit from its assertions and failpoints.
-DEBUGGED = (*LEAK_CHECKED, "tests/http/", "tests/chaos/test_parts.py",
-            "tests/torture/test_torture.py::test_kills",
-            *(f"tests/store/test_{name}.py" for name in (
-                "batch", "foreign_files", "mapping", "ranges")),
-            *(f"tests/engine/test_{name}.py" for name in ("engine", "lifecycle")),
-            *(f"tests/node/test_{name}.py" for name in (
-                "failpoints", "format_upgrade", "peer", "peer_connections")))
+DEBUGGED = (
+    *LEAK_CHECKED,
+    "tests/http/",
+    "tests/chaos/test_parts.py",
+    "tests/torture/test_torture.py::test_kills",
+    *(f"tests/store/test_{name}.py" for name in ("batch", "foreign_files", "mapping", "ranges")),
+    *(f"tests/engine/test_{name}.py" for name in ("engine", "lifecycle")),
+    *(
+        f"tests/node/test_{name}.py"
+        for name in ("failpoints", "format_upgrade", "peer", "peer_connections")
+    ),
+)
 # Each worker starts with its share of the longest tests, so that none of them is left for the end.
-LONG = ("tests/chaos/test_chaos.py", "tests/store/test_corruption.py", "tests/life/",
-        "tests/node/test_membership.py", "tests/torture/")
+LONG = (
+    "tests/chaos/test_chaos.py",
+    "tests/store/test_corruption.py",
+    "tests/life/",
+    "tests/node/test_membership.py",
+    "tests/torture/",
+)
 WORKERS = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
 # Background jobs ignore SIGINT and nohup ignores SIGHUP; the nodes would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -122,7 +138,7 @@ def pytest_sessionstart() -> None:
 
 
 def pytest_collection_finish() -> None:
-    gc.freeze()                                 # keep the collected tests out of later collections
+    gc.freeze()  # keep the collected tests out of later collections
 
 
 def pytest_ignore_collect(collection_path: Path) -> bool | None:
@@ -171,10 +187,10 @@ def _check_for_leaks(request: pytest.FixtureRequest) -> Iterator[None]:
 
     before = blocks() if COUNTED else {}
     yield
-    if not COUNTED or FAILED in request.node.stash:     # the traceback keeps its objects alive
+    if not COUNTED or FAILED in request.node.stash:  # the traceback keeps its objects alive
         return
     request.node.funcargs.clear()
-    for _ in range(COLLECTIONS):                # a generator's locals need one more collection
+    for _ in range(COLLECTIONS):  # a generator's locals need one more collection
         if not leaked(before, blocks()):
             break
         gc.collect()

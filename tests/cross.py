@@ -6,6 +6,7 @@
 It uses the C that the last release build generated, and this Python's headers. A module may leave
 only the symbols of CPython and libnghttp2 undefined; all others must be in the target's C library.
 """
+
 from __future__ import annotations
 
 import argparse
@@ -25,10 +26,21 @@ CORE = ROOT / "dengine" / "_core"
 GENERATED = ROOT / "build" / "c" / "dengine" / "_core"
 MACOS, MUSL = "aarch64-macos.11.0", "x86_64-linux-musl"
 NGHTTP2 = Path("/usr/include/nghttp2")
-OPTIONS = ["-std=gnu11", "-O0", "-g0", "-fPIC", "-fno-sanitize=undefined", "-shared",
-           "-DCYTHON_WITHOUT_ASSERTIONS", "-Werror=implicit-function-declaration",
-           "-Werror=incompatible-pointer-types", "-Werror=int-conversion",
-           "-Werror=unguarded-availability-new", f"-I{CORE / 'base'}", f"-I{CORE / 'store'}"]
+OPTIONS = [
+    "-std=gnu11",
+    "-O0",
+    "-g0",
+    "-fPIC",
+    "-fno-sanitize=undefined",
+    "-shared",
+    "-DCYTHON_WITHOUT_ASSERTIONS",
+    "-Werror=implicit-function-declaration",
+    "-Werror=incompatible-pointer-types",
+    "-Werror=int-conversion",
+    "-Werror=unguarded-availability-new",
+    f"-I{CORE / 'base'}",
+    f"-I{CORE / 'store'}",
+]
 # Undefined symbols are errors by default on macOS. zig disables crc32 even where SSE 4.2 is on.
 EXTRA = {MACOS: [], MUSL: ["-Wl,-z,defs", "-mcrc32"]}
 DECLARES_C = re.compile(r'^(cdef extern from (\*|"(?!Python\.h|native\.h))|from posix\.)', re.M)
@@ -37,8 +49,11 @@ UNDEFINED = "int no_such_function(void);\nint call(void) { return no_such_functi
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m tests.cross", description=__doc__,
-                                     formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.cross",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument("--short", action="store_true")
     short = parser.parse_args().short
     failed = 0
@@ -98,8 +113,16 @@ def check(target: str, files: list[Path], scratch: Path) -> int:
 def build(target: str, stubs: Path, source: Path) -> str:
     """Compile and link one module. Return the errors, or "" on success."""
     output = stubs.with_name(f"{source.parent.name}-{source.stem}.so")
-    done = zig(target, *OPTIONS, *EXTRA[target], f"-I{stubs.parent / 'include'}", source, stubs,
-               "-o", output)
+    done = zig(
+        target,
+        *OPTIONS,
+        *EXTRA[target],
+        f"-I{stubs.parent / 'include'}",
+        source,
+        stubs,
+        "-o",
+        output,
+    )
     output.unlink(missing_ok=True)
     return f"{source}:\n{done.stderr[-3000:]}" if done.returncode else ""
 
@@ -107,8 +130,14 @@ def build(target: str, stubs: Path, source: Path) -> str:
 def zig(target: str, *arguments: object) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         [sys.executable, "-m", "ziglang", "cc", "-target", target, *map(str, arguments)],
-        env={**os.environ, "ZIG_GLOBAL_CACHE_DIR": str(ROOT / "build" / "zig"),
-             "ZIG_LOCAL_CACHE_DIR": str(ROOT / "build" / "zig")}, capture_output=True, text=True)
+        env={
+            **os.environ,
+            "ZIG_GLOBAL_CACHE_DIR": str(ROOT / "build" / "zig"),
+            "ZIG_LOCAL_CACHE_DIR": str(ROOT / "build" / "zig"),
+        },
+        capture_output=True,
+        text=True,
+    )
 
 
 if __name__ == "__main__":

@@ -6,6 +6,7 @@ A node must answer every request with a result or a rejection, and accepted requ
 the same state. A client must turn every response into a result or a dengine error. Each round has
 its own seed, and each finding is printed with the command that reproduces it.
 """
+
 from __future__ import annotations
 
 import argparse
@@ -36,16 +37,59 @@ from dengine._server.http.handler import Request, Response
 from dengine._server.http.txn import Transactions
 from dengine.config._schema import Etcd, Limits
 
-INPUTS = 300                # per round
-HEADER = 25                 # bytes of a command that the node fills in
+INPUTS = 300  # per round
+HEADER = 25  # bytes of a command that the node fills in
 LIMITS = Limits(value_bytes=1 << 20)
 KEYS = ["a", "a/1", "a/2", "b", "n", "é", "\0", "k" * 4095, "k" * 4096]
-ODD = [None, True, False, 0, -1, 1, 2**31, 2**63 - 1, 2**63, 2**64, -2**63 - 1, 10**40, 0.5, 1e308,
-       "", "7", "-1", "9" * 5000, "k" * 4097, "\ud800", "====", [], {}, [[]], [{}], [None],
-       {">": 1}]
-TOKENS = [b"\0", b"\xff", b"\r\n", b"\n\n", b'"', b"\\", b"[" * 1200, b'{"a":' * 600, b"null",
-          b"[]", b"{}", b"-1", b"1e999", b"9" * 5000, b"_base64", b"\xef\xbb\xbf",
-          b"\\ud800", b"\xb2"]
+ODD = [
+    None,
+    True,
+    False,
+    0,
+    -1,
+    1,
+    2**31,
+    2**63 - 1,
+    2**63,
+    2**64,
+    -(2**63) - 1,
+    10**40,
+    0.5,
+    1e308,
+    "",
+    "7",
+    "-1",
+    "9" * 5000,
+    "k" * 4097,
+    "\ud800",
+    "====",
+    [],
+    {},
+    [[]],
+    [{}],
+    [None],
+    {">": 1},
+]
+TOKENS = [
+    b"\0",
+    b"\xff",
+    b"\r\n",
+    b"\n\n",
+    b'"',
+    b"\\",
+    b"[" * 1200,
+    b'{"a":' * 600,
+    b"null",
+    b"[]",
+    b"{}",
+    b"-1",
+    b"1e999",
+    b"9" * 5000,
+    b"_base64",
+    b"\xef\xbb\xbf",
+    b"\\ud800",
+    b"\xb2",
+]
 
 
 # ------------------------------------------------------------------------------------- mutations
@@ -53,9 +97,17 @@ def mutated(rng: random.Random, data: bytes) -> bytes:
     out = bytearray(data)
     for _ in range(rng.choice([1, 1, 2, 4])):
         at, size = rng.randrange(len(out) + 1), rng.choice([1, 1, 2, 8])
-        new = rng.choice([rng.choice(TOKENS), rng.randbytes(size), b"", bytes(size),
-                          bytes([rng.randrange(9)]), out[at:at + size] * 2])
-        out[at:at + rng.choice([0, size, len(new)])] = new
+        new = rng.choice(
+            [
+                rng.choice(TOKENS),
+                rng.randbytes(size),
+                b"",
+                bytes(size),
+                bytes([rng.randrange(9)]),
+                out[at : at + size] * 2,
+            ]
+        )
+        out[at : at + rng.choice([0, size, len(new)])] = new
     return bytes(out)
 
 
@@ -66,8 +118,11 @@ def perturbed(rng: random.Random, value: Any, chance: float) -> Any:
     if isinstance(value, list):
         return [perturbed(rng, each, chance) for each in value]
     if isinstance(value, dict):
-        return {name: perturbed(rng, each, chance) for name, each in value.items()
-                if rng.random() > chance / 2}
+        return {
+            name: perturbed(rng, each, chance)
+            for name, each in value.items()
+            if rng.random() > chance / 2
+        }
     return value
 
 
@@ -86,23 +141,37 @@ def transaction(rng: random.Random, nested: bool = False) -> dict[str, Any]:
         limit = some(limit=rng.randint(1, 3))
         if not nested and rng.random() < 0.1:
             return {"txn": transaction(rng, True)}
-        return rng.choice([
-            {"put": {**key, "value": rng.choice(["1", "-5", " 7 ", "text"]), **some(ttl=3600)}},
-            {"put": {**key, "value": "2"}}, {"add": {**key, **some(n=rng.randint(-9, 9))}},
-            {"delete": key}, {"get": key}, {"entry": key}, {"count": prefix},
-            {"items": {**prefix, **limit, **some(reverse=True)}}, {"keys": limit},
-            {"delete_range": {**prefix, **limit}}])
+        return rng.choice(
+            [
+                {"put": {**key, "value": rng.choice(["1", "-5", " 7 ", "text"]), **some(ttl=3600)}},
+                {"put": {**key, "value": "2"}},
+                {"add": {**key, **some(n=rng.randint(-9, 9))}},
+                {"delete": key},
+                {"get": key},
+                {"entry": key},
+                {"count": prefix},
+                {"items": {**prefix, **limit, **some(reverse=True)}},
+                {"keys": limit},
+                {"delete_range": {**prefix, **limit}},
+            ]
+        )
 
     def comparison() -> dict[str, Any]:
         number = {rng.choice(["=", "!=", "<", ">"]): rng.randrange(4)}
-        return rng.choice([
-            {"key": rng.choice(KEYS), rng.choice(["version", "created", "lease"]): number},
-            {"prefix": "a", rng.choice(["count", "newest", "oldest", "revision"]): number},
-            {"key": rng.choice(KEYS), "value": "2"}, {"start": "b", "exists": True}])
+        return rng.choice(
+            [
+                {"key": rng.choice(KEYS), rng.choice(["version", "created", "lease"]): number},
+                {"prefix": "a", rng.choice(["count", "newest", "oldest", "revision"]): number},
+                {"key": rng.choice(KEYS), "value": "2"},
+                {"start": "b", "exists": True},
+            ]
+        )
 
-    return {"compare": [comparison() for _ in range(rng.randrange(2))],
-            "then": [step() for _ in range(rng.randrange(6))],
-            "otherwise": [step() for _ in range(rng.randrange(3))]}
+    return {
+        "compare": [comparison() for _ in range(rng.randrange(2))],
+        "then": [step() for _ in range(rng.randrange(6))],
+        "otherwise": [step() for _ in range(rng.randrange(3))],
+    }
 
 
 async def txn(rng: random.Random, engine: Engine) -> bool:
@@ -134,8 +203,11 @@ def message(rng: random.Random, kind: Any, depth: int = 0) -> Any:
         name, inner = rng.choice([*MESSAGES[kind].items()])
         return {name: message(rng, inner, depth + 1)}
     if kind in MESSAGES:
-        return {name: message(rng, inner, depth + 1) for name, inner in MESSAGES[kind].items()
-                if name in ("key", "name", "success") or rng.random() < 0.25}
+        return {
+            name: message(rng, inner, depth + 1)
+            for name, inner in MESSAGES[kind].items()
+            if name in ("key", "name", "success") or rng.random() < 0.25
+        }
     if kind in ENUMS:
         return rng.choice(ENUMS[kind])
     if kind == "bytes":
@@ -145,14 +217,21 @@ def message(rng: random.Random, kind: Any, depth: int = 0) -> Any:
 
 async def etcd(rng: random.Random, engine: Engine) -> bool:
     node = SimpleNamespace(status=lambda: {"cluster_id": "1"})
-    config = SimpleNamespace(cluster=SimpleNamespace(node_id=1), limits=LIMITS,
-                             tls=SimpleNamespace(certificate=""), etcd=Etcd())
-    gateway = Gateway(engine, node, config, 100)        # type: ignore[arg-type]
-    kinds = {path: f"{call.message}Request" for path, call in gateway.calls.items()
-             if path.startswith(("kv/", "lease/", "lock/"))} | {"watch": "WatchRequest"}
+    config = SimpleNamespace(
+        cluster=SimpleNamespace(node_id=1),
+        limits=LIMITS,
+        tls=SimpleNamespace(certificate=""),
+        etcd=Etcd(),
+    )
+    gateway = Gateway(engine, node, config, 100)  # type: ignore[arg-type]
+    kinds = {
+        path: f"{call.message}Request"
+        for path, call in gateway.calls.items()
+        if path.startswith(("kv/", "lease/", "lock/"))
+    } | {"watch": "WatchRequest"}
     path = rng.choice([*kinds, *["kv/txn", "kv/txn", "kv/put", "kv/range"] * 5])
     request = Request("POST", f"/v3/{path}", "", {}, body_of(rng, message(rng, kinds[path])))
-    with suppress(TimeoutError):                # a lock or a watch may wait
+    with suppress(TimeoutError):  # a lock or a watch may wait
         async with asyncio.timeout(0.01 if path in ("watch", "lock/lock") else None):
             return await accepted(await gateway.handler("POST", request.path)(request))
     return True
@@ -171,9 +250,13 @@ async def accepted(answer: Response) -> bool:
     return answer.status == 200
 
 
-async def on_node(target: Callable[[random.Random, Engine], Awaitable[bool]], rng: random.Random,
-                  tally: Counter[str]) -> None:
+async def on_node(
+    target: Callable[[random.Random, Engine], Awaitable[bool]],
+    rng: random.Random,
+    tally: Counter[str],
+) -> None:
     """Send a round of inputs to a new node, then reopen it and compare the replayed state."""
+
     async def state(engine: Engine) -> tuple[list[Any], int, int]:
         pin = await engine.pin()
         return ([row for row in pin.scan(part=Part.ROWS) if not row[5]], pin.revision, pin.digest())
@@ -213,8 +296,19 @@ CALLS: list[tuple[Callable[[Client], object], list[tuple[bytes, Any]]]] = [
     (lambda c: c.add("k"), [(b"%b", {"succeeded": True, "revision": 3, "number": 1})]),
     (lambda c: c.scan("k"), [(b"%b", {"items": [ITEM], "revision": 3, "next": "l"})]),
     (lambda c: list(c.items("k")), [(b"%b\n", ITEM), (b"%b\n", {"revision": 3, "next": None})]),
-    (lambda c: c.txn(then=[{"get": {"key": "k"}}, {"keys": {}}, {"count": {}}]), [(b"%b", {
-        "succeeded": True, "revision": 3, "results": [ITEM, {"items": [ITEM]}, {"count": 1}]})]),
+    (
+        lambda c: c.txn(then=[{"get": {"key": "k"}}, {"keys": {}}, {"count": {}}]),
+        [
+            (
+                b"%b",
+                {
+                    "succeeded": True,
+                    "revision": 3,
+                    "results": [ITEM, {"items": [ITEM]}, {"count": 1}],
+                },
+            )
+        ],
+    ),
     (watched, [(b"id: %b\n\n", 2), (b"id: 3\ndata: %b\n\n", [ITEM])]),
 ]
 
@@ -229,8 +323,11 @@ def response(rng: random.Random | None, documents: list[tuple[bytes, Any]]) -> b
     body = b"".join(frame % json.dumps(value).encode() for frame, value in documents)
     body = mutated(rng, body) if rng and way == 1 else body
     head = b'HTTP/1.1 %d X\r\nDengine-Revision: 3\r\nETag: "03"\r\nConnection: close\r\n' % status
-    data = head + (b"Transfer-Encoding: chunked\r\n\r\n%x\r\n%b\r\n0\r\n\r\n" if way % 2 else
-                   b"Content-Length: %d\r\n\r\n%b") % (len(body), body)
+    data = head + (
+        b"Transfer-Encoding: chunked\r\n\r\n%x\r\n%b\r\n0\r\n\r\n"
+        if way % 2
+        else b"Content-Length: %d\r\n\r\n%b"
+    ) % (len(body), body)
     return mutated(rng, data) if rng and way >= 2 else data
 
 

@@ -13,6 +13,7 @@ differ from the ones in the file. glibc is forced to use its baseline x86-64 rou
 processor matters only if it lacks a CRC instruction. The operations are in tests/sim/work.pyx,
 except those that need Python.
 """
+
 import argparse
 import asyncio
 import gc
@@ -29,23 +30,46 @@ from statistics import median
 
 FILE = Path(__file__).with_suffix(".json")
 TOLERANCE = 0.03
-PAYLOAD = b"p" * 256            # gives a 288-byte record
+PAYLOAD = b"p" * 256  # gives a 288-byte record
 KEY, VALUE = b"k" * 16, b"v" * 64
 REQUEST = b"GET /kv/a HTTP/1.1\r\nHost: x\r\nUser-Agent: guard\r\nAccept: */*\r\n\r\n"
 MARK = "dengine_mark"
-ROUNDS = 3                      # the median is used
+ROUNDS = 3  # the median is used
 TIMEOUT_S = 600
 # Pins glibc's choice of routines and their size thresholds, which depend on the processor.
-FIXED = ":".join([
-    "glibc.cpu.hwcaps=" + ",".join(f"-{name}" for name in (
-        "AVX2", "AVX", "AVX512F", "AVX512VL", "AVX512BW", "ERMS", "FSRM", "SSSE3", "SSE4_1",
-        "SSE4_2", "BMI2", "LZCNT", "MOVBE", "RTM")),
-    "glibc.cpu.x86_non_temporal_threshold=0xc0000",
-    "glibc.cpu.x86_rep_movsb_threshold=0x1000",
-    "glibc.cpu.x86_rep_stosb_threshold=0x1000",
-])
-ENVIRONMENT = {"PYTHONHASHSEED": "0", "PYTHONDONTWRITEBYTECODE": "1", "GLIBC_TUNABLES": FIXED,
-               "LC_ALL": "C"}
+FIXED = ":".join(
+    [
+        "glibc.cpu.hwcaps="
+        + ",".join(
+            f"-{name}"
+            for name in (
+                "AVX2",
+                "AVX",
+                "AVX512F",
+                "AVX512VL",
+                "AVX512BW",
+                "ERMS",
+                "FSRM",
+                "SSSE3",
+                "SSE4_1",
+                "SSE4_2",
+                "BMI2",
+                "LZCNT",
+                "MOVBE",
+                "RTM",
+            )
+        ),
+        "glibc.cpu.x86_non_temporal_threshold=0xc0000",
+        "glibc.cpu.x86_rep_movsb_threshold=0x1000",
+        "glibc.cpu.x86_rep_stosb_threshold=0x1000",
+    ]
+)
+ENVIRONMENT = {
+    "PYTHONHASHSEED": "0",
+    "PYTHONDONTWRITEBYTECODE": "1",
+    "GLIBC_TUNABLES": FIXED,
+    "LC_ALL": "C",
+}
 Work = Callable[[int], object]
 
 
@@ -95,7 +119,7 @@ def counter() -> Callable[[str, int, Work], None]:
     held: list[object] = [bytes(400) for _ in range(8000)][::1000]
 
     def count(name: str, n: int, operate: Work) -> None:
-        operate(n)                      # warm up
+        operate(n)  # warm up
         for _ in range(ROUNDS):
             held.extend(bytes(size) for size in range(16, 480, 16))
             print(f"{name}\t{n}", flush=True)
@@ -138,13 +162,15 @@ async def measure(directory: Path) -> None:
         compare = [{"key": key, "version": {">": 0}} for key in keys]
         then = [{"put": {"key": key, "value": VALUE}} for key in keys]
         assert store.txn(compare, then).succeeded
-        count("Store.txn, 3 compared, 3 put", 200,
-              lambda n: [store.txn(compare, then) for _ in range(n)])
+        count(
+            "Store.txn, 3 compared, 3 put",
+            200,
+            lambda n: [store.txn(compare, then) for _ in range(n)],
+        )
 
     async with dengine.Engine.open(directory / "engine") as engine:
         await engine.put(KEY, VALUE)
-        count("Engine.get_eventual", 2000,
-              lambda n: [engine.get_eventual(KEY) for _ in range(n)])
+        count("Engine.get_eventual", 2000, lambda n: [engine.get_eventual(KEY) for _ in range(n)])
 
     driver, transport = FakeDriver(), Transport()
     driver.put(b"a", VALUE)
@@ -163,17 +189,25 @@ def counted(*python_args: str) -> dict[str, float]:
     """
     with tempfile.TemporaryDirectory(prefix="dengine-guard-") as scratch:
         out = Path(scratch, "out")
-        command = ["valgrind", "--tool=callgrind", "--separate-threads=yes",
-                   f"--callgrind-out-file={out}", f"--dump-before={MARK}",
-                   sys.executable, *(python_args or ("-m", "tests.guard", "--measure")), scratch]
+        command = [
+            "valgrind",
+            "--tool=callgrind",
+            "--separate-threads=yes",
+            f"--callgrind-out-file={out}",
+            f"--dump-before={MARK}",
+            sys.executable,
+            *(python_args or ("-m", "tests.guard", "--measure")),
+            scratch,
+        ]
         env = {name: value for name, value in os.environ.items() if not name.startswith("DENGINE")}
         env |= ENVIRONMENT
-        done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, env=env,
-                              cwd=FILE.parents[1])
+        done = subprocess.run(
+            command, capture_output=True, text=True, timeout=TIMEOUT_S, env=env, cwd=FILE.parents[1]
+        )
         if done.returncode:
             sys.exit(f"the operations failed under valgrind:\n{done.stdout}{done.stderr}")
         parts = {}
-        for file in Path(scratch).glob("out.*"):        # out.<part>-<thread>
+        for file in Path(scratch).glob("out.*"):  # out.<part>-<thread>
             head = file.read_text(errors="replace")
             if "thread: 1\n" in head:
                 part = re.search(r"^part: (\d+)$", head, re.MULTILINE)
@@ -247,8 +281,11 @@ def skipped(update: bool = False) -> str:
     if update:
         return ""
     before, now = json.loads(FILE.read_text())["tools"], tools()
-    others = [f"\n  {name} is {now.get(name)!r}, not {before.get(name)!r}"
-              for name in {**before, **now} if before.get(name) != now.get(name)]
+    others = [
+        f"\n  {name} is {now.get(name)!r}, not {before.get(name)!r}"
+        for name in {**before, **now}
+        if before.get(name) != now.get(name)
+    ]
     return f"the baseline was recorded with other tools:{''.join(others)}" if others else ""
 
 
@@ -274,8 +311,11 @@ def main() -> int:
     for line in wrong:
         print(f"guard: {line}", file=sys.stderr)
     if wrong:
-        print(f"guard: regression of over {TOLERANCE:.0%}; fix it, or run `make guard UPDATE=1` "
-              "and give the reason in the commit", file=sys.stderr)
+        print(
+            f"guard: regression of over {TOLERANCE:.0%}; fix it, or run `make guard UPDATE=1` "
+            "and give the reason in the commit",
+            file=sys.stderr,
+        )
     return 1 if wrong else 0
 
 

@@ -5,6 +5,7 @@ errors. It follows docs/transactions.md and shares no code with the core. `Gener
 whose keys, bounds and revisions collide. `perform` runs a command on a model or a blocking store,
 and `perform_async` on an asynchronous one.
 """
+
 from __future__ import annotations
 
 import argparse
@@ -25,15 +26,18 @@ from dengine.errors import ConflictError, Error, RequestError, TooLargeError
 from tests.support.evidence import note
 from tests.support.range_model import select
 
-MAX_CHANGED, MAX_SCANNED, MAX_RETURNED = 10_000, 100_000, 33 << 20       # per transaction
-DIGITS = 24                     # bytes budgeted for the result of an add
+MAX_CHANGED, MAX_SCANNED, MAX_RETURNED = 10_000, 100_000, 33 << 20  # per transaction
+DIGITS = 24  # bytes budgeted for the result of an add
 NUMBER = re.compile(rb"[ \t-\r]*([+-]?[0-9]+)[ \t-\r]*")
 RELATIONS: dict[str, Callable[[Any, Any], bool]] = {
-    "=": lambda a, b: a == b, "!=": lambda a, b: a != b, ">": lambda a, b: a > b,
-    "<": lambda a, b: a < b}
-LIFE = 50_000                   # commands between restarts of the store
+    "=": lambda a, b: a == b,
+    "!=": lambda a, b: a != b,
+    ">": lambda a, b: a > b,
+    "<": lambda a, b: a < b,
+}
+LIFE = 50_000  # commands between restarts of the store
 Step = dict[str, dict[str, Any]]
-Bounds = tuple[bytes, bytes]    # inclusive start and exclusive end; an end of b"" is unbounded
+Bounds = tuple[bytes, bytes]  # inclusive start and exclusive end; an end of b"" is unbounded
 
 
 class Item(NamedTuple):
@@ -50,7 +54,7 @@ def number_in(value: bytes) -> int | None:
     """Parse a decimal signed 64-bit integer, or return None."""
     found = NUMBER.fullmatch(value)
     n = int(found[1]) if found else None
-    return n if n is not None and -2**63 <= n < 2**63 else None
+    return n if n is not None and -(2**63) <= n < 2**63 else None
 
 
 def bounds_of(fields: dict[str, Any]) -> Bounds:
@@ -88,8 +92,9 @@ class Model:
         self._change([(key, None)])
         return there
 
-    def write(self, changes: list[tuple[bytes, bytes | None]],
-              if_revisions: dict[bytes, int] | None) -> int:
+    def write(
+        self, changes: list[tuple[bytes, bytes | None]], if_revisions: dict[bytes, int] | None
+    ) -> int:
         """Apply a batch and return the store's revision, even if it only deleted missing keys.
 
         An empty batch is not written and returns 0.
@@ -130,15 +135,20 @@ class Model:
         return int(self.txn(then=[{"delete_range": bounds}]).results[0])
 
     def between(self, bounds: Bounds) -> list[bytes]:
-        return sorted(key for key in self.store
-                      if key >= bounds[0] and (not bounds[1] or key < bounds[1]))
+        return sorted(
+            key for key in self.store if key >= bounds[0] and (not bounds[1] or key < bounds[1])
+        )
 
     # ------------------------------------------------------------------------------- transactions
     def add(self, key: bytes, n: int = 1) -> int:
         return int(self.txn(then=[{"add": {"key": key, "n": n}}]).results[0])
 
-    def txn(self, compare: Iterable[dict[str, Any]] = (), then: Iterable[Step] = (),
-            otherwise: Iterable[Step] = ()) -> Any:
+    def txn(
+        self,
+        compare: Iterable[dict[str, Any]] = (),
+        then: Iterable[Step] = (),
+        otherwise: Iterable[Step] = (),
+    ) -> Any:
         return Transaction(self).run(list(compare), list(then), list(otherwise))
 
     def transact(self, acts: list[tuple[Any, ...]]) -> list[Any]:
@@ -176,7 +186,7 @@ class Transaction:
         self.estimate(steps)
         model, before = Model(), self.model.revision
         model.store, model.revision = dict(self.state), before
-        results = self.perform(model, steps, before)    # raises if an add fails
+        results = self.perform(model, steps, before)  # raises if an add fails
         self.model.store, self.model.revision = model.store, model.revision
         return Outcome(held, model.revision, with_revision(results, model.revision))
 
@@ -185,9 +195,18 @@ class Transaction:
         """Return whether all comparisons hold and the chosen branch, resolving nested ones too."""
         held = all(self.holds(c) for c in compare)
         self.limit()
-        return held, [("txn", self.choose(*(list(fields.get(part) or ()) for part in (
-            "compare", "then", "otherwise")))) if name == "txn" else (name, fields)
-            for step in (then if held else otherwise) for name, fields in step.items()]
+        return held, [
+            (
+                "txn",
+                self.choose(
+                    *(list(fields.get(part) or ()) for part in ("compare", "then", "otherwise"))
+                ),
+            )
+            if name == "txn"
+            else (name, fields)
+            for step in (then if held else otherwise)
+            for name, fields in step.items()
+        ]
 
     def holds(self, c: dict[str, Any]) -> bool:
         what = next(name for name in c if name not in ("key", "prefix", "start", "end"))
@@ -201,9 +220,11 @@ class Transaction:
         keys = [c["key"]] if "key" in c else self.model.between(bounds_of(c))
         if what in ("count", "newest", "oldest"):
             self.scanned += len(keys)
-            found = {"count": len(keys),
-                     "newest": max((self.state[k].revision for k in keys), default=0),
-                     "oldest": min((self.state[k].created for k in keys), default=0)}
+            found = {
+                "count": len(keys),
+                "newest": max((self.state[k].revision for k in keys), default=0),
+                "oldest": min((self.state[k].created for k in keys), default=0),
+            }
             return relates(found[what], wanted)
         if "key" not in c and not keys:
             return what != "value" and relates(0, wanted)
@@ -212,14 +233,15 @@ class Transaction:
             if what == "value":
                 if key not in self.state or not relates(self.state[key].value, wanted):
                     return False
-            elif not relates(0 if what == "lease" else getattr(self.state.get(key, MISSING), what),
-                             wanted):
+            elif not relates(
+                0 if what == "lease" else getattr(self.state.get(key, MISSING), what), wanted
+            ):
                 return False
         return True
 
     # ------------------------------------------------------------------------------- limits
     def limit(self) -> None:
-        if (self.changes > MAX_CHANGED or self.scanned > MAX_SCANNED or self.given > MAX_RETURNED):
+        if self.changes > MAX_CHANGED or self.scanned > MAX_SCANNED or self.given > MAX_RETURNED:
             raise TooLargeError("")
 
     def estimate(self, steps: list[Any]) -> None:
@@ -230,7 +252,8 @@ class Transaction:
                 self.puts += 1
                 self.changes += 1
                 self.written += len(fields["key"]) + (
-                    len(fields["value"]) if name == "put" else DIGITS)
+                    len(fields["value"]) if name == "put" else DIGITS
+                )
             elif name == "delete":
                 self.changes += 1
             elif name in ("get", "entry", "touch"):
@@ -242,21 +265,24 @@ class Transaction:
 
     def estimate_range(self, name: str, fields: dict[str, Any]) -> None:
         most = fields.get("limit") or 1 << 62
-        keys = self.model.between(bounds_of(fields))[::-1 if fields.get("reverse") else 1][:most]
+        keys = self.model.between(bounds_of(fields))[:: -1 if fields.get("reverse") else 1][:most]
         found = min(most, len(keys) + self.puts)
         self.scanned += found
         if name == "delete_range":
             self.changes += found
         elif name != "count":
-            self.given += self.written + sum(map(len, keys)) + (
-                sum(len(self.state[key].value) for key in keys) if name == "items" else 0)
+            self.given += (
+                self.written
+                + sum(map(len, keys))
+                + (sum(len(self.state[key].value) for key in keys) if name == "items" else 0)
+            )
 
     # ------------------------------------------------------------------------------- operations
     def perform(self, model: Model, steps: list[Any], before: int) -> list[Any]:
         """Return (name, result) for each operation. `with_revision` fills in the revisions."""
         results: list[Any] = []
         for name, fields in steps:
-            after, model.revision = model.revision, before      # all share one revision
+            after, model.revision = model.revision, before  # all share one revision
             bounds = {k: v for k, v in fields.items() if v} if isinstance(fields, dict) else {}
             given: Any
             if name == "txn":
@@ -273,11 +299,11 @@ class Transaction:
             elif name == "add":
                 have = number_in(model.get(fields["key"], b"0"))
                 given = None if have is None else have + fields.get("n", 1)
-                if given is None or not -2**63 <= given < 2**63:
+                if given is None or not -(2**63) <= given < 2**63:
                     raise RequestError("no number")
                 model.put(fields["key"], b"%d" % given)
             elif name == "delete_range":
-                keys = model.between(bounds_of(fields))[:fields.get("limit")]
+                keys = model.between(bounds_of(fields))[: fields.get("limit")]
                 model.write([(key, None) for key in keys], None)
                 given = len(keys)
             elif name in ("get", "entry"):
@@ -293,8 +319,10 @@ class Transaction:
 
 def validate_bounds(compare: Iterable[Any], *branches: Iterable[Step]) -> None:
     """Validate all range bounds, including those in branches that are not taken."""
-    for fields in (*compare, *(fields for steps in branches for step in steps
-                               for fields in step.values())):
+    for fields in (
+        *compare,
+        *(fields for steps in branches for step in steps for fields in step.values()),
+    ):
         bounds_of(fields)
         if "compare" in fields:
             validate_bounds(fields["compare"], fields["then"], fields.get("otherwise", ()))
@@ -303,15 +331,20 @@ def validate_bounds(compare: Iterable[Any], *branches: Iterable[Step]) -> None:
 def with_revision(results: list[Any], revision: int) -> list[Any]:
     """Return the results of the operations with the transaction's final revision filled in."""
     return [
-        revision if name == "put" else
-        Outcome(given[0], revision, with_revision(given[1], revision)) if name == "txn" else
-        (*given[:2], revision) if name == "entry" and given is not None else given
-        for name, given in results]
+        revision
+        if name == "put"
+        else Outcome(given[0], revision, with_revision(given[1], revision))
+        if name == "txn"
+        else (*given[:2], revision)
+        if name == "entry" and given is not None
+        else given
+        for name, given in results
+    ]
 
 
 # ------------------------------------------------------------------------------------- commands
 class Command(NamedTuple):
-    name: str                   # the method to call
+    name: str  # the method to call
     arguments: dict[str, Any]
 
 
@@ -331,7 +364,8 @@ def perform(store: Any, command: Command) -> Any:
             return b.revision
         if name == "transact":
             return store.transact(
-                lambda t: [x for act in arguments["acts"] for x in apply_act(t, *act)])
+                lambda t: [x for act in arguments["acts"] for x in apply_act(t, *act)]
+            )
         given = getattr(store, name)(**arguments)
         return list(given) if name == "items" else given
     except Error as error:
@@ -363,10 +397,13 @@ async def perform_async(store: Any, command: Command) -> Any:
                         b[key] = value
             return b.revision
         if name == "transact":
+
             async def function(t: Any) -> list[Any]:
-                return [await t.get(key) if name == "get" else await t.items(key)
-                        for name, key, *value in arguments["acts"]
-                        if name in ("get", "items") or apply_act(t, name, key, *value)]
+                return [
+                    await t.get(key) if name == "get" else await t.items(key)
+                    for name, key, *value in arguments["acts"]
+                    if name in ("get", "items") or apply_act(t, name, key, *value)
+                ]
 
             return await store.transact(function)
         if name == "items":
@@ -382,16 +419,67 @@ def refusal(error: Error) -> tuple[type[Error], int]:
 
 
 # ------------------------------------------------------------------------------------- generation
-KEYS = [b"a", b"a\0", b"a/", b"a/1", b"a/2", b"a/\xff", b"a0", b"b", b"b/1", "\xfc".encode(),
-        b"\xc3", b"\xff", b"\xff\xff", b"n/1", b"n/2", b"n/3"]
+KEYS = [
+    b"a",
+    b"a\0",
+    b"a/",
+    b"a/1",
+    b"a/2",
+    b"a/\xff",
+    b"a0",
+    b"b",
+    b"b/1",
+    "\xfc".encode(),
+    b"\xc3",
+    b"\xff",
+    b"\xff\xff",
+    b"n/1",
+    b"n/2",
+    b"n/3",
+]
 BOUNDS = [b"", b"a", b"a/", b"a0", b"b", b"n/", b"n/2", b"z", b"\xff", b"\xff\xff"]
-VALUES = [b"", b"0", b"1", b"-7", b" 12\n", b"+3", b"x", b"1x", b"\xff", b"9223372036854775807",
-          b"-9223372036854775808", b"9223372036854775808", b"v" * 100]
-NUMBERS = [1, 1, 1, -1, 0, 5, 2**63 - 1, -2**63]
-NAMES = {"put": 12, "delete": 5, "add": 5, "write": 3, "delete_range": 2, "txn": 12, "transact": 3,
-         "get": 2, "entry": 2, "items": 2, "count": 1}
-STEPS = {"put": 6, "delete": 3, "add": 3, "get": 2, "entry": 1, "items": 2, "keys": 1, "count": 1,
-         "delete_range": 1, "touch": 1, "txn": 2}
+VALUES = [
+    b"",
+    b"0",
+    b"1",
+    b"-7",
+    b" 12\n",
+    b"+3",
+    b"x",
+    b"1x",
+    b"\xff",
+    b"9223372036854775807",
+    b"-9223372036854775808",
+    b"9223372036854775808",
+    b"v" * 100,
+]
+NUMBERS = [1, 1, 1, -1, 0, 5, 2**63 - 1, -(2**63)]
+NAMES = {
+    "put": 12,
+    "delete": 5,
+    "add": 5,
+    "write": 3,
+    "delete_range": 2,
+    "txn": 12,
+    "transact": 3,
+    "get": 2,
+    "entry": 2,
+    "items": 2,
+    "count": 1,
+}
+STEPS = {
+    "put": 6,
+    "delete": 3,
+    "add": 3,
+    "get": 2,
+    "entry": 1,
+    "items": 2,
+    "keys": 1,
+    "count": 1,
+    "delete_range": 1,
+    "touch": 1,
+    "txn": 2,
+}
 
 
 class Generator:
@@ -402,18 +490,25 @@ class Generator:
 
     def command(self) -> Command:
         rng = self.rng
-        name, = rng.choices(list(NAMES), NAMES.values())
+        (name,) = rng.choices(list(NAMES), NAMES.values())
         arguments: dict[str, Any]
         if name == "txn":
             return Command(name, self.branches(nested=False))
         if name == "transact":
             return Command(name, {"acts": [self.act() for _ in range(rng.randint(0, 5))]})
         if name == "write":
-            return Command(name, {
-                "changes": [(self.key(), rng.choice([None, self.value()]))
-                            for _ in range(rng.randint(0, 4))],
-                "if_revisions": rng.choice([None, {}, {
-                    key: self.seen(key, "revision") for key in rng.sample(KEYS, 2)}])})
+            return Command(
+                name,
+                {
+                    "changes": [
+                        (self.key(), rng.choice([None, self.value()]))
+                        for _ in range(rng.randint(0, 4))
+                    ],
+                    "if_revisions": rng.choice(
+                        [None, {}, {key: self.seen(key, "revision") for key in rng.sample(KEYS, 2)}]
+                    ),
+                },
+            )
         if name in ("items", "count"):
             arguments = self.range(fit=False)
             if name == "count":
@@ -443,19 +538,31 @@ class Generator:
         item = self.model.store.get(key, MISSING)
         if self.rng.random() < 0.8:
             return getattr(item, what)
-        return self.value() if what == "value" else max(
-            0, getattr(item, what) + self.rng.choice([-1, 1, 2]))
+        return (
+            self.value()
+            if what == "value"
+            else max(0, getattr(item, what) + self.rng.choice([-1, 1, 2]))
+        )
 
     def act(self) -> tuple[Any, ...]:
-        return self.rng.choice([("get", self.key()), ("items", self.rng.choice(BOUNDS)),
-                                ("put", self.key(), self.value()), ("delete", self.key())])
+        return self.rng.choice(
+            [
+                ("get", self.key()),
+                ("items", self.rng.choice(BOUNDS)),
+                ("put", self.key(), self.value()),
+                ("delete", self.key()),
+            ]
+        )
 
     def range(self, fit: bool = True) -> dict[str, Any]:
         """Return random range arguments. With `fit`, the bounds are almost always valid."""
         rng = self.rng
         while True:
-            found: dict[str, Any] = {name: rng.choice(BOUNDS) for name in ("prefix", "start", "end")
-                                     if rng.random() < 0.4}
+            found: dict[str, Any] = {
+                name: rng.choice(BOUNDS)
+                for name in ("prefix", "start", "end")
+                if rng.random() < 0.4
+            }
             try:
                 bounds_of(found)
             except RequestError:
@@ -476,9 +583,11 @@ class Generator:
 
     def branches(self, nested: bool) -> dict[str, Any]:
         rng = self.rng
-        return {"compare": [self.comparison() for _ in range(rng.choice([0, 1, 1, 2, 3]))],
-                "then": [self.step(nested) for _ in range(rng.choice([0, 1, 2, 3, 5]))],
-                "otherwise": [self.step(nested) for _ in range(rng.choice([0, 1, 2]))]}
+        return {
+            "compare": [self.comparison() for _ in range(rng.choice([0, 1, 1, 2, 3]))],
+            "then": [self.step(nested) for _ in range(rng.choice([0, 1, 2, 3, 5]))],
+            "otherwise": [self.step(nested) for _ in range(rng.choice([0, 1, 2]))],
+        }
 
     def comparison(self) -> dict[str, Any]:
         rng = self.rng
@@ -498,9 +607,14 @@ class Generator:
         what = rng.choice(["count", "newest", "oldest", "exists", "value", "revision", "version"])
         if what == "exists":
             return {**bounds, what: bool(keys) == (rng.random() < 0.8)}
-        found = {"count": len(keys), "newest": max((item.revision for item in keys), default=0),
-                 "oldest": min((item.created for item in keys), default=0),
-                 "value": b"x", "revision": self.model.revision // 2, "version": 1}[what]
+        found = {
+            "count": len(keys),
+            "newest": max((item.revision for item in keys), default=0),
+            "oldest": min((item.created for item in keys), default=0),
+            "value": b"x",
+            "revision": self.model.revision // 2,
+            "version": 1,
+        }[what]
         return {**bounds, what: self.related(found)}
 
     def related(self, found: Any) -> Any:
@@ -510,7 +624,7 @@ class Generator:
 
     def step(self, nested: bool) -> Step:
         rng = self.rng
-        name, = rng.choices(list(STEPS), STEPS.values())
+        (name,) = rng.choices(list(STEPS), STEPS.values())
         if name == "txn":
             return self.step(nested) if nested else {name: self.branches(nested=True)}
         if name == "delete_range":
@@ -555,9 +669,17 @@ def main() -> None:
                     sys.exit("the store's contents differ from the model")
                 if generator.rng.random() < 0.5:
                     store.snapshot()
-    note(a.evidence, {"seed": a.seed, "commands": done, "lives": -(-done // LIFE),
-                      "seconds": round(time.monotonic() - began), "differences": 0,
-                      "calls": dict(sorted(counted.items()))})
+    note(
+        a.evidence,
+        {
+            "seed": a.seed,
+            "commands": done,
+            "lives": -(-done // LIFE),
+            "seconds": round(time.monotonic() - began),
+            "differences": 0,
+            "calls": dict(sorted(counted.items())),
+        },
+    )
 
 
 if __name__ == "__main__":

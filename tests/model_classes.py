@@ -4,6 +4,7 @@
 
 `python -m tests.model` does the same for Store, with restarts and snapshots.
 """
+
 from __future__ import annotations
 
 import argparse
@@ -24,7 +25,7 @@ from tests.support.cluster import Cluster
 from tests.support.evidence import note
 
 CLASSES = ("Engine", "Client", "AsyncClient")
-TMPFS = Path("/dev/shm")        # makes fsync free, since durability is not tested here
+TMPFS = Path("/dev/shm")  # makes fsync free, since durability is not tested here
 
 
 @contextmanager
@@ -56,15 +57,25 @@ def main() -> None:
     for kind in CLASSES:
         model, began = Model(), time.monotonic()
         generator = Generator(random.Random(a.seed), model)
-        with (tempfile.TemporaryDirectory(dir=TMPFS if TMPFS.is_dir() else None) as folder,
-              opened(kind, Path(folder)) as give):
+        with (
+            tempfile.TemporaryDirectory(dir=TMPFS if TMPFS.is_dir() else None) as folder,
+            opened(kind, Path(folder)) as give,
+        ):
             for _ in range(a.commands):
                 command = generator.command()
                 expected, found = perform(model, command), give(command)
                 if found != expected:
                     sys.exit(f"{kind}: {command}\nreturned {found}\nexpected {expected}")
-        note(a.evidence, {"class": kind, "seed": a.seed, "commands": a.commands,
-                          "seconds": round(time.monotonic() - began), "differences": 0})
+        note(
+            a.evidence,
+            {
+                "class": kind,
+                "seed": a.seed,
+                "commands": a.commands,
+                "seconds": round(time.monotonic() - began),
+                "differences": 0,
+            },
+        )
 
 
 if __name__ == "__main__":

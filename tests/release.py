@@ -23,9 +23,12 @@ ROOT = Path(__file__).parent.parent
 SUMS = "SHA256SUMS"
 # The sdist holds all tracked files except NOT_PACKED, plus the files that setuptools generates.
 NOT_PACKED = re.compile(
-    r"(\.ci|benchmarks|site)/|tests/(?!project/wheel_check\.py$)|\.git|Makefile$")
-GENERATED = re.compile(r"PKG-INFO$|setup\.cfg$|dengine\.egg-info/|dengine-[^/]+\.dist-info/"
-                       r"|dengine\.libs/libnghttp2|dengine/_core/base/cython_runtime\.so$")
+    r"(\.ci|benchmarks|site)/|tests/(?!project/wheel_check\.py$)|\.git|Makefile$"
+)
+GENERATED = re.compile(
+    r"PKG-INFO$|setup\.cfg$|dengine\.egg-info/|dengine-[^/]+\.dist-info/"
+    r"|dengine\.libs/libnghttp2|dengine/_core/base/cython_runtime\.so$"
+)
 # The Python and glibc (2.36) versions of the Debian release that tests/image uses.
 IMAGE_PYTHON, IMAGE_GLIBC = "cp311", 36
 IMAGE_TOOLS = ("debootstrap", "ip", "unshare")
@@ -71,8 +74,11 @@ def faults_of_packages(root: Path) -> Iterator[str]:
     installed = {re.sub(r"\.pyx$", ".so", path) for path in tracked if path.startswith("dengine/")}
     for wheel in (*wheels, clients):
         with zipfile.ZipFile(wheel) as archive:
-            held = {re.sub(r"\.cpython-[\w-]+\.so$", ".so", path) for path in archive.namelist()
-                    if not path.endswith("/")}
+            held = {
+                re.sub(r"\.cpython-[\w-]+\.so$", ".so", path)
+                for path in archive.namelist()
+                if not path.endswith("/")
+            }
         wanted = {*filter(pure.includes, tracked)} if wheel == clients else installed
         yield from differences(wheel, held, wanted | {f"{name}.dist-info/licenses/LICENSE"})
 
@@ -110,8 +116,11 @@ def seal(root: Path) -> str:
     """Zip the site, then write and return the checksums of dist/ in `sha256sum` format."""
     dist = root / "dist"
     shutil.make_archive(str(dist / f"site-{version_of(root)}"), "zip", root / "build" / "site")
-    sums = "".join(f"{hashlib.sha256(file.read_bytes()).hexdigest()}  {file.name}\n"
-                   for file in sorted(dist.iterdir()) if file.name != SUMS)
+    sums = "".join(
+        f"{hashlib.sha256(file.read_bytes()).hexdigest()}  {file.name}\n"
+        for file in sorted(dist.iterdir())
+        if file.name != SUMS
+    )
     (dist / SUMS).write_text(sums)
     return sums
 

@@ -21,7 +21,8 @@ ROOT = Path(__file__).parent.parent
 DIST = ROOT / "dist"
 PYENV = Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv"))
 PRINT_VERSION = (
-    "import sys, sysconfig; print(sys.implementation.name, sysconfig.get_python_version())")
+    "import sys, sysconfig; print(sys.implementation.name, sysconfig.get_python_version())"
+)
 WRITE = "import dengine\nwith dengine.open('data') as store: store['key'] = 'value'"
 READ = "import dengine\nwith dengine.open('data') as store: assert store['key'] == b'value'"
 
@@ -52,9 +53,12 @@ def version_of(interpreter: str) -> str:
 
 def found() -> dict[str, str]:
     """Return the first working interpreter of each supported version."""
-    return {version: path for version in supported()
-            for path in [next((p for p in candidates(version) if version_of(p) == version), "")]
-            if path}
+    return {
+        version: path
+        for version in supported()
+        for path in [next((p for p in candidates(version) if version_of(p) == version), "")]
+        if path
+    }
 
 
 def build(interpreter: str, scratch: Path) -> Path:
@@ -62,12 +66,31 @@ def build(interpreter: str, scratch: Path) -> Path:
     built, repaired = scratch / "made", scratch / "repaired"
     cache = os.environ.get("CYTHON_CACHE_DIR", str(scratch.parent / "cython"))
     run(interpreter, "-m", "venv", scratch / "builder")
-    run(scratch / "builder/bin/python", "-m", "pip", "wheel", "--quiet", "--no-deps",
-        "--disable-pip-version-check", "--wheel-dir", built, *DIST.glob("*.tar.gz"),
-        CYTHON_CACHE_DIR=cache, DENGINE_BUILD="release")
-    tools = str(Path(sys.executable).parent)            # contains patchelf
-    run(sys.executable, "-m", "auditwheel", "repair", "--wheel-dir", repaired, *built.iterdir(),
-        PATH=f"{tools}:{os.environ['PATH']}")
+    run(
+        scratch / "builder/bin/python",
+        "-m",
+        "pip",
+        "wheel",
+        "--quiet",
+        "--no-deps",
+        "--disable-pip-version-check",
+        "--wheel-dir",
+        built,
+        *DIST.glob("*.tar.gz"),
+        CYTHON_CACHE_DIR=cache,
+        DENGINE_BUILD="release",
+    )
+    tools = str(Path(sys.executable).parent)  # contains patchelf
+    run(
+        sys.executable,
+        "-m",
+        "auditwheel",
+        "repair",
+        "--wheel-dir",
+        repaired,
+        *built.iterdir(),
+        PATH=f"{tools}:{os.environ['PATH']}",
+    )
     return next(repaired.iterdir())
 
 
@@ -93,8 +116,9 @@ def build_pure(scratch: Path) -> Path:
 
 
 def run(*command: object, folder: Path = ROOT, **environment: str) -> None:
-    subprocess.run(list(map(str, command)), cwd=folder, check=True,
-                   env={**os.environ, **environment})
+    subprocess.run(
+        list(map(str, command)), cwd=folder, check=True, env={**os.environ, **environment}
+    )
 
 
 def main() -> int:
@@ -103,8 +127,10 @@ def main() -> int:
     named = parser.parse_args().python
     pythons = {version_of(python) or python: python for python in named} if named else found()
     if not pythons or (wrong := [python for python in pythons if python not in supported()]):
-        parser.error(f"expected CPython {', '.join(supported())}: "
-                     f"{', '.join(wrong) if pythons else 'none is on the PATH or in pyenv'}")
+        parser.error(
+            f"expected CPython {', '.join(supported())}: "
+            f"{', '.join(wrong) if pythons else 'none is on the PATH or in pyenv'}"
+        )
     failed = []
     with tempfile.TemporaryDirectory(prefix="dengine-wheels-") as scratch:
         print("---- the pure wheel", flush=True)

@@ -1,6 +1,6 @@
 """A worker process (see workers.py) that embeds an Engine and generates load with asyncio tasks.
 
-    python -m benchmarks.harness.engine_node CONFIG
+python -m benchmarks.harness.engine_node CONFIG
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from benchmarks.harness.load import Load
 from benchmarks.harness.sample import Sample
 from dengine.errors import Error
 
-TIMED_EVERY = 8         # reading the clock for every call would slow the node's interpreter
+TIMED_EVERY = 8  # reading the clock for every call would slow the node's interpreter
 PRELOAD_BATCH = 1000
 
 
@@ -48,7 +48,7 @@ async def closed_loop(call: Callable[[str], Awaitable[object]], load: Load) -> S
 
     async def client(number: int) -> int:
         # Counting from `number` spreads the timed calls over the node's batches.
-        for calls, key in enumerate(cycle(keys[number::load.clients] or keys), number):
+        for calls, key in enumerate(cycle(keys[number :: load.clients] or keys), number):
             if calls % TIMED_EVERY:
                 await call(key)
                 continue
@@ -70,9 +70,9 @@ async def run(engine: dengine.Engine, load: Load) -> dict[str, Any]:
     keys, value, text = load.keys, load.value, load.value.decode()
     if engine.get_eventual(keys[-1]) is None:
         for at in range(0, len(keys), PRELOAD_BATCH):
-            await asyncio.gather(*(engine.put(key, value) for key in keys[at:at + PRELOAD_BATCH]))
+            await asyncio.gather(*(engine.put(key, value) for key in keys[at : at + PRELOAD_BATCH]))
     gc.collect()
-    gc.freeze()             # a full collection would pause the node's thread too
+    gc.freeze()  # a full collection would pause the node's thread too
     command = engine.machine("table").put
     calls: dict[str, Callable[[str], Awaitable[object]]] = {
         "put": lambda key: engine.put(key, value),
@@ -83,8 +83,10 @@ async def run(engine: dengine.Engine, load: Load) -> dict[str, Any]:
     sample = await closed_loop(calls[load.operation], load)
     after = engine.status()
     syncs = after["counters"]["syncs"] - before["counters"]["syncs"]
-    return {"sample": asdict(sample),
-            "syncs_per_write": syncs / max(1, after["commit"] - before["commit"])}
+    return {
+        "sample": asdict(sample),
+        "syncs_per_write": syncs / max(1, after["commit"] - before["commit"]),
+    }
 
 
 async def main() -> None:

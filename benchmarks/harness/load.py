@@ -18,9 +18,9 @@ import uvloop
 from benchmarks.harness.sample import Sample
 
 HOST = "127.0.0.1"
-STRIDE = 7919           # a prime, to visit the keys in a scattered order
+STRIDE = 7919  # a prime, to visit the keys in a scattered order
 WARMUP_S = 0.2
-GRACE_S = 30.0          # for the last responses of a round
+GRACE_S = 30.0  # for the last responses of a round
 
 
 @dataclass(frozen=True)
@@ -35,12 +35,14 @@ class Load:
 
     @property
     def keys(self) -> list[str]:
-        return [f"k{i:07d}" for i in sorted(range(self.key_count),
-                                            key=lambda i: i * STRIDE % self.key_count)]
+        return [
+            f"k{i:07d}"
+            for i in sorted(range(self.key_count), key=lambda i: i * STRIDE % self.key_count)
+        ]
 
     @property
     def value(self) -> bytes:
-        return (b"dengine-" * (self.value_bytes // 8 + 1))[:self.value_bytes]
+        return (b"dengine-" * (self.value_bytes // 8 + 1))[: self.value_bytes]
 
 
 class Round:
@@ -69,12 +71,13 @@ class Connection(asyncio.Protocol):
     def __init__(self, round: Round) -> None:
         self.round = round
         self.buffer = b""
-        self.sent_ns = 0                        # 0 if no request is in flight
+        self.sent_ns = 0  # 0 if no request is in flight
 
     @staticmethod
     def encode_put(key: str, value: bytes) -> bytes:
-        return (f"PUT /kv/{key} HTTP/1.1\r\nHost: {HOST}\r\n"
-                f"Content-Length: {len(value)}\r\n\r\n").encode() + value
+        return (
+            f"PUT /kv/{key} HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: {len(value)}\r\n\r\n"
+        ).encode() + value
 
     @staticmethod
     def encode_get(key: str) -> bytes:
@@ -106,7 +109,7 @@ class Connection(asyncio.Protocol):
         if end < 0:
             return
         at = data.find(b"Content-Length:", 0, end)
-        length = int(data[at + 15:data.index(b"\r", at)]) if at >= 0 else 0
+        length = int(data[at + 15 : data.index(b"\r", at)]) if at >= 0 else 0
         if len(data) >= end + 4 + length:
             self.buffer = b""
             self.complete(data.startswith(b"HTTP/1.1 2"))
@@ -124,18 +127,29 @@ class Connection(asyncio.Protocol):
             self.round.closed.set()
 
 
-async def drive(port: int, protocol: Callable[[Round], Connection], requests: Iterable[bytes],
-                clients: int, seconds: float, warmup: float = 0.0, *,
-                tls: ssl.SSLContext | None = None,
-                on_warm: Callable[[], object] = lambda: None) -> Round:
+async def drive(
+    port: int,
+    protocol: Callable[[Round], Connection],
+    requests: Iterable[bytes],
+    clients: int,
+    seconds: float,
+    warmup: float = 0.0,
+    *,
+    tls: ssl.SSLContext | None = None,
+    on_warm: Callable[[], object] = lambda: None,
+) -> Round:
     """Send requests until they run out or the time is up. Raise RuntimeError if any failed.
 
     `on_warm` is called when the warm-up ends.
     """
     loop = asyncio.get_running_loop()
     round = Round(requests, clients)
-    await asyncio.gather(*(loop.create_connection(lambda: protocol(round), HOST, port, ssl=tls)
-                           for _ in range(clients)))
+    await asyncio.gather(
+        *(
+            loop.create_connection(lambda: protocol(round), HOST, port, ssl=tls)
+            for _ in range(clients)
+        )
+    )
     if warmup:
         loop.call_later(warmup, round.reset)
         loop.call_later(warmup, on_warm)
@@ -150,14 +164,20 @@ async def drive(port: int, protocol: Callable[[Round], Connection], requests: It
 def measure(port: int, protocol: type[Connection], load: Load) -> Sample:
     """Run one round of puts or gets."""
     value = load.value
-    requests = [protocol.encode_put(key, value) if load.operation == "put"
-                else protocol.encode_get(key) for key in load.keys]
+    requests = [
+        protocol.encode_put(key, value) if load.operation == "put" else protocol.encode_get(key)
+        for key in load.keys
+    ]
     round = uvloop.run(drive(port, protocol, cycle(requests), load.clients, load.seconds, WARMUP_S))
     return Sample.of(round.latencies_ns, time.perf_counter() - round.started)
 
 
-def preload(port: int, protocol: type[Connection], items: Iterable[tuple[str, bytes]],
-            seconds: float = 600.0) -> None:
+def preload(
+    port: int,
+    protocol: type[Connection],
+    items: Iterable[tuple[str, bytes]],
+    seconds: float = 600.0,
+) -> None:
     """Put every item once."""
     requests = (protocol.encode_put(key, value) for key, value in items)
     if uvloop.run(drive(port, protocol, requests, 64, seconds)).stopped:

@@ -17,11 +17,11 @@ from typing import Any, Self
 
 from benchmarks.rivals.stores import Loops
 
-CALLS = 100_000         # random keys per process, which are then repeated
-BLOCK = 100             # calls between two readings of the clock
-MIXED = 20              # in the mixed load, one call in this many is a put
+CALLS = 100_000  # random keys per process, which are then repeated
+BLOCK = 100  # calls between two readings of the clock
+MIXED = 20  # in the mixed load, one call in this many is a put
 Open = Callable[[], AbstractContextManager[Loops]]
-AsyncCalls = dict[str, Callable[[bytes], Awaitable[object]]]        # "get" and "put"
+AsyncCalls = dict[str, Callable[[bytes], Awaitable[object]]]  # "get" and "put"
 OpenAsync = Callable[[], AbstractAsyncContextManager[AsyncCalls]]
 
 # The state of a worker process.
@@ -92,11 +92,11 @@ def _rate(name: str, load: str, keys: int, seconds: float) -> float:
 
     def mixed(block: Sequence[bytes]) -> None:
         for i in range(0, BLOCK, MIXED):
-            loops.put(block[i:i + 1])
-            loops.get(block[i + 1:i + MIXED])
+            loops.put(block[i : i + 1])
+            loops.get(block[i + 1 : i + MIXED])
 
     loop = mixed if load == "mixed" else getattr(loops, load)
-    blocks = cycle([chosen[i:i + BLOCK] for i in range(0, CALLS, BLOCK)])
+    blocks = cycle([chosen[i : i + BLOCK] for i in range(0, CALLS, BLOCK)])
     calls, started = 0, time.perf_counter()
     while (elapsed := time.perf_counter() - started) < seconds or not calls:
         loop(next(blocks))
@@ -116,10 +116,11 @@ def _async_rate(open_: OpenAsync, tasks: int, load: str, keys: int, seconds: flo
 
     async def main() -> float:
         async with open_() as calls:
-            await asyncio.gather(*(work(calls[load], 0) for _ in range(tasks)))     # connects
+            await asyncio.gather(*(work(calls[load], 0) for _ in range(tasks)))  # connects
             started = time.perf_counter()
-            done = await asyncio.gather(*(work(calls[load], started + seconds)
-                                          for _ in range(tasks)))
+            done = await asyncio.gather(
+                *(work(calls[load], started + seconds) for _ in range(tasks))
+            )
             return sum(done) / (time.perf_counter() - started)
 
     return asyncio.run(main())

@@ -16,24 +16,30 @@ from rich.table import Table
 
 ROOT = Path(__file__).resolve().parents[2]
 T = TypeVar("T")
-Measurements = dict[str, dict[str, list[float]]]    # name -> system -> one value per round
+Measurements = dict[str, dict[str, list[float]]]  # name -> system -> one value per round
 console = Console(highlight=False, markup=False, width=100)
 
 
 def argument_parser(doc: str | None, **defaults: float) -> argparse.ArgumentParser:
     """Return a parser with --dir, --json and a numeric option for each keyword argument."""
-    parser = argparse.ArgumentParser(description=doc,
-                                     formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=doc, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--dir", type=Path, help="parent of the temporary data directories")
     parser.add_argument("--json", type=Path, help="write the measurements to this file")
     for name, default in defaults.items():
-        parser.add_argument(f"--{name.replace('_', '-')}", type=positive(type(default)),
-                            default=default, help=f"default: {default}")
+        parser.add_argument(
+            f"--{name.replace('_', '-')}",
+            type=positive(type(default)),
+            default=default,
+            help=f"default: {default}",
+        )
     return parser
 
 
 def positive(kind: type[float]) -> Callable[[str], float]:
     """Return an argparse type for a number above zero."""
+
     def number(text: str) -> float:
         if not kind(text) > 0:
             raise argparse.ArgumentTypeError("must be greater than 0")
@@ -85,8 +91,11 @@ def print_table(title: str, head: Sequence[str], rows: Iterable[Sequence[str]]) 
     console.print()
 
 
-def save(options: argparse.Namespace, measurements: Measurements,
-         versions: Mapping[str, str] | None = None) -> None:
+def save(
+    options: argparse.Namespace,
+    measurements: Measurements,
+    versions: Mapping[str, str] | None = None,
+) -> None:
     """Write the measurements and the peers' versions to the file given by --json, if any."""
     if options.json:
         options.json.parent.mkdir(parents=True, exist_ok=True)

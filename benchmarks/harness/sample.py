@@ -34,10 +34,25 @@ class Sample:
 
 def report(title: str, workloads: Mapping[str, Mapping[str, Sequence[Sample]]]) -> Measurements:
     """Print the median of each column, and return all rounds under the names "WORKLOAD: FIELD"."""
-    print_table(title, ["", "p50", "p99", "p99.9", "throughput"], (
-        [f"{workload}: {system}", *(amount(median(getattr(s, field) for s in samples), unit)
-                                    for field, unit in COLUMNS.items())]
-        for workload, systems in workloads.items() for system, samples in systems.items()))
-    return {f"{workload}: {field}": {system: [getattr(s, field) for s in samples]
-                                     for system, samples in systems.items()}
-            for workload, systems in workloads.items() for field in COLUMNS}
+    print_table(
+        title,
+        ["", "p50", "p99", "p99.9", "throughput"],
+        (
+            [
+                f"{workload}: {system}",
+                *(
+                    amount(median(getattr(s, field) for s in samples), unit)
+                    for field, unit in COLUMNS.items()
+                ),
+            ]
+            for workload, systems in workloads.items()
+            for system, samples in systems.items()
+        ),
+    )
+    return {
+        f"{workload}: {field}": {
+            system: [getattr(s, field) for s in samples] for system, samples in systems.items()
+        }
+        for workload, systems in workloads.items()
+        for field in COLUMNS
+    }

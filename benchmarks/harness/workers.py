@@ -21,7 +21,7 @@ from benchmarks.harness.program import ROOT
 from benchmarks.harness.sample import Sample
 from tests.support.cluster import Cluster
 
-RESPONSE_S = 45.0       # in addition to the duration of the load
+RESPONSE_S = 45.0  # in addition to the duration of the load
 STOP_S = 10.0
 ATTEMPTS = 5
 
@@ -29,8 +29,9 @@ ATTEMPTS = 5
 class Workers:
     """One process per node, running `python -m MODULE ARGUMENTS` with the dengine in `tree`."""
 
-    def __init__(self, module: str, arguments: Mapping[int, Sequence[str]],
-                 tree: Path = ROOT) -> None:
+    def __init__(
+        self, module: str, arguments: Mapping[int, Sequence[str]], tree: Path = ROOT
+    ) -> None:
         self.tree = tree
         self.module = module
         self.arguments = arguments
@@ -40,9 +41,13 @@ class Workers:
         try:
             for node, arguments in self.arguments.items():
                 self.processes[node] = subprocess.Popen(
-                    [sys.executable, "-m", self.module, *arguments], cwd=self.tree, text=True,
+                    [sys.executable, "-m", self.module, *arguments],
+                    cwd=self.tree,
+                    text=True,
                     env=os.environ | {"PYTHONPATH": str(ROOT)},
-                    stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+                    stdin=subprocess.PIPE,
+                    stdout=subprocess.PIPE,
+                )
             self.leader = max(self._read(node, RESPONSE_S)["leader"] for node in self.processes)
         except BaseException:
             self.__exit__()
@@ -94,5 +99,8 @@ class Workers:
 def engines(directory: Path, strategy: str, nodes: int = 3, tree: Path = ROOT) -> Workers:
     """Return workers that each embed a dengine Engine."""
     configured = Cluster(directory, nodes, strategy).nodes
-    return Workers("benchmarks.harness.engine_node",
-                   {i: [str(node.config)] for i, node in configured.items()}, tree)
+    return Workers(
+        "benchmarks.harness.engine_node",
+        {i: [str(node.config)] for i, node in configured.items()},
+        tree,
+    )

@@ -9,10 +9,16 @@ from matplotlib.figure import Figure
 from benchmarks.report.figures import Run, number
 
 BETTER, WORSE, TEXT, GRID = "#2b6c99", "#d9722b", "#1f2933", "#e1e6eb"
-STYLE: Any = {"font.size": 9, "text.color": TEXT, "axes.labelcolor": TEXT, "xtick.color": TEXT,
-              "ytick.color": TEXT, "figure.constrained_layout.w_pad": 0.15,
-              "figure.constrained_layout.h_pad": 0.1,
-              "svg.hashsalt": "dengine"}        # a fixed salt makes the file reproducible
+STYLE: Any = {
+    "font.size": 9,
+    "text.color": TEXT,
+    "axes.labelcolor": TEXT,
+    "xtick.color": TEXT,
+    "ytick.color": TEXT,
+    "figure.constrained_layout.w_pad": 0.15,
+    "figure.constrained_layout.h_pad": 0.1,
+    "svg.hashsalt": "dengine",
+}  # a fixed salt makes the file reproducible
 
 
 def draw(run: Run, path: Path) -> None:
@@ -25,9 +31,13 @@ def draw(run: Run, path: Path) -> None:
     with matplotlib.rc_context(STYLE):
         figure = Figure(figsize=(7.4, 0.85 + 0.24 * len(rows)), layout="constrained")
         axes = figure.subplots()
-        bars = axes.barh([f"{row.figure.chart} vs {row.figure.peer}" for row in rows],
-                         [ratio - 1 for ratio in ratios], left=1, height=0.62,
-                         color=[BETTER if ratio >= 1 else WORSE for ratio in ratios])
+        bars = axes.barh(
+            [f"{row.figure.chart} vs {row.figure.peer}" for row in rows],
+            [ratio - 1 for ratio in ratios],
+            left=1,
+            height=0.62,
+            color=[BETTER if ratio >= 1 else WORSE for ratio in ratios],
+        )
         axes.bar_label(bars, [f"{number(ratio)}x" for ratio in ratios], padding=3)
         axes.set_xscale("log")
         ticks = [0.1, 0.2, 0.5, 1, 2, 5, 10, 20, 50, 100]

@@ -9,12 +9,12 @@ from dataclasses import dataclass, field
 from statistics import median
 from typing import Literal
 
-Unit = Literal["s", "/s", "B"]          # more is better only for "/s"
+Unit = Literal["s", "/s", "B"]  # more is better only for "/s"
 SERVERS = "Servers, fsync"
 ENGINE = "Embedded cluster, no fsync"
 STORE = "Embedded store"
 PROCESSES = "Several processes, no fsync"
-LIMIT = "limit"                         # in place of a peer, for a goal that is a fixed amount
+LIMIT = "limit"  # in place of a peer, for a goal that is a fixed amount
 
 
 @dataclass(frozen=True)
@@ -23,36 +23,73 @@ class Figure:
 
     group: str
     label: str
-    measurement: str            # the name under which a program saves it
+    measurement: str  # the name under which a program saves it
     unit: Unit
     peer: str
-    goal: float = 1             # the minimum ratio
-    chart: str = ""             # its label in the chart, if it appears there
-    headline: bool = False      # whether the README lists it, under the chart's label
+    goal: float = 1  # the minimum ratio
+    chart: str = ""  # its label in the chart, if it appears there
+    headline: bool = False  # whether the README lists it, under the chart's label
 
 
 FIGURES = [
-    Figure(SERVERS, "put p50, 1 client", "put, 1 client: p50", "s", "etcd", 3,
-           "Cluster put p50, 1 client", headline=True),
+    Figure(
+        SERVERS,
+        "put p50, 1 client",
+        "put, 1 client: p50",
+        "s",
+        "etcd",
+        3,
+        "Cluster put p50, 1 client",
+        headline=True,
+    ),
     Figure(SERVERS, "put p99, 64 clients", "put, 64 clients: p99", "s", "etcd"),
     Figure(SERVERS, "put p99.9, 64 clients", "put, 64 clients: p999", "s", "etcd"),
-    Figure(SERVERS, "put, 64 clients", "put, 64 clients: rate", "/s", "etcd", 4,
-           "Cluster puts, 64 clients", headline=True),
-    Figure(SERVERS, "linearizable get, 64 clients", "linearizable get, 64 clients: rate", "/s",
-           "etcd", 4, "Cluster reads, 64 clients"),
+    Figure(
+        SERVERS,
+        "put, 64 clients",
+        "put, 64 clients: rate",
+        "/s",
+        "etcd",
+        4,
+        "Cluster puts, 64 clients",
+        headline=True,
+    ),
+    Figure(
+        SERVERS,
+        "linearizable get, 64 clients",
+        "linearizable get, 64 clients: rate",
+        "/s",
+        "etcd",
+        4,
+        "Cluster reads, 64 clients",
+    ),
     Figure(SERVERS, "watch p50", "watch: p50", "s", "etcd"),
     Figure(SERVERS, "watch p99", "watch: p99", "s", "etcd", chart="Watch latency, p99"),
     Figure(SERVERS, "failover", "failover", "s", "etcd", chart="Failover time", headline=True),
-    Figure(SERVERS, "memory, empty", "memory, empty", "B", "etcd",
-           chart="Memory of an empty server", headline=True),
+    Figure(
+        SERVERS,
+        "memory, empty",
+        "memory, empty",
+        "B",
+        "etcd",
+        chart="Memory of an empty server",
+        headline=True,
+    ),
     Figure(SERVERS, "memory, 100,000 keys", "memory, 100,000 keys", "B", "etcd"),
     Figure(ENGINE, "command, 1 task", "command, 1 task: rate", "/s", "PySyncObj", 100),
-    Figure(ENGINE, "put, 1,000 tasks", "put, 1,000 tasks: rate", "/s", "PySyncObj",
-           chart="Embedded cluster puts, no fsync"),
+    Figure(
+        ENGINE,
+        "put, 1,000 tasks",
+        "put, 1,000 tasks: rate",
+        "/s",
+        "PySyncObj",
+        chart="Embedded cluster puts, no fsync",
+    ),
     Figure(STORE, "get", "store get", "/s", "lmdb", 4, "Embedded reads", headline=True),
     Figure(STORE, "get", "store get", "/s", "diskcache"),
-    Figure(STORE, "put, no fsync", "store put, no fsync", "/s", "lmdb", 1.5,
-           "Embedded puts, no fsync"),
+    Figure(
+        STORE, "put, no fsync", "store put, no fsync", "/s", "lmdb", 1.5, "Embedded puts, no fsync"
+    ),
     Figure(STORE, "put, no fsync", "store put, no fsync", "/s", "diskcache"),
     Figure(STORE, "put, fsync", "store put, fsync", "/s", "lmdb", 2),
     Figure(STORE, "put, fsync", "store put, fsync", "/s", "SQLite", chart="Embedded puts, fsync"),
@@ -61,10 +98,17 @@ FIGURES = [
     Figure(PROCESSES, "shared, 5% puts", "shared, 5% puts", "/s", "diskcache", 5),
     Figure(PROCESSES, "shared put", "shared put", "/s", "redis-py", 2),
     Figure(PROCESSES, "shared put", "shared put", "/s", "diskcache", 2),
-    *(Figure(PROCESSES, name, name, "/s", "redis-py", goal) for name, goal in (
-        ("Client get, 1 process", 1), ("Client put, 1 process", 1),
-        ("Client get, 4 processes", 1.2), ("Client put, 4 processes", 1.2),
-        ("AsyncClient get, 100 tasks", 1.5), ("AsyncClient put, 100 tasks", 1.5))),
+    *(
+        Figure(PROCESSES, name, name, "/s", "redis-py", goal)
+        for name, goal in (
+            ("Client get, 1 process", 1),
+            ("Client put, 1 process", 1),
+            ("Client get, 4 processes", 1.2),
+            ("Client put, 4 processes", 1.2),
+            ("AsyncClient get, 100 tasks", 1.5),
+            ("AsyncClient put, 100 tasks", 1.5),
+        )
+    ),
     Figure(PROCESSES, "attach to a shared store", "shared attach", "s", LIMIT),
     Figure(PROCESSES, "memory after reading it all", "shared memory", "B", LIMIT),
 ]
@@ -101,7 +145,7 @@ class Run:
 
     command: str
     machine: str
-    noise: float = 0.0          # the fraction of the CPUs that other processes or the host took
+    noise: float = 0.0  # the fraction of the CPUs that other processes or the host took
     versions: dict[str, str] = field(default_factory=dict)
     measurements: dict[str, dict[str, list[float]]] = field(default_factory=dict)
 

@@ -6,7 +6,7 @@ from statistics import median
 
 from benchmarks.report.figures import LIMIT, PROCESSES, Row, Run, amount, number
 
-NOISY = 0.1             # above this share of background load, a run should be repeated
+NOISY = 0.1  # above this share of background load, a run should be repeated
 HEAD = ["dengine", "peer", "ratio (range)", "goal"]
 LINE = "{:<30}{:>12}  {:>20}  {:<21} {}"
 
@@ -16,13 +16,18 @@ def cells(row: Row) -> list[str]:
     figure, ratios = row.figure, row.round_ratios
     spread = f" ({number(min(ratios))}–{number(max(ratios))})" if len(ratios) > 1 else ""
     verdict = "met" if row.is_met else "missed"
-    return [figure.label, amount(median(row.ours), figure.unit),
-            f"{figure.peer} {amount(median(row.theirs), figure.unit)}",
-            f"{number(row.ratio)}x{spread}", f"{figure.goal:g}x {verdict}"]
+    return [
+        figure.label,
+        amount(median(row.ours), figure.unit),
+        f"{figure.peer} {amount(median(row.theirs), figure.unit)}",
+        f"{number(row.ratio)}x{spread}",
+        f"{figure.goal:g}x {verdict}",
+    ]
 
 
 def setup(run: Run) -> list[str]:
     """Return a line for the machine, and one for the versions of the peers that have a row."""
+
     def versions(*names: str) -> str:
         return ", ".join(f"{name} {run.versions[name]}" for name in dict.fromkeys(names))
 
@@ -64,8 +69,11 @@ def markdown(run: Run) -> str:
 
 def headlines(run: Run) -> str:
     """Return the README's list of figures."""
-    lines = [f"- {row.figure.chart}: **{amount(median(row.ours), row.figure.unit)}** "
-             f"({row.figure.peer} {run.versions[row.figure.peer]}: "
-             f"{amount(median(row.theirs), row.figure.unit)})\n"
-             for row in run.rows() if row.figure.headline]
+    lines = [
+        f"- {row.figure.chart}: **{amount(median(row.ours), row.figure.unit)}** "
+        f"({row.figure.peer} {run.versions[row.figure.peer]}: "
+        f"{amount(median(row.theirs), row.figure.unit)})\n"
+        for row in run.rows()
+        if row.figure.headline
+    ]
     return "".join(lines) + f"\nClusters have three nodes and fsync every write. {run.machine}.\n"

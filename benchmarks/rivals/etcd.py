@@ -32,8 +32,9 @@ def newest() -> Binary | None:
         paths.insert(0, shutil.which(extra))
     found = []
     for path in dict.fromkeys(os.path.realpath(path) for path in paths if path):
-        output = subprocess.run([path, "--version"], capture_output=True, text=True,
-                                timeout=WAIT_S, check=False).stdout
+        output = subprocess.run(
+            [path, "--version"], capture_output=True, text=True, timeout=WAIT_S, check=False
+        ).stdout
         if match := re.search(r"etcd Version: ((\d+)\.(\d+)\.(\d+)(\S*))", output):
             is_release = not match[5]
             found.append(([*map(int, match.group(2, 3, 4)), is_release], Binary(path, match[1])))
@@ -72,10 +73,28 @@ class Etcd:
             url, peer_url = f"http://{HOST}:{self.ports[i]}", self.peer_urls[i]
             with (self.directory / f"n{i}.log").open("ab") as log:
                 self.processes[i] = subprocess.Popen(
-                    [binary.path, "--name", f"n{i}", "--data-dir", self.directory / f"n{i}",
-                     "--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url,
-                     "--listen-client-urls", url, "--advertise-client-urls", url,
-                     "--initial-cluster", members, "--logger", "zap"], stdout=log, stderr=log)
+                    [
+                        binary.path,
+                        "--name",
+                        f"n{i}",
+                        "--data-dir",
+                        self.directory / f"n{i}",
+                        "--listen-peer-urls",
+                        peer_url,
+                        "--initial-advertise-peer-urls",
+                        peer_url,
+                        "--listen-client-urls",
+                        url,
+                        "--advertise-client-urls",
+                        url,
+                        "--initial-cluster",
+                        members,
+                        "--logger",
+                        "zap",
+                    ],
+                    stdout=log,
+                    stderr=log,
+                )
 
     def kill(self, *nodes: int) -> None:
         for i in nodes:
@@ -91,8 +110,14 @@ class Etcd:
     def wait_leader(self) -> int:
         def leader() -> int:
             statuses = {i: self._status(i) for i in self.processes}
-            return next((i for i, status in statuses.items()
-                         if status and status.get("leader") == status["header"]["member_id"]), 0)
+            return next(
+                (
+                    i
+                    for i, status in statuses.items()
+                    if status and status.get("leader") == status["header"]["member_id"]
+                ),
+                0,
+            )
 
         return eventually("etcd elects a leader", leader, WAIT_S)
 
@@ -105,10 +130,13 @@ class Etcd:
 
     def put(self, node: int, key: str, value: str, timeout: float) -> Answer:
         """Put a key through the JSON gateway."""
-        body = {"key": b64encode(key.encode()).decode(),
-                "value": b64encode(value.encode()).decode()}
-        return request(self.ports[node], "POST", "/v3/kv/put", json.dumps(body).encode(),
-                       timeout=timeout)
+        body = {
+            "key": b64encode(key.encode()).decode(),
+            "value": b64encode(value.encode()).decode(),
+        }
+        return request(
+            self.ports[node], "POST", "/v3/kv/put", json.dumps(body).encode(), timeout=timeout
+        )
 
     def _status(self, node: int) -> dict[str, Any]:
         response = request(self.ports[node], "POST", "/v3/maintenance/status", b"{}", timeout=1.0)

@@ -17,15 +17,18 @@ END_STREAM = ACK = 1
 END_HEADERS = INITIAL_WINDOW_SIZE = 4
 FRAME_HEADER = struct.Struct(">HBBBI")  # length (high, low), type, flags, stream
 DEFAULT_WINDOW = 65535
-MAX_WINDOW = (1 << 31) - 1              # enough for a round, so it is never replenished
+MAX_WINDOW = (1 << 31) - 1  # enough for a round, so it is never replenished
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
     return FRAME_HEADER.pack(len(payload) >> 8, len(payload) & 255, kind, flags, stream) + payload
 
 
-HANDSHAKE = (PREFACE + frame(SETTINGS, 0, 0, struct.pack(">HI", INITIAL_WINDOW_SIZE, MAX_WINDOW))
-             + frame(WINDOW_UPDATE, 0, 0, struct.pack(">I", MAX_WINDOW - DEFAULT_WINDOW)))
+HANDSHAKE = (
+    PREFACE
+    + frame(SETTINGS, 0, 0, struct.pack(">HI", INITIAL_WINDOW_SIZE, MAX_WINDOW))
+    + frame(WINDOW_UPDATE, 0, 0, struct.pack(">I", MAX_WINDOW - DEFAULT_WINDOW))
+)
 
 
 def varint(n: int) -> bytes:
@@ -39,15 +42,25 @@ def field(number: int, data: bytes) -> bytes:
 
 def call(method: str, message: bytes, flags: int = END_STREAM) -> bytes:
     """Encode the HEADERS (RFC 7541, without a dynamic table) and DATA frames on stream 1."""
+
     def text(value: str) -> bytes:
         return bytes([len(value)]) + value.encode()
 
-    headers = (b"\x83\x86"                                          # POST, http
-               + b"\x04" + text(f"/etcdserverpb.{method}") + b"\x01" + text(HOST)
-               + b"\x0f\x10" + text("application/grpc")             # content-type
-               + b"\x00" + text("te") + text("trailers"))
-    return (frame(HEADERS, END_HEADERS, 1, headers)
-            + frame(DATA, flags, 1, struct.pack(">BI", 0, len(message)) + message))
+    headers = (
+        b"\x83\x86"  # POST, http
+        + b"\x04"
+        + text(f"/etcdserverpb.{method}")
+        + b"\x01"
+        + text(HOST)
+        + b"\x0f\x10"
+        + text("application/grpc")  # content-type
+        + b"\x00"
+        + text("te")
+        + text("trailers")
+    )
+    return frame(HEADERS, END_HEADERS, 1, headers) + frame(
+        DATA, flags, 1, struct.pack(">BI", 0, len(message)) + message
+    )
 
 
 class GrpcConnection(Connection):

@@ -62,8 +62,11 @@ def main() -> None:
     node = SyncObj(own, [address for address in addresses if address != own], consumers=[table])
 
     def leader() -> int:
-        found = eventually("PySyncObj elects a leader",
-                           lambda: node.isReady() and node.getStatus()["leader"], WAIT_S)
+        found = eventually(
+            "PySyncObj elects a leader",
+            lambda: node.isReady() and node.getStatus()["leader"],
+            WAIT_S,
+        )
         return addresses.index(str(found))
 
     print(json.dumps({"leader": leader()}), flush=True)

@@ -48,9 +48,25 @@ def running(directory: Path, *arguments: str) -> Iterator[tuple[int, int]]:
         with socket.socket() as probe:
             return probe.connect_ex((HOST, port)) == 0
 
-    with subprocess.Popen(["redis-server", "--bind", HOST, "--port", str(port), "--dir", directory,
-                           "--appendonly", "yes", "--appendfsync", "everysec", "--save", "",
-                           *arguments], stdout=subprocess.DEVNULL) as process:
+    with subprocess.Popen(
+        [
+            "redis-server",
+            "--bind",
+            HOST,
+            "--port",
+            str(port),
+            "--dir",
+            directory,
+            "--appendonly",
+            "yes",
+            "--appendfsync",
+            "everysec",
+            "--save",
+            "",
+            *arguments,
+        ],
+        stdout=subprocess.DEVNULL,
+    ) as process:
         try:
             eventually("Redis starts", is_listening, WAIT_S)
             yield port, process.pid

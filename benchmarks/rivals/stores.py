@@ -10,7 +10,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
-MAP_BYTES = 4 << 30     # the size of lmdb's sparse file, and the limit of SQLite's cache
+MAP_BYTES = 4 << 30  # the size of lmdb's sparse file, and the limit of SQLite's cache
 
 
 class Loops(NamedTuple):
@@ -32,8 +32,9 @@ def mapping_loops(mapping: Any, value: bytes) -> Loops:
     return Loops(put, get)
 
 
-def method_loops(put_one: Callable[[bytes, bytes], object], get_one: Callable[[bytes], object],
-                 value: bytes) -> Loops:
+def method_loops(
+    put_one: Callable[[bytes, bytes], object], get_one: Callable[[bytes], object], value: bytes
+) -> Loops:
     def put(keys: Sequence[bytes]) -> None:
         for key in keys:
             put_one(key, value)
@@ -50,18 +51,25 @@ def method_loops(put_one: Callable[[bytes, bytes], object], get_one: Callable[[b
 def open_lmdb(path: Path, fsync: bool, value: bytes, writemap: bool = True) -> Iterator[Loops]:
     import lmdb
 
-    with lmdb.open(str(path), map_size=MAP_BYTES, sync=fsync, metasync=fsync, writemap=writemap,
-                   map_async=not fsync, meminit=False) as environment:
+    with lmdb.open(
+        str(path),
+        map_size=MAP_BYTES,
+        sync=fsync,
+        metasync=fsync,
+        writemap=writemap,
+        map_async=not fsync,
+        meminit=False,
+    ) as environment:
 
         def put(keys: Sequence[bytes]) -> None:
             for key in keys:
-                transaction = environment.begin(write=True)     # `with` is slower
+                transaction = environment.begin(write=True)  # `with` is slower
                 transaction.put(key, value)
                 transaction.commit()
 
         def get(keys: Sequence[bytes]) -> None:
             for key in keys:
-                environment.begin().get(key)    # dropping the transaction ends it
+                environment.begin().get(key)  # dropping the transaction ends it
 
         yield Loops(put, get)
 
@@ -70,7 +78,7 @@ def open_lmdb(path: Path, fsync: bool, value: bytes, writemap: bool = True) -> I
 def open_sqlite(path: Path, fsync: bool, value: bytes) -> Iterator[Loops]:
     with closing(sqlite3.connect(path, isolation_level=None)) as connection:
         cursor = connection.cursor()
-        cursor.execute("PRAGMA locking_mode = EXCLUSIVE")       # a Store holds its lock too
+        cursor.execute("PRAGMA locking_mode = EXCLUSIVE")  # a Store holds its lock too
         cursor.execute(f"PRAGMA cache_size = -{MAP_BYTES >> 10}")
         cursor.execute("PRAGMA journal_mode = WAL")
         cursor.execute(f"PRAGMA synchronous = {'FULL' if fsync else 'OFF'}")
@@ -91,6 +99,7 @@ def open_sqlite(path: Path, fsync: bool, value: bytes) -> Iterator[Loops]:
 def open_diskcache(path: Path, fsync: bool, value: bytes) -> Iterator[Loops]:
     import diskcache
 
-    with diskcache.Cache(str(path), eviction_policy="none", cull_limit=0,
-                         sqlite_synchronous=2 if fsync else 0) as cache:    # FULL or OFF
+    with diskcache.Cache(
+        str(path), eviction_policy="none", cull_limit=0, sqlite_synchronous=2 if fsync else 0
+    ) as cache:  # FULL or OFF
         yield mapping_loops(cache, value)

@@ -2,6 +2,7 @@
 
 The chain of log segments is verified in `verify`.
 """
+
 from __future__ import annotations
 
 import os
@@ -24,14 +25,21 @@ from dengine.errors import CorruptionError, FormatError, StorageError
 
 OK, BLANK, DAMAGED, NEWER = range(4)  # status of a segment header
 END, KIND = 1, 6  # record faults: end of the records; a type from a newer format
-FAULTS = {2: "is truncated", 3: "has an invalid length", 4: "does not match its checksum",
-          5: "does not continue the log", KIND: "has a type unknown to this version"}
+FAULTS = {
+    2: "is truncated",
+    3: "has an invalid length",
+    4: "does not match its checksum",
+    5: "does not continue the log",
+    KIND: "has a type unknown to this version",
+}
 ZEROS = bytes(PAGE)
 SEGMENT_NAME = re.compile(r"[0-9a-f]{16}\.seg")
 SNAPSHOT_NAME = re.compile(r"[0-9a-f]{16}\.snap")
 RESTORE = "keep a copy of the directory and restore it from a backup"
-RECREATE_META = ("recreate it with `dengine repair` (single-node cluster) or `dengine rejoin` "
-                 "(member of a larger cluster)")
+RECREATE_META = (
+    "recreate it with `dengine repair` (single-node cluster) or `dengine rejoin` "
+    "(member of a larger cluster)"
+)
 UPGRADE = "use the dengine version that wrote it, or a later one"
 
 
@@ -44,9 +52,12 @@ class Severity(IntEnum):
     UNREADABLE = 3  # unreadable or a newer format; the node refuses to start
 
 
-VERDICTS = {Severity.FINE: "intact", Severity.REPAIRABLE: "will be repaired at startup",
-            Severity.CORRUPT: "corrupt: the node will refuse to start",
-            Severity.UNREADABLE: "cannot be verified: the node will refuse to start"}
+VERDICTS = {
+    Severity.FINE: "intact",
+    Severity.REPAIRABLE: "will be repaired at startup",
+    Severity.CORRUPT: "corrupt: the node will refuse to start",
+    Severity.UNREADABLE: "cannot be verified: the node will refuse to start",
+}
 
 
 @dataclass(frozen=True)
@@ -106,8 +117,9 @@ class Segment:
 class Findings:
     """Collects findings about single files. `progress` is called with each number of bytes read."""
 
-    def __init__(self, reader: Reader, path: bytes,
-                 progress: Callable[[int], None] = lambda _: None) -> None:
+    def __init__(
+        self, reader: Reader, path: bytes, progress: Callable[[int], None] = lambda _: None
+    ) -> None:
         self.reader = reader
         self.path = path
         self.progress = progress
@@ -122,19 +134,33 @@ class Findings:
     def verdict(self) -> Severity:
         return max((f.severity for f in self.findings), default=Severity.FINE)
 
-    def report(self, severity: Severity, file: str, means: str, do: str = "", *,
-               offset: int | None = None, index: int | None = None) -> None:
+    def report(
+        self,
+        severity: Severity,
+        file: str,
+        means: str,
+        do: str = "",
+        *,
+        offset: int | None = None,
+        index: int | None = None,
+    ) -> None:
         self.findings.append(Finding(severity, file, offset, index, means, do))
 
     def report_other_file(self, name: str) -> None:
         if re.fullmatch(r"[0-9a-f]{16}\.seg\.new", name):
-            self.report(Severity.FINE, f"log/{name}", "an incomplete preallocated segment; will be "
-                        "removed at startup")
+            self.report(
+                Severity.FINE,
+                f"log/{name}",
+                "an incomplete preallocated segment; will be removed at startup",
+            )
         elif name == "reserve":
             self.report(Severity.FINE, f"log/{name}", "space reserved for when the disk is full")
         elif name == "reserve.new":
-            self.report(Severity.FINE, f"log/{name}", "an incomplete reserve file; will be removed "
-                        "at startup")
+            self.report(
+                Severity.FINE,
+                f"log/{name}",
+                "an incomplete reserve file; will be removed at startup",
+            )
         elif name.endswith(".corrupt"):
             self.report(Severity.FINE, f"log/{name}", "saved from a damaged log; ignored")
         elif not SEGMENT_NAME.fullmatch(name):
@@ -156,11 +182,19 @@ class Findings:
                 raise OSError(0, str(error), os.fsdecode(path)) from None
             else:
                 if self.meta and fields["cluster"] != self.meta["cluster"]:
-                    self.report(Severity.CORRUPT, file, "belongs to another cluster",
-                                "move it out of the directory")
-                self.report(Severity.FINE, file, f"entries up to {fields['index']} of term "
-                            f"{fields['term']}, revision {fields['revision']}, "
-                            f"{fields['keys']} keys, {fields['size']} bytes")
+                    self.report(
+                        Severity.CORRUPT,
+                        file,
+                        "belongs to another cluster",
+                        "move it out of the directory",
+                    )
+                self.report(
+                    Severity.FINE,
+                    file,
+                    f"entries up to {fields['index']} of term "
+                    f"{fields['term']}, revision {fields['revision']}, "
+                    f"{fields['keys']} keys, {fields['size']} bytes",
+                )
                 if not good:
                     self.base = fields["index"], fields["term"], fields["crc"]
                 good += 1
@@ -168,8 +202,13 @@ class Findings:
             if re.fullmatch(r"[0-9a-f]{16}\.snap\.(new|part)", name):
                 self.report(Severity.FINE, f"snapshot/{name}", "an incomplete snapshot")
             elif not SNAPSHOT_NAME.fullmatch(name):
-                self.report(Severity.FINE, f"snapshot/{name}", "a saved damaged snapshot; ignored"
-                            if name.endswith(".corrupt") else "not a dengine file; ignored")
+                self.report(
+                    Severity.FINE,
+                    f"snapshot/{name}",
+                    "a saved damaged snapshot; ignored"
+                    if name.endswith(".corrupt")
+                    else "not a dengine file; ignored",
+                )
 
     def pages(self, file: str, count: int) -> tuple[int, list[bytes]]:
         """Return a file's size and its first `count` pages."""
@@ -178,7 +217,7 @@ class Findings:
             if file == "meta":
                 self.reader.drop(fd, size)  # read from the disk, as startup does
             data = self.reader.read(fd, count * PAGE, 0)
-            return size, [data[i:i + PAGE] for i in range(0, len(data), PAGE)]
+            return size, [data[i : i + PAGE] for i in range(0, len(data), PAGE)]
 
     @contextmanager
     def opened(self, file: str) -> Iterator[int]:
@@ -195,33 +234,46 @@ class Findings:
     def check_unused_bytes(self, file: str, page: bytes, number: int, used: int) -> None:
         """Report non-zero bytes in the unused part of a page, which no checksum covers."""
         if page[used:] != ZEROS[used:]:
-            self.report(Severity.FINE, file, "unused bytes are not zero",
-                        offset=number * PAGE + used)
+            self.report(
+                Severity.FINE, file, "unused bytes are not zero", offset=number * PAGE + used
+            )
 
     # ------------------------------------------------------------------------------------- meta
     def read_meta(self, has_meta: bool, names: list[str]) -> None:
         if not has_meta:
             if any(SEGMENT_NAME.fullmatch(n) or ".snap" in n for n in names):
-                self.report(Severity.CORRUPT, "meta",
-                            "is missing although a log or snapshot exists: this node's vote is "
-                            "lost", "if the file was moved, move it back (never an older copy), or "
-                            f"{RECREATE_META}; after an interrupted restore, remove the directory")
+                self.report(
+                    Severity.CORRUPT,
+                    "meta",
+                    "is missing although a log or snapshot exists: this node's vote is lost",
+                    "if the file was moved, move it back (never an older copy), or "
+                    f"{RECREATE_META}; after an interrupted restore, remove the directory",
+                )
             else:
-                self.report(Severity.REPAIRABLE, "meta",
-                            "is missing and there is no log: a new node will be created here",
-                            "check the path if you expected existing data")
+                self.report(
+                    Severity.REPAIRABLE,
+                    "meta",
+                    "is missing and there is no log: a new node will be created here",
+                    "check the path if you expected existing data",
+                )
             return
         size, pages = self.pages("meta", 2)
         self.slots = [slot(page) for page in pages]
         good = [fields for fault, fields in self.slots if fault == 0]
         best = max(good, key=lambda fields: fields["sequence"], default=None)
-        if any(fault == 2 and (best is None or fields["sequence"] > best["sequence"])
-               for fault, fields in self.slots):
+        if any(
+            fault == 2 and (best is None or fields["sequence"] > best["sequence"])
+            for fault, fields in self.slots
+        ):
             self.report(Severity.UNREADABLE, "meta", "has a newer format", UPGRADE)
             return
         if best is None:
-            self.report(Severity.CORRUPT, "meta", "both copies of the hard state are damaged: this "
-                        "node's vote is lost", RECREATE_META)
+            self.report(
+                Severity.CORRUPT,
+                "meta",
+                "both copies of the hard state are damaged: this node's vote is lost",
+                RECREATE_META,
+            )
             return
         self.meta = best
         self.describe_meta(best, size, pages)
@@ -230,25 +282,42 @@ class Findings:
         for number, (fault, fields) in enumerate(self.slots):
             at = number * PAGE
             if fault:
-                self.report(Severity.REPAIRABLE, "meta", f"slot {number} is damaged; will be "
-                            "restored from the other slot at startup", offset=at)
+                self.report(
+                    Severity.REPAIRABLE,
+                    "meta",
+                    f"slot {number} is damaged; will be restored from the other slot at startup",
+                    offset=at,
+                )
             elif fields["sequence"] < best["sequence"]:
-                self.report(Severity.REPAIRABLE, "meta", f"slot {number} is one save behind: the "
-                            "node stopped during a save; will be rewritten at startup", offset=at)
+                self.report(
+                    Severity.REPAIRABLE,
+                    "meta",
+                    f"slot {number} is one save behind: the "
+                    "node stopped during a save; will be rewritten at startup",
+                    offset=at,
+                )
             else:
-                self.report(Severity.FINE, "meta",
-                            f"slot {number}: save {fields['sequence']}, node {fields['node']} of "
-                            f"cluster {fields['cluster']:016x}, term {fields['term']}, "
-                            f"vote for {fields['vote']}{', recovering' if fields['doubt'] else ''}",
-                            offset=at)
+                self.report(
+                    Severity.FINE,
+                    "meta",
+                    f"slot {number}: save {fields['sequence']}, node {fields['node']} of "
+                    f"cluster {fields['cluster']:016x}, term {fields['term']}, "
+                    f"vote for {fields['vote']}{', recovering' if fields['doubt'] else ''}",
+                    offset=at,
+                )
                 page = pages[number]
-                without_extension = (page[:EXTENSION_START] + ZEROS[EXTENSION_START:EXTENSION_END]
-                                     + page[EXTENSION_END:])
+                without_extension = (
+                    page[:EXTENSION_START]
+                    + ZEROS[EXTENSION_START:EXTENSION_END]
+                    + page[EXTENSION_END:]
+                )
                 self.check_unused_bytes("meta", without_extension, number, SLOT_BYTES)
         if size != 2 * PAGE:
             self.report(Severity.FINE, "meta", f"has {size} bytes instead of {2 * PAGE}")
 
     def ordered(self) -> Iterator[Finding]:
         """Yield the findings sorted by file and offset."""
-        yield from sorted(self.findings, key=lambda f: (f.file.startswith("log"), f.file,
-                                                        -1 if f.offset is None else f.offset))
+        yield from sorted(
+            self.findings,
+            key=lambda f: (f.file.startswith("log"), f.file, -1 if f.offset is None else f.offset),
+        )

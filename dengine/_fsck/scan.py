@@ -3,6 +3,7 @@
 Checks file names, types and permissions, and finds the process that has the directory open. File
 contents are checked in `findings` and `verify`.
 """
+
 from __future__ import annotations
 
 import contextlib
@@ -36,8 +37,12 @@ def scan_once(path: str, progress: Callable[[int], None]) -> Verification:
         has_meta = os.path.lexists(os.path.join(found.path, b"meta"))
     except OSError as error:
         found.gone = not os.path.lexists(error.filename)
-        found.report(Severity.UNREADABLE, ".", f"{os.fsdecode(error.filename)} could not be read: "
-                     f"{error.strerror}", "check the path and its permissions")
+        found.report(
+            Severity.UNREADABLE,
+            ".",
+            f"{os.fsdecode(error.filename)} could not be read: {error.strerror}",
+            "check the path and its permissions",
+        )
         return found
     if found.verdict == Severity.UNREADABLE:
         return found
@@ -51,15 +56,24 @@ def list_files(found: Verification) -> tuple[list[str], list[str]]:
     for name in names:
         if name in ("lock", "meta", "log", "snapshot"):
             if check_file_type(found, name, stat.S_ISDIR if name in inside else stat.S_ISREG) and (
-                    name in inside):
-                inside[name] = [os.fsdecode(n) for n in sorted(os.listdir(
-                    os.path.join(found.path, os.fsencode(name))))]
+                name in inside
+            ):
+                inside[name] = [
+                    os.fsdecode(n)
+                    for n in sorted(os.listdir(os.path.join(found.path, os.fsencode(name))))
+                ]
         elif name == "meta.lost":
             found.report(Severity.FINE, name, "an old `meta` replaced by a rejoin; ignored")
         elif name == "meta.new":
             found.report(Severity.FINE, name, "an incomplete `meta`; ignored")
-        elif name not in (ADMIN_TOKEN_FILE, CLOCK_FILE, SOCKET_FILE, START_FILE, LOG_FILE,
-                          f"{LOG_FILE}.1"):
+        elif name not in (
+            ADMIN_TOKEN_FILE,
+            CLOCK_FILE,
+            SOCKET_FILE,
+            START_FILE,
+            LOG_FILE,
+            f"{LOG_FILE}.1",
+        ):
             found.report(Severity.FINE, name, "not a dengine file; ignored")
     for where, names in inside.items():
         for name in names:
@@ -73,12 +87,20 @@ def check_file_type(found: Verification, name: str, is_expected: Callable[[int],
     mode = (os.stat if os.path.isdir(path) else os.lstat)(path).st_mode  # log/ may be a symlink
     if stat.S_ISLNK(mode) or not is_expected(mode):
         what = "a symbolic link" if stat.S_ISLNK(mode) else "the wrong type of file"
-        found.report(Severity.UNREADABLE, name, f"is {what} and was not opened",
-                     "replace it with the actual file")
+        found.report(
+            Severity.UNREADABLE,
+            name,
+            f"is {what} and was not opened",
+            "replace it with the actual file",
+        )
         return False
     if mode & 0o077:
-        found.report(Severity.FINE, name, f"has mode {stat.S_IMODE(mode):o}: open to other users",
-                     f"chmod {700 if stat.S_ISDIR(mode) else 600}")
+        found.report(
+            Severity.FINE,
+            name,
+            f"has mode {stat.S_IMODE(mode):o}: open to other users",
+            f"chmod {700 if stat.S_ISDIR(mode) else 600}",
+        )
     return True
 
 
@@ -88,8 +110,11 @@ def lock_holder(path: str) -> int:
         fd = os.open(os.path.join(path, "lock"), os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
         try:
             lock, written = os.fstat(fd), os.pread(fd, 32, 0).decode(errors="replace").strip()
-            return (probe_holder(fd, written) if PORTABLE else
-                    flock_holder((lock.st_dev, lock.st_ino), written))
+            return (
+                probe_holder(fd, written)
+                if PORTABLE
+                else flock_holder((lock.st_dev, lock.st_ino), written)
+            )
         finally:
             os.close(fd)
     except OSError:

@@ -4,6 +4,7 @@ Determines which records are live, which are known to be synced, and how severe 
 follows the recovery rules in docs/internals/decisions.md but shares no code with recovery, so the
 two can be tested against each other. Decoding is done by `_core/inspect`.
 """
+
 from __future__ import annotations
 
 import errno
@@ -39,9 +40,11 @@ from dengine._fsck.findings import (
     Severity,
 )
 
-RESCUE = ("if the error persists, the disk is failing: copy the directory to another disk with a "
-          "tool that zero-fills unreadable blocks (ddrescue), then start from the copy or run "
-          "`dengine repair` on it")
+RESCUE = (
+    "if the error persists, the disk is failing: copy the directory to another disk with a "
+    "tool that zero-fills unreadable blocks (ddrescue), then start from the copy or run "
+    "`dengine repair` on it"
+)
 REPORT_BUG = f"report this as a bug; {RESTORE}"
 BUDGET = 16 << 20  # bytes between progress updates
 MAX_INDEX = (1 << 64) - 1
@@ -51,12 +54,14 @@ EPOCH_MAX = 1 << 48  # the highest segment epoch that recovery accepts
 class Verification(Findings):
     """The findings about one data directory, and the state of its log."""
 
-    def __init__(self, reader: Reader, path: bytes,
-                 progress: Callable[[int], None] = lambda _: None) -> None:
+    def __init__(
+        self, reader: Reader, path: bytes, progress: Callable[[int], None] = lambda _: None
+    ) -> None:
         super().__init__(reader, path, progress)
         self.segments: list[Segment] = []
         self.mark: dict[str, int] = dict.fromkeys(
-            ("sequence", "epoch", "offset", "index", "term", "crc"), 0)
+            ("sequence", "epoch", "offset", "index", "term", "crc"), 0
+        )
         self.cluster = self.incarnation = 0  # the owner of the log
         self.last = self.term = self.crc = 0  # the end of the chain
         self.broken = False  # the chain is broken, so the next anchor is accepted unchecked
@@ -78,11 +83,14 @@ class Verification(Findings):
         try:
             self.read_meta(has_meta, names + snapshots)
             self.read_snapshots(snapshots)
-            for epoch in sorted(int(n[:16], 16) for n in names
-                                if SEGMENT_NAME.fullmatch(n)):
+            for epoch in sorted(int(n[:16], 16) for n in names if SEGMENT_NAME.fullmatch(n)):
                 if epoch > EPOCH_MAX:
-                    self.report(Severity.CORRUPT, f"log/{epoch:016x}.seg", "is not a segment of "
-                                "this node", "move it out of the directory")
+                    self.report(
+                        Severity.CORRUPT,
+                        f"log/{epoch:016x}.seg",
+                        "is not a segment of this node",
+                        "move it out of the directory",
+                    )
                 else:
                     self.read_head(epoch)
             self.drop_unsynced_cache()
@@ -93,10 +101,16 @@ class Verification(Findings):
         except OSError as error:
             self.gone = not os.path.lexists(error.filename or self.path)
             file = os.fsdecode(error.filename or self.path).removeprefix(
-                os.fsdecode(self.path) + "/")
-            self.report(Severity.UNREADABLE, file, f"could not be read: {error.strerror}",
-                        RESCUE if error.errno == errno.EIO else
-                        "check the path, permissions and disk; symbolic links are not followed")
+                os.fsdecode(self.path) + "/"
+            )
+            self.report(
+                Severity.UNREADABLE,
+                file,
+                f"could not be read: {error.strerror}",
+                RESCUE
+                if error.errno == errno.EIO
+                else "check the path, permissions and disk; symbolic links are not followed",
+            )
         for name in names:
             self.report_other_file(name)
         return self
@@ -136,14 +150,26 @@ class Verification(Findings):
         self.cluster, self.incarnation = fields["cluster"], fields["incarnation"]
         self.crc = first_crc(self.cluster)
         self.positions[0] = 0, self.crc, SEGMENT_DATA
-        self.referenced = sorted({self.mark["index"], self.base[0], *(
-            s.header["anchor_index"] if self.is_ours(s) else max(s.first_record_index, 1) - 1
-            for s in self.segments)})
+        self.referenced = sorted(
+            {
+                self.mark["index"],
+                self.base[0],
+                *(
+                    s.header["anchor_index"]
+                    if self.is_ours(s)
+                    else max(s.first_record_index, 1) - 1
+                    for s in self.segments
+                ),
+            }
+        )
         return True
 
     def is_ours(self, s: Segment) -> bool:
-        return s.fault == OK and (s.header["cluster"], s.header["incarnation"],
-                                  s.header["epoch"]) == (self.cluster, self.incarnation, s.epoch)
+        return s.fault == OK and (
+            s.header["cluster"],
+            s.header["incarnation"],
+            s.header["epoch"],
+        ) == (self.cluster, self.incarnation, s.epoch)
 
     def mark_dead(self) -> None:
         """Mark the segments that a newer, synced anchor fully supersedes."""
@@ -166,20 +192,29 @@ class Verification(Findings):
                     self.suspects.clear()
                     for j, other in enumerate(self.segments):
                         other.state = "dead" if j < i else states[j]
-                    if not self.resume_in(s) or not self.follow(self.segments[i + 1:]):
+                    if not self.resume_in(s) or not self.follow(self.segments[i + 1 :]):
                         return
                     break
         if self.mark["epoch"] and not any(s.epoch == self.mark["epoch"] for s in self.segments):
-            self.suspects.append((
-                f"log/{self.mark['epoch']:016x}.seg", "is missing, but entries up to "
-                f"{self.mark['index']} were synced to it", None, None))
+            self.suspects.append(
+                (
+                    f"log/{self.mark['epoch']:016x}.seg",
+                    f"is missing, but entries up to {self.mark['index']} were synced to it",
+                    None,
+                    None,
+                )
+            )
         if self.base[0] and not self.contains_base():
             for s in self.live:
                 s.state = "dead"
             if self.last:
-                self.report(Severity.REPAIRABLE, "log", f"ends at entry {self.last} and does not "
-                            f"lead to the snapshot at entry {self.base[0]}; the node will continue "
-                            "from the snapshot")
+                self.report(
+                    Severity.REPAIRABLE,
+                    "log",
+                    f"ends at entry {self.last} and does not "
+                    f"lead to the snapshot at entry {self.base[0]}; the node will continue "
+                    "from the snapshot",
+                )
             self.restart(*self.base)
 
     def follow(self, segments: list[Segment]) -> bool:
@@ -201,10 +236,15 @@ class Verification(Findings):
 
     def resume_in(self, s: Segment) -> bool:
         last = max(old.last for old in self.segments if old.epoch <= s.epoch)
-        self.report(Severity.REPAIRABLE, s.name, f"is damaged after entry {last}, but a snapshot "
-                    f"covers entries up to {self.base[0]}; the node will continue from there",
-                    "no action needed: a later snapshot removes the file", offset=s.end,
-                    index=last + 1)
+        self.report(
+            Severity.REPAIRABLE,
+            s.name,
+            f"is damaged after entry {last}, but a snapshot "
+            f"covers entries up to {self.base[0]}; the node will continue from there",
+            "no action needed: a later snapshot removes the file",
+            offset=s.end,
+            index=last + 1,
+        )
         self.restart(*self.base)
         self.positions[self.base[0]] = *self.base[1:], s.start
         s.header |= dict(zip(("anchor_index", "anchor_term", "anchor_crc"), self.base, strict=True))
@@ -224,15 +264,25 @@ class Verification(Findings):
             return False
         if s.fault == OK and not self.is_ours(s):
             s.state = "foreign"
-            self.report(Severity.CORRUPT, s.name, "belongs to another node, cluster or log "
-                        "position", "move it out of the directory", offset=0)
+            self.report(
+                Severity.CORRUPT,
+                s.name,
+                "belongs to another node, cluster or log position",
+                "move it out of the directory",
+                offset=0,
+            )
             self.broken = True
             return True
         if s.fault == BLANK:
             s.stray_at = self.reader.first_not_zero(fd, 0, s.size)
             s.state = "blank"
-            if (s is self.segments[-1] and s.stray_at < 0 and s.size >= SEGMENT_DATA
-                    and s.size % PAGE == 0 and not is_synced):
+            if (
+                s is self.segments[-1]
+                and s.stray_at < 0
+                and s.size >= SEGMENT_DATA
+                and s.size % PAGE == 0
+                and not is_synced
+            ):
                 s.state = "prepared"
                 return True
         if s.fault and is_synced:
@@ -260,30 +310,47 @@ class Verification(Findings):
         r.start(fd, s.size, anchor, term, crc)
         r.follow(s.first_record_index, 1)
         if r.index == s.first_record_index:
-            s.header = {"size": s.size, "cluster": self.cluster, "incarnation": self.incarnation,
-                        "epoch": s.epoch, "anchor_index": anchor, "anchor_term": term,
-                        "anchor_crc": crc}
+            s.header = {
+                "size": s.size,
+                "cluster": self.cluster,
+                "incarnation": self.incarnation,
+                "epoch": s.epoch,
+                "anchor_index": anchor,
+                "anchor_term": term,
+                "anchor_crc": crc,
+            }
             s.fault, s.headless = OK, True
-            self.report(Severity.REPAIRABLE, s.name, "its header is damaged, but its records "
-                        f"continue the log after entry {anchor}; the header will be rewritten at "
-                        "startup", offset=0)
+            self.report(
+                Severity.REPAIRABLE,
+                s.name,
+                "its header is damaged, but its records "
+                f"continue the log after entry {anchor}; the header will be rewritten at "
+                "startup",
+                offset=0,
+            )
 
     def contains_anchor(self, s: Segment) -> bool:
         """Return whether the chain contains this segment's anchor entry."""
         at = s.header["anchor_index"]
         return at <= self.last and self.positions.get(at, ())[:2] == (
-            s.header["anchor_term"], s.header["anchor_crc"])
+            s.header["anchor_term"],
+            s.header["anchor_crc"],
+        )
 
     def contains_base(self) -> bool:
         """Return whether the chain contains the snapshot's last entry."""
-        return (self.last >= self.base[0]
-                and self.positions.get(self.base[0], ())[:2] == self.base[1:])
+        return (
+            self.last >= self.base[0] and self.positions.get(self.base[0], ())[:2] == self.base[1:]
+        )
 
     def can_restart_at(self, s: Segment) -> bool:
         """Return whether the snapshot covers everything missing before this segment."""
         anchor = s.header["anchor_index"], s.header["anchor_term"], s.header["anchor_crc"]
-        return bool(self.base[0]) and not self.contains_base() and (
-            anchor[0] < self.base[0] or anchor == self.base)
+        return (
+            bool(self.base[0])
+            and not self.contains_base()
+            and (anchor[0] < self.base[0] or anchor == self.base)
+        )
 
     def restart(self, index: int, term: int, crc: int) -> None:
         self.last, self.term, self.crc = index, term, crc
@@ -299,16 +366,24 @@ class Verification(Findings):
             self.broken = True
         elif s.fault != BLANK:
             s.state = "left out"
-            self.report(Severity.REPAIRABLE, s.name,
-                        f"{what}, and there is no evidence that it was ever synced; will be "
-                        "removed at startup", "no action needed if the machine lost power or the "
-                        f"node was killed; otherwise {RESTORE}", offset=0)
+            self.report(
+                Severity.REPAIRABLE,
+                s.name,
+                f"{what}, and there is no evidence that it was ever synced; will be "
+                "removed at startup",
+                "no action needed if the machine lost power or the "
+                f"node was killed; otherwise {RESTORE}",
+                offset=0,
+            )
         elif s.stray_at >= 0 or s.size < SEGMENT_DATA:
             what = "but its contents are not" if s.stray_at >= 0 else "and it is truncated"
-            self.report(Severity.REPAIRABLE, s.name,
-                        f"its header is blank {what}; will be removed at startup",
-                        f"no action needed if the machine lost power; otherwise {RESTORE}",
-                        offset=0)
+            self.report(
+                Severity.REPAIRABLE,
+                s.name,
+                f"its header is blank {what}; will be removed at startup",
+                f"no action needed if the machine lost power; otherwise {RESTORE}",
+                offset=0,
+            )
 
     def describe_gap(self, s: Segment) -> tuple[str, str, int | None, int | None]:
         """Describe why this synced segment does not continue the chain."""
@@ -317,8 +392,13 @@ class Verification(Findings):
             return s.name, f"its header and first record are damaged, but {evidence}", 0, None
         anchor, before = s.header["anchor_index"], self.ended
         if before is not None and anchor > self.last:
-            return (before.name, f"{before.missing}, but {os.path.basename(s.name)} continues "
-                    f"after entry {anchor}, and {evidence}", before.end, before.last + 1)
+            return (
+                before.name,
+                f"{before.missing}, but {os.path.basename(s.name)} continues "
+                f"after entry {anchor}, and {evidence}",
+                before.end,
+                before.last + 1,
+            )
         return s.name, f"its header does not continue the log, but {evidence}", 0, None
 
     def truncate_to(self, anchor: dict[str, int]) -> None:
@@ -351,10 +431,18 @@ class Verification(Findings):
         if r.padding:
             self.report(Severity.FINE, s.name, "unused padding is not zero", offset=r.padding)
         if r.bad_payload:
-            self.report(*(Severity.UNREADABLE, s.name, "its payload has a newer format", UPGRADE)
-                        if r.newer else (Severity.CORRUPT, s.name, "its checksum is valid, but its "
-                                         "payload cannot be decoded", REPORT_BUG),
-                        offset=r.bad_payload_at, index=r.bad_payload)
+            self.report(
+                *(Severity.UNREADABLE, s.name, "its payload has a newer format", UPGRADE)
+                if r.newer
+                else (
+                    Severity.CORRUPT,
+                    s.name,
+                    "its checksum is valid, but its payload cannot be decoded",
+                    REPORT_BUG,
+                ),
+                offset=r.bad_payload_at,
+                index=r.bad_payload,
+            )
         if s.why == END:
             s.stray_at = r.first_not_zero(fd, s.end, s.length)
         self.progress(s.size - at)
@@ -362,22 +450,36 @@ class Verification(Findings):
     def verify_end(self, s: Segment) -> bool:
         """Check the segment's end against the newest watermark. Return False to stop verifying."""
         if s.why == KIND:
-            self.report(Severity.UNREADABLE, s.name, FAULTS[KIND], UPGRADE, offset=s.end,
-                        index=s.last + 1)
+            self.report(
+                Severity.UNREADABLE, s.name, FAULTS[KIND], UPGRADE, offset=s.end, index=s.last + 1
+            )
             return False
         if s.epoch != self.mark["epoch"]:
             return True
         self.reaches_watermark = self.is_fully_verified and s.end >= self.mark["offset"]
         if s.end < self.mark["offset"]:
-            self.suspects.append((
-                s.name, f"{s.missing}, but entries up to {self.mark['index']} were synced",
-                s.end, s.last + 1))
+            self.suspects.append(
+                (
+                    s.name,
+                    f"{s.missing}, but entries up to {self.mark['index']} were synced",
+                    s.end,
+                    s.last + 1,
+                )
+            )
             self.broken = True
         elif self.positions.get(self.mark["index"]) != (
-                self.mark["term"], self.mark["crc"], self.mark["offset"]):
-            self.report(Severity.CORRUPT, s.name, "the newest sync watermark does not match the "
-                        "record at its position", REPORT_BUG, offset=self.mark["offset"],
-                        index=self.mark["index"])
+            self.mark["term"],
+            self.mark["crc"],
+            self.mark["offset"],
+        ):
+            self.report(
+                Severity.CORRUPT,
+                s.name,
+                "the newest sync watermark does not match the record at its position",
+                REPORT_BUG,
+                offset=self.mark["offset"],
+                index=self.mark["index"],
+            )
         return True
 
     def records(self, s: Segment, first: int, last: int) -> Iterator[dict[str, Any]]:
@@ -389,104 +491,186 @@ class Verification(Findings):
             while r.index < first - 1 and r.follow(first - 1, BUDGET):
                 pass
             while r.index < last and (record := r.next() if r.fault == 0 else None):
-                yield {"type": "record", **record,
-                       "dead": s.state in ("live", "dead") and record["index"] > s.kept}
+                yield {
+                    "type": "record",
+                    **record,
+                    "dead": s.state in ("live", "dead") and record["index"] > s.kept,
+                }
             if r.fault:
                 end, fault = r.offset, r.fault
                 stray_at = r.first_not_zero(fd, end, s.length)
-                yield {"type": "end", "offset": end, "after": max(r.index, anchor),
-                       "bytes_behind": None if stray_at < 0 else stray_at,
-                       "why": FAULTS.get(fault, "")}
+                yield {
+                    "type": "end",
+                    "offset": end,
+                    "after": max(r.index, anchor),
+                    "bytes_behind": None if stray_at < 0 else stray_at,
+                    "why": FAULTS.get(fault, ""),
+                }
 
     # ----------------------------------------------------------------------------- the summary
     def conclude(self, has_meta: bool) -> None:
         """Report the findings that depend on having read every file."""
         live = self.live
-        lost = (self.mark["index"] > self.base[0] and self.mark["term"] >= self.base[1]
-                and not self.reaches_watermark)
+        lost = (
+            self.mark["index"] > self.base[0]
+            and self.mark["term"] >= self.base[1]
+            and not self.reaches_watermark
+        )
         for file, means, offset, index in self.suspects:
-            self.report(*(Severity.CORRUPT, file, means, RESTORE) if lost else (
-                Severity.REPAIRABLE, file, f"{means}; a snapshot covers all of them"),
-                offset=offset, index=index)
+            self.report(
+                *(Severity.CORRUPT, file, means, RESTORE)
+                if lost
+                else (Severity.REPAIRABLE, file, f"{means}; a snapshot covers all of them"),
+                offset=offset,
+                index=index,
+            )
         for file, means in self.damaged:
-            self.report(*(Severity.CORRUPT, file, f"{means}, and the log lacks its entries",
-                          RESTORE)
-                        if self.last < self.newest else (
-                Severity.REPAIRABLE, file, f"{means}; the node will skip it and replay the log"))
+            self.report(
+                *(Severity.CORRUPT, file, f"{means}, and the log lacks its entries", RESTORE)
+                if self.last < self.newest
+                else (
+                    Severity.REPAIRABLE,
+                    file,
+                    f"{means}; the node will skip it and replay the log",
+                )
+            )
         for s in self.segments:
             self.describe(s, bool(live) and s is live[-1])
             if s.state == "live" and s.epoch >= self.mark["epoch"]:
                 for offset in s.bad_marks:
-                    self.report(Severity.REPAIRABLE, s.name, "a sync watermark is damaged; it is "
-                                "ignored, and a later sync will rewrite it", offset=offset)
+                    self.report(
+                        Severity.REPAIRABLE,
+                        s.name,
+                        "a sync watermark is damaged; it is "
+                        "ignored, and a later sync will rewrite it",
+                        offset=offset,
+                    )
         if has_meta and self.meta and self.term > self.meta["term"]:
             self.read_meta_again()
             if self.term > self.meta["term"]:
-                self.report(Severity.CORRUPT, "meta", f"the log has term {self.term}, but `meta` "
-                            f"only term {self.meta['term']}: this node's vote is lost",
-                            "put the newer `meta` back")
+                self.report(
+                    Severity.CORRUPT,
+                    "meta",
+                    f"the log has term {self.term}, but `meta` "
+                    f"only term {self.meta['term']}: this node's vote is lost",
+                    "put the newer `meta` back",
+                )
         if self.meta and self.verdict < Severity.CORRUPT and self.last < self.meta["known"]:
-            self.report(Severity.CORRUPT, "log", f"ends at entry {self.last}, but entry "
-                        f"{self.meta['known']} was on this disk when the hard state was saved: a "
-                        "segment is missing or truncated", RESTORE)
-        if self.meta and self.meta["term"] and not live and not self.base[0] and (
-                self.verdict < Severity.CORRUPT):
-            self.report(Severity.REPAIRABLE, "log", "is empty although the node reached term "
-                        f"{self.meta['term']}; the node will start with an empty log",
-                        f"if this node ever acknowledged a write, {RESTORE}")
+            self.report(
+                Severity.CORRUPT,
+                "log",
+                f"ends at entry {self.last}, but entry "
+                f"{self.meta['known']} was on this disk when the hard state was saved: a "
+                "segment is missing or truncated",
+                RESTORE,
+            )
+        if (
+            self.meta
+            and self.meta["term"]
+            and not live
+            and not self.base[0]
+            and (self.verdict < Severity.CORRUPT)
+        ):
+            self.report(
+                Severity.REPAIRABLE,
+                "log",
+                "is empty although the node reached term "
+                f"{self.meta['term']}; the node will start with an empty log",
+                f"if this node ever acknowledged a write, {RESTORE}",
+            )
 
     def read_meta_again(self) -> None:
         """Reread `meta`: a running node may have saved a newer term since the first read."""
         slots = [slot(page) for page in self.pages("meta", 2)[1]]
-        self.meta = max([fields for fault, fields in slots if fault == 0] + [self.meta or {}],
-                        key=lambda fields: fields["sequence"])
+        self.meta = max(
+            [fields for fault, fields in slots if fault == 0] + [self.meta or {}],
+            key=lambda fields: fields["sequence"],
+        )
 
     def describe(self, s: Segment, is_tail: bool) -> None:
         """Report a summary of the segment, and any bytes after its last record."""
         if s.state == "dead":
-            self.report(Severity.FINE, s.name, "dead: a newer segment replaced all its entries; "
-                        "will be removed at startup")
+            self.report(
+                Severity.FINE,
+                s.name,
+                "dead: a newer segment replaced all its entries; will be removed at startup",
+            )
         elif s.state == "prepared":
             self.report(Severity.FINE, s.name, f"prepared: {s.size} preallocated bytes, unused")
         elif s.state == "blank" and s.stray_at < 0 and s.size >= SEGMENT_DATA:
-            self.report(Severity.FINE, s.name,
-                        "blank: preallocated but never used; will be removed at startup")
+            self.report(
+                Severity.FINE,
+                s.name,
+                "blank: preallocated but never used; will be removed at startup",
+            )
         if s.state != "live":
             return
         if s.size < s.length:
-            self.report(Severity.REPAIRABLE, s.name, f"was truncated to {s.size} of {s.length} "
-                        "bytes; its length will be restored at startup")
+            self.report(
+                Severity.REPAIRABLE,
+                s.name,
+                f"was truncated to {s.size} of {s.length} "
+                "bytes; its length will be restored at startup",
+            )
         elif s.size > s.length:
-            self.report(Severity.FINE, s.name, f"{s.size - s.length} bytes were appended by "
-                        "another program; ignored", offset=s.length)
+            self.report(
+                Severity.FINE,
+                s.name,
+                f"{s.size - s.length} bytes were appended by another program; ignored",
+                offset=s.length,
+            )
         held = f"entries {s.first} to {s.kept}" if s.kept >= s.first else "no entries"
         dead = f", then {s.last - s.kept} dead ones" if s.last > s.kept else ""
-        self.report(Severity.FINE, s.name, f"{held}{dead}, {s.size} bytes, anchored at entry "
-                    f"{s.first - 1} of term {s.header['anchor_term']}")
+        self.report(
+            Severity.FINE,
+            s.name,
+            f"{held}{dead}, {s.size} bytes, anchored at entry "
+            f"{s.first - 1} of term {s.header['anchor_term']}",
+        )
         stray_at = s.stray_at if s.why == END else s.end
         if stray_at < 0 or (s.epoch == self.mark["epoch"] and s.end < self.mark["offset"]):
             return
         if not is_tail:
-            self.report(Severity.FINE, s.name, "bytes after the last record are obsolete: the log "
-                        "continues in a newer segment", offset=stray_at)
+            self.report(
+                Severity.FINE,
+                s.name,
+                "bytes after the last record are obsolete: the log continues in a newer segment",
+                offset=stray_at,
+            )
         elif s.why == END:
-            self.report(Severity.REPAIRABLE, s.name, "stray bytes after the last record; the node "
-                        "will ignore them and continue in a new segment", offset=stray_at)
+            self.report(
+                Severity.REPAIRABLE,
+                s.name,
+                "stray bytes after the last record; the node "
+                "will ignore them and continue in a new segment",
+                offset=stray_at,
+            )
         else:
-            self.report(Severity.REPAIRABLE, s.name, f"a torn tail: it {FAULTS[s.why]} and is not "
-                        f"known to be synced; everything after entry {s.last} will be discarded "
-                        "at startup", "no action needed if the node was killed or lost power; "
-                        f"otherwise {RESTORE}", offset=s.end, index=s.last + 1)
+            self.report(
+                Severity.REPAIRABLE,
+                s.name,
+                f"a torn tail: it {FAULTS[s.why]} and is not "
+                f"known to be synced; everything after entry {s.last} will be discarded "
+                "at startup",
+                f"no action needed if the node was killed or lost power; otherwise {RESTORE}",
+                offset=s.end,
+                index=s.last + 1,
+            )
 
     def summary(self) -> dict[str, object]:
         """Return the totals and the verdict for the last line of the report."""
         live = [s for s in self.live if s.kept >= s.first]
         evidence = {k: self.mark[k] for k in ("sequence", "epoch", "index")}
-        return {"snapshot": self.base[0], "segments": len(self.segments),
-                "first": live[0].first if live else 0,
-                "last": self.last, "term": self.meta["term"] if self.meta else self.term,
-                "mark": evidence if self.mark["epoch"] else None,
-                "verdict": self.verdict.name.lower(), "means": VERDICTS[self.verdict]}
+        return {
+            "snapshot": self.base[0],
+            "segments": len(self.segments),
+            "first": live[0].first if live else 0,
+            "last": self.last,
+            "term": self.meta["term"] if self.meta else self.term,
+            "mark": evidence if self.mark["epoch"] else None,
+            "verdict": self.verdict.name.lower(),
+            "means": VERDICTS[self.verdict],
+        }
 
 
 def index_of(page: bytes) -> int:

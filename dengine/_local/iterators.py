@@ -1,4 +1,5 @@
 """The iterator that `items`, `keys` and `values` of an Engine return."""
+
 from __future__ import annotations
 
 import asyncio

@@ -2,6 +2,7 @@
 
 The pin of a shared Engine is in another process, so its reads return awaitables.
 """
+
 from __future__ import annotations
 
 import sys
@@ -28,8 +29,9 @@ class Range(NamedTuple):
     reverse: bool = False
 
     def scan(self, pin: Pin, part: int = Part.PAIRS) -> Scan[Any]:
-        return pin.scan(self.prefix, self.start, self.end, limit=self.limit, reverse=self.reverse,
-                        part=part)
+        return pin.scan(
+            self.prefix, self.start, self.end, limit=self.limit, reverse=self.reverse, part=part
+        )
 
     def count(self, pin: Pin) -> int:
         if self.prefix or self.start or self.end:
@@ -38,12 +40,19 @@ class Range(NamedTuple):
 
     async def page(self, pin: Pin) -> Page:
         scan = self._replace(limit=None).scan(pin)  # a limited scan cannot report the next key
-        items = await resolve(scan.take(PAGE_ITEMS if self.limit is None else self.limit,
-                                        PAGE_BYTES))
+        items = await resolve(
+            scan.take(PAGE_ITEMS if self.limit is None else self.limit, PAGE_BYTES)
+        )
         return Page(items, pin.revision, scan.bound())
 
 
-def range_of(prefix: Bytes, start: Bytes, end: Bytes | None, limit: int | None, reverse: bool,
-             max_limit: int = sys.maxsize) -> Range:
+def range_of(
+    prefix: Bytes,
+    start: Bytes,
+    end: Bytes | None,
+    limit: int | None,
+    reverse: bool,
+    max_limit: int = sys.maxsize,
+) -> Range:
     """Validate the arguments of a range read and return its Range."""
     return Range(*check_range(prefix, start, end, limit, reverse, max_limit))

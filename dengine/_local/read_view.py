@@ -1,4 +1,5 @@
 """Readers that give the function of `transact` a single revision of the local store."""
+
 from __future__ import annotations
 
 from collections.abc import Iterable

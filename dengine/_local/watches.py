@@ -1,4 +1,5 @@
 """The watches of Store and Engine, on top of the core's watchers."""
+
 from __future__ import annotations
 
 import asyncio
@@ -25,9 +26,17 @@ class EngineWatch(TaskWatcher, AsyncWatch):
     Without `since`, `async with engine.watch(...)` starts after every write acknowledged before it.
     """
 
-    def __init__(self, engine: EngineBase, key: Bytes | None, prefix: Bytes | None,
-                 start: Bytes | None, end: Bytes | None, since: int | None, previous: bool,
-                 timeout: float | None = None) -> None:
+    def __init__(
+        self,
+        engine: EngineBase,
+        key: Bytes | None,
+        prefix: Bytes | None,
+        start: Bytes | None,
+        end: Bytes | None,
+        since: int | None,
+        previous: bool,
+        timeout: float | None = None,
+    ) -> None:
         super().__init__(engine, key, prefix, start, end, since, previous)
         self._engine, self._timeout = engine, timeout
         self._started = since is None

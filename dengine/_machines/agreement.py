@@ -2,6 +2,7 @@
 
 verdicts.py describes the protocol and reads its messages from the log. This module sends them.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -20,10 +21,10 @@ from dengine.errors import Error, NoSpaceError
 if TYPE_CHECKING:
     from dengine._core.node.driver import Driver
 
-POLL_S = 0.005                  # interval when polling for the runner's progress
-SILENT_S = 1.0                  # after this long without an outcome, any node records one
-STUCK_S = 5.0                   # after this long, callers stop waiting for a final outcome
-COPY_S = 60.0                   # time between two copies of another node's state
+POLL_S = 0.005  # interval when polling for the runner's progress
+SILENT_S = 1.0  # after this long without an outcome, any node records one
+STUCK_S = 5.0  # after this long, callers stop waiting for a final outcome
+COPY_S = 60.0  # time between two copies of another node's state
 
 log = logging.getLogger("dengine.machines")
 
@@ -34,18 +35,23 @@ class Agreement:
     `append` appends an encoded command to the log, and `wake` schedules a step of the runner.
     """
 
-    driver: Driver                              # set once the node is open
-    node: int                                   # this node's ID; set once it serves
+    driver: Driver  # set once the node is open
+    node: int  # this node's ID; set once it serves
 
-    def __init__(self, runner: Runner, loop: asyncio.AbstractEventLoop,
-                 append: Callable[[bytes], asyncio.Future[int]], wake: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        runner: Runner,
+        loop: asyncio.AbstractEventLoop,
+        append: Callable[[bytes], asyncio.Future[int]],
+        wake: Callable[[], None],
+    ) -> None:
         self.runner, self.loop, self.append, self.wake = runner, loop, append, wake
-        self.caught_up = False                  # the node has seen the whole log since it started
-        self.transfer: asyncio.Task[None] | None = None     # sends our state to another node
-        self.sent: tuple[int, int] | None = None    # (`confirmed`, `resets`) at the last record
-        self.full = False                       # that record was rejected for lack of space
-        self.settled, self.waited_s = 0, 0.0    # `runner.settled`, and how long it has been behind
-        self.requested = 0, -COPY_S             # for which command we last asked for a state, when
+        self.caught_up = False  # the node has seen the whole log since it started
+        self.transfer: asyncio.Task[None] | None = None  # sends our state to another node
+        self.sent: tuple[int, int] | None = None  # (`confirmed`, `resets`) at the last record
+        self.full = False  # that record was rejected for lack of space
+        self.settled, self.waited_s = 0, 0.0  # `runner.settled`, and how long it has been behind
+        self.requested = 0, -COPY_S  # for which command we last asked for a state, when
 
     def participate(self, awaited: bool, is_own: Callable[[int], bool]) -> None:
         """Record outcomes if they are `awaited` here or overdue, and request or send a state.
@@ -61,8 +67,11 @@ class Agreement:
             record = None
             if level(self.driver) < 4:
                 ballot = verdicts.ballots.get(verdicts.confirmed + 1)
-                if (awaited or overdue or ballot or runner.undecided) if current else (
-                        ballot and runner.stuck):
+                if (
+                    (awaited or overdue or ballot or runner.undecided)
+                    if current
+                    else (ballot and runner.stuck)
+                ):
                     record = runner.vote(self.node, self.quorum(ballot if overdue else None))
             elif current and (awaited or overdue):
                 record = runner.outcomes(lambda number: overdue or is_own(number))
@@ -70,13 +79,17 @@ class Agreement:
                 self.sent = view
                 with contextlib.suppress(Error):
                     self.append(record).add_done_callback(self.recorded)
-        if current and verdicts.requests and self.transfer is None and (
-                min(verdicts.requests.values()) <= runner.settled):
+        if (
+            current
+            and verdicts.requests
+            and self.transfer is None
+            and (min(verdicts.requests.values()) <= runner.settled)
+        ):
             self.transfer = self.loop.create_task(self.send_state())
 
     def recorded(self, future: asyncio.Future[int]) -> None:
         self.full = isinstance(future.exception(), NoSpaceError)
-        if future.exception():                  # send it again at the next tick
+        if future.exception():  # send it again at the next tick
             self.waited_s = max(self.waited_s, SILENT_S)
 
     def quorum(self, overdue: Ballot | None) -> list[int]:
@@ -88,8 +101,11 @@ class Agreement:
     def must_wait(self) -> bool:
         """Return whether the runner is stuck too soon after a copy, and has the memory to wait."""
         number, at = self.requested
-        return (self.runner.stuck not in (0, number) and time.monotonic() < at + COPY_S
-                and not self.runner.has_backlog())
+        return (
+            self.runner.stuck not in (0, number)
+            and time.monotonic() < at + COPY_S
+            and not self.runner.has_backlog()
+        )
 
     def request_state(self) -> None:
         """Ask for another node's state when that is due. Raise FormatError if none has one."""
@@ -107,10 +123,12 @@ class Agreement:
             head = self.node, runner.settled, runner.verdicts.read
             state = runner.at_settled(runner.dump)
             for at in range(0, len(state), PIECE_BYTES):
-                number = await self.send(PIECE, (*head, at, len(state), state[at:at + PIECE_BYTES]))
+                number = await self.send(
+                    PIECE, (*head, at, len(state), state[at : at + PIECE_BYTES])
+                )
             while runner.verdicts.read < number:  # noqa: ASYNC110
                 await asyncio.sleep(POLL_S)
-        except (Exception, SystemExit) as error:        # from the cluster or the user's `save`
+        except (Exception, SystemExit) as error:  # from the cluster or the user's `save`
             log.error("cannot send the state of the machines to another node: %r", error)
             await asyncio.sleep(STUCK_S)
         finally:
@@ -123,10 +141,11 @@ class Agreement:
 
     def report(self, key: bytes, args: Any) -> None:
         """Send an internal command and ignore its outcome. Thread-safe."""
+
         def send() -> None:
             with contextlib.suppress(Error):
                 self.send(key, args).add_done_callback(lambda sent: sent.exception())
 
-        if self.caught_up:                      # older commands may have run under another program
+        if self.caught_up:  # older commands may have run under another program
             with contextlib.suppress(RuntimeError):
                 self.loop.call_soon_threadsafe(send)

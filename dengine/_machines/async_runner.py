@@ -3,6 +3,7 @@
 This module schedules the runner, submits commands in a version that all members support, and
 delivers results to callers in any event loop.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -36,12 +37,12 @@ if TYPE_CHECKING:
     from dengine._core.calls.engine import Consistency, EngineBase
     from dengine._core.node.driver import Driver
 
-SLICE_S = 0.005                 # run commands this long before yielding to the event loop
-VERSIONS_TTL_S = 1.0            # how long the agreed command versions are cached
+SLICE_S = 0.005  # run commands this long before yielding to the event loop
+VERSIONS_TTL_S = 1.0  # how long the agreed command versions are cached
 ANNOUNCE_RETRY_S = 0.5
-TICK_S = 0.25                   # timer interval while an outcome is not final
+TICK_S = 0.25  # timer interval while an outcome is not final
 WAITING = "this node's state machines are waiting for the other nodes"
-FIRST_ATTEMPT = b"\xff" * 8     # the end of a client session's fields; see shared/wire.pxd
+FIRST_ATTEMPT = b"\xff" * 8  # the end of a client session's fields; see shared/wire.pxd
 
 
 class AsyncRunner:
@@ -52,13 +53,14 @@ class AsyncRunner:
         self.runner.wake = self.schedule_step
         self.versions = self.runner.versions
         self.loop = asyncio.get_running_loop()
-        self.agreement = Agreement(self.runner, self.loop,
-                                   lambda data: propose_once(self.engine, data), self.schedule_step)
-        self.results: dict[int, asyncio.Future[Any]] = {}       # callers, by command number
+        self.agreement = Agreement(
+            self.runner, self.loop, lambda data: propose_once(self.engine, data), self.schedule_step
+        )
+        self.results: dict[int, asyncio.Future[Any]] = {}  # callers, by command number
         self.waiting: dict[asyncio.Future[Any], tuple[int, bool]] = {}  # see `wait_settled`
-        self.refusing = False                   # the runner is stuck, and will be for a while
-        self.scheduled = False                  # a call to `step` is pending
-        self.ended = False                      # the engine was closed, or its node has stopped
+        self.refusing = False  # the runner is stuck, and will be for a while
+        self.scheduled = False  # a call to `step` is pending
+        self.ended = False  # the engine was closed, or its node has stopped
         self._engine: Callable[[], EngineBase | None] = not_started
         # The cache of `choose_version`, the agreed versions it is based on, and its expiry time.
         self.chosen: dict[tuple[str, Method[Any, Any]], tuple[bytes, Method[Any, Any]]] = {}
@@ -67,7 +69,7 @@ class AsyncRunner:
         self.announcing: asyncio.Task[None] | None = None
         self.detector: DivergenceDetector | None = None
         self.timer: asyncio.TimerHandle | None = None
-        self.error: Exception | None = None     # the error that stopped the node
+        self.error: Exception | None = None  # the error that stopped the node
 
     # ---------------------------------------------------------------------------------- life cycle
     def attach(self, driver: Driver) -> None:
@@ -76,30 +78,35 @@ class AsyncRunner:
 
     async def replay(self, engine: EngineBase) -> None:
         """Run the commands that the node has applied. Raise if the program cannot replay them."""
-        if len(members(self.driver)) < 2:       # a single node commits its whole log right away
+        if len(members(self.driver)) < 2:  # a single node commits its whole log right away
             with contextlib.suppress(UnavailableError):
                 await engine.pin(consistency="linearizable")
         count = get_machine_log(self.driver).count
-        while self.runner.number < count and not (self.error or self.ended or self.runner.stuck
-                                                  or self.runner.missing[0]):
+        while self.runner.number < count and not (
+            self.error or self.ended or self.runner.stuck or self.runner.missing[0]
+        ):
             self.step()
             await asyncio.sleep(0)
         if self.error is not None:
             raise self.error
         if self.runner.stuck and len(members(self.driver)) < 2:
-            self.step()                         # the log may contain a state that unblocks it
+            self.step()  # the log may contain a state that unblocks it
             if self.runner.stuck:
                 raise self.runner.replay_error()
 
     def start(self, engine: EngineBase, node: int) -> None:
         """Announce this program's commands and start comparing states, once the node serves."""
-        self._engine = weakref.ref(engine)      # weak, so that a dropped engine stops its node
+        self._engine = weakref.ref(engine)  # weak, so that a dropped engine stops its node
         self.node = self.agreement.node = node
         self.runner.peers = lambda: [each for each in members(self.driver) if each != node]
         self.announcing = asyncio.ensure_future(self.announce())
         self.detector = DivergenceDetector(
-            self.runner, node, self.agreement.report, partial(run_in_child, self.loop),
-            is_alone=lambda: len(members(self.driver)) < 2)
+            self.runner,
+            node,
+            self.agreement.report,
+            partial(run_in_child, self.loop),
+            is_alone=lambda: len(members(self.driver)) < 2,
+        )
 
     async def announce(self) -> None:
         announcement = self.versions.announcement()
@@ -114,11 +121,12 @@ class AsyncRunner:
                 await self.agreement.send(ANNOUNCE, (self.node, announcement))
             except Error as error:
                 if not isinstance(error, UnavailableError) and error.outcome != "NOT_UPGRADED":
-                    return                      # the engine is closed
+                    return  # the engine is closed
                 await asyncio.sleep(ANNOUNCE_RETRY_S)
 
     async def save(self) -> None:
         """Replace the commands so far by the saved state, so that a snapshot can omit them."""
+
         def begin() -> int:
             self.step()
             if not (self.runner.saving or self.runner.stuck or self.ended or self.error):
@@ -127,8 +135,11 @@ class AsyncRunner:
 
         number, end = await self.in_loop(begin), time.monotonic() + STUCK_S
         while get_machine_log(self.driver).state_number < number:
-            if self.ended or self.runner.save_error or (
-                    not self.runner.saving and time.monotonic() >= end):
+            if (
+                self.ended
+                or self.runner.save_error
+                or (not self.runner.saving and time.monotonic() >= end)
+            ):
                 break
             await asyncio.sleep(POLL_S)
 
@@ -150,8 +161,10 @@ class AsyncRunner:
             if pending is not None:
                 pending.cancel()
         engine = self._engine()
-        self.fail_waiters(outcome_unknown("had no final outcome when the engine was closed"),
-                          ClosedError(CLOSED) if engine is None else engine.closed_error())
+        self.fail_waiters(
+            outcome_unknown("had no final outcome when the engine was closed"),
+            ClosedError(CLOSED) if engine is None else engine.closed_error(),
+        )
 
     def fail_waiters(self, command_error: Error, query_error: Exception) -> None:
         for number in [*self.results]:
@@ -165,21 +178,22 @@ class AsyncRunner:
         """Schedule `step`, because commands have arrived or a save has finished. Thread-safe."""
         if not self.scheduled:
             self.scheduled = True
-            with contextlib.suppress(RuntimeError):         # the loop was closed with its engine
+            with contextlib.suppress(RuntimeError):  # the loop was closed with its engine
                 self.loop.call_soon_threadsafe(self.step)
 
     def step(self) -> None:
         """Run queued commands for one time slice, and wake the callers that are done."""
         self.scheduled = False
-        if self.ended:                          # fail calls made since then
+        if self.ended:  # fail calls made since then
             self.end()
             return
-        if self.error is not None:              # the node is stopping
+        if self.error is not None:  # the node is stopping
             return
         runner, agreement = self.runner, self.agreement
         try:
-            more = runner.run(get_machine_log(self.driver), time.monotonic() + SLICE_S,
-                              self.results)
+            more = runner.run(
+                get_machine_log(self.driver), time.monotonic() + SLICE_S, self.results
+            )
             if agreement.settled != runner.settled:
                 agreement.settled, agreement.waited_s, agreement.full = runner.settled, 0, False
             self.wake_waiters()
@@ -189,15 +203,17 @@ class AsyncRunner:
             self.error = error
             stop_node(self.driver, error)
             return
-        except BaseException:                   # Ctrl-C, if the loop has no signal handler
+        except BaseException:  # Ctrl-C, if the loop has no signal handler
             runner.invalidate()
             self.schedule_step()
             raise
         overdue = agreement.waited_s > STUCK_S
         self.refusing = runner.stuck != 0 and (overdue or agreement.must_wait())
         if self.refusing or overdue:
-            self.fail_waiters(outcome_unknown("has no final outcome on this node"),
-                              failure("NO_LEADER", what=WAITING))
+            self.fail_waiters(
+                outcome_unknown("has no final outcome on this node"),
+                failure("NO_LEADER", what=WAITING),
+            )
         if self.timer is None and runner.settled < runner.number:
             self.timer = self.loop.call_later(TICK_S, self.tick)
         if more:
@@ -209,9 +225,12 @@ class AsyncRunner:
         runner = self.runner
         release(runner.held, runner.settled, self.results, self.loop, resolve)
         while self.results and (number := next(iter(self.results))) <= runner.settled:
-            resolve(self.results.pop(number), outcome_unknown(
-                "arrived as part of another node's state, without its result"), ok=False)
-        for waiter, (number, own) in self.waiting.copy().items():   # other threads add entries
+            resolve(
+                self.results.pop(number),
+                outcome_unknown("arrived as part of another node's state, without its result"),
+                ok=False,
+            )
+        for waiter, (number, own) in self.waiting.copy().items():  # other threads add entries
             if number <= (runner.number if self.agreement.full and not own else runner.settled):
                 del self.waiting[waiter]
                 resolve(waiter, *runner.cache.get(number) if own else (None, True))
@@ -224,7 +243,7 @@ class AsyncRunner:
         self.timer = None
         self.agreement.waited_s += TICK_S
         if self.agreement.waited_s > SILENT_S:
-            self.agreement.sent = None          # the record may have been lost
+            self.agreement.sent = None  # the record may have been lost
         self.step()
 
     # ------------------------------------------------------------------------ commands and queries
@@ -232,12 +251,16 @@ class AsyncRunner:
     def engine(self) -> EngineBase:
         engine = self._engine()
         if engine is None:
-            raise ClosedError(CLOSED if self._engine is not not_started else
-                              "the engine is not started; use `async with`")
+            raise ClosedError(
+                CLOSED
+                if self._engine is not not_started
+                else "the engine is not started; use `async with`"
+            )
         return engine
 
-    def choose_version(self, machine: str,
-                       method: Method[Any, Any]) -> tuple[bytes, Method[Any, Any]]:
+    def choose_version(
+        self, machine: str, method: Method[Any, Any]
+    ) -> tuple[bytes, Method[Any, Any]]:
         """Return the key and method of the newest version of a command that all members support.
 
         Raise RequestError if there is none, and NotProposedError if this node cannot run commands.
@@ -257,33 +280,52 @@ class AsyncRunner:
                 found = key_of(machine, name, version), method.older.get(version, method)
                 self.chosen[machine, method] = found
                 return found
-        raise RequestError(f"not all nodes have a version of {machine}.{method.name} that this "
-                           "program supports; retry once all nodes run the new program")
+        raise RequestError(
+            f"not all nodes have a version of {machine}.{method.name} that this "
+            "program supports; retry once all nodes run the new program"
+        )
 
-    async def call(self, machine: str, name: str, args: Sequence[Any], named: Mapping[str, Any],
-                   consistency: Consistency | None, idempotency: bytes,
-                   timeout: float | None = None, in_session: bool = False) -> Any:  # noqa: ASYNC109
+    async def call(
+        self,
+        machine: str,
+        name: str,
+        args: Sequence[Any],
+        named: Mapping[str, Any],
+        consistency: Consistency | None,
+        idempotency: bytes,
+        timeout: float | None = None,
+        in_session: bool = False,
+    ) -> Any:  # noqa: ASYNC109
         """Run a command or query for a remote client.
 
         `idempotency` identifies a command that may be retried (see `propose_once`), or is empty.
         """
         method = self.runner.method(machine, name)
         if not method.changes:
-            return await self.read(method, machine, method.from_json(args, named), consistency,
-                                   timeout)
+            return await self.read(
+                method, machine, method.from_json(args, named), consistency, timeout
+            )
         key, method = self.choose_version(machine, method)
-        payload = build_command(key, method.encode(method.from_json(args, named), {},
-                                                   self.versions.unknown[key]), bool(idempotency))
+        payload = build_command(
+            key,
+            method.encode(method.from_json(args, named), {}, self.versions.unknown[key]),
+            bool(idempotency),
+        )
         if not idempotency:
             return await propose(self.engine, self.results, payload)
-        if in_session and idempotency.endswith(FIRST_ATTEMPT):      # it need not rely on the cache
+        if in_session and idempotency.endswith(FIRST_ATTEMPT):  # it need not rely on the cache
             return await propose(self.engine, self.results, payload, timeout, idempotency)
         number = await propose_once(self.engine, payload, idempotency, timeout, in_session)
         return await self.wait_settled(number, own=True)
 
-    async def read(self, method: Method[Any, Any], machine: str, args: Sequence[Any],
-                   consistency: Consistency | None,
-                   timeout: float | None = None) -> Any:  # noqa: ASYNC109
+    async def read(
+        self,
+        method: Method[Any, Any],
+        machine: str,
+        args: Sequence[Any],
+        consistency: Consistency | None,
+        timeout: float | None = None,
+    ) -> Any:  # noqa: ASYNC109
         """Run a query. Unless it is eventual, wait until the commands that it saw are final."""
         runner = self.runner
         query = partial(run_query, runner.machines[machine], method, args)
@@ -293,7 +335,7 @@ class AsyncRunner:
                 self.step()
             if runner.stuck or runner.number < count:
                 return failure("NO_LEADER", what=WAITING), False, count, -1
-            full = count and self.agreement.full    # then the newest commands cannot become final
+            full = count and self.agreement.full  # then the newest commands cannot become final
             seen = runner.settled if full else runner.number, runner.resets
             try:
                 return runner.at_settled(query) if full else query(), True, *seen
@@ -316,6 +358,7 @@ class AsyncRunner:
 
     async def in_loop(self, function: Callable[[], Any]) -> Any:
         """Call `function` in the machines' event loop, where no command is in progress."""
+
         async def call() -> Any:
             return function()
 
@@ -353,7 +396,11 @@ class AsyncCalls:
 
     def _command(self, method: Method[Any, Any]) -> Callable[..., Awaitable[Any]]:
         runner, engine, results, machine = (
-            self._runner, self._runner.engine, self._runner.results, self._name)
+            self._runner,
+            self._runner.engine,
+            self._runner.results,
+            self._name,
+        )
 
         def call(*args: Any, timeout: float | None = None, **named: Any) -> Awaitable[Any]:
             key, chosen = runner.choose_version(machine, method)
@@ -365,8 +412,12 @@ class AsyncCalls:
     def _query(self, method: Method[Any, Any]) -> Callable[..., Awaitable[Any]]:
         runner, machine = self._runner, self._name
 
-        async def call(*args: Any, consistency: Consistency | None = None,
-                       timeout: float | None = None, **named: Any) -> Any:  # noqa: ASYNC109
+        async def call(
+            *args: Any,
+            consistency: Consistency | None = None,
+            timeout: float | None = None,
+            **named: Any,
+        ) -> Any:  # noqa: ASYNC109
             decoded = method.decoder.decode(method.encode(args, named))
             return await runner.read(method, machine, decoded, consistency, timeout)
 
@@ -381,12 +432,12 @@ def resolve(waiter: asyncio.Future[Any], value: Any, ok: bool) -> None:
     """Set the result of a future that belongs to any loop, or its exception if not `ok`."""
     loop = waiter.get_loop()
     if loop is asyncio._get_running_loop():
-        if waiter.done():                       # it was cancelled
+        if waiter.done():  # it was cancelled
             return
         if ok:
             waiter.set_result(value)
         else:
             waiter.set_exception(value)
         return
-    with contextlib.suppress(RuntimeError):     # that loop is closed, so nothing is waiting
+    with contextlib.suppress(RuntimeError):  # that loop is closed, so nothing is waiting
         loop.call_soon_threadsafe(resolve, waiter, value, ok)

@@ -12,6 +12,7 @@
 
 This module validates such classes and encodes call arguments. `runner.py` runs the commands.
 """
+
 from __future__ import annotations
 
 import inspect
@@ -52,7 +53,7 @@ T_co = TypeVar("T_co", covariant=True)
 ENCODER = msgspec.msgpack.Encoder(enc_hook=encode_model)
 DECODER = msgspec.msgpack.Decoder()
 KINDS = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
-RESERVED = ("timeout", "consistency")      # reserved: every call accepts these
+RESERVED = ("timeout", "consistency")  # reserved: every call accepts these
 ATOMS = frozenset((int, str, bytes, float, bool, type(None)))
 
 
@@ -60,11 +61,11 @@ ATOMS = frozenset((int, str, bytes, float, bool, type(None)))
 class Attachment:
     """dengine's data about a machine, stored separately because the user owns all attributes."""
 
-    initial: bytes                      # the state before the first command
+    initial: bytes  # the state before the first command
     context: CommandContext | None = None
 
 
-attachments: dict[int, Attachment] = {}     # keyed by id(), as machines need not be hashable
+attachments: dict[int, Attachment] = {}  # keyed by id(), as machines need not be hashable
 
 
 def attachment(machine: Machine) -> Attachment:
@@ -97,7 +98,7 @@ class Machine:
         and never decreases. Outside a node, as in a unit test, it is the current time.
         """
         context = context_of(self)
-        if context is None:                     # not attached to a node
+        if context is None:  # not attached to a node
             return datetime.now(UTC)
         return datetime.fromtimestamp(context.at_ms / 1000, UTC)
 
@@ -107,7 +108,7 @@ class Machine:
         context = context_of(self)
         if context is None:
             return Random()
-        if context.rng is None:                 # first use in this command
+        if context.rng is None:  # first use in this command
             context.rng = Random(context.seed)
         return context.rng
 
@@ -147,8 +148,8 @@ class Call(Protocol[P, T_co]):
 class Method(Generic[P, T]):
     """The descriptor that `command` and `query` put in place of a method."""
 
-    changes = True                      # False for a query
-    outdated = False                    # True for an old version registered with `was`
+    changes = True  # False for a query
+    outdated = False  # True for an old version registered with `was`
     retired = False
     formerly: tuple[str, ...] = ()
 
@@ -182,21 +183,27 @@ class Method(Generic[P, T]):
         This cannot happen at decoration time, when the module's names may not all exist yet.
         """
         title, inner = self.function.__qualname__, inspect.unwrap(self.function)
-        if (inspect.iscoroutinefunction(inner) or inspect.isasyncgenfunction(inner)
-                or (self.changes and inspect.isgeneratorfunction(self.function))):
+        if (
+            inspect.iscoroutinefunction(inner)
+            or inspect.isasyncgenfunction(inner)
+            or (self.changes and inspect.isgeneratorfunction(self.function))
+        ):
             raise ConfigError(f"{title} must be a regular method, not async or a generator")
         _, *parameters = inspect.signature(self.function).parameters.values()
         hints = get_type_hints(self.function)
         for each in parameters:
             if each.kind not in KINDS:
-                raise ConfigError(f"{title} takes {each}; variadic and keyword-only parameters are "
-                                  "not supported")
+                raise ConfigError(
+                    f"{title} takes {each}; variadic and keyword-only parameters are not supported"
+                )
             if each.name in RESERVED:
-                raise ConfigError(f"{title} has a parameter {each.name}, which is reserved for "
-                                  "calls; rename it")
+                raise ConfigError(
+                    f"{title} has a parameter {each.name}, which is reserved for calls; rename it"
+                )
         self.names = [each.name for each in parameters]
-        self.defaults = {each.name: each.default for each in parameters
-                         if each.default is not each.empty}
+        self.defaults = {
+            each.name: each.default for each in parameters if each.default is not each.empty
+        }
         kinds = tuple(hints.get(name, Any) for name in self.names)
         self.kinds = tuple.__class_getitem__(kinds or ())
         self.exact = kinds if {*kinds} <= ATOMS else None  # these types need no trial decoding
@@ -205,26 +212,36 @@ class Method(Generic[P, T]):
         models = filter(is_model, types_in(self.kinds))
         self.fields |= {name for each in models for name in each.model_fields}
         self.round_trips = [*map(RoundTrip, kinds)]
-        self.omitted = {field.encode_name for each in records for field in each.fields
-                        if isinstance(each, msgspec.inspect.StructType)
-                        and each.cls.__struct_config__.omit_defaults}
-        self.decoder = decoder_of(msgspec.msgpack,
-                                  self.with_defaults(kinds) if self.defaults else self.kinds)
+        self.omitted = {
+            field.encode_name
+            for each in records
+            for field in each.fields
+            if isinstance(each, msgspec.inspect.StructType)
+            and each.cls.__struct_config__.omit_defaults
+        }
+        self.decoder = decoder_of(
+            msgspec.msgpack, self.with_defaults(kinds) if self.defaults else self.kinds
+        )
         self.returns = hints.get("return", Any)
         self.result_decoder = None
         if not any(self.returns is kind for kind in (Any, *ATOMS)):
-            with suppress(TypeError):           # msgspec does not support the annotation
+            with suppress(TypeError):  # msgspec does not support the annotation
                 self.result_decoder = decoder_of(msgspec.msgpack, self.returns)
-        self.takes = ", ".join(f"{name}: {getattr(kind, '__name__', kind)}"
-                               for name, kind in zip(self.names, kinds, strict=True))
+        self.takes = ", ".join(
+            f"{name}: {getattr(kind, '__name__', kind)}"
+            for name, kind in zip(self.names, kinds, strict=True)
+        )
         for older in self.older.values():
             older.prepare()
 
     def with_defaults(self, kinds: tuple[Any, ...]) -> Any:
         """Return a tuple type that also decodes calls logged before optional arguments existed."""
         fields = [f"a{position}" for position in range(len(kinds))]
-        kind: Any = namedtuple("Arguments", fields,  # type: ignore[misc]
-                               defaults=[*self.defaults.values()])
+        kind: Any = namedtuple(
+            "Arguments",
+            fields,  # type: ignore[misc]
+            defaults=[*self.defaults.values()],
+        )
         kind.__annotations__ = dict(zip(fields, kinds, strict=True))
         return kind
 
@@ -233,8 +250,9 @@ class Method(Generic[P, T]):
         """The argument positions and the field names within them, as announced to other nodes."""
         return sorted({*map(str, range(len(self.names))), *self.fields})
 
-    def encode(self, args: Sequence[Any], named: Mapping[str, Any],
-               unknown: Collection[str] = ()) -> bytes:
+    def encode(
+        self, args: Sequence[Any], named: Mapping[str, Any], unknown: Collection[str] = ()
+    ) -> bytes:
         """Validate and encode a call's arguments. Raise RequestError if they are invalid.
 
         `unknown` lists the parts of `shape` that some member's program lacks. These must have their
@@ -276,8 +294,9 @@ class Method(Generic[P, T]):
         if named or len(args) != len(self.names):
             args = self.bind(args, named)
         try:
-            converted = tuple(msgspec.convert(args, self.kinds, str_keys=True,
-                                              dec_hook=decode_model))
+            converted = tuple(
+                msgspec.convert(args, self.kinds, str_keys=True, dec_hook=decode_model)
+            )
             self.check_fields(args, converted)
         except (TypeError, ValueError, RecursionError) as error:
             raise self.argument_error(f": {error}") from None
@@ -291,10 +310,15 @@ class Method(Generic[P, T]):
         return plain(value)
 
     def argument_error(self, why: str) -> RequestError:
-        until = (f" (version {self.version}, until all nodes have announced a newer one)"
-                 if self.outdated else "")
-        return RequestError(f"invalid arguments for {self.name}({self.takes}){until}{why}; pass "
-                            "plain data of these types")
+        until = (
+            f" (version {self.version}, until all nodes have announced a newer one)"
+            if self.outdated
+            else ""
+        )
+        return RequestError(
+            f"invalid arguments for {self.name}({self.takes}){until}{why}; pass "
+            "plain data of these types"
+        )
 
     def bind(self, args: Sequence[Any], named: Mapping[str, Any]) -> list[Any]:
         """Return all arguments in positional order, with defaults filled in."""
@@ -303,7 +327,8 @@ class Method(Generic[P, T]):
         twice = given.keys() & named
         if missing or twice or len(args) > len(self.names) or not named.keys() <= {*self.names}:
             raise self.argument_error(
-                f": {missing[0]} is missing" if missing else ": unexpected arguments")
+                f": {missing[0]} is missing" if missing else ": unexpected arguments"
+            )
         return [{**self.defaults, **given, **named}[name] for name in self.names]
 
 
@@ -315,10 +340,13 @@ class Command(Method[P, T]):
 
         The old code is needed to replay the log, and while some nodes still run the old program.
         """
+
         def add(function: Callable[..., Any]) -> Callable[..., Any]:
             if version >= self.version or version in self.older:
-                raise ConfigError(f"{function.__qualname__} cannot be version {version} of "
-                                  f"{self.name}; use an unused version below {self.version}")
+                raise ConfigError(
+                    f"{function.__qualname__} cannot be version {version} of "
+                    f"{self.name}; use an unused version below {self.version}"
+                )
             self.older[version] = older = Method(function, version)
             older.name, older.outdated = self.name, True
             return function
@@ -335,10 +363,19 @@ class Query(Method[P, T]):
 @overload
 def command(function: Callable[Concatenate[Any, P], T]) -> Command[P, T]: ...
 @overload
-def command(*, version: int = 1, formerly: str | Sequence[str] = (), retired: bool = False,
-            ) -> Callable[[Callable[Concatenate[Any, P], T]], Command[P, T]]: ...
-def command(function: Any = None, *, version: int = 1, formerly: str | Sequence[str] = (),
-            retired: bool = False) -> Any:
+def command(
+    *,
+    version: int = 1,
+    formerly: str | Sequence[str] = (),
+    retired: bool = False,
+) -> Callable[[Callable[Concatenate[Any, P], T]], Command[P, T]]: ...
+def command(
+    function: Any = None,
+    *,
+    version: int = 1,
+    formerly: str | Sequence[str] = (),
+    retired: bool = False,
+) -> Any:
     """Mark a method of a `Machine` as a command, which modifies the state on every node.
 
     To reject a call, raise `dengine.Refused` before modifying anything. Any other exception rolls
@@ -348,6 +385,7 @@ def command(function: Any = None, *, version: int = 1, formerly: str | Sequence[
     `@NAME.was(OLD_VERSION)`. `formerly` gives the previous name or names of a renamed command. A
     `retired` command rejects new calls, but those that are in the log are still replayed.
     """
+
     def mark(given: Any) -> Command[Any, Any]:
         method: Command[Any, Any] = Command(given, version)
         method.formerly = (formerly,) if isinstance(formerly, str) else tuple(formerly)
@@ -369,8 +407,10 @@ def methods_of(kind: type) -> dict[str, Method[Any, Any]]:
         method.prepare()
         for name in method.formerly:
             if found.setdefault(name, method) is not method:
-                raise ConfigError(f"{kind.__name__}.{method.name} was formerly {name}, which is in "
-                                  "use; a former name cannot be reused")
+                raise ConfigError(
+                    f"{kind.__name__}.{method.name} was formerly {name}, which is in "
+                    "use; a former name cannot be reused"
+                )
     return found
 
 
@@ -378,19 +418,28 @@ def methods(machine: Machine, name: str) -> dict[str, Method[Any, Any]]:
     """Validate a machine and return its commands and queries. Raise ConfigError if invalid."""
     kind = type(machine)
     if not isinstance(machine, Machine):
-        raise ConfigError(f"the machine {name} is a {kind.__name__}; expected an instance of a "
-                          "class derived from dengine.Machine")
+        raise ConfigError(
+            f"the machine {name} is a {kind.__name__}; expected an instance of a "
+            "class derived from dengine.Machine"
+        )
     missing = [each for each in ("save", "load") if getattr(kind, each) is getattr(Machine, each)]
     has_slots = any(vars(base).get("__slots__") for base in kind.__mro__)
     if len(missing) == 1 or (missing and (has_slots or isinstance(machine, (dict, list, set)))):
-        raise ConfigError(f"{kind.__name__} has no {missing[0]} method; define both save() -> "
-                          "bytes and load(data), or neither if the whole state is plain data in "
-                          "ordinary attributes")
+        raise ConfigError(
+            f"{kind.__name__} has no {missing[0]} method; define both save() -> "
+            "bytes and load(data), or neither if the whole state is plain data in "
+            "ordinary attributes"
+        )
     for each in dir(kind) if missing else ():
-        if (isinstance(getattr(kind, each), (dict, list, set)) and each not in vars(machine)
-                and not (each.isupper() or each.startswith("__"))):
-            raise ConfigError(f"{kind.__name__}.{each} is a class attribute and would not be "
-                              "saved; set it in __init__, or use an uppercase name for a constant")
+        if (
+            isinstance(getattr(kind, each), (dict, list, set))
+            and each not in vars(machine)
+            and not (each.isupper() or each.startswith("__"))
+        ):
+            raise ConfigError(
+                f"{kind.__name__}.{each} is a class attribute and would not be "
+                "saved; set it in __init__, or use an uppercase name for a constant"
+            )
     return methods_of(kind)
 
 

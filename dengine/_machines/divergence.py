@@ -6,6 +6,7 @@ hash through the log. If two hashes differ, both nodes replay the commands since
 checkpoint in a child process, and compare intermediate hashes until one command remains. That
 command is reported in an error message.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -24,10 +25,10 @@ from dengine._system import fork
 if TYPE_CHECKING:
     from dengine._machines.runner import Runner
 
-SAMPLES_PER_ROUND = 32          # hashes exchanged in each round of the search
+SAMPLES_PER_ROUND = 32  # hashes exchanged in each round of the search
 HASH_BYTES = 8
-MAX_INTERVALS = 2               # intervals kept, because other nodes may lag
-MAX_CHECKPOINTS = 8             # checkpoints whose hashes are kept, for the same reason
+MAX_INTERVALS = 2  # intervals kept, because other nodes may lag
+MAX_CHECKPOINTS = 8  # checkpoints whose hashes are kept, for the same reason
 
 log = logging.getLogger("dengine.machines")
 
@@ -36,9 +37,9 @@ log = logging.getLogger("dengine.machines")
 class Interval:
     """The state at one checkpoint and the commands that lead to the next."""
 
-    first: int                  # number of the last command before the checkpoint
-    state: bytes = b""          # empty while it is being saved
-    commands: list[bytes] = field(default_factory=list)     # b"" for one that was rolled back
+    first: int  # number of the last command before the checkpoint
+    state: bytes = b""  # empty while it is being saved
+    commands: list[bytes] = field(default_factory=list)  # b"" for one that was rolled back
 
 
 class DivergenceDetector:
@@ -48,24 +49,29 @@ class DivergenceDetector:
     process and passes the result to `done`. `is_alone` returns whether the node is the only member.
     """
 
-    def __init__(self, runner: Runner, node: int, send: Callable[[bytes, Any], object],
-                 in_child: Callable[[Callable[[], bytes], Callable[[bytes], object]], object],
-                 is_alone: Callable[[], bool] = lambda: False) -> None:
+    def __init__(
+        self,
+        runner: Runner,
+        node: int,
+        send: Callable[[bytes, Any], object],
+        in_child: Callable[[Callable[[], bytes], Callable[[bytes], object]], object],
+        is_alone: Callable[[], bool] = lambda: False,
+    ) -> None:
         self.runner, self.node, self.send, self.in_child = runner, node, send, in_child
         self.is_alone = is_alone
         self.intervals: deque[Interval] = deque(maxlen=MAX_INTERVALS)
-        self.states: dict[int, dict[int, bytes]] = {}       # command number -> node -> hash
+        self.states: dict[int, dict[int, bytes]] = {}  # command number -> node -> hash
         # (first, last, step) -> node -> concatenated hashes.
         self.samples: dict[tuple[int, int, int], dict[int, bytes]] = {}
-        self.searched: set[tuple[int, int]] = set()         # ranges that this node has sampled
-        self.reported: list[int] = []           # commands already reported as the cause
+        self.searched: set[tuple[int, int]] = set()  # ranges that this node has sampled
+        self.reported: list[int] = []  # commands already reported as the cause
         runner.handlers[STATE] = self.compare, DECODER.decode
         runner.handlers[SAMPLES] = self.narrow, DECODER.decode
         runner.on_checkpoint = self.checkpoint
 
     def checkpoint(self) -> None:
         """Start a new interval, and publish the hash of the current state."""
-        if self.is_alone():                     # there is nothing to compare with
+        if self.is_alone():  # there is nothing to compare with
             self.intervals.clear()
             self.runner.on_command = None
             return
@@ -83,16 +89,25 @@ class DivergenceDetector:
     def compare(self, node: int, number: int, hash: bytes) -> None:
         """Handle a STATE command, and start a search if the hashes differ."""
         if self.machines_of(node) != self.machines_of(self.node):
-            return                              # expected during a rolling upgrade
+            return  # expected during a rolling upgrade
         states = self.states.setdefault(number, {})
         states[node] = hash
         if self.node in states and self.differ_at(number):
-            interval = next((each for each in self.intervals
-                             if each.first < number <= each.first + len(each.commands)), None)
+            interval = next(
+                (
+                    each
+                    for each in self.intervals
+                    if each.first < number <= each.first + len(each.commands)
+                ),
+                None,
+            )
             if interval is None:
-                log.error("the state machines of this node and another differ at command %d; the "
-                          "preceding commands are no longer available to find the cause", number)
-            elif not self.differ_at(interval.first):    # otherwise an earlier search covered it
+                log.error(
+                    "the state machines of this node and another differ at command %d; the "
+                    "preceding commands are no longer available to find the cause",
+                    number,
+                )
+            elif not self.differ_at(interval.first):  # otherwise an earlier search covered it
                 self.search(interval.first, number)
         if len(self.states) > MAX_CHECKPOINTS:
             oldest = min(self.states)
@@ -113,21 +128,29 @@ class DivergenceDetector:
         if (first, last) in self.searched:
             return
         self.searched.add((first, last))
-        interval = next((each for each in self.intervals
-                         if each.state and each.first <= first
-                         and last <= each.first + len(each.commands)), None)
+        interval = next(
+            (
+                each
+                for each in self.intervals
+                if each.state and each.first <= first and last <= each.first + len(each.commands)
+            ),
+            None,
+        )
         if interval is None:
             return
         step = -(-(last - first) // SAMPLES_PER_ROUND)
-        self.in_child(lambda: self.sample(interval, first, last, step),
-                      lambda hashes: self.send(SAMPLES, (self.node, first, last, step, hashes)))
+        self.in_child(
+            lambda: self.sample(interval, first, last, step),
+            lambda hashes: self.send(SAMPLES, (self.node, first, last, step, hashes)),
+        )
 
     def sample(self, interval: Interval, first: int, last: int, step: int) -> bytes:
         """Replay the interval and return the hashes. Overwrites the state, so run it in a child."""
         runner, hashes = self.runner, []
         runner.load(interval.state)
-        for number, command in enumerate(interval.commands[:last - interval.first],
-                                         interval.first + 1):
+        for number, command in enumerate(
+            interval.commands[: last - interval.first], interval.first + 1
+        ):
             if command:
                 runner.replay(number, command)
             if number > first and ((number - first) % step == 0 or number == last):
@@ -148,9 +171,15 @@ class DivergenceDetector:
                 self.search(low, high)
             elif high not in self.reported:
                 self.reported.append(high)
-                log.error("the state machines of node %d and node %d differ since command %d, %s; "
-                          "it is not deterministic: use only its arguments, self.now and "
-                          "self.random", self.node, other, high, self.label_of(high))
+                log.error(
+                    "the state machines of node %d and node %d differ since command %d, %s; "
+                    "it is not deterministic: use only its arguments, self.now and "
+                    "self.random",
+                    self.node,
+                    other,
+                    high,
+                    self.label_of(high),
+                )
 
     def label_of(self, number: int) -> str:
         for interval in self.intervals:
@@ -159,9 +188,11 @@ class DivergenceDetector:
         return "which is no longer available"
 
 
-def run_in_child(loop: asyncio.AbstractEventLoop, work: Callable[[], bytes],
-                 done: Callable[[bytes], object]) -> None:
+def run_in_child(
+    loop: asyncio.AbstractEventLoop, work: Callable[[], bytes], done: Callable[[bytes], object]
+) -> None:
     """Run `work` in a forked process, then call `done` with its result in `loop`."""
+
     def on_exit(result: bytes | None, error: str) -> None:
         if result is None:
             log.error("cannot compare the states of two nodes: %s", error)
@@ -182,5 +213,11 @@ def digest(state: bytes) -> bytes:
 def first_difference(one: Sequence[int] | None, two: Sequence[int]) -> int:
     """Return the index of the first hash that differs, or -1."""
     assert one is not None
-    return next((at // HASH_BYTES for at in range(0, min(len(one), len(two)), HASH_BYTES)
-                 if one[at:at + HASH_BYTES] != two[at:at + HASH_BYTES]), -1)
+    return next(
+        (
+            at // HASH_BYTES
+            for at in range(0, min(len(one), len(two)), HASH_BYTES)
+            if one[at : at + HASH_BYTES] != two[at : at + HASH_BYTES]
+        ),
+        -1,
+    )

@@ -1,4 +1,5 @@
 """Converts the results and exceptions of commands and queries, and caches results for retries."""
+
 from __future__ import annotations
 
 from collections import OrderedDict
@@ -10,9 +11,9 @@ from typing import Any, NamedTuple
 from dengine._machines.base import DECODER, ENCODER, Machine, Method, plain
 from dengine.errors import Error, OutcomeUnknownError, Refused, RequestError
 
-RETENTION_MS = 60_000           # how long a result is kept for retries, at most
-MAX_RESULTS, MAX_RESULT_BYTES = 50_000, 16 << 20    # beyond these, the oldest are evicted
-MAX_ERROR_CHARS = 1000          # longer exception messages are truncated
+RETENTION_MS = 60_000  # how long a result is kept for retries, at most
+MAX_RESULTS, MAX_RESULT_BYTES = 50_000, 16 << 20  # beyond these, the oldest are evicted
+MAX_ERROR_CHARS = 1000  # longer exception messages are truncated
 
 ENDS_COROUTINES = StopIteration, StopAsyncIteration
 
@@ -34,8 +35,8 @@ class ResultCache:
     def __init__(self) -> None:
         # Command number -> (command timestamp in ms, encoded result), oldest first.
         self.entries: OrderedDict[int, tuple[int, bytes]] = OrderedDict()
-        self.size = 0                           # of the encoded results, in bytes
-        self.details: dict[int, str] = {}       # full error messages; not replicated
+        self.size = 0  # of the encoded results, in bytes
+        self.details: dict[int, str] = {}  # full error messages; not replicated
 
     def load(self, entries: Iterable[tuple[int, Any]]) -> None:
         self.entries = OrderedDict((number, tuple(rest)) for number, rest in entries)
@@ -47,14 +48,16 @@ class ResultCache:
         kind = "" if ok else "refused" if isinstance(value, Refused) else "failed"
         try:
             result = ENCODER.encode((kind, value if ok else message_of(value)))
-        except Exception as error:              # e.g. an integer too large for MessagePack
+        except Exception as error:  # e.g. an integer too large for MessagePack
             result = ENCODER.encode(("failed", message_of(unencodable_result(error))))
         self.size -= len(self.entries.pop(number, (0, b""))[1])
         self.entries[number] = at_ms, result
         self.size += len(result)
         while self.entries and (
-                len(self.entries) > MAX_RESULTS or self.size > MAX_RESULT_BYTES
-                or next(iter(self.entries.values()))[0] < at_ms - RETENTION_MS):
+            len(self.entries) > MAX_RESULTS
+            or self.size > MAX_RESULT_BYTES
+            or next(iter(self.entries.values()))[0] < at_ms - RETENTION_MS
+        ):
             oldest, (_, evicted) = self.entries.popitem(last=False)
             self.details.pop(oldest, None)
             self.size -= len(evicted)
@@ -66,7 +69,7 @@ class ResultCache:
             return outcome_unknown("was applied, but its result has expired"), False
         try:
             kind, value = DECODER.decode(entry[1])
-        except (TypeError, ValueError, RecursionError) as error:    # e.g. keys that are dataclasses
+        except (TypeError, ValueError, RecursionError) as error:  # e.g. keys that are dataclasses
             return unencodable_result(error), False
         if kind:
             message = self.details.get(number, value)
@@ -80,7 +83,7 @@ def for_caller(value: Any, ok: bool) -> tuple[Any, bool]:
         return value, False
     try:
         return value.convert(value.value) if type(value) is Typed else plain(value), True
-    except Exception as error:                  # encoding a user's object can raise anything
+    except Exception as error:  # encoding a user's object can raise anything
         return unencodable_result(error), False
 
 
@@ -96,7 +99,7 @@ def run_query(machine: Machine, method: Method[Any, Any], args: Any) -> Any:
     except BaseException as error:
         raised: Exception = RequestError(f"the query {method.name} failed with {describe(error)}")
         if isinstance(error, Exception) and not isinstance(error, ENDS_COROUTINES):
-            with suppress(TypeError, ValueError, AttributeError):   # not all can be subclassed
+            with suppress(TypeError, ValueError, AttributeError):  # not all can be subclassed
                 reduced: Any = error.__reduce__()
                 both = also_request_error(reduced[0])(*reduced[1])
                 vars(both).update(vars(error), summary=str(raised))
@@ -111,23 +114,27 @@ def also_request_error(kind: Any) -> Any:
 
 def outcome_unknown(reason: str) -> OutcomeUnknownError:
     """Return the error for a command that is in the log, but whose result this node lacks."""
-    error = OutcomeUnknownError(f"the command {reason}; it runs exactly once on every node, so "
-                                "query the machine for its effect instead of retrying")
+    error = OutcomeUnknownError(
+        f"the command {reason}; it runs exactly once on every node, so "
+        "query the machine for its effect instead of retrying"
+    )
     error.outcome = "OUTCOME_UNKNOWN"
     return error
 
 
 def unencodable_result(error: Exception) -> RequestError:
     # This message is stored in the ResultCache and must not change.
-    return RequestError(f"the command was done, and what it returned is no plain data: {error}; "
-                        "return numbers, text, bytes, lists and dicts")
+    return RequestError(
+        f"the command was done, and what it returned is no plain data: {error}; "
+        "return numbers, text, bytes, lists and dicts"
+    )
 
 
 def message_of(error: BaseException) -> str:
     """Return the exception's message as valid Unicode."""
     try:
         return str(error).encode(errors="replace").decode()
-    except (Exception, SystemExit):             # its __str__ is user code
+    except (Exception, SystemExit):  # its __str__ is user code
         return "(no message)"
 
 

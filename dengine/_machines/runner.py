@@ -10,6 +10,7 @@ commands but never a heartbeat.
   meanwhile, and run again if the log records another outcome than this node's.
 - If the program lacks a command or cannot decode its arguments, the node stops with an error.
 """
+
 from __future__ import annotations
 
 import logging
@@ -37,13 +38,13 @@ from dengine.errors import Error, FormatError, Refused, RequestError
 if TYPE_CHECKING:
     from dengine._core.store.machine_log import MachineLog
 
-SAVED_BYTES = 4 << 20           # save the state again after this many bytes of commands
-UNSAVED_BYTES = 64 << 20        # while `save` fails, reject new commands beyond this backlog
-QUICK_S = 0.005                 # a state that takes longer to save is saved in a child process
-COMPARE_MS = 60_000             # nodes compare their states this often, by command timestamps,
-COMPARE_BYTES = 16 << 20        # and after this many bytes of commands
-MAX_OUTCOMES = 50_000           # commands in one record
-BATCH = 64                      # commands taken from the log at a time
+SAVED_BYTES = 4 << 20  # save the state again after this many bytes of commands
+UNSAVED_BYTES = 64 << 20  # while `save` fails, reject new commands beyond this backlog
+QUICK_S = 0.005  # a state that takes longer to save is saved in a child process
+COMPARE_MS = 60_000  # nodes compare their states this often, by command timestamps,
+COMPARE_BYTES = 16 << 20  # and after this many bytes of commands
+MAX_OUTCOMES = 50_000  # commands in one record
+BATCH = 64  # commands taken from the log at a time
 
 log = logging.getLogger("dengine.machines")
 
@@ -51,9 +52,9 @@ log = logging.getLogger("dengine.machines")
 class SaveResult(NamedTuple):
     """The outcome of saving the state."""
 
-    resets: int                     # `Runner.resets` when the save began
-    number: int                     # the last command included in the state
-    state: bytes | None             # None if the save failed
+    resets: int  # `Runner.resets` when the save began
+    number: int  # the last command included in the state
+    state: bytes | None  # None if the save failed
     error: str
     callback: Callable[[bytes], None] | None
 
@@ -69,28 +70,28 @@ class Runner(MachineSet):
         super().__init__(machines)
         self.context.every_bytes, self.compare_ms = COMPARE_BYTES, COMPARE_MS
         self.machine_log: MachineLog | None = None
-        self.batch: list[bytes] = []            # commands taken from the log
-        self.position = 0                       # of the next command in `batch`
-        self.failed: dict[int, Error | None] = {}   # commands that replays skip -> cached error
+        self.batch: list[bytes] = []  # commands taken from the log
+        self.position = 0  # of the next command in `batch`
+        self.failed: dict[int, Error | None] = {}  # commands that replays skip -> cached error
         self.verdicts = Verdicts(0)
-        self.settled = 0                        # this node's outcomes match the log's up to here
+        self.settled = 0  # this node's outcomes match the log's up to here
         # Commands that raised here and have no verdict yet -> whether they raised Refused.
         self.undecided: dict[int, bool] = {}
-        self.errors: dict[int, str] = {}        # the exception of each undecided command
-        self.missing = (0, b"")                 # number and key of a command that the program lacks
-        self.peers: Callable[[], list[int]] = list          # returns the other members' IDs
-        self.held: deque[tuple[int, tuple[Any, bool]]] = deque()    # number, (result, success)
-        self.changed: set[bytes] = set()        # keys whose code no longer repeats a logged refusal
-        self.unreplayable = 0                   # the last command that caused a ReplayError
-        self.resets = 0                         # number of restarts from the saved state
-        self.saves: list[tuple[int, bytes]] = []            # the oldest and newest non-final states
+        self.errors: dict[int, str] = {}  # the exception of each undecided command
+        self.missing = (0, b"")  # number and key of a command that the program lacks
+        self.peers: Callable[[], list[int]] = list  # returns the other members' IDs
+        self.held: deque[tuple[int, tuple[Any, bool]]] = deque()  # number, (result, success)
+        self.changed: set[bytes] = set()  # keys whose code no longer repeats a logged refusal
+        self.unreplayable = 0  # the last command that caused a ReplayError
+        self.resets = 0  # number of restarts from the saved state
+        self.saves: list[tuple[int, bytes]] = []  # the oldest and newest non-final states
         self.saved_bytes = SAVED_BYTES
-        self.saving = False                     # a child process is saving the state
+        self.saving = False  # a child process is saving the state
         self.child: fork.Child | None = None
-        self.finished_saves: list[SaveResult] = []          # appended to by another thread
-        self.wake: Callable[[], object] = ignore            # called by that thread afterwards
-        self.on_command: Callable[[bytes], None] | None = None      # called after each command
-        self.on_checkpoint: Callable[[], None] | None = None        # see `checkpoint`
+        self.finished_saves: list[SaveResult] = []  # appended to by another thread
+        self.wake: Callable[[], object] = ignore  # called by that thread afterwards
+        self.on_command: Callable[[bytes], None] | None = None  # called after each command
+        self.on_checkpoint: Callable[[], None] | None = None  # see `checkpoint`
 
     def restart(self, machine_log: MachineLog) -> None:
         """Load the log's saved state, and prepare to run all commands after it."""
@@ -137,37 +138,54 @@ class Runner(MachineSet):
         self.read_verdicts(machine_log)
         while self.finished_saves:
             self.finish_save(self.finished_saves.pop(0))
-        if self.stuck or self.missing[0]:       # keep reading: a peer's state arrives in the log
+        if self.stuck or self.missing[0]:  # keep reading: a peer's state arrives in the log
             self.batch += machine_log.take(max(0, self.verdicts.read - machine_log.taken))
             return False
-        try:                                    # report results before new, maybe slow commands
+        try:  # report results before new, maybe slow commands
             if self.settled <= before or self.verdicts.confirmed == self.verdicts.read:
                 self.run_commands(machine_log, until, awaited)
-        except ReplayError:                     # find that command, and treat it like any other
+        except ReplayError:  # find that command, and treat it like any other
             if self.unreplayable == self.number:
                 raise
             self.unreplayable = self.number
             self.restart(machine_log)
-        self.read_verdicts(machine_log)         # the commands may have taken long
+        self.read_verdicts(machine_log)  # the commands may have taken long
         self.compact()
-        if (machine_log.size > max(self.saved_bytes, 2 * len(machine_log.state))
-                and not self.saving and not self.saves and time.monotonic() > self.next_save_at):
+        if (
+            machine_log.size > max(self.saved_bytes, 2 * len(machine_log.state))
+            and not self.saving
+            and not self.saves
+            and time.monotonic() > self.next_save_at
+        ):
             self.save()
-        return self.position < len(self.batch) or self.verdicts.read < machine_log.released or (
-            machine_log.taken < machine_log.released or self.stuck != 0)
+        return (
+            self.position < len(self.batch)
+            or self.verdicts.read < machine_log.released
+            or (machine_log.taken < machine_log.released or self.stuck != 0)
+        )
 
     def run_commands(self, machine_log: MachineLog, until: float, awaited: Container[int]) -> None:
         while not (self.stuck or self.missing[0]):
             if self.position == len(self.batch):
-                self.batch, self.position = machine_log.take(
-                    min(BATCH, max(0, self.verdicts.read - machine_log.taken))), 0
+                self.batch, self.position = (
+                    machine_log.take(min(BATCH, max(0, self.verdicts.read - machine_log.taken))),
+                    0,
+                )
                 if not self.batch:
                     break
             # Without handlers, the compiled loop leaves every command to `finish_command`.
             handlers = {} if self.check_refusals else self.handlers
             self.position, reason = self.context.run(
-                self.batch, self.position, handlers, awaited, self.held, for_caller,
-                self.on_command, self.verdicts.failed, int(min(until, 1e9) * 1e9))
+                self.batch,
+                self.position,
+                handlers,
+                awaited,
+                self.held,
+                for_caller,
+                self.on_command,
+                self.verdicts.failed,
+                int(min(until, 1e9) * 1e9),
+            )
             if reason == StopReason.SLOW:
                 self.warn_slow()
             elif reason == StopReason.COMPARE:
@@ -175,8 +193,9 @@ class Runner(MachineSet):
             elif reason != StopReason.DONE:
                 started = time.monotonic()
                 self.position += reason == StopReason.SPECIAL
-                self.finish_command(self.batch[self.position - 1], reason == StopReason.FAILED,
-                                    awaited)
+                self.finish_command(
+                    self.batch[self.position - 1], reason == StopReason.FAILED, awaited
+                )
                 if reason == StopReason.SPECIAL and time.monotonic() - started > SLOW_S:
                     self.warn_slow()
             if time.monotonic() > until:
@@ -189,8 +208,9 @@ class Runner(MachineSet):
         key = self.context.enter(command)[0]
         value: Any = self.context.error
         self.context.error = None
-        skipped = verdict is not None and (not verdict.refused or key in self.changed
-                                           or key not in self.handlers)
+        skipped = verdict is not None and (
+            not verdict.refused or key in self.changed or key not in self.handlers
+        )
         if key not in self.handlers and not skipped:
             self.missing, self.undecided[number], self.failed[number] = (number, key), False, None
             return
@@ -202,7 +222,7 @@ class Runner(MachineSet):
                 value = error
         refused = not (ok or skipped) and isinstance(value, Refused)
         if verdict is not None and not refused:
-            if not skipped:                     # the log records a refusal, but the code changed
+            if not skipped:  # the log records a refusal, but the code changed
                 if ok:
                     self.undo(command)
                 else:
@@ -222,11 +242,13 @@ class Runner(MachineSet):
         if self.count(command):
             self.checkpoint()
         if not (ok or refused or skipped) and (state := self.try_dump()) is not None:
-            self.add_save(number, state)        # so that the next rollback has little to replay
+            self.add_save(number, state)  # so that the next rollback has little to replay
 
     def warn_slow(self) -> None:
-        log.warning("%s took more than a second, which delays all later commands",
-                    label(self.batch[self.position - 1]))
+        log.warning(
+            "%s took more than a second, which delays all later commands",
+            label(self.batch[self.position - 1]),
+        )
 
     def count(self, command: bytes) -> bool:
         """Count the command's size, and return whether a checkpoint is due after it."""
@@ -260,7 +282,7 @@ class Runner(MachineSet):
             number, state = self.verdicts.state
             known, key = DECODER.decode(state)[5], self.missing[1].decode()
             if any(key in known.get(node, ()) for node in self.peers()):
-                raise self.replay_error()       # peers still have it, so this program is outdated
+                raise self.replay_error()  # peers still have it, so this program is outdated
             log.warning("%s; continuing from the state of another node", self.mismatch())
             machine_log.take(max(0, number - machine_log.taken))
             machine_log.checkpoint(number, state)
@@ -283,9 +305,12 @@ class Runner(MachineSet):
         """Like `outcomes`, at cluster version 3. A failure counts once all of `needed` vote."""
         raised, done = self.undecided, next(iter(self.undecided), self.number + 1) - 1
         last = min(self.number - bool(self.missing[0]), done + MAX_OUTCOMES)
-        if self.stuck:                          # it will confirm nothing, so let the others decide
-            raised = {number: each.refused for number, each in self.verdicts.ballots.items()
-                      if number > self.verdicts.confirmed}
+        if self.stuck:  # it will confirm nothing, so let the others decide
+            raised = {
+                number: each.refused
+                for number, each in self.verdicts.ballots.items()
+                if number > self.verdicts.confirmed
+            }
             last = self.verdicts.confirmed + MAX_OUTCOMES
         args = ENCODER.encode((node, *by_kind(raised, last), needed)) if raised else b""
         return build_command(VOTE if raised else CONFIRM, args, settled=done)
@@ -294,16 +319,22 @@ class Runner(MachineSet):
         """Describe why the runner is stuck."""
         assert self.machine_log is not None
         if self.stuck == self.missing[0]:
-            return (f"the log contains the command {self.missing[1].decode()}, which this program "
-                    "lacks")
+            return (
+                f"the log contains the command {self.missing[1].decode()}, which this program lacks"
+            )
         command = self.machine_log.replay()[self.stuck - self.machine_log.state_number - 1]
-        return (f"the command {label(command)} has succeeded according to the log, but this "
-                f"program raises {self.errors[self.stuck]}")
+        return (
+            f"the command {label(command)} has succeeded according to the log, but this "
+            f"program raises {self.errors[self.stuck]}"
+        )
 
     def replay_error(self) -> FormatError:
         """Return the error that stops a stuck node."""
-        advice = KEEP_OLD_CODE if self.stuck != self.missing[0] else (
-            "run a version that has it, or keep it with formerly= or retired=True")
+        advice = (
+            KEEP_OLD_CODE
+            if self.stuck != self.missing[0]
+            else ("run a version that has it, or keep it with formerly= or retired=True")
+        )
         return FormatError(f"{self.mismatch()}; the data is intact; {advice}")
 
     # ------------------------------------------------------------------------------------ rollback
@@ -317,7 +348,7 @@ class Runner(MachineSet):
         self.undo(command)
         in_main = threading.current_thread() is threading.main_thread()
         if in_main and not isinstance(error, Exception):
-            try:                                # on a rerun, sys.exit() recurs but Ctrl-C does not
+            try:  # on a rerun, sys.exit() recurs but Ctrl-C does not
                 self.execute(command)
             except BaseException as again:
                 if type(again) is not type(error):
@@ -332,11 +363,18 @@ class Runner(MachineSet):
         """Exclude the current command from replays, and return the error for its caller."""
         self.failed[self.number] = None
         # These messages, including `how`, are stored in the ResultCache and must not change.
-        error = brief = Refused(f"the command {label(command)} was refused") if refused else (
-            RequestError(f"the command {label(command)} {how}: nothing was changed; its program "
-                         "has to be corrected"))
+        error = brief = (
+            Refused(f"the command {label(command)} was refused")
+            if refused
+            else (
+                RequestError(
+                    f"the command {label(command)} {how}: nothing was changed; its program "
+                    "has to be corrected"
+                )
+            )
+        )
         if CommandContext().enter(command)[1]:
-            if not refused and settled_number(command) is not None:     # some nodes never run it
+            if not refused and settled_number(command) is not None:  # some nodes never run it
                 self.cache.details[self.number] = str(error)
                 brief = RequestError(f"the command {label(command)} failed: nothing was changed")
             self.remember(brief, ok=False)
@@ -355,10 +393,10 @@ class Runner(MachineSet):
         assert machine_log is not None
         saves = [(machine_log.state_number, machine_log.state), *self.saves]
         first, state = max(each for each in saves if each[0] <= number)
-        self.machine_log = None                 # if this is interrupted, the next `run` restarts
+        self.machine_log = None  # if this is interrupted, the next `run` restarts
         self.load(state)
         base = machine_log.state_number
-        commands = machine_log.replay()[first - base:number - base]
+        commands = machine_log.replay()[first - base : number - base]
         for current, command in enumerate(commands, first + 1):
             context.enter(command)
             if current not in self.failed:
@@ -402,8 +440,11 @@ class Runner(MachineSet):
                 self.saving = True
                 return
             except OSError as error:
-                log.warning("cannot fork to save the state machines: %s; saving in this process, "
-                            "which blocks commands", error)
+                log.warning(
+                    "cannot fork to save the state machines: %s; saving in this process, "
+                    "which blocks commands",
+                    error,
+                )
         started = time.monotonic()
         state = self.try_dump()
         self.quick = time.monotonic() - started < QUICK_S
@@ -445,11 +486,15 @@ class Runner(MachineSet):
     def check_backlog(self) -> None:
         """Raise RequestError if there is a backlog. Call this while saving fails."""
         if self.has_backlog():
-            raise RequestError(f"the state machines cannot be saved ({self.save_error}), so new "
-                               "commands are rejected; fix save() and restart the node")
+            raise RequestError(
+                f"the state machines cannot be saved ({self.save_error}), so new "
+                "commands are rejected; fix save() and restart the node"
+            )
 
 
 def by_kind(raised: dict[int, bool], last: int) -> tuple[list[int], list[int]]:
     """Split the commands up to `last` into the refused and the failed ones."""
-    return ([number for number, refused in raised.items() if refused and number <= last],
-            [number for number, refused in raised.items() if not refused and number <= last])
+    return (
+        [number for number, refused in raised.items() if refused and number <= last],
+        [number for number, refused in raised.items() if not refused and number <= last],
+    )

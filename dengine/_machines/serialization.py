@@ -3,6 +3,7 @@
 The format is pickle, which keeps types and shared references. Only plain data is written or read,
 so loading a snapshot cannot call arbitrary functions.
 """
+
 from __future__ import annotations
 
 import dataclasses
@@ -25,17 +26,43 @@ from dengine._model.records import is_model
 
 PROTOCOL = 5
 DIGEST = 8  # size of the leading hash, which is equal for equal data even if the pickles differ
-PLAIN = frozenset((
-    type(None), bool, int, float, complex, str, bytes, bytearray, list, tuple, dict, set, frozenset,
-    Counter, OrderedDict, defaultdict, deque, date, datetime, time, timedelta, timezone, Decimal,
-    Fraction, UUID))
+PLAIN = frozenset(
+    (
+        type(None),
+        bool,
+        int,
+        float,
+        complex,
+        str,
+        bytes,
+        bytearray,
+        list,
+        tuple,
+        dict,
+        set,
+        frozenset,
+        Counter,
+        OrderedDict,
+        defaultdict,
+        deque,
+        date,
+        datetime,
+        time,
+        timedelta,
+        timezone,
+        Decimal,
+        Fraction,
+        UUID,
+    )
+)
 
 
 @cache
 def is_plain(kind: object) -> bool:
     """Return whether instances of this class count as plain data."""
-    return isinstance(kind, type) and (kind in PLAIN or issubclass(kind, Enum) or (
-        field_names(kind) is not None))  # type: ignore[arg-type]
+    return isinstance(kind, type) and (
+        kind in PLAIN or issubclass(kind, Enum) or (field_names(kind) is not None)
+    )  # type: ignore[arg-type]
 
 
 @cache

@@ -2,6 +2,7 @@
 
 `runner.py` builds on this to follow the log.
 """
+
 from __future__ import annotations
 
 import logging
@@ -21,15 +22,17 @@ from dengine._machines.verdicts import CONFIRM, OUTCOMES, PIECE, REQUEST, VOTE
 from dengine._machines.versions import ANNOUNCE, Versions, key_of
 from dengine.errors import ConfigError, FormatError, Refused, RequestError
 
-QUICK_BYTES = 1 << 20           # a loaded state below this size is assumed to be quick to save
-SAVE_RETRY_S = 10.0             # delay after a failed save
+QUICK_BYTES = 1 << 20  # a loaded state below this size is assumed to be quick to save
+SAVE_RETRY_S = 10.0  # delay after a failed save
 
 # The keys of internal commands start with @, so they cannot collide with those of user commands.
-STATE = b"@state"               # node, command number, hash of the state after that command
-SAMPLES = b"@way"               # node, first, last, step, hashes of the states in that range
+STATE = b"@state"  # node, command number, hash of the state after that command
+SAMPLES = b"@way"  # node, first, last, step, hashes of the states in that range
 
-KEEP_OLD_CODE = ("run the previous program, or give the command a new version and keep the old "
-                 "code under @NAME.was(VERSION)")
+KEEP_OLD_CODE = (
+    "run the previous program, or give the command a new version and keep the old "
+    "code under @NAME.was(VERSION)"
+)
 
 log = logging.getLogger("dengine.machines")
 
@@ -39,13 +42,14 @@ class MachineSet:
 
     def __init__(self, machines: Mapping[str, Machine]) -> None:
         """Raise ConfigError if a machine is invalid or already in use."""
-        self.machines = dict(sorted(machines.items()))      # all nodes must save in the same order
+        self.machines = dict(sorted(machines.items()))  # all nodes must save in the same order
         self.methods = {name: methods(machine, name) for name, machine in machines.items()}
         self.context = CommandContext()
         self.initial = {name: reset(machine, name) for name, machine in self.machines.items()}
         if len({id(machine) for machine in machines.values()}) < len(machines):
-            raise ConfigError("the same machine object is registered under two names; create one "
-                              "object per name")
+            raise ConfigError(
+                "the same machine object is registered under two names; create one object per name"
+            )
         # Command key -> (function, argument decoder).
         self.handlers: dict[bytes, tuple[Callable[..., Any], Callable[[bytes], Any]]] = {}
         for name, machine in machines.items():
@@ -54,17 +58,19 @@ class MachineSet:
                 for each in (method, *method.older.values()) if method.changes else ():
                     for alias in (method.name, *method.formerly):
                         self.handlers[key_of(name, alias, each.version)] = (
-                            handler_of(machine, each), each.decoder.decode)
+                            handler_of(machine, each),
+                            each.decoder.decode,
+                        )
         self.cache = ResultCache()
         self.versions = Versions(self.methods)
         self.handlers[ANNOUNCE] = self.versions.record, DECODER.decode
         # These are handled elsewhere or by some nodes only, and must not count as unknown commands.
         for key in (STATE, SAMPLES, OUTCOMES, VOTE, CONFIRM, REQUEST, PIECE):
             self.handlers[key] = ignore, lambda _: ()
-        self.quick = True                       # whether the state can be saved without forking
-        self.save_error = ""                    # why the last save failed; empty after a success
-        self.next_save_at = 0.0                 # monotonic time before which a save is not retried
-        self.check_refusals = sys.flags.dev_mode    # verify that refused commands change nothing
+        self.quick = True  # whether the state can be saved without forking
+        self.save_error = ""  # why the last save failed; empty after a success
+        self.next_save_at = 0.0  # monotonic time before which a save is not retried
+        self.check_refusals = sys.flags.dev_mode  # verify that refused commands change nothing
 
     @property
     def number(self) -> int:
@@ -78,8 +84,9 @@ class MachineSet:
             raise RequestError(f"the command {machine}.{name} is retired")
         if found is None:
             known = ", ".join(self.methods.get(machine, ())) or "none"
-            raise RequestError(f"the machine {machine!r} has no command {name!r}; available: "
-                               f"{known}")
+            raise RequestError(
+                f"the machine {machine!r} has no command {name!r}; available: {known}"
+            )
         return found
 
     def require_machine(self, name: str) -> None:
@@ -92,33 +99,47 @@ class MachineSet:
     def dump(self) -> bytes:
         """Serialize all machines and their metadata."""
         context = self.context
-        return ENCODER.encode((1, context.at_ms, context.unchecked_bytes, context.next_ms,
-                               [*self.cache.entries.items()], self.versions.known,
-                               {name: each.save() for name, each in self.machines.items()}))
+        return ENCODER.encode(
+            (
+                1,
+                context.at_ms,
+                context.unchecked_bytes,
+                context.next_ms,
+                [*self.cache.entries.items()],
+                self.versions.known,
+                {name: each.save() for name, each in self.machines.items()},
+            )
+        )
 
     def try_dump(self) -> bytes | None:
         """Like `dump`, but log a failure and return None."""
         try:
             return self.dump()
-        except (Exception, SystemExit):         # raised by the application's `save`
+        except (Exception, SystemExit):  # raised by the application's `save`
             self.report_save_error(traceback.format_exc())
             return None
 
     def report_save_error(self, trace: str) -> None:
         self.next_save_at = time.monotonic() + SAVE_RETRY_S
         self.save_error = trace.strip().rpartition("\n")[2][:MAX_ERROR_CHARS]
-        log.error("the state machines could not be saved; retrying in %d s and keeping all "
-                  "commands in memory and in the log until then: %s", SAVE_RETRY_S, trace)
+        log.error(
+            "the state machines could not be saved; retrying in %d s and keeping all "
+            "commands in memory and in the log until then: %s",
+            SAVE_RETRY_S,
+            trace,
+        )
 
     def comparable(self, state: bytes) -> bytes:
         """Return a canonical form of a serialized state, so that equal states give equal bytes."""
-        automatic = [name for name, each in self.machines.items()
-                     if type(each).save is Machine.save]
+        automatic = [
+            name for name, each in self.machines.items() if type(each).save is Machine.save
+        ]
         if not automatic:
             return state
         *rest, states = DECODER.decode(state)
-        return ENCODER.encode((*rest, states | {name: states[name][:serialization.DIGEST]
-                                                for name in automatic}))
+        return ENCODER.encode(
+            (*rest, states | {name: states[name][: serialization.DIGEST] for name in automatic})
+        )
 
     def load(self, state: bytes) -> None:
         """Replace the state. Raise FormatError if this program cannot load it.
@@ -129,9 +150,11 @@ class MachineSet:
         version, at_ms, unchecked_bytes, next_ms, results, known, states = fields
         if version != 1 or not states.keys() <= self.machines.keys():
             missing = sorted(states.keys() - self.machines.keys()) or "a newer version of dengine"
-            raise FormatError(f"this node's data requires {missing}, which this program lacks; the "
-                              "data is intact; run a program that has all of the cluster's state "
-                              "machines")
+            raise FormatError(
+                f"this node's data requires {missing}, which this program lacks; the "
+                "data is intact; run a program that has all of the cluster's state "
+                "machines"
+            )
         context = self.context
         context.at_ms, context.unchecked_bytes, context.next_ms = at_ms, unchecked_bytes, next_ms
         self.versions.known, self.versions.agreed = known, {}
@@ -140,9 +163,11 @@ class MachineSet:
             try:
                 machine.load(states.get(name, self.initial[name]))
             except (Exception, SystemExit) as error:
-                raise FormatError(f"the machine {name} cannot load its saved state: "
-                                  f"{describe(error)}; the data is intact; run a program that can "
-                                  "load it") from error
+                raise FormatError(
+                    f"the machine {name} cannot load its saved state: "
+                    f"{describe(error)}; the data is intact; run a program that can "
+                    "load it"
+                ) from error
         self.quick = len(state) < QUICK_BYTES
 
     # ------------------------------------------------------------------------------------ commands
@@ -155,8 +180,11 @@ class MachineSet:
             result = handler(*args)
         except Refused as error:
             if before and self.comparable(self.dump()) != self.comparable(before):
-                log.error("a command changed the state before raising Refused (%s), so the nodes "
-                          "may diverge; validate first, then modify", error)
+                log.error(
+                    "a command changed the state before raising Refused (%s), so the nodes "
+                    "may diverge; validate first, then modify",
+                    error,
+                )
             if cache_result:
                 self.remember(error, ok=False)
             raise
@@ -176,9 +204,11 @@ class MachineSet:
         handler, decode = self.handlers[key]
         try:
             return handler, decode(args)
-        except Exception as error:              # a __post_init__ may raise anything
-            raise FormatError(f"this program cannot decode the arguments of {label(command)}: "
-                              f"{describe(error)}; the data is intact; {KEEP_OLD_CODE}") from error
+        except Exception as error:  # a __post_init__ may raise anything
+            raise FormatError(
+                f"this program cannot decode the arguments of {label(command)}: "
+                f"{describe(error)}; the data is intact; {KEEP_OLD_CODE}"
+            ) from error
 
     def remember(self, value: Any, ok: bool) -> None:
         """Cache the current command's result for retries."""
@@ -190,7 +220,7 @@ def label(command: bytes) -> str:
     key, _, args = CommandContext().enter(command)
     try:
         return f"{key.decode()} {shortened(DECODER.decode(args))}"
-    except (TypeError, ValueError, RecursionError):     # e.g. dict keys that are dataclasses
+    except (TypeError, ValueError, RecursionError):  # e.g. dict keys that are dataclasses
         return key.decode()
 
 
@@ -211,11 +241,15 @@ def reset(machine: Machine, name: str) -> bytes:
     except TypeError as error:
         if type(machine).save is not Machine.save:
             raise
-        raise ConfigError(f"{type(machine).__name__} has no save method, and {error}; define "
-                          "save() -> bytes and load(data)") from None
+        raise ConfigError(
+            f"{type(machine).__name__} has no save method, and {error}; define "
+            "save() -> bytes and load(data)"
+        ) from None
     if known.context is not None and not known.context.stopped:
-        raise ConfigError(f"the machine {name} is in use by another engine or store; close that "
-                          "first, or create a separate object")
+        raise ConfigError(
+            f"the machine {name} is in use by another engine or store; close that "
+            "first, or create a separate object"
+        )
     if known.context is not None:
         machine.load(known.initial)
     return known.initial

@@ -1,4 +1,5 @@
 """Runs the state machines of a Store. Each calling thread runs all commands that are pending."""
+
 from __future__ import annotations
 
 import math
@@ -32,10 +33,10 @@ class ThreadRunner:
 
     def __init__(self, machines: Mapping[str, Machine]) -> None:
         self.runner = Runner(machines)
-        self.lock = RLock()                     # reentrant, because a query may call others
-        self.running_thread = 0                 # ident of the thread that is running commands
-        self.awaited = range(0)                 # commands that have a caller; none during replay
-        self.results: dict[int, tuple[Any, bool]] = {}      # not yet collected by their callers
+        self.lock = RLock()  # reentrant, because a query may call others
+        self.running_thread = 0  # ident of the thread that is running commands
+        self.awaited = range(0)  # commands that have a caller; none during replay
+        self.results: dict[int, tuple[Any, bool]] = {}  # not yet collected by their callers
 
     def attach(self, driver: Driver) -> None:
         self.driver = driver
@@ -74,7 +75,7 @@ class ThreadRunner:
         """
         runner = self.runner
         with self.lock:
-            if number in self.results:          # another thread has done the work
+            if number in self.results:  # another thread has done the work
                 return
             if store is not None:
                 try:
@@ -92,7 +93,7 @@ class ThreadRunner:
                 assert record is not None
                 try:
                     recorded = propose_sync(store, record)
-                except Error:                   # the next call retries
+                except Error:  # the next call retries
                     return
                 self.run(recorded)
 
@@ -100,8 +101,10 @@ class ThreadRunner:
         runner = self.runner
         self.running_thread = get_ident()
         try:
-            while (runner.run(get_machine_log(self.driver), math.inf, self.awaited)
-                   or runner.verdicts.read < number):
+            while (
+                runner.run(get_machine_log(self.driver), math.inf, self.awaited)
+                or runner.verdicts.read < number
+            ):
                 pass
             while runner.held and runner.held[0][0] <= runner.settled:
                 done, result = runner.held.popleft()
@@ -109,7 +112,7 @@ class ThreadRunner:
         except Exception as error:
             stop_node(self.driver, error)
             raise
-        except BaseException:                   # Ctrl-C: the next caller resumes the work
+        except BaseException:  # Ctrl-C: the next caller resumes the work
             runner.invalidate()
             raise
         finally:
@@ -123,8 +126,10 @@ class ThreadRunner:
     def command(self, store: LocalStore, payload: bytes) -> Any:
         """Append a command to the log, run it, and return its result."""
         if self.in_command:
-            raise RequestError("a command cannot submit another command; call the method on that "
-                               "machine's object directly")
+            raise RequestError(
+                "a command cannot submit another command; call the method on that "
+                "machine's object directly"
+            )
         if self.runner.save_error:
             self.runner.check_backlog()
         number = propose_sync(store, payload)
@@ -157,8 +162,9 @@ class ThreadCalls:
         def command(*args: Any, timeout: float | None = None, **named: Any) -> Any:
             return runner.command(store, build_command(key, method.encode(args, named)))
 
-        def query(*args: Any, consistency: str | None = None, timeout: float | None = None,
-                  **named: Any) -> Any:
+        def query(
+            *args: Any, consistency: str | None = None, timeout: float | None = None, **named: Any
+        ) -> Any:
             check_consistency(consistency)
             decoded = method.decoder.decode(method.encode(args, named))
             store.check()
@@ -166,7 +172,7 @@ class ThreadCalls:
                 if runner.in_command:
                     return run_query(machine, method, decoded)
                 runner.run_until(0, store)
-                if runner.runner.settled < runner.runner.number:    # no space for the outcomes
+                if runner.runner.settled < runner.runner.number:  # no space for the outcomes
                     runner.running_thread = get_ident()
                 try:
                     return runner.runner.at_settled(lambda: run_query(machine, method, decoded))

@@ -13,6 +13,7 @@ might confirm the command. Earlier versions record nothing.
 
 A verdict depends only on the log after its command, so it is the same from any saved state.
 """
+
 from __future__ import annotations
 
 from dataclasses import dataclass, field
@@ -20,17 +21,17 @@ from typing import NamedTuple
 
 from dengine._machines.base import DECODER
 
-OUTCOMES = b"@outcomes"         # first command, last command, refused commands, failed commands
-VOTE = b"@vote"                 # node, refused commands, failed commands, nodes that must vote
-CONFIRM = b"@confirm"           # no arguments; it only carries the number in its header
-REQUEST = b"@request"           # node, the command that it cannot run
-PIECE = b"@piece"               # node, last command in the state, last one read, offset, size, data
+OUTCOMES = b"@outcomes"  # first command, last command, refused commands, failed commands
+VOTE = b"@vote"  # node, refused commands, failed commands, nodes that must vote
+CONFIRM = b"@confirm"  # no arguments; it only carries the number in its header
+REQUEST = b"@request"  # node, the command that it cannot run
+PIECE = b"@piece"  # node, last command in the state, last one read, offset, size, data
 PIECE_BYTES = 512 << 10
 
 
 class Failure(NamedTuple):
-    refused: bool               # the command raised Refused
-    position: int               # number of the record that made the failure final
+    refused: bool  # the command raised Refused
+    position: int  # number of the record that made the failure final
 
 
 @dataclass
@@ -46,15 +47,15 @@ class Verdicts:
     """The outcomes recorded in the log. The core's `look_ahead` updates it ahead of the runner."""
 
     def __init__(self, start: int) -> None:
-        self.read = start                       # last command read; `start` is the saved state's
-        self.confirmed = start                  # outcomes are final up to this command
-        self.first = 0                          # where the last OUTCOMES that counted began
+        self.read = start  # last command read; `start` is the saved state's
+        self.confirmed = start  # outcomes are final up to this command
+        self.first = 0  # where the last OUTCOMES that counted began
         self.failed: dict[int, Failure] = {}
-        self.new: list[int] = []                # failures that the runner has not processed
-        self.ballots: dict[int, Ballot] = {}    # those up to `confirmed` are obsolete
-        self.requests: dict[int, int] = {}      # pending state requests: node -> command number
+        self.new: list[int] = []  # failures that the runner has not processed
+        self.ballots: dict[int, Ballot] = {}  # those up to `confirmed` are obsolete
+        self.requests: dict[int, int] = {}  # pending state requests: node -> command number
         self.pieces: dict[tuple[int, int, int], bytearray] = {}
-        self.state: tuple[int, bytes] | None = None     # the newest complete state received
+        self.state: tuple[int, bytes] | None = None  # the newest complete state received
 
     def take(self, key: bytes, data: bytes) -> None:
         """Process an internal command."""
@@ -90,10 +91,11 @@ class Verdicts:
             self.fail(number, refused)
             del self.ballots[number]
 
-    def collect(self, node: int, number: int, read: int, offset: int, size: int,
-                data: bytes) -> None:
+    def collect(
+        self, node: int, number: int, read: int, offset: int, size: int, data: bytes
+    ) -> None:
         """Add a PIECE to the state that it belongs to."""
-        if offset == 0:                         # discard this node's earlier, incomplete transfer
+        if offset == 0:  # discard this node's earlier, incomplete transfer
             self.pieces = {name: each for name, each in self.pieces.items() if name[0] != node}
             self.pieces[node, number, read] = bytearray()
         state = self.pieces.get((node, number, read))
@@ -104,7 +106,7 @@ class Verdicts:
             return
         del self.pieces[node, number, read]
         if any(each <= number and failure.position > read for each, failure in self.failed.items()):
-            return                              # the state may include a command that failed later
+            return  # the state may include a command that failed later
         if self.state is None or self.state[0] < number:
             self.state = number, bytes(state)
         self.requests = {other: each for other, each in self.requests.items() if each > number}

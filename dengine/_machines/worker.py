@@ -2,6 +2,7 @@
 
 The separate thread keeps a slow command from delaying heartbeats.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -17,7 +18,7 @@ from dengine.errors import ConfigError
 
 def load_machines(paths: Mapping[str, str]) -> dict[str, Machine]:
     """Import and instantiate each "module:Class". Raise ConfigError on failure."""
-    if "" not in sys.path:                      # search the working directory, like `python -m`
+    if "" not in sys.path:  # search the working directory, like `python -m`
         sys.path.insert(0, "")
     return {name: load_machine(name, path) for name, path in paths.items()}
 
@@ -28,10 +29,12 @@ def load_machine(name: str, path: str) -> Machine:
     try:
         found = getattr(importlib.import_module(module), kind)
         machine = found()
-    except Exception as error:                  # user code can raise anything
+    except Exception as error:  # user code can raise anything
         why = f"{type(error).__name__}: {error}" if colon else "missing colon"
-        raise ConfigError(f"{where}: {why}; use module:Class, such as shop.ledger:Ledger, and make "
-                          "sure that the node can import the module") from error
+        raise ConfigError(
+            f"{where}: {why}; use module:Class, such as shop.ledger:Ledger, and make "
+            "sure that the node can import the module"
+        ) from error
     if not isinstance(machine, Machine):
         raise ConfigError(f"{where}: not a state machine; derive it from dengine.Machine")
     return machine

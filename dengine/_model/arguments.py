@@ -2,6 +2,7 @@
 
 Only the compiled hot paths (single-key reads and writes, transactions) do their own checks.
 """
+
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
@@ -26,8 +27,10 @@ def as_bytes(data: Bytes) -> bytes:
         return data.encode()
     if isinstance(data, (bytes, bytearray, memoryview)):
         return bytes(data)
-    raise TypeError(f"keys and values must be bytes or str, not {type(data).__name__}; use str() "
-                    "for a number, tobytes() for an array, or a typed view for other objects")
+    raise TypeError(
+        f"keys and values must be bytes or str, not {type(data).__name__}; use str() "
+        "for a number, tobytes() for an array, or a typed view for other objects"
+    )
 
 
 def check_key(key: Bytes) -> bytes:
@@ -70,8 +73,9 @@ def seconds(duration: T | timedelta) -> T | float:
 def check_consistency(consistency: str | None) -> None:
     """Raise ArgumentError for an unknown consistency."""
     if consistency and consistency not in CONSISTENCIES:
-        raise ArgumentError(f"consistency must be one of {', '.join(CONSISTENCIES)}, not "
-                            f"{consistency!r}")
+        raise ArgumentError(
+            f"consistency must be one of {', '.join(CONSISTENCIES)}, not {consistency!r}"
+        )
 
 
 def check_timeout(timeout: float) -> float:
@@ -84,10 +88,15 @@ def check_timeout(timeout: float) -> float:
 def check_ttl(ttl: Duration) -> float:
     """Return the TTL of a lease. Raise RequestError if it is not a number in the allowed range."""
     ttl = seconds(ttl)
-    if (isinstance(ttl, bool) or not isinstance(ttl, (int, float))
-            or not MIN_TTL_S <= ttl <= MAX_TTL_S):
-        raise RequestError(f"the ttl must be a number of seconds from {MIN_TTL_S:g} to "
-                           f"{MAX_TTL_S:.0f}, not {ttl!r}")
+    if (
+        isinstance(ttl, bool)
+        or not isinstance(ttl, (int, float))
+        or not MIN_TTL_S <= ttl <= MAX_TTL_S
+    ):
+        raise RequestError(
+            f"the ttl must be a number of seconds from {MIN_TTL_S:g} to "
+            f"{MAX_TTL_S:.0f}, not {ttl!r}"
+        )
     return ttl
 
 
@@ -95,8 +104,10 @@ def check_revision(if_revision: int) -> int:
     """Return the revision of a condition as an int. Raise RevisionError if it is out of range."""
     revision = int(if_revision)
     if not 0 <= revision < 1 << 63:
-        raise RevisionError(f"if_revision={revision} is out of range; pass the key's revision, or "
-                            "0 if the key must not exist")
+        raise RevisionError(
+            f"if_revision={revision} is out of range; pass the key's revision, or "
+            "0 if the key must not exist"
+        )
     return revision
 
 
@@ -108,13 +119,19 @@ def check_fence(fence: Any) -> tuple[bytes, int]:
     raise RequestError(f"fence must be a held lock or a (name, token) pair, not {fence!r:.60}")
 
 
-def check_range(prefix: Bytes, start: Bytes, end: Bytes | None, limit: int | None, reverse: bool,
-                max_limit: int) -> tuple[bytes, bytes, bytes, int | None, bool]:
+def check_range(
+    prefix: Bytes, start: Bytes, end: Bytes | None, limit: int | None, reverse: bool, max_limit: int
+) -> tuple[bytes, bytes, bytes, int | None, bool]:
     """Return the normalized arguments of a range read, or raise TypeError or ArgumentError."""
     if limit is not None and not 0 <= index(limit) <= max_limit:
         raise ArgumentError(f"limit must be None or a number from 0 to {max_limit}, not {limit}")
-    return (as_bytes(prefix), as_bytes(start), b"" if end is None else as_bytes(end), limit,
-            bool(reverse))
+    return (
+        as_bytes(prefix),
+        as_bytes(start),
+        b"" if end is None else as_bytes(end),
+        limit,
+        bool(reverse),
+    )
 
 
 def check_delete_limit(limit: int | None) -> None:
@@ -125,12 +142,17 @@ def check_delete_limit(limit: int | None) -> None:
 
 def is_empty_range(prefix: bytes, start: bytes, end: bytes) -> bool:
     """Return whether no key can satisfy these bounds. Empty bounds are open."""
-    return (start > prefix and not start.startswith(prefix)) or (
-        b"" < end <= max(prefix, start))
+    return (start > prefix and not start.startswith(prefix)) or (b"" < end <= max(prefix, start))
 
 
-def check_watch(key: object, prefix: object, start: object, end: object, since: int | None,
-                timeout: float | None) -> None:
+def check_watch(
+    key: object,
+    prefix: object,
+    start: object,
+    end: object,
+    since: int | None,
+    timeout: float | None,
+) -> None:
     """Raise ArgumentError or TypeError for invalid arguments of `watch`."""
     if key is not None and (prefix, start, end) != (None, None, None):
         raise ArgumentError("watch either a key or a range (prefix, start, end), not both")
@@ -139,5 +161,6 @@ def check_watch(key: object, prefix: object, start: object, end: object, since: 
     if since is not None and not 0 <= index(since) < 1 << 64:
         raise RevisionError(f"since must be a revision, 0 or greater, not {since}")
     if timeout is not None and not timeout >= 0:
-        raise ArgumentError("timeout must be None or a number of seconds, 0 or greater, not "
-                            f"{timeout!r}")
+        raise ArgumentError(
+            f"timeout must be None or a number of seconds, 0 or greater, not {timeout!r}"
+        )

@@ -1,4 +1,5 @@
 """Conversion between Python values and the bytes that a store holds."""
+
 from __future__ import annotations
 
 from collections.abc import Callable
@@ -22,8 +23,9 @@ class Codec(NamedTuple):
         try:
             return self.dumps(value)
         except Exception as error:
-            raise ArgumentError(f"cannot encode the value for {key!r:.200}: {error}; nothing was "
-                                "changed") from error
+            raise ArgumentError(
+                f"cannot encode the value for {key!r:.200}: {error}; nothing was changed"
+            ) from error
 
     def decode(self, key: str, data: bytes) -> Any:
         """Return the value. Raise DecodeError if the stored bytes do not fit the type."""

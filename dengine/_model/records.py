@@ -2,6 +2,7 @@
 
 Neither attrs nor pydantic is imported; their classes are recognized by their attributes.
 """
+
 from __future__ import annotations
 
 import dataclasses
@@ -32,8 +33,11 @@ def fields_of(value: Any) -> dict[str, Any] | None:
     """Return the fields that are set in a record, or None for any other value."""
     if (names := field_names(value.__class__)) is None:
         return None
-    fields = {name: each for name in names
-              if (each := getattr(value, name, msgspec.UNSET)) is not msgspec.UNSET}
+    fields = {
+        name: each
+        for name in names
+        if (each := getattr(value, name, msgspec.UNSET)) is not msgspec.UNSET
+    }
     if hasattr(value.__class__, "__pydantic_extra__"):
         fields |= (value.__pydantic_extra__ or {}) | (value.__pydantic_private__ or {})
     return fields
@@ -59,8 +63,9 @@ def types_in(kind: Any, *, in_records: bool = True) -> list[Any]:
         if origin is not None and (not parts or field_types(origin)):
             parts.append(origin)
         if not isinstance(each, type):  # a NewType or an alias
-            parts += filter(None, (getattr(each, name, None)
-                                   for name in ("__supertype__", "__value__")))
+            parts += filter(
+                None, (getattr(each, name, None) for name in ("__supertype__", "__value__"))
+            )
         elif in_records or field_names(each) is None:
             parts += field_types(each).values()
         found += [part for part in parts if part not in found]

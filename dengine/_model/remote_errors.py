@@ -2,6 +2,7 @@
 
 Unlike pickle, this imports nothing and runs no constructor in the receiving process.
 """
+
 import sys
 from collections.abc import Callable
 from contextlib import suppress

@@ -6,6 +6,7 @@ It must be equal, field by field, apart from two kinds of conversion:
 - Where no type is declared, a tuple becomes a list, a record a dict, a date or time a string, and
   in JSON, NaN and infinity become None.
 """
+
 from __future__ import annotations
 
 from collections import abc
@@ -20,8 +21,19 @@ from dengine._model.records import CLASSES, field_names, field_types, fields_of,
 
 ATOMS = frozenset((str, int, float, bool, bytes, type(None)))
 SETS, COLLECTIONS = (set, frozenset), (list, tuple, set, frozenset)
-UNTYPED = (Any, object, dict, *COLLECTIONS, abc.Mapping, abc.MutableMapping, abc.Collection,
-           abc.Sequence, abc.MutableSequence, abc.Set, abc.MutableSet)
+UNTYPED = (
+    Any,
+    object,
+    dict,
+    *COLLECTIONS,
+    abc.Mapping,
+    abc.MutableMapping,
+    abc.Collection,
+    abc.Sequence,
+    abc.MutableSequence,
+    abc.Set,
+    abc.MutableSet,
+)
 
 
 class Changed(ValueError):
@@ -40,9 +52,11 @@ class RoundTrip:
         parts = types_in(kind, in_records=False)
         classes = {each for each in parts if isinstance(each, type)}
         has_variables = isinstance(kind, TypeVar) or is_generic(kind)
-        self.is_untyped = (any(each in UNTYPED for each in parts)
-                           or any(map(is_generic, classes - {*map(get_origin, parts)}))
-                           or (has_variables and has_untyped_variables))
+        self.is_untyped = (
+            any(each in UNTYPED for each in parts)
+            or any(map(is_generic, classes - {*map(get_origin, parts)}))
+            or (has_variables and has_untyped_variables)
+        )
         # The __eq__ of a record may ignore fields.
         self.has_records = has_variables or any(field_names(each) is not None for each in classes)
 
@@ -61,16 +75,18 @@ class RoundTrip:
             is_same = self._is_same_scalar(written, read)
         if not is_same:
             other = "a different " if type(written) is type(read) else ""
-            raise Changed(f"`{type(written).__name__}` would be read as {other}"
-                          f"`{type(read).__name__}`")
+            raise Changed(
+                f"`{type(written).__name__}` would be read as {other}`{type(read).__name__}`"
+            )
 
     def _check_part(self, written: Any, read: Any, place: object) -> None:
         if type(written) not in ATOMS or type(read) not in ATOMS or written != read:
             try:
                 self.check(written, read)
             except Changed as error:
-                error.path = (f".{place:.50}" if isinstance(place, str) else
-                              f"[{place!r:.50}]") + error.path
+                error.path = (
+                    f".{place:.50}" if isinstance(place, str) else f"[{place!r:.50}]"
+                ) + error.path
                 raise
 
     def _check_fields(self, written: Any, fields: dict[Any, Any], read: Any) -> bool:
@@ -92,8 +108,12 @@ class RoundTrip:
                 raise Changed(f"the annotated type has no field {name}")
             checks.get(name, self)._check_part(value, kept[name], name)
         # By name, as a notebook defines its classes again, and pydantic makes Page[int] of Page.
-        return type(written) is type(read) or fields is written or isinstance(read, dict) or (
-            type(written).__name__.partition("[")[0] == type(read).__name__.partition("[")[0])
+        return (
+            type(written) is type(read)
+            or fields is written
+            or isinstance(read, dict)
+            or (type(written).__name__.partition("[")[0] == type(read).__name__.partition("[")[0])
+        )
 
     def _check_items(self, written: Any, read: Any) -> bool:
         if isinstance(read, SETS):  # its order is lost, so pair up what is not simply equal
@@ -146,6 +166,8 @@ def as_encoded(record: Any, fields: dict[str, Any], plain: dict[Any, Any]) -> di
     if (config := getattr(record, "__struct_config__", None)) is None:
         return fields
     names = dict(zip(record.__struct_fields__, record.__struct_encode_fields__, strict=True))
-    return {names[name]: value for name, value in fields.items()
-            if names[name] in plain or not config.omit_defaults} | (
-        {config.tag_field: config.tag} if config.tag_field else {})
+    return {
+        names[name]: value
+        for name, value in fields.items()
+        if names[name] in plain or not config.omit_defaults
+    } | ({config.tag_field: config.tag} if config.tag_field else {})

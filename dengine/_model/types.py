@@ -1,4 +1,5 @@
 """Value types shared by the embedded store and the clients. Imports nothing from the core."""
+
 from collections.abc import Awaitable
 from typing import Literal, NamedTuple, TypeVar
 

@@ -3,6 +3,7 @@
 The names can be imported, so a program that also runs on Linux can use them in annotations and in
 `isinstance`. Using one raises ConfigError.
 """
+
 import sys
 from typing import Any, NoReturn
 
@@ -19,11 +20,16 @@ def has_core() -> bool:
 
 def unavailable(what: str) -> ConfigError:
     """Return the error for a feature that needs the complete package."""
-    advice = ("run the nodes on Linux, in WSL or in a container" if sys.platform == "win32" else
-              "install dengine from source, which needs a C compiler, or run the nodes elsewhere")
-    return ConfigError(f"{what} is not available, because this installation of dengine has only "
-                       f"the clients and no compiled core; {advice}, and connect to them with a "
-                       "URL such as http://127.0.0.1:8081")
+    advice = (
+        "run the nodes on Linux, in WSL or in a container"
+        if sys.platform == "win32"
+        else "install dengine from source, which needs a C compiler, or run the nodes elsewhere"
+    )
+    return ConfigError(
+        f"{what} is not available, because this installation of dengine has only "
+        f"the clients and no compiled core; {advice}, and connect to them with a "
+        "URL such as http://127.0.0.1:8081"
+    )
 
 
 def require_core(what: str) -> None:

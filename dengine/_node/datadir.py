@@ -13,6 +13,7 @@ This module creates, locks and opens the directory, and runs the threads that wr
 snapshots. The file formats belong to the core. Every file is reached through `Directory.files`, and
 never by its path, which may come to lead to another store.
 """
+
 from __future__ import annotations
 
 import contextlib
@@ -72,8 +73,12 @@ MMAP = ("Never", "Auto", "Always")  # in the order of the core's MapMode
 MAX_FILES = 10240 if PORTABLE else 1 << 16
 SOCKET_BACKLOG = 4096
 # The files that a new store overwrites, and how they begin if they are its own.
-OVERWRITTEN = {"lock": PID, "meta.new": b"dgnemeta", "log/reserve": b"dngneseg",
-               "log/reserve.new": b"dngneseg"}
+OVERWRITTEN = {
+    "lock": PID,
+    "meta.new": b"dgnemeta",
+    "log/reserve": b"dngneseg",
+    "log/reserve.new": b"dngneseg",
+}
 _instances: weakref.WeakSet[Directory] = weakref.WeakSet()
 
 
@@ -144,8 +149,11 @@ def setup_of(config: Config, *, from_directory: bool = False, to_join: int = 0) 
     batch = raft.persistence.batch
     return Setup(
         node=cluster.node_id,
-        members=[(m.id, m.address.encode()) for m in cluster.initial_cluster
-                 if m in first or m.id == cluster.node_id],
+        members=[
+            (m.id, m.address.encode())
+            for m in cluster.initial_cluster
+            if m in first or m.id == cluster.node_id
+        ],
         cluster=to_join or (cluster_id(cluster.name, ids) if len(ids) > 1 else random_id()),
         cluster_named=len(ids) > 1 and not joins,  # a joining node gets the id from a peer
         strategy=0 if raft.persistence.strategy == "DiskFirst" else 1,
@@ -181,8 +189,10 @@ def has_node(directory: str) -> bool:
 
 def read_meta(directory: str) -> dict[str, Any]:
     """Return the fields of a directory's `meta` without locking it, or {} if it is unreadable."""
-    with (contextlib.suppress(OSError, ValueError),
-          open(os.path.join(directory, "meta"), "rb") as meta):
+    with (
+        contextlib.suppress(OSError, ValueError),
+        open(os.path.join(directory, "meta"), "rb") as meta,
+    ):
         for _ in range(2):  # it has two slots
             fault, fields = slot(meta.read(PAGE))
             if not fault:
@@ -280,8 +290,10 @@ class Directory:
         is_roots = result == errno.EACCES and found.st_uid == 0 and not found.st_mode & 0o177
         if result != errno.ECONNREFUSED and not is_roots:
             # A node that is being killed may lose its lock first, so the caller should retry.
-            raise LockedError(f"another process is listening on {self._name}/{SOCKET_FILE}; stop "
-                              "it, or use another directory")
+            raise LockedError(
+                f"another process is listening on {self._name}/{SOCKET_FILE}; stop "
+                "it, or use another directory"
+            )
         self.files.remove(SOCKET_FILE)
 
     def listen(self) -> None:
@@ -298,8 +310,12 @@ class Directory:
             with self.files.address(SOCKET_FILE) as address:
                 listener.bind(address)
             if PORTABLE:  # in time, as connections are refused until listen()
-                os.chmod(SOCKET_FILE, FILE_MODE, dir_fd=self.files.fd,
-                         follow_symlinks=os.chmod not in os.supports_follow_symlinks)
+                os.chmod(
+                    SOCKET_FILE,
+                    FILE_MODE,
+                    dir_fd=self.files.fd,
+                    follow_symlinks=os.chmod not in os.supports_follow_symlinks,
+                )
             listener.listen(SOCKET_BACKLOG)
             self._socket_stat = os.lstat(SOCKET_FILE, dir_fd=self.files.fd)
             self.socket = listener
@@ -334,15 +350,17 @@ class Directory:
             driver = open_driver(self.files, setup)
         except MemoryError as error:
             raise out_of_memory() from error
-        self.downtime = Downtime(driver, self.files, setup.boot_id, setup.count_downtime,
-                                 default=setup.from_directory)
+        self.downtime = Downtime(
+            driver, self.files, setup.boot_id, setup.count_downtime, default=setup.from_directory
+        )
         log.info("%s: %s", self._name, status.startup_summary(driver))
         driver.snapshots.on_snapshot = lambda work: self._start_work(driver, work)
         driver.core.transfer.has_space = lambda size: self._free_bytes() >= size
         driver.core.memory.on_warning = lambda text: log.warning("%s", text)
         if setup.memory_bytes:
-            driver.core.memory.enable(setup.memory_bytes, cgroups.memory_files(),
-                                      bytes(cgroups.PROC / "meminfo"))
+            driver.core.memory.enable(
+                setup.memory_bytes, cgroups.memory_files(), bytes(cgroups.PROC / "meminfo")
+            )
         return driver
 
     def last_intact_index(self, setup: Setup) -> int:
@@ -353,8 +371,9 @@ class Directory:
         """Describe the data that `recover` would use."""
         return restore.describe(self.files, setup)
 
-    def recover(self, setup: Setup, to: Directory, fresh: Setup,
-                progress: Callable[[int], None]) -> dict[str, Any]:
+    def recover(
+        self, setup: Setup, to: Directory, fresh: Setup, progress: Callable[[int], None]
+    ) -> dict[str, Any]:
         """Create the node `fresh` in the empty directory `to` from all data in this one."""
         created = restore.recover(self.files, setup, to.files, fresh, progress)
         if offsets := read_offsets(self.files):
@@ -370,8 +389,7 @@ class Directory:
             done += n
             if time.monotonic() - logged_at >= PROGRESS_S:
                 logged_at = time.monotonic()
-                log.info("recovering %s: read %d of %d MiB", self._name, done >> 20,
-                         total >> 20)
+                log.info("recovering %s: read %d of %d MiB", self._name, done >> 20, total >> 20)
 
         return progress
 
@@ -380,7 +398,8 @@ class Directory:
         thread = self._threads.get(work)
         if thread is None:
             thread = self._threads[work] = threading.Thread(
-                target=self._run_work, args=(driver, work), daemon=True, name="dengine-snapshot")
+                target=self._run_work, args=(driver, work), daemon=True, name="dengine-snapshot"
+            )
         if thread.ident is not None:
             return
         try:
@@ -411,20 +430,25 @@ class Directory:
                 if self._closer is threading.current_thread():
                     self._lock.release()
         if work.complete:
-            log.info("snapshot at entry %d is complete: %d bytes in %.1f s", work.index,
-                     work.size, time.monotonic() - began)
+            log.info(
+                "snapshot at entry %d is complete: %d bytes in %.1f s",
+                work.index,
+                work.size,
+                time.monotonic() - began,
+            )
 
     def _log_failure(self, work: Work, error: Exception) -> None:
         if times := self._limiter.due("snapshot"):
-            log.warning("%s", with_count(
-                f"snapshot at entry {work.index} failed: {error}", times))
+            log.warning("%s", with_count(f"snapshot at entry {work.index} failed: {error}", times))
 
     def _require_space(self, size: int) -> None:
         """Raise if the snapshot may not fit, since trying would take space that the log needs."""
         free = self._free_bytes()
         if free < size:
-            raise StorageError(f"it may need {(size >> 20) + 1} MiB, but only {free >> 20} MiB are "
-                               f"free in {self.path}; free some disk space")
+            raise StorageError(
+                f"it may need {(size >> 20) + 1} MiB, but only {free >> 20} MiB are "
+                f"free in {self.path}; free some disk space"
+            )
 
     def _free_bytes(self) -> int:
         """Return the free bytes on this disk."""
@@ -432,8 +456,12 @@ class Directory:
 
     def _total_bytes(self) -> int:
         """Return the total size of the log and the snapshots."""
-        return sum(found.st_size for each in SUBDIRECTORIES for name in self.files.names(each)
-                   if (found := self.files.stat(f"{each}/{name}")))
+        return sum(
+            found.st_size
+            for each in SUBDIRECTORIES
+            for name in self.files.names(each)
+            if (found := self.files.stat(f"{each}/{name}"))
+        )
 
     def newest_snapshot(self, driver: Driver) -> str:
         """Return the name of the latest snapshot in `files`, or "" if there is none."""
@@ -495,8 +523,10 @@ class SnapshotRequest:
         if status.report(self._driver)["snapshot"] >= self._target:
             return True
         if self._driver.core.failed is not None or self._failures() > self._failed:
-            raise StorageError("the snapshot could not be written; see the log for the reason, "
-                               "then free disk space or repair the disk")
+            raise StorageError(
+                "the snapshot could not be written; see the log for the reason, "
+                "then free disk space or repair the disk"
+            )
         return False
 
 
@@ -511,13 +541,17 @@ os.register_at_fork(after_in_child=_after_fork)
 def upgrade_warning(driver: Driver) -> str:
     """Return a warning if a feature in use lacks a fix at this cluster version, else ""."""
     if level(driver) < 3 and (get_machine_log(driver).count or has_locks(driver)):
-        problem = ("ordinary writes can break a lock and a failed command of a state machine can "
-                   "be replayed as a success")
+        problem = (
+            "ordinary writes can break a lock and a failed command of a state machine can "
+            "be replayed as a success"
+        )
     elif level(driver) < 4 and tokens.records(driver):
         problem = "a token with a prefix can end a lease while another key is being attached to it"
     elif level(driver) < 4 and downtime.clock_ms(driver) is not None:
         problem = "backups do not record count_downtime"
     else:
         return ""
-    return (f"the data is at cluster level {level(driver)}, where {problem}; run `dengine "
-            "upgrade` once every node has this version")
+    return (
+        f"the data is at cluster level {level(driver)}, where {problem}; run `dengine "
+        "upgrade` once every node has this version"
+    )

@@ -3,6 +3,7 @@
 Each problem is reported immediately and then at increasing intervals, both in the log and in the
 events of /admin/status.
 """
+
 from __future__ import annotations
 
 import logging
@@ -29,9 +30,16 @@ CHANGES = 6  # changes of leader, or of one connection, that are logged per minu
 @contextmanager
 def opening(where: str) -> Iterator[None]:
     """Log a warning from a timer thread if opening the directory takes a long time."""
-    late = threading.Timer(GRACE_S, log.warning, [
-        "still opening %s after %d s: either syncs are slow or there is a lot to read; the node "
-        "will serve requests when it is done", where, GRACE_S])
+    late = threading.Timer(
+        GRACE_S,
+        log.warning,
+        [
+            "still opening %s after %d s: either syncs are slow or there is a lot to read; the node "
+            "will serve requests when it is done",
+            where,
+            GRACE_S,
+        ],
+    )
     late.daemon = True
     late.name = "dengine-opening"
     with suppress(RuntimeError):  # out of threads: skip the warning
@@ -62,8 +70,9 @@ class Diagnostics:
         self._slow = False  # whether the disk was slow at the last check
         self._unavailable: str | None = None  # why the node could not serve at the last check
 
-    def report(self, level: int, text: str, key: Hashable = None, burst: int = 1,
-               event: str = "") -> None:
+    def report(
+        self, level: int, text: str, key: Hashable = None, burst: int = 1, event: str = ""
+    ) -> None:
         """Log `text` with rate limiting. Pass `key` to group texts that differ in details."""
         line = level, text, event or text
         times = self._limiter.due(key or text, line, burst)
@@ -82,8 +91,12 @@ class Diagnostics:
         """Report when the node stops serving, for this reason, and when it serves again."""
         before, self._unavailable = self._unavailable, reason
         if reason and reason != before:
-            self.report(logging.WARNING, f"this node is unavailable because {reason}; it serves "
-                        "only eventual reads", "available", CHANGES)
+            self.report(
+                logging.WARNING,
+                f"this node is unavailable because {reason}; it serves only eventual reads",
+                "available",
+                CHANGES,
+            )
         elif before and not reason:
             self.change("this node is available again", "available")
 
@@ -95,17 +108,24 @@ class Diagnostics:
     def failed(self, node: int, address: str, why: str, *, formed: bool) -> None:
         """Record a failed connection attempt."""
         if self._record(node, address, why) > GRACE_S:
-            effect = ("the other nodes continue if they form a majority" if formed else
-                      "the cluster starts when all initial nodes are connected")
-            self.report(logging.WARNING,
-                        f"node {node} is unreachable at {address}: {why}; {effect}; check that it "
-                        "is running and that the address is correct", ("unreachable", node))
+            effect = (
+                "the other nodes continue if they form a majority"
+                if formed
+                else "the cluster starts when all initial nodes are connected"
+            )
+            self.report(
+                logging.WARNING,
+                f"node {node} is unreachable at {address}: {why}; {effect}; check that it "
+                "is running and that the address is correct",
+                ("unreachable", node),
+            )
 
     def refused(self, node: int, address: str, why: str) -> None:
         """Record that a peer was reached, but one side rejected the handshake."""
         self._record(node, address, why)
-        self.report(logging.WARNING, f"node {node} ({address}) is not connected: {why}",
-                    ("refused", node))
+        self.report(
+            logging.WARNING, f"node {node} ({address}) is not connected: {why}", ("refused", node)
+        )
 
     def _record(self, node: int, address: str, why: str) -> float:
         """Record the reason, and return how many seconds the peer has been unreachable."""
@@ -122,9 +142,15 @@ class Diagnostics:
     def unreachable(self) -> list[dict[str, Any]]:
         """Return the address, reason and duration for each unreachable peer."""
         now = time.monotonic()
-        return [{"id": node, "address": peer.address, "why": peer.why,
-                 "for_s": round(now - peer.since, 1)}
-                for node, peer in sorted(self._unreachable.items())]
+        return [
+            {
+                "id": node,
+                "address": peer.address,
+                "why": peer.why,
+                "for_s": round(now - peer.since, 1),
+            }
+            for node, peer in sorted(self._unreachable.items())
+        ]
 
     # ---------------------------------------------------------------------------- disk and time
     def check(self, expected_s: float, disk_s: float, where: str) -> None:
@@ -135,17 +161,23 @@ class Diagnostics:
         now = time.monotonic()
         paused = now - self._checked - expected_s
         if self._checked and paused > SLOW_S:
-            self.report(logging.WARNING, f"this node was paused for {paused:.1f} s and could not "
-                        "respond: its process or machine was suspended or overloaded, its disk "
-                        "blocked, or other code held its thread or the GIL", "paused")
+            self.report(
+                logging.WARNING,
+                f"this node was paused for {paused:.1f} s and could not "
+                "respond: its process or machine was suspended or overloaded, its disk "
+                "blocked, or other code held its thread or the GIL",
+                "paused",
+            )
             disk_s -= paused  # the sync may have finished during the pause
         self._checked = now
         before, self._slow = self._slow, disk_s > SLOW_S
         if self._slow and not before:
-            self.report(logging.WARNING,
-                        f"the disk of {where} is slow: a sync has taken {disk_s:.1f} s so far; "
-                        "until it completes, this node cannot acknowledge writes or vote, so there "
-                        "may be no leader; check for other heavy writers or a throttled volume",
-                        "disk")
+            self.report(
+                logging.WARNING,
+                f"the disk of {where} is slow: a sync has taken {disk_s:.1f} s so far; "
+                "until it completes, this node cannot acknowledge writes or vote, so there "
+                "may be no leader; check for other heavy writers or a throttled volume",
+                "disk",
+            )
         for line, times in self._limiter.overdue():
             self._write(*line, times=times)

@@ -4,6 +4,7 @@ The replicated clock then never pauses, so it stays a constant offset behind the
 DIR/clock holds these offsets, which tell the next start what time it is, even after a crash. The
 file exists exactly if the store counts downtime.
 """
+
 from __future__ import annotations
 
 import logging
@@ -43,8 +44,9 @@ class Offsets(NamedTuple):
 class Downtime:
     """Resumes the clock of a node that has yet to start, and keeps DIR/clock up to date."""
 
-    def __init__(self, driver: Driver, files: Files, boot_id: bytes, counts: bool | None,
-                 default: bool) -> None:
+    def __init__(
+        self, driver: Driver, files: Files, boot_id: bytes, counts: bool | None, default: bool
+    ) -> None:
         """If `counts` is None, keep the store's choice, or take `default` for a new store."""
         self._files, self._boot = files, boot_clock_id(boot_id)
         self._counts = files.stat(CLOCK_FILE) is not None
@@ -57,9 +59,12 @@ class Downtime:
         if saved is None and files.is_foreign(CLOCK_FILE, OWN):
             self._counts = False
             if counts:
-                log.warning("downtime is not counted: %s/%s is damaged or belongs to another "
-                            "program; move it away, and open the store with count_downtime",
-                            printable(files.path), CLOCK_FILE)
+                log.warning(
+                    "downtime is not counted: %s/%s is damaged or belongs to another "
+                    "program; move it away, and open the store with count_downtime",
+                    printable(files.path),
+                    CLOCK_FILE,
+                )
         elif counts:
             self._counts = True
             wall_ms, boot_ms = downtime.system_clocks(driver)
@@ -81,8 +86,12 @@ class Downtime:
         except OSError as error:  # a full disk must not keep the store from opening
             if not self._warned:
                 self._warned = True
-                log.warning("cannot update the file `%s` (%s); until that succeeds, TTLs may pause "
-                            "while the store is closed", CLOCK_FILE, error.strerror)
+                log.warning(
+                    "cannot update the file `%s` (%s); until that succeeds, TTLs may pause "
+                    "while the store is closed",
+                    CLOCK_FILE,
+                    error.strerror,
+                )
 
     def _update(self, driver: Driver) -> None:
         if (now_ms := downtime.clock_ms(driver)) is None:

@@ -3,6 +3,7 @@
 The cluster id is stored in the data directory, so it must be known before the directory is created.
 Admission is separate: the leader adds the node on `dengine member add`.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -46,19 +47,29 @@ async def cluster_to_join(config: Config) -> int:
                 why = reason(error)
             refused.append(f"node {member.id} at {member.address}: {why}")
         if times := limiter.due("waits"):
-            log.warning("%s", with_count(
-                "this node waits to join the cluster, but no node in cluster.initial_cluster "
-                f"responds ({'; '.join(refused)}); start one, or correct its address"
-                if refused else "cluster.join is set and the directory is empty; waiting for "
-                "`dengine restore`", times))
+            log.warning(
+                "%s",
+                with_count(
+                    "this node waits to join the cluster, but no node in cluster.initial_cluster "
+                    f"responds ({'; '.join(refused)}); start one, or correct its address"
+                    if refused
+                    else "cluster.join is set and the directory is empty; waiting for "
+                    "`dengine restore`",
+                    times,
+                ),
+            )
         await asyncio.sleep(RETRY_S)
     return 0
 
 
 async def _query(identity: Identity | None, own: int, node: int, address: str) -> int:
     host, port = split_address(address)
-    reader, writer = await dial(identity, host, port, lambda connection, tls:
-                                asyncio.open_connection(sock=connection, **tls))
+    reader, writer = await dial(
+        identity,
+        host,
+        port,
+        lambda connection, tls: asyncio.open_connection(sock=connection, **tls),
+    )
     try:
         writer.write(encode_discovery(own, node))
         data = b""

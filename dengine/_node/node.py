@@ -2,6 +2,7 @@
 
 The core handles the frames and requests themselves.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -65,11 +66,18 @@ class Machines(Protocol):
 class Node:
     """One node. `driver` runs its core, and `failed` completes with the error that stops it."""
 
-    def __init__(self, config: Config, loop: asyncio.AbstractEventLoop, *,
-                 from_directory: bool = False, to_join: int = 0,
-                 raft_port: Sequence[socket.socket] = (),
-                 machines: Machines | None = None, shared: bool = False,
-                 files: Files | None = None) -> None:
+    def __init__(
+        self,
+        config: Config,
+        loop: asyncio.AbstractEventLoop,
+        *,
+        from_directory: bool = False,
+        to_join: int = 0,
+        raft_port: Sequence[socket.socket] = (),
+        machines: Machines | None = None,
+        shared: bool = False,
+        files: Files | None = None,
+    ) -> None:
         """`raft_port` holds the sockets from `ports.hold`, if the port is already reserved.
 
         A `shared` node opens the directory's socket. `files` is the directory, if already open.
@@ -104,7 +112,8 @@ class Node:
                 if shared:
                     self.directory.listen()
                 self.driver = self.directory.open_driver(
-                    setup_of(config, from_directory=from_directory, to_join=to_join))
+                    setup_of(config, from_directory=from_directory, to_join=to_join)
+                )
             except BaseException:
                 self.directory.close()
                 raise
@@ -193,9 +202,12 @@ class Node:
 
     def detach(self) -> None:
         """In a forked child, drop the sockets without touching any shared state."""
-        ports.drop_sockets([
-            *(peer.socket() for peer in [*self._peers.values(), *self._pending]),
-            *(sock for server in self._servers for sock in server.sockets)])
+        ports.drop_sockets(
+            [
+                *(peer.socket() for peer in [*self._peers.values(), *self._pending]),
+                *(sock for server in self._servers for sock in server.sockets),
+            ]
+        )
 
     # ------------------------------------------------------------------------- time and workers
     def _job_finished(self, wakeup: Wakeup) -> None:
@@ -234,9 +246,11 @@ class Node:
         self._empty_checks = self._empty_checks + 1 if peer else 0
         if self._empty_checks == EMPTY_CHECKS:
             self.diagnostics.report(
-                logging.WARNING, f"this directory is empty, but node {peer} has a log; waiting for "
+                logging.WARNING,
+                f"this directory is empty, but node {peer} has a log; waiting for "
                 "the leader to add this node; if it had data, restore its directory or run "
-                f"`dengine member replace {self.id}`")
+                f"`dengine member replace {self.id}`",
+            )
 
     async def _reload_tls(self, identity: Identity) -> None:
         """Reload changed TLS files periodically. Uses a thread, because their disk may hang."""
@@ -277,8 +291,11 @@ class Node:
             before, self._last_role = self._last_role[1], current
             leader = f"node {state['leader']} leads" if state["leader"] else "no leader known"
             if state["leader"] or before:
-                self.diagnostics.change(f"{state['role']}, {leader}", "leader",
-                                        f"{state['role']} in term {state['term']}, {leader}")
+                self.diagnostics.change(
+                    f"{state['role']}, {leader}",
+                    "leader",
+                    f"{state['role']} in term {state['term']}, {leader}",
+                )
             else:  # elections may repeat for a long time
                 log.debug("%s, %s", state["role"], leader)
 
@@ -357,8 +374,10 @@ class Node:
             return None
         if not hosts and is_of_node(transport.get_extra_info("ssl_object").getpeercert(True)):
             return None  # it joined while this node was down, so its address is not known yet
-        return (f"its certificate is for {', '.join(hosts_in(certificate)) or 'no host'}, but node "
-                f"{node} is at {' or '.join(hosts) or 'an unknown address'}")
+        return (
+            f"its certificate is for {', '.join(hosts_in(certificate)) or 'no host'}, but node "
+            f"{node} is at {' or '.join(hosts) or 'an unknown address'}"
+        )
 
     async def _dial(self, node: int, bulk: bool) -> None:
         """Maintain one connection to a peer, with jittered backoff.
@@ -384,8 +403,9 @@ class Node:
                 self._pending.discard(peer)
                 log.debug("node %d at %s is unreachable: %s", node, address, error)
                 if not bulk and (node, False) not in self._peers:
-                    self.diagnostics.failed(node, address, resolver.reason(error),
-                                            formed=self._is_formed())
+                    self.diagnostics.failed(
+                        node, address, resolver.reason(error), formed=self._is_formed()
+                    )
             finally:
                 del self._lost[peer]
                 self._refused.discard(peer)
@@ -410,8 +430,14 @@ class Node:
     async def _connect(self, peer: Peer, host: str, port: int) -> None:
         self._pending.add(peer)  # first, as the handshake may finish before dial() returns
         async with asyncio.timeout(CONNECT_S):
-            await dial(self.identity, host, port, lambda connection, tls:
-                       self.loop.create_connection(lambda: peer, sock=connection, **tls))
+            await dial(
+                self.identity,
+                host,
+                port,
+                lambda connection, tls: self.loop.create_connection(
+                    lambda: peer, sock=connection, **tls
+                ),
+            )
 
     def _on_up(self, peer: Peer, slot: int) -> None:
         """Register a connection after its handshake, replacing any older one to the same peer."""
@@ -434,8 +460,9 @@ class Node:
             if not peer.bulk:
                 if peer.node in self.members:  # a removed node is not expected back
                     self.diagnostics.lost(peer.node, self._address(peer.node, 0))
-                self.diagnostics.change(f"lost the connection to node {peer.node}",
-                                        ("link", peer.node))
+                self.diagnostics.change(
+                    f"lost the connection to node {peer.node}", ("link", peer.node)
+                )
         if peer in self._lost:
             self._lost[peer].set()
 
@@ -446,8 +473,11 @@ class Node:
             return
         who = f"node {peer.node}" if peer.node else "a peer connection"
         host = peer.address().rpartition(":")[0]  # the source port changes with each connection
-        self.diagnostics.report(logging.WARNING, f"{who} ({peer.address()}) is closed: {text}",
-                                ("closed", who, host, NUMBER.sub("0", text)))
+        self.diagnostics.report(
+            logging.WARNING,
+            f"{who} ({peer.address()}) is closed: {text}",
+            ("closed", who, host, NUMBER.sub("0", text)),
+        )
 
     # ---------------------------------------------------------------------- leadership transfer
     async def transfer(self, to: int = 0) -> int:
@@ -474,8 +504,9 @@ class Node:
             self.on_role.remove(changed.set)
         if leader != to:
             now = f"node {leader} is the leader" if leader else "no leader is known"
-            raise UnavailableError(f"leadership transfer to node {to} failed: {now}; see the log "
-                                   f"of node {to}")
+            raise UnavailableError(
+                f"leadership transfer to node {to} failed: {now}; see the log of node {to}"
+            )
         return to
 
     async def resign(self) -> None:
@@ -485,8 +516,9 @@ class Node:
                 await self.transfer()
 
     # ------------------------------------------------------------------------------- membership
-    async def change_members(self, what: str, node: int, address: str = "", *,
-                             promote: bool = False) -> None:
+    async def change_members(
+        self, what: str, node: int, address: str = "", *, promote: bool = False
+    ) -> None:
         """Add, promote, remove or replace a member, and wait until the change is committed.
 
         A learner is promoted later, once it has caught up. RequestError and UnavailableError mean
@@ -496,11 +528,15 @@ class Node:
             raise RequestError(f"cannot remove node {node}, the only member of its cluster")
         if what == "remove" and node == self.id and status.report(self.driver)["role"] == "leader":
             leader = await self.transfer()
-            raise UnavailableError(f"node {node} was the leader and has transferred leadership to "
-                                   f"node {leader}; send the removal request to node {leader}")
+            raise UnavailableError(
+                f"node {node} was the leader and has transferred leadership to "
+                f"node {leader}; send the removal request to node {leader}"
+            )
         if what == "add" and self._from_directory:
-            raise RequestError("cannot add members to a node that was opened by its directory "
-                               "only; open it with a configuration")
+            raise RequestError(
+                "cannot add members to a node that was opened by its directory "
+                "only; open it with a configuration"
+            )
         if what == "add" and not is_address(address):
             raise RequestError(f"{address!r} is not a valid address; use host:port")
         change.change(self.driver, what, node, address.encode(), promote)
@@ -508,20 +544,23 @@ class Node:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(CHANGE_S):
                 while status.report(self.driver)["role"] == "leader" and (
-                        status.report(self.driver)["term"] == began):
+                    status.report(self.driver)["term"] == began
+                ):
                     if status.is_settled(self.driver):
                         return
                     await asyncio.sleep(TICK_S)
         raise OutcomeUnknownError(
             f"node {self.id} started to {what} node {node} but could not commit the change; it "
-            "may or may not take effect; see `dengine member list`")
+            "may or may not take effect; see `dengine member list`"
+        )
 
     # -------------------------------------------------------------------------------- snapshots
     async def take_snapshot(self) -> None:
         """Write a snapshot now. Raise StorageError or UnavailableError on failure."""
         if not status.report(self.driver)["formed"]:
-            raise UnavailableError("cannot take a snapshot: the cluster is not formed yet; start "
-                                   "all nodes")
+            raise UnavailableError(
+                "cannot take a snapshot: the cluster is not formed yet; start all nodes"
+            )
         if self._machines is not None:
             await self._machines.save()
         ended: asyncio.Future[None] = self.loop.create_future()
@@ -565,13 +604,17 @@ class Node:
 
     def status(self) -> dict[str, Any]:
         """Return the data for /health."""
-        return status.report(self.driver) | {"version": VERSION, "ready": self.is_ready(),
-                                             "unreached": self.diagnostics.unreachable()}
+        return status.report(self.driver) | {
+            "version": VERSION,
+            "ready": self.is_ready(),
+            "unreached": self.diagnostics.unreachable(),
+        }
 
     def overview(self) -> dict[str, Any]:
         """Return the data for /admin/status: the status, members, disk usage and recent events."""
         members = [self._with_address_in_use(each) for each in status.members(self.driver)]
         return self.status() | {
-            "members": members, "disk": status.disk(self.driver),
-            "events": [{"at": at, "what": what} for at, what in self.diagnostics.events]}
-
+            "members": members,
+            "disk": status.disk(self.driver),
+            "events": [{"at": at, "what": what} for at, what in self.diagnostics.events],
+        }

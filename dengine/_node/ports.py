@@ -3,6 +3,7 @@
 A port is reserved at startup. Until a server listens on it, connections are refused and no other
 process can bind it.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -55,8 +56,9 @@ class Port:
     def setting(self, *, host: bool = False) -> str:
         """Describe where the user can change the port, or the host if `host` is true."""
         key, flag = (self.host_key, self.host_flag) if host else (self.key, self.flag)
-        return (f"{key} of node {self.node}: in its file{flag and f', with {flag}'} or "
-                f"${variable(key)}")
+        return (
+            f"{key} of node {self.node}: in its file{flag and f', with {flag}'} or ${variable(key)}"
+        )
 
 
 @dataclass(frozen=True)
@@ -72,30 +74,39 @@ def engine_port(config: Config, host: object, number: object) -> Port:
     if not isinstance(number, int) or isinstance(number, bool) or not 0 < number < 1 << 16:
         raise ConfigError(f"health_port = {number!r}: invalid port; use an integer from 1 to 65535")
     if not isinstance(host, str) or not HOST.fullmatch(host):
-        raise ConfigError(f"health_host = {host!r}: invalid host; use a name or address without "
-                          "port and brackets, such as 127.0.0.1 or 0.0.0.0")
+        raise ConfigError(
+            f"health_host = {host!r}: invalid host; use a name or address without "
+            "port and brackets, such as 127.0.0.1 or 0.0.0.0"
+        )
     if config.cluster.peers and number == split_address(config.cluster.listen_address)[1]:
-        raise ConfigError(f"health_port = {number}: already used for peers by "
-                          "cluster.listen_address; choose another port")
+        raise ConfigError(
+            f"health_port = {number}: already used for peers by "
+            "cluster.listen_address; choose another port"
+        )
     return Argument(config.cluster.node_id, host, number, "health_port", "", "health_host", "")
 
 
 def http_ports(config: Config) -> list[Port]:
     """Return the ports for clients, for health checks and, if enabled, for the etcd API."""
     http, node = config.http, config.cluster.node_id
-    found = [("http.port", "--port", http.port),
-             ("http.health_port", "--health-port", http.health_port)]
+    found = [
+        ("http.port", "--port", http.port),
+        ("http.health_port", "--health-port", http.health_port),
+    ]
     if config.etcd.port:
         found.append(("etcd.port", "", config.etcd.port))
-    return [Port(node, http.host, number, key, flag, "http.host", "--host")
-            for key, flag, number in found]
+    return [
+        Port(node, http.host, number, key, flag, "http.host", "--host")
+        for key, flag, number in found
+    ]
 
 
 def raft_port(config: Config) -> Port:
     """Return the port for peer connections."""
     key, flag = "cluster.listen_address", "--listen-address"
-    return Port(config.cluster.node_id, *split_address(config.cluster.listen_address),
-                key, flag, key, flag)
+    return Port(
+        config.cluster.node_id, *split_address(config.cluster.listen_address), key, flag, key, flag
+    )
 
 
 def check(config: Config) -> None:
@@ -125,11 +136,17 @@ async def hold(port: Port, *, one: bool = False) -> list[socket.socket]:
             why = f"{port.host_key} = {port.host}: {reason(error)}"
             if isinstance(error, UnicodeError) or time.monotonic() > end:
                 kind = ConfigError if isinstance(error, UnicodeError) else NoAddressError
-                raise kind(f"{why}; correct the name, or add it to DNS or /etc/hosts; the setting "
-                           f"is {port.setting(host=True)}") from None
+                raise kind(
+                    f"{why}; correct the name, or add it to DNS or /etc/hosts; the setting "
+                    f"is {port.setting(host=True)}"
+                ) from None
         if not warned:
-            log.warning("%s; waiting up to %d s for it to resolve; if it is wrong, change %s",
-                        why, NAME_S, port.setting(host=True))
+            log.warning(
+                "%s; waiting up to %d s for it to resolve; if it is wrong, change %s",
+                why,
+                NAME_S,
+                port.setting(host=True),
+            )
             warned = True
         await asyncio.sleep(RETRY_S)
     if one:
@@ -163,7 +180,8 @@ def bind(port: Port, addresses: list[str], *, one: bool = False) -> list[socket.
 
 def _bind(number: str, port: int) -> socket.socket:
     family, kind, protocol, _, where = socket.getaddrinfo(
-        number, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)[0]
+        number, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST
+    )[0]
     if not PORTABLE and _is_bound(family, where):
         raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
     sock = _socket(family, kind, protocol)
@@ -246,13 +264,16 @@ def _bind_error(port: Port, number: str, error: OSError) -> ConfigError:
     if error.errno == errno.EADDRINUSE:
         return ConfigError(
             f"{where} is already in use, perhaps by another dengine; stop that program (see "
-            f"`ss -ltnp`), or change {port.setting()}")
+            f"`ss -ltnp`), or change {port.setting()}"
+        )
     if error.errno in NOT_HERE:
         return NoAddressError(
             f"{port.host_key} = {port.host}: this machine has no address {number}; use one from "
-            f"`ip address`, or 0.0.0.0 for all of them; change {port.setting(host=True)}")
+            f"`ip address`, or 0.0.0.0 for all of them; change {port.setting(host=True)}"
+        )
     if error.errno in (errno.EACCES, errno.EPERM):
         return ConfigError(
             f"{where}: permission denied; ports below 1024 require root or the capability "
-            f"CAP_NET_BIND_SERVICE; change {port.setting()}")
+            f"CAP_NET_BIND_SERVICE; change {port.setting()}"
+        )
     return ConfigError(f"{where} cannot be used: {reason(error)}; change {port.setting()}")

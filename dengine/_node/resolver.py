@@ -3,6 +3,7 @@
 Each name is resolved in its own thread, one lookup at a time. An unresponsive DNS server therefore
 delays neither other names nor shutdown, as it would in the event loop's small thread pool.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -28,8 +29,8 @@ async def connect(host: str, port: int) -> socket.socket:
             if remaining:
                 attempts.add(asyncio.create_task(_connect(remaining.pop(0), port)))
             ended, attempts = await asyncio.wait(
-                attempts, timeout=NEXT_S if remaining else None,
-                return_when=asyncio.FIRST_COMPLETED)
+                attempts, timeout=NEXT_S if remaining else None, return_when=asyncio.FIRST_COMPLETED
+            )
             good = [task for task in ended if not task.exception()]
             attempts |= set(good[1:])
             if good:
@@ -45,7 +46,8 @@ async def connect(host: str, port: int) -> socket.socket:
 
 async def _connect(address: str, port: int) -> socket.socket:
     family, kind, protocol, _, where = socket.getaddrinfo(
-        address, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)[0]
+        address, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST
+    )[0]
     connection = socket.socket(family, kind, protocol)
     try:
         connection.setblocking(False)
@@ -72,8 +74,9 @@ async def addresses_of(host: str) -> list[str]:
     except socket.gaierror:
         loop = asyncio.get_running_loop()
         if (loop, host) not in _lookups:
-            thread = threading.Thread(target=_resolve, args=(loop, host), name="dengine-name",
-                                      daemon=True)
+            thread = threading.Thread(
+                target=_resolve, args=(loop, host), name="dengine-name", daemon=True
+            )
             try:
                 thread.start()
             except RuntimeError as error:  # out of threads
@@ -97,8 +100,9 @@ def _resolve(loop: asyncio.AbstractEventLoop, host: str) -> None:
         del _lookups[loop, host]
 
 
-def _deliver(key: tuple[asyncio.AbstractEventLoop, str], addresses: list[str],
-             failed: OSError | None) -> None:
+def _deliver(
+    key: tuple[asyncio.AbstractEventLoop, str], addresses: list[str], failed: OSError | None
+) -> None:
     future = _lookups.pop(key)
     if failed is None:
         future.set_result(addresses)

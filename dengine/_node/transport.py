@@ -3,6 +3,7 @@
 The listener detects whether a connection uses TLS, and limits the duration and the number of
 concurrent handshakes. Without TLS, the event loop's own server is used.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -29,19 +30,29 @@ MAX_HANDSHAKES = 256  # maximum concurrent handshakes; beyond that, the oldest i
 ACCEPT_BATCH = 64  # connections accepted per loop iteration
 NO_FILES_S = 0.1  # delay before accepting again after running out of file descriptors
 HELLO = b"\x16"  # the first byte of a TLS handshake
-PLAIN = (b"HTTP/1.1 400 Bad Request\r\nContent-Type: application/problem+json\r\n"
-         b"Connection: close\r\nContent-Length: %d\r\n\r\n%b")
-USE_HTTPS = (b'{"type":"urn:dengine:problem:bad_request","title":"Bad Request","status":400,'
-             b'"code":"bad_request","detail":"This port uses TLS. Use https:// instead of '
-             b'http://."}')
+PLAIN = (
+    b"HTTP/1.1 400 Bad Request\r\nContent-Type: application/problem+json\r\n"
+    b"Connection: close\r\nContent-Length: %d\r\n\r\n%b"
+)
+USE_HTTPS = (
+    b'{"type":"urn:dengine:problem:bad_request","title":"Bad Request","status":400,'
+    b'"code":"bad_request","detail":"This port uses TLS. Use https:// instead of '
+    b'http://."}'
+)
 
 Factory = Callable[[], asyncio.BaseProtocol]
 T = TypeVar("T")
 
 
-async def listen(port: socket.socket, factory: Factory, identity: Identity | None = None, *,
-                 peers: bool = False, backlog: int = 1024,
-                 http2: bool = False) -> Listener | asyncio.Server:
+async def listen(
+    port: socket.socket,
+    factory: Factory,
+    identity: Identity | None = None,
+    *,
+    peers: bool = False,
+    backlog: int = 1024,
+    http2: bool = False,
+) -> Listener | asyncio.Server:
     """Listen on `port`. If `peers` is true, it serves other nodes, which need a certificate. With
     `http2`, TLS also offers that protocol."""
     loop = asyncio.get_running_loop()
@@ -53,8 +64,16 @@ async def listen(port: socket.socket, factory: Factory, identity: Identity | Non
 class Listener:
     """Accepts connections on a TLS port."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, port: socket.socket, factory: Factory,
-                 identity: Identity, peers: bool, backlog: int, http2: bool = False) -> None:
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        port: socket.socket,
+        factory: Factory,
+        identity: Identity,
+        peers: bool,
+        backlog: int,
+        http2: bool = False,
+    ) -> None:
         self._loop, self._port, self._factory = loop, port, factory
         self._identity, self._peers, self._http2 = identity, peers, http2
         self._limiter = LogRateLimiter()
@@ -117,8 +136,11 @@ class Listener:
                     return
                 spare = connection.dup()
                 await self._loop.connect_accepted_socket(
-                    lambda: protocol, connection, ssl=context,
-                    ssl_handshake_timeout=None if context is None else HANDSHAKE_S)
+                    lambda: protocol,
+                    connection,
+                    ssl=context,
+                    ssl_handshake_timeout=None if context is None else HANDSHAKE_S,
+                )
         except (OSError, TimeoutError) as error:  # includes SSLError
             connection.close()
             protocol.connection_lost(error)
@@ -191,8 +213,12 @@ def explain_refusal(error: ssl.SSLError) -> str:
 
 
 # ----------------------------------------------------------------------------------- other nodes
-async def dial(identity: Identity | None, host: str, port: int,
-               begin: Callable[[socket.socket, dict[str, Any]], Awaitable[T]]) -> T:
+async def dial(
+    identity: Identity | None,
+    host: str,
+    port: int,
+    begin: Callable[[socket.socket, dict[str, Any]], Awaitable[T]],
+) -> T:
     """Connect and return `await begin(socket, tls_kwargs)`, where the kwargs are for asyncio.
 
     With `tls.mixed`, falls back to plaintext if the peer does not use TLS. Raises OSError, or
@@ -212,8 +238,11 @@ async def dial(identity: Identity | None, host: str, port: int,
     return await _begin_or_close(begin, await connect(host, port), {})
 
 
-async def _begin_or_close(begin: Callable[[socket.socket, dict[str, Any]], Awaitable[T]],
-                          connection: socket.socket, tls: dict[str, Any]) -> T:
+async def _begin_or_close(
+    begin: Callable[[socket.socket, dict[str, Any]], Awaitable[T]],
+    connection: socket.socket,
+    tls: dict[str, Any],
+) -> T:
     try:
         return await begin(connection, tls)
     except BaseException:

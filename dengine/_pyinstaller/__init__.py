@@ -1,4 +1,5 @@
 """The hook with which PyInstaller packages dengine. It is found through an entry point."""
+
 import os
 
 

@@ -1,4 +1,5 @@
 """Leases for asyncio. The logic that they share with blocking leases is in leases.py."""
+
 from __future__ import annotations
 
 import asyncio
@@ -76,8 +77,9 @@ class AsyncLease(BaseLease):
         return self
 
     def _current_renewer(self) -> AsyncRenewer:
-        return self._backend._renewers.get(self._loop) or AsyncRenewer(self._backend._renewers,
-                                                                       self._loop)
+        return self._backend._renewers.get(self._loop) or AsyncRenewer(
+            self._backend._renewers, self._loop
+        )
 
     def _check_lost(self) -> None:
         """Cancel the block if the lease is lost; otherwise schedule the next check."""
@@ -88,8 +90,12 @@ class AsyncLease(BaseLease):
             self._cancelled = True
             self._task.cancel()
 
-    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None,
-                        trace: TracebackType | None) -> None:
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
         self._exited = self._exiting = True
         self._timer.cancel()
         if self._process != os.getpid():
@@ -136,8 +142,9 @@ async def _shielded(work: Coroutine[None, None, None]) -> None:
 class AsyncRenewer:
     """Renews one backend's leases in one event loop, in a task that runs while any is held."""
 
-    def __init__(self, all: dict[asyncio.AbstractEventLoop, AsyncRenewer],
-                 loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(
+        self, all: dict[asyncio.AbstractEventLoop, AsyncRenewer], loop: asyncio.AbstractEventLoop
+    ) -> None:
         self._all, self._loop = all, loop
         self._renewals = Renewals()
         self._changed = asyncio.Event()

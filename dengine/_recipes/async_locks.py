@@ -1,4 +1,5 @@
 """Locks and leader election for asyncio. The protocol itself is BaseLock, in locks.py."""
+
 from __future__ import annotations
 
 import asyncio
@@ -32,13 +33,15 @@ class AsyncBackend(Protocol):
     """What a lock needs from an Engine or AsyncClient."""
 
     def lease(self, ttl: Duration = 10) -> AsyncLease: ...
-    def put(self, key: Bytes, value: Bytes, *, if_revision: int | None = None,
-            lease: Any = None) -> Awaitable[int]: ...
+    def put(
+        self, key: Bytes, value: Bytes, *, if_revision: int | None = None, lease: Any = None
+    ) -> Awaitable[int]: ...
     def delete(self, key: Bytes) -> Awaitable[bool]: ...
     def _revoke(self, id: int, timeout: float | None) -> Awaitable[bool]: ...
     def _lock_entry(self, key: bytes, timeout: float) -> Awaitable[Any]: ...
-    def _lock_position(self, prefix: bytes, key: bytes, token: int,
-                       timeout: float) -> Awaitable[QueuePosition]: ...
+    def _lock_position(
+        self, prefix: bytes, key: bytes, token: int, timeout: float
+    ) -> Awaitable[QueuePosition]: ...
     def _watch_key(self, key: bytes, since: int, timeout: float) -> AsyncWatch: ...
 
 
@@ -57,8 +60,9 @@ class AsyncLock(BaseLock):
     _statement = "async with"
     _lease: AsyncLease
 
-    def __init__(self, backend: AsyncBackend, name: Bytes, ttl: Duration,
-                 timeout: float | None) -> None:
+    def __init__(
+        self, backend: AsyncBackend, name: Bytes, ttl: Duration, timeout: float | None
+    ) -> None:
         super().__init__(backend, name, ttl, timeout)
         self._in_use = False
 
@@ -73,8 +77,12 @@ class AsyncLock(BaseLock):
             raise
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None,
-                        trace: TracebackType | None) -> None:
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
         try:
             await self._lease.__aexit__(kind, error, trace)
         except LeaseLostError:

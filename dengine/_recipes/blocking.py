@@ -4,6 +4,7 @@ The shared code awaits every call that may wait, through `resolve` if the call i
 one twin. In the blocking twin those calls block instead of suspending, so `run_blocking` finishes
 the coroutine in a single step, without an event loop.
 """
+
 from collections.abc import Coroutine
 from inspect import isawaitable
 from typing import Any, TypeVar

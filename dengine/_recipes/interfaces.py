@@ -2,6 +2,7 @@
 
 Compiled implementations are registered as virtual subclasses, which costs them nothing per call.
 """
+
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
@@ -125,8 +126,12 @@ class Batch(BaseBatch):
     def __enter__(self) -> Self: ...
 
     @abstractmethod
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None,
-                 trace: TracebackType | None) -> None: ...
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None: ...
 
 
 @public
@@ -137,8 +142,12 @@ class AsyncBatch(BaseBatch):
     async def __aenter__(self) -> Self: ...
 
     @abstractmethod
-    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None,
-                        trace: TracebackType | None) -> None: ...
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None: ...
 
 
 @public

@@ -3,6 +3,7 @@
 The leases of one store, engine or client are renewed together, a third of their TTL after the last
 renewal. This module has the shared logic and the threaded renewer; async_leases.py has asyncio's.
 """
+
 from __future__ import annotations
 
 import contextlib
@@ -91,8 +92,11 @@ class BaseLease:
     def _verify(self, entry: Any) -> None:
         """Check the lock's key, which any write can remove below cluster version 3."""
         self._verified = now()
-        if self._lock is not None and not self._exiting and (
-                entry is None or entry.mod_revision != self._lock[1]):
+        if (
+            self._lock is not None
+            and not self._exiting
+            and (entry is None or entry.mod_revision != self._lock[1])
+        ):
             self._lose("its key was deleted or overwritten")
 
     def _lose(self, why: str) -> None:
@@ -134,8 +138,10 @@ class BaseLease:
             raise self._lost_error()
 
     def _lost_error(self) -> LeaseLostError:
-        return LeaseLostError(f"lease {self._id} was lost because {self._why}; its keys are or "
-                              "will be deleted, so stop relying on them and create a new lease")
+        return LeaseLostError(
+            f"lease {self._id} was lost because {self._why}; its keys are or "
+            "will be deleted, so stop relying on them and create a new lease"
+        )
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._id}, {self.remaining:.1f} of {self.ttl:g} s left>"
@@ -166,9 +172,11 @@ class Renewals:
 
     def due(self) -> dict[int, BaseLease]:
         at = now()
-        return {id: lease for id, lease in list(self._held.items())
-                if at >= lease._sent + BATCH_FRACTION * lease.ttl
-                and not (lease.lost or lease._exiting)}
+        return {
+            id: lease
+            for id, lease in list(self._held.items())
+            if at >= lease._sent + BATCH_FRACTION * lease.ttl and not (lease.lost or lease._exiting)
+        }
 
     def confirm(self, due: dict[int, BaseLease], gone: Collection[int], sent: float) -> None:
         gone = set(gone)
@@ -193,8 +201,12 @@ class Renewals:
         """Record a failed release, and return whether it will be retried."""
         if isinstance(error, (ClosedError, FatalError)) or now() > lease._sent + lease.ttl:
             return False
-        log.warning("lease %d could not be released; retrying, and it expires within %g s anyway: "
-                    "%s", id, lease.ttl, error)
+        log.warning(
+            "lease %d could not be released; retrying, and it expires within %g s anyway: %s",
+            id,
+            lease.ttl,
+            error,
+        )
         self._unreleased[id] = lease
         return True
 
@@ -211,8 +223,10 @@ class Renewals:
 
 def to_verify(leases: Iterable[Any]) -> list[Any]:
     """Return the leases whose lock keys should be checked next."""
-    return sorted((each for each in leases if each._lock is not None and not each.lost),
-                  key=lambda each: each._verified)[:MAX_VERIFIED]
+    return sorted(
+        (each for each in leases if each._lock is not None and not each.lost),
+        key=lambda each: each._verified,
+    )[:MAX_VERIFIED]
 
 
 def renewal_timeout(due: Iterable[BaseLease]) -> float:
@@ -262,8 +276,12 @@ class Lease(BaseLease):
         self._backend._renewer.hold(self._id, self)
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None,
-                 trace: TracebackType | None) -> None:
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
         self._exiting = True
         if self._process != os.getpid() or self._why == ENDED:
             return
@@ -351,8 +369,9 @@ class Renewer:
         sent = now()
         backend = next(iter(due.values()))._backend
         try:
-            self.renewals.confirm(due, backend._renew(due.keys(), renewal_timeout(due.values())),
-                                  sent)
+            self.renewals.confirm(
+                due, backend._renew(due.keys(), renewal_timeout(due.values())), sent
+            )
         except ClosedError as error:
             for lease in due.values():
                 lease._lose(str(error))

@@ -7,6 +7,7 @@ only the first waiter watches at all, so a release wakes a single waiter.
 
 BaseLock has the protocol. Lock adds waiting for threads, and async_locks.py for asyncio tasks.
 """
+
 from __future__ import annotations
 
 import logging
@@ -70,13 +71,15 @@ class Backend(Protocol):
     """What a lock needs from a Store or Client."""
 
     def lease(self, ttl: Duration = 10) -> Lease: ...
-    def put(self, key: Bytes, value: Bytes, *, if_revision: int | None = None,
-            lease: Any = None) -> int: ...
+    def put(
+        self, key: Bytes, value: Bytes, *, if_revision: int | None = None, lease: Any = None
+    ) -> int: ...
     def delete(self, key: Bytes) -> bool: ...
     def _revoke(self, id: int, timeout: float | None) -> bool: ...
     def _lock_entry(self, key: bytes, timeout: float) -> Any: ...
-    def _lock_position(self, prefix: bytes, key: bytes, token: int,
-                       timeout: float) -> QueuePosition: ...
+    def _lock_position(
+        self, prefix: bytes, key: bytes, token: int, timeout: float
+    ) -> QueuePosition: ...
     def _watch_key(self, key: bytes, since: int, timeout: float) -> Watch: ...
 
 
@@ -87,11 +90,14 @@ class Name:
         self.raw = as_bytes(name)
         self.waiters = self.raw + WAITERS  # prefix of the keys of the holder and all waiters
         if not 1 <= len(self.raw) <= MAX_NAME_BYTES:
-            raise RequestError(f"lock name must be 1 to {MAX_NAME_BYTES} bytes long, not "
-                               f"{len(self.raw)}")
+            raise RequestError(
+                f"lock name must be 1 to {MAX_NAME_BYTES} bytes long, not {len(self.raw)}"
+            )
         if WAITERS in self.raw:
-            raise RequestError(f"lock name must not contain {WAITERS.decode()!r}, which separates "
-                               "the name from the holder in its keys")
+            raise RequestError(
+                f"lock name must not contain {WAITERS.decode()!r}, which separates "
+                "the name from the holder in its keys"
+            )
 
     def key(self, lease: int) -> bytes:
         return self.waiters + b"%016x" % lease
@@ -100,12 +106,16 @@ class Name:
         return repr(self.raw.decode("utf-8", "backslashreplace"))
 
     def timeout_error(self) -> TimeoutError:
-        return TimeoutError(f"timed out waiting for the lock {self}, which has another holder or "
-                            "an earlier waiter; retry, or use a longer timeout")
+        return TimeoutError(
+            f"timed out waiting for the lock {self}, which has another holder or "
+            "an earlier waiter; retry, or use a longer timeout"
+        )
 
     def lost_error(self, why: str) -> LeaseLostError:
-        return LeaseLostError(f"the lock {self} was lost because {why}; it may have a new holder, "
-                              "so stop the work that it protects and acquire it again")
+        return LeaseLostError(
+            f"the lock {self} was lost because {why}; it may have a new holder, "
+            "so stop the work that it protects and acquire it again"
+        )
 
 
 def is_lock_key(key: bytes, lease: int | None) -> bool:
@@ -210,16 +220,18 @@ class BaseLock(ABC):
             except UnavailableError as error:
                 if not self._retry_unavailable:
                     raise
-                log.warning("cluster unavailable, still waiting for the lock %s: %s", self._name,
-                            error)
+                log.warning(
+                    "cluster unavailable, still waiting for the lock %s: %s", self._name, error
+                )
             self._abandoned = self._lease._id or self._abandoned
             await self._sleep(RETRY_DELAY_S)
 
     async def _revoke_abandoned(self) -> None:
         """Leases do not age during an outage, so ours would block the lock for a TTL after it."""
         if self._abandoned:
-            entry = await resolve(self._backend._lock_entry(self._name.key(self._abandoned),
-                                                            SHORT_TIMEOUT_S))
+            entry = await resolve(
+                self._backend._lock_entry(self._name.key(self._abandoned), SHORT_TIMEOUT_S)
+            )
             if entry is not None and entry.value == owner().encode():
                 await resolve(self._backend._revoke(self._abandoned, None))
             self._abandoned = 0
@@ -238,8 +250,11 @@ class BaseLock(ABC):
             await self._wait_for_event(event, end)
             while (position := await self._retry(self._position, end)).ahead:
                 if position.orphan:
-                    log.warning("deleting %r, which blocks a lock and has no lease (it may be a "
-                                "copied key)", position.ahead)
+                    log.warning(
+                        "deleting %r, which blocks a lock and has no lease (it may be a "
+                        "copied key)",
+                        position.ahead,
+                    )
                     await resolve(self._backend.delete(position.ahead))
                 else:
                     await self._wait_for_change(position.ahead, position.revision, end)
@@ -267,9 +282,14 @@ class BaseLock(ABC):
 
     async def _position(self, seconds: float | None) -> QueuePosition:
         """Read our position, waiting no longer than the lease lasts. Raise LeaseLostError."""
-        position: QueuePosition = await resolve(self._backend._lock_position(
-            self._name.waiters, self._name.key(self._lease.id), self.token,
-            max(0.1, min(self._lease.remaining, seconds or float("inf")))))
+        position: QueuePosition = await resolve(
+            self._backend._lock_position(
+                self._name.waiters,
+                self._name.key(self._lease.id),
+                self.token,
+                max(0.1, min(self._lease.remaining, seconds or float("inf"))),
+            )
+        )
         if position.ahead is None:
             raise LeaseLostError("its lease ended")
         return position
@@ -296,7 +316,8 @@ class BaseLock(ABC):
             return True
         with suppress(Error):
             return (is_loss or not self._lease._shows_outage()) and not (
-                await self._position(None if is_loss else SIDE_TIMEOUT_S)).ahead
+                await self._position(None if is_loss else SIDE_TIMEOUT_S)
+            ).ahead
         return False
 
     # Waiting and cancellation differ between threads and tasks.
@@ -351,8 +372,12 @@ class Lock(BaseLock):
             raise
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None,
-                 trace: TracebackType | None) -> None:
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
         self._lease._exiting = True
         try:
             self._lease.__exit__(kind, error, trace)
@@ -382,8 +407,7 @@ class Lock(BaseLock):
             raise
 
     async def _wait_for_event(self, event: threading.Event, end: float) -> None:
-        while not event.wait(max(0.0, min(end - monotonic(), self._lease.remaining,
-                                          MAX_WAIT_S))):
+        while not event.wait(max(0.0, min(end - monotonic(), self._lease.remaining, MAX_WAIT_S))):
             self._lease.check()
             if monotonic() >= end:
                 raise self._name.timeout_error()
@@ -403,8 +427,13 @@ class Lock(BaseLock):
         return left
 
 
-def fenced(build: Callable[[Operations, Operations, Operations], T], compare: Operations,
-           then: Operations, otherwise: Operations, fence: Any) -> T:
+def fenced(
+    build: Callable[[Operations, Operations, Operations], T],
+    compare: Operations,
+    then: Operations,
+    otherwise: Operations,
+    fence: Any,
+) -> T:
     """Build a transaction that runs only while the lock `fence` is held.
 
     `build` returns a request with a `result` function, which is wrapped to raise LeaseLostError.
@@ -421,9 +450,12 @@ def fenced(build: Callable[[Operations, Operations, Operations], T], compare: Op
             return outcome
         if outcome.results is None:  # a deduplicated retry does not say which comparison failed
             if otherwise:
-                raise OutcomeUnknownError(OUTCOMES["OUTCOME_UNKNOWN"].message(
-                    "an earlier attempt ran this transaction, but its response was lost, so it is "
-                    "unknown whether the lock was still held"))
+                raise OutcomeUnknownError(
+                    OUTCOMES["OUTCOME_UNKNOWN"].message(
+                        "an earlier attempt ran this transaction, but its response was lost, so it is "
+                        "unknown whether the lock was still held"
+                    )
+                )
             return outcome
         if not outcome.results[0].succeeded:
             raise fence_error(name, token)
@@ -459,8 +491,9 @@ def lead(new_lock: Callable[[], Lock], main: Callable[..., T]) -> T:
 
 
 def async_main_error() -> RequestError:
-    return RequestError("main is async, so a blocking lead() cannot run it; use Engine.lead or "
-                        "AsyncClient.lead")
+    return RequestError(
+        "main is async, so a blocking lead() cannot run it; use Engine.lead or AsyncClient.lead"
+    )
 
 
 def consists_of(error: BaseException, kinds: type[Error] | tuple[type[Error], ...]) -> bool:
@@ -482,7 +515,8 @@ def call_main(main: Callable[..., T], lock: object) -> T:
     for each in parameters:
         if each.name in ("lock", "lead") and each.kind is Parameter.POSITIONAL_ONLY:
             return main(lock)
-        if each.kind in (*positional, Parameter.KEYWORD_ONLY) and (each.name == "lock" or (
-                each.name == "lead" and each.default in (None, each.empty))):
+        if each.kind in (*positional, Parameter.KEYWORD_ONLY) and (
+            each.name == "lock" or (each.name == "lead" and each.default in (None, each.empty))
+        ):
             return main(**{each.name: lock})
     return main()

@@ -1,4 +1,5 @@
 """`get_many` and `touch`, for every store and client."""
+
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
@@ -38,5 +39,10 @@ async def from_txn(txn: Callable[..., Any], keys: Iterable[Bytes]) -> list[bytes
 async def touch(txn: Callable[..., Any], key: Bytes, ttl: Duration | None) -> bool:
     """Replace a key's TTL. The comparison tells even a deduplicated retry whether it existed."""
     key = check_key(key)
-    return bool((await resolve(txn([{"key": key, "exists": True}],
-                                   [{"touch": {"key": key, "ttl": seconds(ttl)}}]))).succeeded)
+    return bool(
+        (
+            await resolve(
+                txn([{"key": key, "exists": True}], [{"touch": {"key": key, "ttl": seconds(ttl)}}])
+            )
+        ).succeeded
+    )

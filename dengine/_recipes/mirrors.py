@@ -3,6 +3,7 @@
 A mirror applies the events of a watch. If the watch falls behind compaction, the mirror reads all
 keys again and reports the difference as one event. Its owner supplies the read and the watch.
 """
+
 from __future__ import annotations
 
 import logging
@@ -23,8 +24,10 @@ if TYPE_CHECKING:
 
 RETRY_DELAY_S = 0.5  # delay after the cluster was unavailable
 CALLBACK_FAILED = "on_change raised an exception; the mirror keeps running"
-NOT_AWAITED = ("on_change is async, but this mirror is blocking; pass a plain function, or use "
-               "Engine.mirror or AsyncClient.mirror")
+NOT_AWAITED = (
+    "on_change is async, but this mirror is blocking; pass a plain function, or use "
+    "Engine.mirror or AsyncClient.mirror"
+)
 CLOSED = "the mirror is closed"
 IDLE_CHECK_S = 1.0  # watch timeout, after which an idle mirror checks that it is still referenced
 log = logging.getLogger("dengine.mirror")
@@ -72,7 +75,8 @@ class BaseMirror(Mapping[bytes, bytes]):
         self._items: dict[bytes, bytes] = {}
         self._lock = threading.Lock()
         self._error: errors.Error | None = errors.ClosedError(
-            "the mirror is not open; use it inside its `with` block")
+            "the mirror is not open; use it inside its `with` block"
+        )
 
     @abstractmethod
     def _is_running(self) -> bool:
@@ -107,8 +111,10 @@ class BaseMirror(Mapping[bytes, bytes]):
         return Items(self._snapshot())
 
     def __repr__(self) -> str:
-        return (f"<dengine.{type(self).__name__} of {len(self._items)} keys at revision "
-                f"{self.revision}>")
+        return (
+            f"<dengine.{type(self).__name__} of {len(self._items)} keys at revision "
+            f"{self.revision}>"
+        )
 
     def _snapshot(self) -> dict[bytes, bytes]:
         with self._lock:
@@ -150,8 +156,10 @@ class BaseMirror(Mapping[bytes, bytes]):
 
     def _check_wait(self, revision: int, in_callback: bool) -> None:
         if in_callback and self.revision < revision:
-            raise RuntimeError("wait() inside on_change would never return, because the mirror "
-                               "advances only after on_change returns")
+            raise RuntimeError(
+                "wait() inside on_change would never return, because the mirror "
+                "advances only after on_change returns"
+            )
 
     def _apply(self, event: Event) -> object:
         """Apply an event, then call `on_change`."""
@@ -171,8 +179,11 @@ class BaseMirror(Mapping[bytes, bytes]):
         """Replace the contents after a gap. Changes that cancelled out are not reported."""
         items, revision = state
         before = self._items
-        changes = [Change(key, items.get(key), revision, before.get(key))
-                   for key in {**before, **items} if items.get(key) != before.get(key)]
+        changes = [
+            Change(key, items.get(key), revision, before.get(key))
+            for key in {**before, **items}
+            if items.get(key) != before.get(key)
+        ]
         with self._lock:
             self._items, self.revision = items, revision
         self._notify()
@@ -200,8 +211,12 @@ class Mirror(BaseMirror):
     mirror is closed or, if there is no `on_change`, garbage collected. Any thread may read it.
     """
 
-    def __init__(self, read: Callable[[], State], watch: Callable[[int], Watch],
-                 on_change: Callable[[Event], object] | None) -> None:
+    def __init__(
+        self,
+        read: Callable[[], State],
+        watch: Callable[[int], Watch],
+        on_change: Callable[[Event], object] | None,
+    ) -> None:
         """`read` returns the current state, and `watch` the events after a revision."""
         if iscoroutinefunction(on_change):
             raise errors.RequestError(NOT_AWAITED)
@@ -210,8 +225,12 @@ class Mirror(BaseMirror):
         self._begin(read())
         self._watch = watch(self.revision)
         reference = weakref.ref(self) if on_change is None else lambda: self
-        self._thread = threading.Thread(target=_follow, daemon=True, name="dengine-mirror",
-                                        args=(reference, read, watch, self._watch))
+        self._thread = threading.Thread(
+            target=_follow,
+            daemon=True,
+            name="dengine-mirror",
+            args=(reference, read, watch, self._watch),
+        )
         self._thread.start()
 
     def wait(self, revision: int, timeout: float | None = None) -> None:
@@ -223,9 +242,12 @@ class Mirror(BaseMirror):
         self._check_wait(revision, self._thread is threading.current_thread())
         with self._change:
             if not self._change.wait_for(
-                    lambda: self.revision >= revision or self._error is not None, timeout):
-                raise TimeoutError(f"timed out waiting for revision {revision}; the mirror is at "
-                                   f"revision {self.revision}")
+                lambda: self.revision >= revision or self._error is not None, timeout
+            ):
+                raise TimeoutError(
+                    f"timed out waiting for revision {revision}; the mirror is at "
+                    f"revision {self.revision}"
+                )
         self._current()
 
     def _notify(self) -> None:
@@ -249,8 +271,12 @@ class Mirror(BaseMirror):
         self.close()
 
 
-def _follow(reference: Callable[[], Mirror | None], read: Callable[[], State],
-            watch: Callable[[int], Watch], events: Watch) -> None:
+def _follow(
+    reference: Callable[[], Mirror | None],
+    read: Callable[[], State],
+    watch: Callable[[int], Watch],
+    events: Watch,
+) -> None:
     """The body of a mirror's thread. The watch has a timeout of IDLE_CHECK_S."""
     ended: errors.Error = errors.ClosedError("the mirror's watch was closed")
     try:
@@ -274,8 +300,9 @@ def _follow(reference: Callable[[], Mirror | None], read: Callable[[], State],
         mirror._end(ended)
 
 
-def _next(events: Watch,
-          read: Callable[[], State]) -> Event | State | errors.UnavailableError | None:
+def _next(
+    events: Watch, read: Callable[[], State]
+) -> Event | State | errors.UnavailableError | None:
     """Return the next event (empty on a timeout), a new state after a gap, or None once closed."""
     try:
         try:
@@ -296,9 +323,12 @@ class AsyncMirror(BaseMirror):
     A task in the current event loop updates it. `on_change` may be a coroutine function.
     """
 
-    def __init__(self, read: Callable[[], Awaitable[State]],
-                 watch: Callable[[int], AsyncWatch],
-                 on_change: Callable[[Event], object] | None) -> None:
+    def __init__(
+        self,
+        read: Callable[[], Awaitable[State]],
+        watch: Callable[[int], AsyncWatch],
+        on_change: Callable[[Event], object] | None,
+    ) -> None:
         super().__init__(on_change)
         self._read, self._watch = read, watch
         self._waiting: set[tuple[asyncio.AbstractEventLoop, asyncio.Event]] = set()

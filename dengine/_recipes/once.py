@@ -4,6 +4,7 @@ A caller that finds no value takes a lock and looks again. The lock saves repeat
 depends on it: a caller that has lost it still finishes. A blocking function is never called from a
 coroutine, which would turn its StopIteration into RuntimeError.
 """
+
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterator
@@ -34,8 +35,9 @@ def once(store: Any, name: str, function: Callable[[], Any], codec: Codec, ttl: 
     return codec.decode(name, data)
 
 
-async def once_async(store: Any, name: str, function: Callable[[], Any], codec: Codec,
-                     ttl: Any) -> Any:
+async def once_async(
+    store: Any, name: str, function: Callable[[], Any], codec: Codec, ttl: Any
+) -> Any:
     async def run(_: object) -> Any:
         if (data := await store.get(name)) is None:
             data = await _keep(store, name, codec.encode(name, await resolve(function())))
@@ -65,8 +67,9 @@ def not_async(result: Any) -> Any:
     """Return the result of a function that was given to a blocking store."""
     if iscoroutine(result):
         result.close()
-        raise RequestError("the function is async, but the store is blocking; use an Engine or "
-                           "an AsyncClient")
+        raise RequestError(
+            "the function is async, but the store is blocking; use an Engine or an AsyncClient"
+        )
     return result
 
 
@@ -82,8 +85,9 @@ def holding(store: Any, name: str, ttl: Any) -> Iterator[Any]:
                 lock.__exit__(None, None, None)
 
 
-async def exclusively(store: Any, name: str, run: Callable[[Any], Coroutine[Any, Any, Any]],
-                      ttl: Any) -> Any:
+async def exclusively(
+    store: Any, name: str, run: Callable[[Any], Coroutine[Any, Any, Any]], ttl: Any
+) -> Any:
     """Await `run(lock)` in another task, as losing an async lock cancels the one that holds it."""
     import asyncio  # imported here so that a blocking client never loads it
 

@@ -4,6 +4,7 @@ The function's reads are recorded and its writes buffered. Both become one `txn`
 revisions that were read. On a conflict the function runs again. The store or client supplies the
 reader and the commit.
 """
+
 from __future__ import annotations
 
 import random
@@ -67,12 +68,14 @@ class Record:
         """
         comparisons: list[dict[str, Any]] = [
             {"key": key, "revision": 0 if read is None else read.revision}
-            for key, read in self.reads.items()]
+            for key, read in self.reads.items()
+        ]
         for (prefix, start, end), items in self.ranges.items():
             bounds = {"prefix": prefix, "start": start, "end": end}
             comparisons += [
                 {**bounds, "count": len(items)},
-                {**bounds, "newest": max((item.revision for item in items), default=0)}]
+                {**bounds, "newest": max((item.revision for item in items), default=0)},
+            ]
         return comparisons
 
     def has_key(self, key: bytes) -> bool:
@@ -108,12 +111,18 @@ class BaseTransaction:
     def __init__(self) -> None:
         self._record = Record()
 
-    def put(self, key: Bytes, value: Bytes, *, ttl: Duration | None = None,
-            lease: Any = None) -> None:
+    def put(
+        self, key: Bytes, value: Bytes, *, ttl: Duration | None = None, lease: Any = None
+    ) -> None:
         """Set a key when the transaction commits. `ttl` and `lease` are as in `Store.put`."""
-        self._record.writes[as_bytes(key)] = {"put": {
-            "key": as_bytes(key), "value": as_bytes(value),
-            **({} if ttl is None else {"ttl": ttl}), **({} if lease is None else {"lease": lease})}}
+        self._record.writes[as_bytes(key)] = {
+            "put": {
+                "key": as_bytes(key),
+                "value": as_bytes(value),
+                **({} if ttl is None else {"ttl": ttl}),
+                **({} if lease is None else {"lease": lease}),
+            }
+        }
 
     def __setitem__(self, key: Bytes, value: Bytes) -> None:
         self.put(key, value)
@@ -152,8 +161,9 @@ class Transaction(BaseTransaction):
     def __contains__(self, key: Bytes) -> bool:
         return self.get(key) is not None
 
-    def items(self, prefix: Bytes = b"", start: Bytes = b"", *,
-              end: Bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
+    def items(
+        self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None
+    ) -> Iterator[tuple[bytes, bytes]]:
         """Return the (key, value) pairs of a range in key order. See `Store.items`."""
         bounds = as_bytes(prefix), as_bytes(start), as_bytes(end or b"")
         if self._record.needs_range(bounds):
@@ -180,8 +190,9 @@ class AsyncTransaction(BaseTransaction):
             self._record.reads[name] = await self._reader.entry(name)
         return self._record.value(name, default)
 
-    async def items(self, prefix: Bytes = b"", start: Bytes = b"", *,
-                    end: Bytes | None = None) -> list[tuple[bytes, bytes]]:
+    async def items(
+        self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None
+    ) -> list[tuple[bytes, bytes]]:
         """Return the (key, value) pairs of a range in key order. See `Store.items`."""
         bounds = as_bytes(prefix), as_bytes(start), as_bytes(end or b"")
         if self._record.needs_range(bounds):
@@ -229,14 +240,16 @@ class Retries:
         self.conflicts = 0
         self.started = self.ran_at = 0.0
 
-    def on_conflict(self, record: Record, new_lock: Callable[[], Any],
-                    scope: object) -> KeyLock | None:
+    def on_conflict(
+        self, record: Record, new_lock: Callable[[], Any], scope: object
+    ) -> KeyLock | None:
         """Count a conflict. On the first one, return the lock to hold during the retries."""
         self.conflicts += 1
         if self.conflicts > 1 or _retrying.get():  # a nested call must not wait for its caller
             return None
         contested = min(record.reads.keys() & record.writes, default=None) or next(
-            iter([*record.reads, *record.ranges]), None)
+            iter([*record.reads, *record.ranges]), None
+        )
         return _key_locks.setdefault((id(self.backend), scope, contested), KeyLock(new_lock()))
 
     def pause(self) -> float:
@@ -246,9 +259,11 @@ class Retries:
             self.started = now
             return 0.0
         if self.conflicts >= MIN_ATTEMPTS and now > self.started + self.seconds:
-            raise ConflictError(f"the transaction conflicted with other writes in all "
-                                f"{self.conflicts} attempts over {self.seconds:g} s: nothing was "
-                                "changed; read fewer keys, retry later, or use a lock")
+            raise ConflictError(
+                f"the transaction conflicted with other writes in all "
+                f"{self.conflicts} attempts over {self.seconds:g} s: nothing was "
+                "changed; read fewer keys, retry later, or use a lock"
+            )
         longest = (now - self.ran_at) * 2 ** min(self.conflicts, 20)
         return _random.uniform(0, min(longest, MAX_BACKOFF_S))
 
@@ -266,9 +281,12 @@ _random = random.SystemRandom()  # a forked or seeded generator would back off i
 call_after_fork(_key_locks.clear)
 
 
-def run(function: Callable[[Transaction], T], begin: Callable[[], tuple[Reader, bool]],
-        commit: Callable[[list[dict[str, Any]], list[dict[str, Any]]], bool],
-        retries: Retries) -> T:
+def run(
+    function: Callable[[Transaction], T],
+    begin: Callable[[], tuple[Reader, bool]],
+    commit: Callable[[list[dict[str, Any]], list[dict[str, Any]]], bool],
+    retries: Retries,
+) -> T:
     """Run `function` until it commits, and return its result.
 
     `begin` returns a reader and whether it reads from a single revision. `commit` returns whether
@@ -280,8 +298,9 @@ def run(function: Callable[[Transaction], T], begin: Callable[[], tuple[Reader, 
             retries.ran_at = monotonic()
             reader, one_revision = begin()
             attempt = _attempt(function, Transaction(reader))
-            if not attempt.is_interrupted and (not attempt.needs_commit(one_revision)
-                                               or commit(*attempt.txn())):
+            if not attempt.is_interrupted and (
+                not attempt.needs_commit(one_revision) or commit(*attempt.txn())
+            ):
                 return attempt.finish()
             if key_lock := retries.on_conflict(attempt.record, threading.Lock, None):
                 held.enter_context(key_lock.lock)
@@ -290,10 +309,12 @@ def run(function: Callable[[Transaction], T], begin: Callable[[], tuple[Reader, 
             time.sleep(retries.pause())
 
 
-async def run_async(function: Callable[[AsyncTransaction], Awaitable[T]],
-                    begin: Callable[[], Awaitable[tuple[AsyncReader, bool]]],
-                    commit: Callable[[list[dict[str, Any]], list[dict[str, Any]]],
-                                     Awaitable[bool]], retries: Retries) -> T:
+async def run_async(
+    function: Callable[[AsyncTransaction], Awaitable[T]],
+    begin: Callable[[], Awaitable[tuple[AsyncReader, bool]]],
+    commit: Callable[[list[dict[str, Any]], list[dict[str, Any]]], Awaitable[bool]],
+    retries: Retries,
+) -> T:
     """The async version of `run`."""
     import asyncio  # imported here so that a blocking client never loads it
 
@@ -306,11 +327,13 @@ async def run_async(function: Callable[[AsyncTransaction], Awaitable[T]],
                 attempt = Attempt(await function(t), None, t._record)
             except Exception as error:
                 attempt = Attempt(None, error, t._record)
-            if not attempt.is_interrupted and (not attempt.needs_commit(one_revision)
-                                               or await commit(*attempt.txn())):
+            if not attempt.is_interrupted and (
+                not attempt.needs_commit(one_revision) or await commit(*attempt.txn())
+            ):
                 return attempt.finish()
-            if key_lock := retries.on_conflict(attempt.record, asyncio.Lock,
-                                               asyncio.get_running_loop()):
+            if key_lock := retries.on_conflict(
+                attempt.record, asyncio.Lock, asyncio.get_running_loop()
+            ):
                 await held.enter_async_context(key_lock.lock)
                 held.callback(lambda _: _retrying.set(False), key_lock)
                 _retrying.set(True)
@@ -325,6 +348,7 @@ def _attempt(function: Callable[[Transaction], T], t: Transaction) -> Attempt[T]
     if isinstance(result, Awaitable):
         if hasattr(result, "close"):
             result.close()
-        raise RequestError("the function is async, but this transact is blocking; pass a plain "
-                           "function")
+        raise RequestError(
+            "the function is async, but this transact is blocking; pass a plain function"
+        )
     return Attempt(result, None, t._record)

@@ -2,6 +2,7 @@
 
 Each line is written before the response is sent.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -21,16 +22,29 @@ class Audit:
         self.file = file
 
     async def record(self, who: str, peer: str, method: str, what: str, status: int) -> None:
-        line = json.dumps({"at": round(time.time(), 3), "node": self.node, "who": who or None,
-                           "from": peer, "method": method, "what": what, "status": status})
+        line = json.dumps(
+            {
+                "at": round(time.time(), 3),
+                "node": self.node,
+                "who": who or None,
+                "from": peer,
+                "method": method,
+                "what": what,
+                "status": status,
+            }
+        )
         if not self.file:
             log.info("%s", line)
             return
         try:
             await asyncio.to_thread(self.write, line)
         except OSError as error:
-            log.error("cannot write to %s: %s; free up space or fix access.audit_file; audit "
-                      "record: %s", self.file, error.strerror, line)
+            log.error(
+                "cannot write to %s: %s; free up space or fix access.audit_file; audit record: %s",
+                self.file,
+                error.strerror,
+                line,
+            )
 
     def write(self, line: str) -> None:
         """Append a line. The file is reopened each time, so it can be rotated at any moment."""

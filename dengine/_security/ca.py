@@ -2,6 +2,7 @@
 
 Existing files are overwritten only on request. Certificates are loaded and used in tls.py.
 """
+
 from __future__ import annotations
 
 import datetime
@@ -39,14 +40,20 @@ class Signer(NamedTuple):
     key: ec.EllipticCurvePrivateKey
 
 
-def write_certificates(directory: Path, specs: list[CertSpec], days: int, *,
-                       force: bool = False) -> list[Path]:
+def write_certificates(
+    directory: Path, specs: list[CertSpec], days: int, *, force: bool = False
+) -> list[Path]:
     """Write the certificates and return their paths. On ConfigError, no file has been written."""
-    taken = [] if force else [path for each in specs for path in files(directory, each.name)
-                              if path.exists()]
+    taken = (
+        []
+        if force
+        else [path for each in specs for path in files(directory, each.name) if path.exists()]
+    )
     if taken:
-        raise ConfigError(f"{taken[0]} exists: nothing was written; choose another directory, "
-                          "or use --force to replace it")
+        raise ConfigError(
+            f"{taken[0]} exists: nothing was written; choose another directory, "
+            "or use --force to replace it"
+        )
     texts = issue(directory, specs, days)
     directory.mkdir(mode=0o755, parents=True, exist_ok=True)
     for name, text in texts.items():
@@ -75,9 +82,12 @@ def is_usable(directory: Path, spec: CertSpec) -> bool:
         hosts = own.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except (OSError, TypeError, ValueError, x509.ExtensionNotFound):
         return False
-    return (own.public_key() == key.public_key() and now() < own.not_valid_after_utc
-            and all(host(each) in hosts for each in spec.hosts)
-            and any(is_issued_by(own, issuer) for issuer in issuers))
+    return (
+        own.public_key() == key.public_key()
+        and now() < own.not_valid_after_utc
+        and all(host(each) in hosts for each in spec.hosts)
+        and any(is_issued_by(own, issuer) for issuer in issuers)
+    )
 
 
 def existing(directory: Path, name: str) -> x509.Certificate | None:
@@ -104,13 +114,20 @@ def warnings_for(directory: Path, specs: list[CertSpec]) -> list[str]:
     found = []
     for spec in specs:
         kept = [str(host(each).value) for each in spec.hosts + LOOPBACK * bool(spec.hosts)]
-        if lost := [each for each in with_existing_hosts(directory, CertSpec(spec.name)).hosts
-                    if not covers(kept, each)]:
-            found.append(f"{files(directory, spec.name)[0]} is no longer valid for "
-                         f"{', '.join(lost)}; if that is a mistake, issue it again with all hosts")
+        if lost := [
+            each
+            for each in with_existing_hosts(directory, CertSpec(spec.name)).hosts
+            if not covers(kept, each)
+        ]:
+            found.append(
+                f"{files(directory, spec.name)[0]} is no longer valid for "
+                f"{', '.join(lost)}; if that is a mistake, issue it again with all hosts"
+            )
     if is_due(directory, AUTHORITY):
-        found.append(f"the CA in {files(directory, AUTHORITY)[0]} expires within {RENEW_DAYS} "
-                     "days, and all certificates with it; create a new CA in another directory")
+        found.append(
+            f"the CA in {files(directory, AUTHORITY)[0]} expires within {RENEW_DAYS} "
+            "days, and all certificates with it; create a new CA in another directory"
+        )
     return found
 
 
@@ -123,57 +140,85 @@ def authority(directory: Path, texts: dict[str, str]) -> Signer:
     path, key_path = files(directory, AUTHORITY)
     if path.exists() != key_path.exists():
         missing = key_path if path.exists() else path
-        raise ConfigError(f"{missing} is missing: nothing was written; restore it to sign more "
-                          "certificates with this CA, or choose another directory")
+        raise ConfigError(
+            f"{missing} is missing: nothing was written; restore it to sign more "
+            "certificates with this CA, or choose another directory"
+        )
     if path.exists():
         try:
             loaded = serialization.load_pem_private_key(key_path.read_bytes(), None)
             assert isinstance(loaded, ec.EllipticCurvePrivateKey)
             signer = Signer(x509.load_pem_x509_certificate(path.read_bytes()), loaded)
         except (AssertionError, TypeError, ValueError) as error:
-            raise ConfigError(f"{path} and {key_path} are not a CA created by `dengine "
-                              f"certificates` ({error}): nothing was written; choose another "
-                              "directory") from None
+            raise ConfigError(
+                f"{path} and {key_path} are not a CA created by `dengine "
+                f"certificates` ({error}): nothing was written; choose another "
+                "directory"
+            ) from None
         if signer.certificate.public_key() != loaded.public_key():
-            raise ConfigError(f"{key_path} is not the key of {path}: nothing was written; restore "
-                              "the matching key, or choose another directory")
+            raise ConfigError(
+                f"{key_path} is not the key of {path}: nothing was written; restore "
+                "the matching key, or choose another directory"
+            )
         if signer.certificate.not_valid_after_utc < now():
-            raise ConfigError(f"{path} has expired: nothing was written; choose another directory "
-                              "to create a new CA")
+            raise ConfigError(
+                f"{path} has expired: nothing was written; choose another directory "
+                "to create a new CA"
+            )
         return signer
     key = ec.generate_private_key(ec.SECP256R1())
     name = common_name("dengine authority")
-    certificate = new_builder(name, name, key.public_key(), AUTHORITY_DAYS).add_extension(
-        x509.BasicConstraints(ca=True, path_length=0), critical=True).add_extension(
-        usage(signs=True), critical=True).sign(key, hashes.SHA256())
+    certificate = (
+        new_builder(name, name, key.public_key(), AUTHORITY_DAYS)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(usage(signs=True), critical=True)
+        .sign(key, hashes.SHA256())
+    )
     texts |= encoded(AUTHORITY, certificate, key)
     return Signer(certificate, key)
 
 
-def sign_certificate(spec: CertSpec, key: ec.EllipticCurvePrivateKey, signer: Signer,
-                     days: int) -> x509.Certificate:
-    builder = new_builder(common_name(spec.name), signer.certificate.subject, key.public_key(),
-                          days)
+def sign_certificate(
+    spec: CertSpec, key: ec.EllipticCurvePrivateKey, signer: Signer, days: int
+) -> x509.Certificate:
+    builder = new_builder(
+        common_name(spec.name), signer.certificate.subject, key.public_key(), days
+    )
     purposes = BOTH[1:] if not spec.hosts else BOTH if spec.peer else BOTH[:1]
-    builder = (builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), True)
-               .add_extension(usage(signs=False), critical=True)
-               .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
-               .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(
-                   signer.key.public_key()), critical=False))
+    builder = (
+        builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), True)
+        .add_extension(usage(signs=False), critical=True)
+        .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
+        .add_extension(
+            x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.key.public_key()),
+            critical=False,
+        )
+    )
     if spec.hosts:
-        builder = builder.add_extension(x509.SubjectAlternativeName(
-            [host(each) for each in dict.fromkeys(spec.hosts + LOOPBACK)]), critical=False)
+        builder = builder.add_extension(
+            x509.SubjectAlternativeName(
+                [host(each) for each in dict.fromkeys(spec.hosts + LOOPBACK)]
+            ),
+            critical=False,
+        )
     return builder.sign(signer.key, hashes.SHA256())
 
 
-def new_builder(subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey,
-                days: int) -> x509.CertificateBuilder:
+def new_builder(
+    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, days: int
+) -> x509.CertificateBuilder:
     """Start a certificate that is valid from yesterday, to allow for clock skew."""
     today = now()
-    return (x509.CertificateBuilder().subject_name(subject).issuer_name(issuer).public_key(key)
-            .serial_number(x509.random_serial_number()).not_valid_before(today - DAY)
-            .not_valid_after(today + days * DAY).add_extension(
-                x509.SubjectKeyIdentifier.from_public_key(key), critical=False))
+    return (
+        x509.CertificateBuilder()
+        .subject_name(subject)
+        .issuer_name(issuer)
+        .public_key(key)
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(today - DAY)
+        .not_valid_after(today + days * DAY)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
+    )
 
 
 def now() -> datetime.datetime:
@@ -193,18 +238,29 @@ def host(text: str) -> x509.GeneralName:
 
 def usage(*, signs: bool) -> x509.KeyUsage:
     return x509.KeyUsage(
-        digital_signature=not signs, key_cert_sign=signs, crl_sign=signs, content_commitment=False,
-        key_encipherment=False, data_encipherment=False, key_agreement=False, encipher_only=False,
-        decipher_only=False)
+        digital_signature=not signs,
+        key_cert_sign=signs,
+        crl_sign=signs,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        encipher_only=False,
+        decipher_only=False,
+    )
 
 
-def encoded(name: str, certificate: x509.Certificate,
-            key: ec.EllipticCurvePrivateKey) -> dict[str, str]:
+def encoded(
+    name: str, certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey
+) -> dict[str, str]:
     """Return both PEM texts, key first, so that a node that sees the certificate finds its key."""
     pem = serialization.Encoding.PEM
-    return {f"{name}.key": key.private_bytes(pem, serialization.PrivateFormat.PKCS8,
-                                             serialization.NoEncryption()).decode(),
-            f"{name}.crt": certificate.public_bytes(pem).decode()}
+    return {
+        f"{name}.key": key.private_bytes(
+            pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+        ).decode(),
+        f"{name}.crt": certificate.public_bytes(pem).decode(),
+    }
 
 
 def write_file(path: Path, data: bytes, mode: int) -> None:

@@ -1,4 +1,5 @@
 """Authentication: finds the caller of a request from its token or its client certificate."""
+
 from __future__ import annotations
 
 import hmac
@@ -36,8 +37,9 @@ def parse_authorization(authorization: bytes) -> str:
     return secret if "." in secret else f"{name}.{secret}"
 
 
-def find_caller(records: Mapping[bytes, bytes], authorization: bytes | None,
-                certificate: tuple[str, ...]) -> Caller:
+def find_caller(
+    records: Mapping[bytes, bytes], authorization: bytes | None, certificate: tuple[str, ...]
+) -> Caller:
     """Return the caller, or ANONYMOUS if unknown. A token takes precedence over a certificate."""
     if authorization is not None:
         token = parse_authorization(authorization)

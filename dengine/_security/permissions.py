@@ -3,6 +3,7 @@
 The permission for each route is in dengine/_server/route_table.py. With access control off, every
 caller has all permissions.
 """
+
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
@@ -26,8 +27,14 @@ OPERATIONS = {
 BOUNDS = ("key", "prefix", "start", "end")
 
 
-def authorize(caller: Caller, operation: str, key: bytes | None = None, prefix: bytes = b"",
-              start: bytes = b"", end: bytes | None = None) -> None:
+def authorize(
+    caller: Caller,
+    operation: str,
+    key: bytes | None = None,
+    prefix: bytes = b"",
+    start: bytes = b"",
+    end: bytes | None = None,
+) -> None:
     """Raise AccessError unless the caller may run the operation on the key, or else on the whole
     range, which defaults to all keys."""
     for permission in OPERATIONS.get(operation, (ADMIN,)):
@@ -37,25 +44,35 @@ def authorize(caller: Caller, operation: str, key: bytes | None = None, prefix: 
                 high = end
             if not caller.may_all(permission, low, high):
                 last = "the end" if high is None else quoted(high)
-                raise forbidden(caller, permission, f"the keys from {quoted(low)} to {last}"
-                                if low or high else "all keys")
+                raise forbidden(
+                    caller,
+                    permission,
+                    f"the keys from {quoted(low)} to {last}" if low or high else "all keys",
+                )
         elif not caller.may(permission, key):
             raise forbidden(caller, permission, quoted(key))
 
 
-def authorize_txn(caller: Caller, compare: Any = None, then: Any = None,
-                  otherwise: Any = None) -> None:
+def authorize_txn(
+    caller: Caller, compare: Any = None, then: Any = None, otherwise: Any = None
+) -> None:
     """Authorize every comparison and both branches of a valid transaction, except for leases."""
     if caller.permissions & ADMIN:
         return
     for step in [*({"compare": each} for each in compare or ()), *(then or ()), *(otherwise or ())]:
-        (name, fields), = step.items()
+        ((name, fields),) = step.items()
         if name == "txn":
             authorize_txn(caller, **fields)
         else:
-            authorize(caller, name, **{
-                bound: value.encode() if isinstance(value, str) else bytes(value)
-                for bound in BOUNDS if (value := fields.get(bound)) is not None})
+            authorize(
+                caller,
+                name,
+                **{
+                    bound: value.encode() if isinstance(value, str) else bytes(value)
+                    for bound in BOUNDS
+                    if (value := fields.get(bound)) is not None
+                },
+            )
 
 
 # ------------------------------------------------------------------------------------------ leases
@@ -69,18 +86,20 @@ async def restricted(engine: EngineBase, caller: Caller, command: bytes) -> byte
     return caller.restrict(command)
 
 
-async def revoke_lease(engine: EngineBase, caller: Caller, id: int,
-                       idempotency: bytes | None = None) -> bool:
+async def revoke_lease(
+    engine: EngineBase, caller: Caller, id: int, idempotency: bytes | None = None
+) -> bool:
     """Revoke a lease, and return whether it existed."""
     command = await restricted(engine, caller, leases.revocation(id, idempotency))
     try:
         return await leases.submit_revocation(engine, command)
-    except LeaseLostError:                      # it was out of scope when the command was applied
+    except LeaseLostError:  # it was out of scope when the command was applied
         raise forbidden_lease(caller, WRITE, id) from None
 
 
-async def renew_leases(engine: EngineBase, caller: Caller,
-                       ids: list[int]) -> tuple[list[int], list[int]]:
+async def renew_leases(
+    engine: EngineBase, caller: Caller, ids: list[int]
+) -> tuple[list[int], list[int]]:
     """Renew leases. Return those that do not exist, and those that the caller may not renew.
 
     A renewal counts as made at the read that authorizes it. A key that is attached later gains only
@@ -95,8 +114,9 @@ async def renew_leases(engine: EngineBase, caller: Caller,
     return gone + await leases.renew(engine, [id for id in ids if id not in skipped]), denied
 
 
-async def read_lease(engine: EngineBase, caller: Caller, id: int,
-                     consistency: Any) -> tuple[int, int, int, list[bytes]] | None:
+async def read_lease(
+    engine: EngineBase, caller: Caller, id: int, consistency: Any
+) -> tuple[int, int, int, list[bytes]] | None:
     """Return what `leases.lease` does, or raise AccessError."""
     await engine.pin(consistency=consistency)
     found = await leases.lease(engine, id, consistency="eventual")

@@ -3,6 +3,7 @@
 The previous contexts stay in use if a file is invalid or only partly written, and also if peers or
 clients that accept the previous certificate would refuse the new one.
 """
+
 from __future__ import annotations
 
 import hashlib
@@ -48,10 +49,12 @@ class AlertKeepingSSLObject(RecordSSLObject):
     _outgoing: ssl.MemoryBIO
 
     @classmethod
-    def _create(cls, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, *more: Any,
-                **named: Any) -> AlertKeepingSSLObject:
+    def _create(
+        cls, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, *more: Any, **named: Any
+    ) -> AlertKeepingSSLObject:
         instance: AlertKeepingSSLObject = super()._create(  # type: ignore[misc]
-            incoming, outgoing, *more, **named)
+            incoming, outgoing, *more, **named
+        )
         instance._outgoing = outgoing
         return instance
 
@@ -96,8 +99,14 @@ class Identity:
 
     def files(self) -> dict[str, str]:
         """Return the configured paths by setting name."""
-        names = ("certificate", "key", "peer_certificate", "peer_key", "authority",
-                 "client_authority")
+        names = (
+            "certificate",
+            "key",
+            "peer_certificate",
+            "peer_key",
+            "authority",
+            "client_authority",
+        )
         return {name: path for name in names if (path := getattr(self.settings, name))}
 
     def reload(self) -> None:
@@ -107,8 +116,10 @@ class Identity:
             try:
                 self._replace(self._load())
             except ConfigError as error:
-                self._warn(f"the changed TLS files cannot be used: {error}; keeping the previous "
-                           "ones until the node restarts")
+                self._warn(
+                    f"the changed TLS files cannot be used: {error}; keeping the previous "
+                    "ones until the node restarts"
+                )
             else:
                 log.info("reloaded the TLS files; new connections will use them")
                 self._fingerprint = found
@@ -128,8 +139,10 @@ class Identity:
             log.warning("%s", why)
         elif self.host and peer_rejection(new._replace(outgoing=old.outgoing), self.host):
             # Not refused: the others may have the new files too, and a stolen CA must be removable.
-            log.warning("nodes that still have the previous TLS files cannot connect to this one; "
-                        "replace theirs too")
+            log.warning(
+                "nodes that still have the previous TLS files cannot connect to this one; "
+                "replace theirs too"
+            )
         self.contexts = new
 
     def _peer_problem(self, contexts: Contexts) -> str:
@@ -138,8 +151,10 @@ class Identity:
             return ""
         settings = self.settings
         name = "peer_certificate" if settings.peer_certificate else "certificate"
-        return (f"nodes that trust tls.authority = {settings.authority} will refuse tls.{name} = "
-                f"{getattr(settings, name)} at {self.host}: {why}")
+        return (
+            f"nodes that trust tls.authority = {settings.authority} will refuse tls.{name} = "
+            f"{getattr(settings, name)} at {self.host}: {why}"
+        )
 
     def _client_problem(self, contexts: Contexts) -> str:
         """Return why clients that accept the current certificate would refuse this one, or ""."""
@@ -148,10 +163,15 @@ class Identity:
         if not is_current(old):
             return ""
         if not is_current(new):
-            return (f"{setting} is valid only from {new.not_valid_before_utc} to "
-                    f"{new.not_valid_after_utc}")
-        lost = [name for name in self.names
-                if covers(hosts_of(old), name) and not covers(hosts_of(new), name)]
+            return (
+                f"{setting} is valid only from {new.not_valid_before_utc} to "
+                f"{new.not_valid_after_utc}"
+            )
+        lost = [
+            name
+            for name in self.names
+            if covers(hosts_of(old), name) and not covers(hosts_of(new), name)
+        ]
         return f"{setting} is no longer valid for {', '.join(lost)}" if lost else ""
 
     def _warn(self, what: str, key: str = "files") -> None:
@@ -173,8 +193,10 @@ class Identity:
                 with open(path, "rb"):
                     pass
             except OSError as error:
-                raise ConfigError(f"tls.{name} = {path}: {error.strerror}; expected a PEM file, "
-                                  "which `dengine certificates` can create") from None
+                raise ConfigError(
+                    f"tls.{name} = {path}: {error.strerror}; expected a PEM file, "
+                    "which `dengine certificates` can create"
+                ) from None
         try:
             return self._build_contexts()
         except OSError as error:  # a file disappeared in the meantime
@@ -187,11 +209,17 @@ class Identity:
         http2 = self._client_context("h2", "http/1.1")  # a gRPC proxy may offer both
         peers = self._context(ssl.PROTOCOL_TLS_SERVER, peer, "authority")
         outgoing = self._context(ssl.PROTOCOL_TLS_CLIENT, peer, "authority")
-        found = {name: certificates_in(path, name) for name, path in self.files().items()
-                 if not name.endswith("key")}
+        found = {
+            name: certificates_in(path, name)
+            for name, path in self.files().items()
+            if not name.endswith("key")
+        }
         for name in {"certificate", f"{peer}certificate"}:
-            check_purposes(found[name][0], f"tls.{name} = {getattr(settings, name)}",
-                           connects=bool(self.host) and name == f"{peer}certificate")
+            check_purposes(
+                found[name][0],
+                f"tls.{name} = {getattr(settings, name)}",
+                connects=bool(self.host) and name == f"{peer}certificate",
+            )
         expires: dict[str, float] = {}
         for name, at in expiries(found).items():
             path = getattr(settings, name)
@@ -209,26 +237,33 @@ class Identity:
     def _context(self, side: ssl._SSLMethod, prefix: str, authority: str) -> ssl.SSLContext:
         """Build a context that presents the certificate and key whose settings start with `prefix`,
         and trusts the CA in the setting named `authority`."""
-        certificate, key, trusted = (getattr(self.settings, name) for name in (
-            f"{prefix}certificate", f"{prefix}key", authority))
+        certificate, key, trusted = (
+            getattr(self.settings, name)
+            for name in (f"{prefix}certificate", f"{prefix}key", authority)
+        )
         context = ssl.SSLContext(side)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.verify_mode = ssl.CERT_REQUIRED
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # trust an intermediate CA on its own
         context.sslobject_class = (
-            AlertKeepingSSLObject if side == ssl.PROTOCOL_TLS_SERVER else RecordSSLObject)
+            AlertKeepingSSLObject if side == ssl.PROTOCOL_TLS_SERVER else RecordSSLObject
+        )
         try:
             context.load_cert_chain(certificate, key or None, password=no_password)
         except (ssl.SSLError, ValueError) as error:
             also = f" with tls.{prefix}key = {key}" if key else f" without tls.{prefix}key"
-            raise ConfigError(f"tls.{prefix}certificate = {certificate}{also}: "
-                              f"{error_text(error)}; expected PEM files with a certificate and its "
-                              "key") from None
+            raise ConfigError(
+                f"tls.{prefix}certificate = {certificate}{also}: "
+                f"{error_text(error)}; expected PEM files with a certificate and its "
+                "key"
+            ) from None
         try:
             context.load_verify_locations(trusted)
         except ssl.SSLError as error:
-            raise ConfigError(f"tls.{authority} = {trusted}: {error_text(error)}; expected a PEM "
-                              "file with a CA certificate") from None
+            raise ConfigError(
+                f"tls.{authority} = {trusted}: {error_text(error)}; expected a PEM "
+                "file with a CA certificate"
+            ) from None
         return context
 
 
@@ -237,8 +272,10 @@ def peer_rejection(contexts: Contexts, host: str) -> str:
     same CA would reject it, or "" on success."""
     sent, received = ssl.MemoryBIO(), ssl.MemoryBIO()
     try:
-        sides = (contexts.outgoing.wrap_bio(received, sent, server_hostname=host),
-                 contexts.peers.wrap_bio(sent, received, server_side=True))
+        sides = (
+            contexts.outgoing.wrap_bio(received, sent, server_hostname=host),
+            contexts.peers.wrap_bio(sent, received, server_side=True),
+        )
         for side in sides * 3:  # TLS 1.2 takes two round trips
             with suppress(ssl.SSLWantReadError):
                 side.do_handshake()
@@ -262,8 +299,10 @@ def certificates_in(file: str, name: str) -> list[Certificate]:
     try:
         return load_pem_x509_certificates(Path(file).read_bytes())
     except ValueError as error:
-        raise ConfigError(f"tls.{name} = {file}: {error}; expected a PEM file, which `dengine "
-                          "certificates` can create") from None
+        raise ConfigError(
+            f"tls.{name} = {file}: {error}; expected a PEM file, which `dengine "
+            "certificates` can create"
+        ) from None
 
 
 def check_purposes(own: Certificate, setting: str, *, connects: bool) -> None:
@@ -275,9 +314,11 @@ def check_purposes(own: Certificate, setting: str, *, connects: bool) -> None:
         if Purpose.SERVER_AUTH not in purposes:
             raise ConfigError(f"{setting}: not a server certificate; use a node certificate")
         if connects and Purpose.CLIENT_AUTH not in purposes:
-            raise ConfigError(f"{setting}: the certificate is for servers only, but nodes also "
-                              "connect to each other as clients; set tls.peer_certificate to one "
-                              "that allows both")
+            raise ConfigError(
+                f"{setting}: the certificate is for servers only, but nodes also "
+                "connect to each other as clients; set tls.peer_certificate to one "
+                "that allows both"
+            )
 
 
 def is_of_node(der: bytes) -> bool:
@@ -291,7 +332,8 @@ def is_of_node(der: bytes) -> bool:
 
     found = [extension.value for extension in load_der_x509_certificate(der).extensions]
     return any(isinstance(value, SubjectAlternativeName) for value in found) and any(
-        isinstance(value, ExtendedKeyUsage) and Purpose.SERVER_AUTH in value for value in found)
+        isinstance(value, ExtendedKeyUsage) and Purpose.SERVER_AUTH in value for value in found
+    )
 
 
 def expiries(found: Mapping[str, list[Certificate]]) -> dict[str, float]:
@@ -300,13 +342,18 @@ def expiries(found: Mapping[str, list[Certificate]]) -> dict[str, float]:
     Only the chains of this node's own certificates count, so a bundle may contain retired CAs.
     For a file outside those chains, the next certificate to expire counts.
     """
-    used = {each for name, own in found.items() if name.endswith("certificate")
-            for each in chain(own[0], [*own[1:], *found["authority"]])}
+    used = {
+        each
+        for name, own in found.items()
+        if name.endswith("certificate")
+        for each in chain(own[0], [*own[1:], *found["authority"]])
+    }
     now, expires = time.time(), {}
     for name, certificates in found.items():
         ends = sorted(map(expiry_of, certificates))
-        in_use = [expiry_of(each) for each in certificates
-                  if each in used and name != "client_authority"]
+        in_use = [
+            expiry_of(each) for each in certificates if each in used and name != "client_authority"
+        ]
         expires[name] = min(in_use or [at for at in ends if at > now] or ends[-1:])
     return expires
 
@@ -341,16 +388,23 @@ def hosts_of(certificate: Certificate) -> list[str]:
     """Return the host names and addresses of a certificate."""
     from cryptography.x509 import DNSName, IPAddress, SubjectAlternativeName
 
-    return [str(name.value) for extension in certificate.extensions
-            if isinstance(extension.value, SubjectAlternativeName)
-            for name in extension.value if isinstance(name, (DNSName, IPAddress))]
+    return [
+        str(name.value)
+        for extension in certificate.extensions
+        if isinstance(extension.value, SubjectAlternativeName)
+        for name in extension.value
+        if isinstance(name, (DNSName, IPAddress))
+    ]
 
 
 # ----------------------------------------------------------------------------------- other nodes
 def hosts_in(certificate: Mapping[str, Any]) -> Iterator[str]:
     """Yield the host names and addresses of a certificate returned by `getpeercert`."""
-    yield from (value for kind, value in certificate.get("subjectAltName", ())
-                if kind in ("DNS", "IP Address"))
+    yield from (
+        value
+        for kind, value in certificate.get("subjectAltName", ())
+        if kind in ("DNS", "IP Address")
+    )
 
 
 def is_for(certificate: Mapping[str, Any], host: str) -> bool:
@@ -360,7 +414,7 @@ def is_for(certificate: Mapping[str, Any], host: str) -> bool:
 
 def covers(hosts: Iterable[str], host: str) -> bool:
     """Return whether one of a certificate's hosts matches. A leading * matches one label."""
-    wanted = {host.lower(), "*" + host[host.find("."):].lower() if "." in host else ""}
+    wanted = {host.lower(), "*" + host[host.find(".") :].lower() if "." in host else ""}
     with suppress(ValueError):
         wanted = {str(ip_address(host))}
     return any(normalize_host(known) in wanted for known in hosts)
@@ -378,11 +432,19 @@ def identity_of(config: Config) -> Identity | None:
     if not settings.certificate:
         return None
     host = split_address(cluster.me.address)[0]
-    identity = Identity(settings, host if cluster.peers else "",
-                        dict.fromkeys((host, config.http.host, *config.http.names)))
-    for key in {settings.key or settings.certificate,
-                settings.peer_key or settings.peer_certificate} - {""}:
+    identity = Identity(
+        settings,
+        host if cluster.peers else "",
+        dict.fromkeys((host, config.http.host, *config.http.names)),
+    )
+    for key in {
+        settings.key or settings.certificate,
+        settings.peer_key or settings.peer_certificate,
+    } - {""}:
         if os.stat(key).st_mode & 0o004:
-            log.warning("the private key in %s is readable by every user of this machine; run "
-                        "chmod o-r %s", key, key)
+            log.warning(
+                "the private key in %s is readable by every user of this machine; run chmod o-r %s",
+                key,
+                key,
+            )
     return identity

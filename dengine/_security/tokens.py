@@ -4,6 +4,7 @@ Nodes store only a hash of each token. The records are replicated state, so a re
 effect on every node that is in contact with its leader. A token may be bound to a client
 certificate instead of having a secret.
 """
+
 from __future__ import annotations
 
 import hashlib
@@ -45,23 +46,32 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return msgspec.json.encode(self)
 
 
-def new_record(rights: Collection[str], prefixes: Collection[bytes], token: str = "",
-               certificate: str = "") -> Record:
+def new_record(
+    rights: Collection[str], prefixes: Collection[bytes], token: str = "", certificate: str = ""
+) -> Record:
     """Build a record. Raise RequestError for invalid permissions or prefixes."""
     for permission in rights:
         if permission not in PERMISSIONS:
-            raise RequestError(f"unknown permission {permission!r}; choose from "
-                               f"{', '.join(PERMISSIONS)}")
+            raise RequestError(
+                f"unknown permission {permission!r}; choose from {', '.join(PERMISSIONS)}"
+            )
     if b"" in prefixes:
-        raise RequestError("a prefix is empty and would match all keys; omit it if that is "
-                           "intended")
+        raise RequestError(
+            "a prefix is empty and would match all keys; omit it if that is intended"
+        )
     for permission in ("admin", "backup"):
         if permission in rights and prefixes:
-            raise RequestError(f"the {permission} permission applies to all keys and cannot be "
-                               "combined with a prefix")
-    return Record(rights=tuple(name for name in PERMISSIONS if name in rights),
-                  prefixes=tuple(sorted({*prefixes})), hash=hashed(token) if token else b"",
-                  certificate=certificate, made=int(time.time()))
+            raise RequestError(
+                f"the {permission} permission applies to all keys and cannot be "
+                "combined with a prefix"
+            )
+    return Record(
+        rights=tuple(name for name in PERMISSIONS if name in rights),
+        prefixes=tuple(sorted({*prefixes})),
+        hash=hashed(token) if token else b"",
+        certificate=certificate,
+        made=int(time.time()),
+    )
 
 
 # ---------------------------------------------------------------------------------------- secrets
@@ -69,8 +79,9 @@ def check_name(name: str) -> str:
     """Return the name if it is a valid token name, else raise RequestError."""
     if not NAME.fullmatch(name):
         head, dot, _ = name.partition(".")  # a secret may follow the dot
-        raise RequestError(f"invalid token name {head + '.…' * len(dot)!r}; use 1 to 64 letters, "
-                           "digits, - and _")
+        raise RequestError(
+            f"invalid token name {head + '.…' * len(dot)!r}; use 1 to 64 letters, digits, - and _"
+        )
     return name
 
 
@@ -118,8 +129,10 @@ def create_operator_token(files: Files) -> bytes:
     """
     token = new_token(OPERATOR_NAME)
     if files.is_foreign(ADMIN_TOKEN_FILE, rf"{OPERATOR_NAME}\.".encode()):
-        raise StorageError(f"{files.path}/{ADMIN_TOKEN_FILE} was not created by this node, which "
-                           "needs that name for its own token; move the file away")
+        raise StorageError(
+            f"{files.path}/{ADMIN_TOKEN_FILE} was not created by this node, which "
+            "needs that name for its own token; move the file away"
+        )
     files.remove(ADMIN_TOKEN_FILE)
     with open(ADMIN_TOKEN_FILE, "x", opener=files.open) as file:
         file.write(f"{token}\n")
@@ -138,8 +151,14 @@ def owners(records: Mapping[bytes, bytes]) -> dict[str, str]:
     """
     global _owners
     if _owners[0] is not records:
-        _owners = records, {fields.certificate: name.decode() for name in sorted(records)
-                            if (fields := decode_record(records[name])).certificate}
+        _owners = (
+            records,
+            {
+                fields.certificate: name.decode()
+                for name in sorted(records)
+                if (fields := decode_record(records[name])).certificate
+            },
+        )
     return _owners[1]
 
 
@@ -155,7 +174,11 @@ def decode_record(record: bytes) -> Record:
 def public_fields(name: str, record: bytes) -> dict[str, object]:
     """Return the fields of a token that may be shown, which exclude its hash."""
     fields = decode_record(record)
-    return {"name": name, "rights": fields.rights,
-            "prefixes": [prefix.decode("utf-8", "backslashreplace") for prefix in fields.prefixes],
-            "prefixes_base64": [b64encode(prefix).decode() for prefix in fields.prefixes],
-            "certificate": fields.certificate, "made": fields.made}
+    return {
+        "name": name,
+        "rights": fields.rights,
+        "prefixes": [prefix.decode("utf-8", "backslashreplace") for prefix in fields.prefixes],
+        "prefixes_base64": [b64encode(prefix).decode() for prefix in fields.prefixes],
+        "certificate": fields.certificate,
+        "made": fields.made,
+    }

@@ -2,6 +2,7 @@
 
 The routes are in dengine/_server/http/health.py.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -29,22 +30,35 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("dengine.server")
 
-BACKLOG = 1024              # connections waiting to be accepted
+BACKLOG = 1024  # connections waiting to be accepted
 
 
 class HealthPort:
     """The health port. `http` and `engine` belong to the application port, if there is one.
     `admission` is shared by all ports. `host` overrides http.host."""
 
-    def __init__(self, node: Node, config: Config, http: HttpServer | None = None,
-                 engine: EngineBase | None = None, admission: Admission | None = None, *,
-                 host: str = "") -> None:
+    def __init__(
+        self,
+        node: Node,
+        config: Config,
+        http: HttpServer | None = None,
+        engine: EngineBase | None = None,
+        admission: Admission | None = None,
+        *,
+        host: str = "",
+    ) -> None:
         if engine is None:
             engine = create_engine(node, config)
             admission = create_admission(engine, node, config, host)
-        self.health = Health(node, http, host_names(config, host), engine, admission,
-                             Audit(config.cluster.node_id, config.access.audit_file),
-                             config.cluster.name)
+        self.health = Health(
+            node,
+            http,
+            host_names(config, host),
+            engine,
+            admission,
+            Audit(config.cluster.node_id, config.access.audit_file),
+            config.cluster.name,
+        )
         self.node = node
         self.listener: Listener | asyncio.Server | None = None
         self.timer: asyncio.TimerHandle | None = None
@@ -52,7 +66,7 @@ class HealthPort:
     async def listen(self, port: socket.socket) -> None:
         """Serve until `close` is called or the node fails. Closing the port on failure lets a
         supervisor notice it even if the process keeps running."""
-        with suppress(OSError):                 # a sandbox may not support this option
+        with suppress(OSError):  # a sandbox may not support this option
             if not PORTABLE:  # or a status page stream to a dead machine lingers for 15 minutes
                 port.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, STALLED_MS)
         self.listener = await listen(port, self.health, self.node.identity, backlog=BACKLOG)
@@ -82,31 +96,43 @@ class HealthPort:
         drop_sockets([*listening, *self.health.server.sockets()])
 
 
-def create_engine(node: Node, config: Config, max_timeout_s: float = 1e6, *,
-                  can_fail_over: bool = False) -> EngineBase:
+def create_engine(
+    node: Node, config: Config, max_timeout_s: float = 1e6, *, can_fail_over: bool = False
+) -> EngineBase:
     """Return the interface through which handlers call the node, as an Engine's tasks do.
 
     If its callers `can_fail_over` to another node, an unavailable node refuses their calls at once.
     """
     engine = EngineBase()
-    engine.attach(node.driver, asyncio.get_running_loop(),
-                  min(config.http.request_timeout_ms / 1000, max_timeout_s),
-                  config.raft.read_consistency.default_consistency, can_fail_over)
+    engine.attach(
+        node.driver,
+        asyncio.get_running_loop(),
+        min(config.http.request_timeout_ms / 1000, max_timeout_s),
+        config.raft.read_consistency.default_consistency,
+        can_fail_over,
+    )
     return engine
 
 
-def create_admission(engine: EngineBase, node: Node, config: Config,
-                     host: str = "") -> Admission | None:
+def create_admission(
+    engine: EngineBase, node: Node, config: Config, host: str = ""
+) -> Admission | None:
     """Return the access control, or None if it is off. Warn if it is off on a non-local host."""
     host = host or config.http.host
     if config.access.required:
-        admission = Admission(engine, create_operator_token(node.files), eventual=(
-            config.raft.read_consistency.default_policy == "EventualRead"))
+        admission = Admission(
+            engine,
+            create_operator_token(node.files),
+            eventual=(config.raft.read_consistency.default_policy == "EventualRead"),
+        )
         node.on_role.append(admission.guard.invalidate)
         return admission
     if not is_local(host):
-        log.warning("anyone who can reach %s can read and change all data and remove nodes; set "
-                    "access.required, or keep that network private", host)
+        log.warning(
+            "anyone who can reach %s can read and change all data and remove nodes; set "
+            "access.required, or keep that network private",
+            host,
+        )
     return None
 
 
@@ -120,5 +146,7 @@ def is_local(host: str) -> bool:
 def host_names(config: Config, host: str = "") -> frozenset[str]:
     """Return the names that browsers may use for this node: configured ones and the host name."""
     members = (split_address(member.address)[0] for member in config.cluster.initial_cluster)
-    return frozenset(name.lower() for name in (
-        host or config.http.host, socket.gethostname(), *members, *config.http.names))
+    return frozenset(
+        name.lower()
+        for name in (host or config.http.host, socket.gethostname(), *members, *config.http.names)
+    )

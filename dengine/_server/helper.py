@@ -4,6 +4,7 @@ dengine/_shared/launch.py starts it. It detaches itself from its parent, logs to
 exits when its last handle is closed, or soon after all its users have died. It may outlive
 its starter's working directory and installation, so it loads everything before it serves.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -70,8 +71,9 @@ class Helper:
 
     def __init__(self, files: Files, options: Options, starter: socket.socket) -> None:
         self.files, self.options, self.starter = files, options, starter
-        self.config = configuration.from_table(options.settings, {
-            **options.absolute_paths(), "cluster.db_root_dir": files.path})
+        self.config = configuration.from_table(
+            options.settings, {**options.absolute_paths(), "cluster.db_root_dir": files.path}
+        )
         self.loop = asyncio.get_running_loop()
         self.stop = asyncio.Event()
         self.server: SharedServer | None = None
@@ -108,24 +110,38 @@ class Helper:
             raise ClosedError("the process that opened the store has stopped waiting") from None
         finally:
             self.loop.remove_reader(self.starter)
-        self.node = Node(self.config, self.loop, from_directory=self.options.from_directory,
-                         to_join=to_join, machines=self.runner, shared=True, files=self.files)
+        self.node = Node(
+            self.config,
+            self.loop,
+            from_directory=self.options.from_directory,
+            to_join=to_join,
+            machines=self.runner,
+            shared=True,
+            files=self.files,
+        )
 
     async def start(self, stack: ExitStack) -> None:
         node, config = self.node, self.config
         if node.directory.socket is None:
-            raise StorageError(f"{printable(self.files.path)} cannot be shared: "
-                               f"{node.directory.socket_error}; correct that, or use another "
-                               "directory on a local disk")
+            raise StorageError(
+                f"{printable(self.files.path)} cannot be shared: "
+                f"{node.directory.socket_error}; correct that, or use another "
+                "directory on a local disk"
+            )
         await node.start()
         if node.failed.done():  # replaying its log failed
             node.failed.result()
         node.failed.add_done_callback(lambda _: self.shut_down("after an error"))
-        self.engine.attach(node.driver, self.loop, config.http.request_timeout_ms / 1000,
-                           config.raft.read_consistency.default_consistency)
+        self.engine.attach(
+            node.driver,
+            self.loop,
+            config.http.request_timeout_ms / 1000,
+            config.raft.read_consistency.default_consistency,
+        )
         if self.runner is not None:
-            await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(
-                self.runner.replay(self.engine), self.runner.loop))
+            await asyncio.wrap_future(
+                asyncio.run_coroutine_threadsafe(self.runner.replay(self.engine), self.runner.loop)
+            )
             self.runner.start(self.engine, node.id)
         host = "localhost" if self.options.health is None else self.options.health[0]
         if config.access.required or self.options.health is not None:
@@ -136,8 +152,14 @@ class Helper:
             health = HealthPort(node, config, None, self.engine, self.admission, host=host)
             stack.callback(health.close)
             await health.listen(port)
-        self.server = SharedServer(node, self.engine, self.runner, self.options,
-                                   lambda: self.http(), lambda: self.shut_down("on the last close"))
+        self.server = SharedServer(
+            node,
+            self.engine,
+            self.runner,
+            self.options,
+            lambda: self.http(),
+            lambda: self.shut_down("on the last close"),
+        )
         stack.callback(self.server.close)
         await self.server.listen()
         log.info("serving %s in process %d", printable(self.files.path), os.getpid())
@@ -145,9 +167,14 @@ class Helper:
     @cached_property
     def http(self) -> HttpServer:
         """The HTTP API, which is set up when a client first uses it."""
-        return application_server(self.config, self.engine, self.runner, self.admission,
-                                  self.config.http.max_connections,
-                                  self.config.watch.max_connections)
+        return application_server(
+            self.config,
+            self.engine,
+            self.runner,
+            self.admission,
+            self.config.http.max_connections,
+            self.config.watch.max_connections,
+        )
 
     def check(self, idle: int) -> None:
         assert self.server is not None
@@ -251,8 +278,14 @@ async def serve(files: Files, options: Options, starter: socket.socket) -> int:
     except Exception as error:
         if not isinstance(error, LockedError):
             log.error("%s", error, exc_info=not isinstance(error, Error))
-        report(starter, error if isinstance(error, Error) else StorageError(
-            f"{printable(files.path)} could not be opened: {error}; see {LOG_FILE} there"))
+        report(
+            starter,
+            error
+            if isinstance(error, Error)
+            else StorageError(
+                f"{printable(files.path)} could not be opened: {error}; see {LOG_FILE} there"
+            ),
+        )
         return 1
     finally:
         await logs.delivered()

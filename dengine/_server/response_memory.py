@@ -6,6 +6,7 @@ they use the other half too, and pause before their next message while the bound
 limit can be exceeded by one response, so every response is served eventually. Small responses never
 wait; the limits on connections and calls bound them.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -24,10 +25,10 @@ if TYPE_CHECKING:
     from dengine._core.calls.writes import TxnResult
 
 MAX_BYTES = 256 << 20
-SMALL = 64 << 10            # bytes; about what any connection may buffer
-CHECK_S = 0.01              # between checks for room, while anything waits for it
-WAKES = 256                 # streams resumed per check
-STALLED_S = 2.0             # without reading, before an attached process must give up its memory
+SMALL = 64 << 10  # bytes; about what any connection may buffer
+CHECK_S = 0.01  # between checks for room, while anything waits for it
+WAKES = 256  # streams resumed per check
+STALLED_S = 2.0  # without reading, before an attached process must give up its memory
 T = TypeVar("T")
 
 
@@ -35,10 +36,10 @@ class ResponseMemory:
     """The account of one node."""
 
     def __init__(self) -> None:
-        self.held = 0                           # bytes, in all holds
+        self.held = 0  # bytes, in all holds
         self.buffered: Callable[[], int] = int  # further bytes, which gRPC streams count themselves
         self.requests: OrderedDict[asyncio.Future[None], tuple[Hold, int]] = OrderedDict()
-        self.streams: dict[asyncio.Future[None], int] = {}      # paused, with the bytes they hold
+        self.streams: dict[asyncio.Future[None], int] = {}  # paused, with the bytes they hold
         self.objects: WeakValueDictionary[int, Hold] = WeakValueDictionary()
         self.scheduled = False
 
@@ -110,8 +111,8 @@ class Hold:
     block, in which it is the task's `current_hold`."""
 
     size = 0
-    is_final = False            # the request has had its effect, and cannot be repeated
-    memory: ResponseMemory      # set while `size` is not 0
+    is_final = False  # the request has had its effect, and cannot be repeated
+    memory: ResponseMemory  # set while `size` is not 0
 
     def __init__(self, small: int = SMALL) -> None:
         self.small = small
@@ -138,8 +139,9 @@ class Hold:
         """Hold at least `size` bytes. Raise NoRoom if the request must wait for them."""
         if size > self.small and size > self.size:
             memory = response_memory()
-            if not self.is_final and (memory.used - self.size >= MAX_BYTES // 2
-                                      or (memory.requests and not self.size)):
+            if not self.is_final and (
+                memory.used - self.size >= MAX_BYTES // 2 or (memory.requests and not self.size)
+            ):
                 raise NoRoom(size)
             self.set(size)
 
@@ -158,8 +160,10 @@ class Hold:
                 async with asyncio.timeout_at(deadline):
                     await memory.wait_in(memory.requests, (self, size))
             except TimeoutError:
-                raise failure("TOO_BUSY", what="this node has too many responses that their "
-                              "clients have not read yet") from None
+                raise failure(
+                    "TOO_BUSY",
+                    what="this node has too many responses that their clients have not read yet",
+                ) from None
 
     def keep(self, results: list[Any] | None) -> list[Any] | None:
         """Count the results of a transaction that has just been applied. Drop them, as for a retry,
@@ -188,8 +192,9 @@ def reserve_results(engine: EngineBase, command: bytes) -> Callable[[TxnResult],
     """Reserve memory for a transaction's results, and return the `result` of its Write."""
     hold = current_hold()
     hold.reserve(estimate_results(engine.driver.core.kv, command))
-    return lambda found: (found if hold.keep(found.results) is not None
-                          else found._replace(results=None))
+    return lambda found: (
+        found if hold.keep(found.results) is not None else found._replace(results=None)
+    )
 
 
 class Backlog:

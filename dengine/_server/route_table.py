@@ -4,6 +4,7 @@ A port does not start if it has a handler without a row here. A row of the clien
 its handler and describes it for /openapi.json; compiled code serves those without a handler. A gRPC
 method has the row of its JSON path, and gRPC's health check is public like /ready.
 """
+
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
@@ -61,7 +62,7 @@ class Node(NamedTuple):
 
 class Route(NamedTuple):
     port: str
-    line: str                   # "METHOD /path/{parameter}"
+    line: str  # "METHOD /path/{parameter}"
     needs: Rule
     handler: Callable[[Node], Handler | None] | None = None
     operation: Operation | None = None
@@ -78,85 +79,295 @@ def describe(_: Request) -> Response:
 STRUCTS = Post, LeaseInfo, LeasePage, Renewal, Revocation, NodeLimits, QueuePosition
 NO_KEY, NO_MACHINES = "The key does not exist.", "This node has no state machines."
 ROUTES: tuple[Route, ...] = (
-    Route(CLIENT, "GET /kv/{key}", READ, None, Operation(
-        "getKey", "Read a key", "The value, as JSON or raw bytes depending on `Accept`.",
-        {JSON: fields(value=TEXT, value_base64=TEXT), BYTES: TEXT}, ["consistency"],
-        not_found=NO_KEY)),
-    Route(CLIENT, "PUT /kv/{key}", WRITE, None, Operation(
-        "putKey", "Write a key", "The revision of the write.", {JSON: WRITTEN},
-        ["ttl", "lease", "lock", "token"], {BYTES: TEXT}, errors=[412, 415])),
-    Route(CLIENT, "DELETE /kv/{key}", WRITE, None, Operation(
-        "deleteKey", "Delete a key", "The revision, and 1 if the key existed or else 0.",
-        {JSON: DELETED}, ["lock", "token"], errors=[412, 415])),
-    Route(CLIENT, "GET /kv", READ, lambda node: ranges.Ranges(node.engine), Operation(
-        "getRange", "Read a range of keys",
-        "A page of items and the `next` key, a count, or with NDJSON one item per line.",
-        {JSON: fields(items=array(ref("Item")), revision=NUMBER, next={"type": ["string", "null"]},
-                      next_base64=TEXT, count=NUMBER), ranges.LINES: TEXT}, ranges.PARAMETERS)),
-    Route(CLIENT, "DELETE /kv", WRITE, lambda node: txn.Deletions(node.engine), Operation(
-        "deleteRange", "Delete a range of keys", "The revision and the number of keys deleted.",
-        {JSON: DELETED}, txn.BOUNDS,
-        overrides={"limit": (LEASE | {"maximum": 10**18}, "Delete at most this many keys.")})),
-    Route(CLIENT, "POST /kv", WRITE, None, Operation(
-        "postKey", "Write a key and value given as JSON", "The revision of the write.",
-        {JSON: WRITTEN}, body={JSON: ref("Post")}, errors=[412, 415])),
-    Route(CLIENT, "POST /txn", BY_OPERATION,
-          lambda node: txn.Transactions(node.engine, node.config.limits), Operation(
-        "transact", "Run a transaction",
-        "Whether the comparisons held, and the results of the branch that ran.",
-        {JSON: ref("Outcome")}, body={JSON: fields(
-            closed=True, compare=array(OBJECT), then=TXN_OPERATIONS, otherwise=TXN_OPERATIONS)})),
-    Route(CLIENT, "GET /leases", READ_ALL, on_leases(Leases.all), Operation(
-        "listLeases", "List leases", "A page of leases.", {JSON: ref("LeasePage")},
-        ["start", "limit", "consistency"],
-        overrides={"start": (NUMBER, "The lowest lease ID to return.")})),
-    Route(CLIENT, "POST /leases", WRITE, on_leases(Leases.grant), Operation(
-        "grantLease", "Grant a lease with a TTL in seconds", "The new lease.",
-        {JSON: ref("LeaseInfo")}, body={JSON: fields(
-            "ttl", closed=True, ttl={"type": "number", "minimum": 1, "maximum": 1e9})})),
-    Route(CLIENT, "POST /leases/renew", WRITE, on_leases(Leases.renew), Operation(
-        "renewLeases", "Renew leases", "How many were renewed, and which are gone.",
-        {JSON: ref("Renewal")}, body={JSON: fields("ids", closed=True, ids=array(LEASE))},
-        idempotency_key=False)),
-    Route(CLIENT, "GET /leases/{id}", READ, on_leases(Leases.get), Operation(
-        "getLease", "Read a lease", "The lease and its keys.", {JSON: ref("LeaseInfo")},
-        ["consistency"], not_found="The lease does not exist.")),
-    Route(CLIENT, "DELETE /leases/{id}", WRITE, on_leases(Leases.revoke), Operation(
-        "revokeLease", "Revoke a lease and delete its keys", "Whether the lease existed.",
-        {JSON: ref("Revocation")})),
-    Route(CLIENT, "GET /item/{key}", READ, on_leases(Leases.item), Operation(
-        "getItem", "Read a key with its metadata",
-        "The value with its revisions, version, lease and remaining TTL.", {JSON: ref("Item")},
-        ["consistency"], not_found=NO_KEY)),
-    Route(CLIENT, "GET /watch", WATCH,
-          lambda node: watch.WatchHandler(node.engine, node.max_watches), Operation(
-        "watch", "Watch a key or a range", "Server-sent events, one per revision.",
-        {watch.EVENTS: TEXT}, watch.PARAMETERS,
-        overrides={"key": (TEXT, "Watch this single key instead of a range.")})),
-    Route(CLIENT, "GET /limits", ANY_TOKEN,
-          lambda node: Limits(node.engine, node.config), Operation(
-        "getLimits", "Read this node's size limits", "The limits and the cluster version.",
-        {JSON: ref("NodeLimits")})),
-    Route(CLIENT, "GET /waiter", READ, lambda node: Waiters(node.engine), Operation(
-        "getWaiter", "Read a waiter's position in a lock's queue",
-        "Whether it is queued, and behind which key.", {JSON: ref("QueuePosition")},
-        ["key", "token"], overrides={"key": (TEXT, "The waiter's key, `NAME/lock@ID`."),
-                                     "token": (NUMBER, "The waiter's fencing token.")})),
-    Route(CLIENT, "GET /machines", ANY_TOKEN,
-          lambda node: node.machines.all if node.machines else None, Operation(
-        "listMachines", "List the state machines", "Each machine's commands and queries by name.",
-        {JSON: OBJECT | {"additionalProperties": OBJECT | {
-            "additionalProperties": fields("takes changes", changes=BOOL)}}},
-        not_found=NO_MACHINES)),
-    Route(CLIENT, "POST /machines/{machine}/{method}", BY_OPERATION,
-          lambda node: node.machines.call if node.machines else None, Operation(
-        "callMachine", "Call a state machine's command or query",
-        "The return value.", {JSON: fields("result", result={})}, ["consistency"],
-        {JSON: {"type": ["object", "array"], "description": "The arguments, by name or position."}},
-        optional_body=True, errors=[406], not_found=NO_MACHINES)),
-    Route(CLIENT, "GET /openapi.json", PUBLIC, lambda node: describe, Operation(
-        "getOpenApi", "Read this document", "An OpenAPI 3.1 document.", {JSON: OBJECT})),
-
+    Route(
+        CLIENT,
+        "GET /kv/{key}",
+        READ,
+        None,
+        Operation(
+            "getKey",
+            "Read a key",
+            "The value, as JSON or raw bytes depending on `Accept`.",
+            {JSON: fields(value=TEXT, value_base64=TEXT), BYTES: TEXT},
+            ["consistency"],
+            not_found=NO_KEY,
+        ),
+    ),
+    Route(
+        CLIENT,
+        "PUT /kv/{key}",
+        WRITE,
+        None,
+        Operation(
+            "putKey",
+            "Write a key",
+            "The revision of the write.",
+            {JSON: WRITTEN},
+            ["ttl", "lease", "lock", "token"],
+            {BYTES: TEXT},
+            errors=[412, 415],
+        ),
+    ),
+    Route(
+        CLIENT,
+        "DELETE /kv/{key}",
+        WRITE,
+        None,
+        Operation(
+            "deleteKey",
+            "Delete a key",
+            "The revision, and 1 if the key existed or else 0.",
+            {JSON: DELETED},
+            ["lock", "token"],
+            errors=[412, 415],
+        ),
+    ),
+    Route(
+        CLIENT,
+        "GET /kv",
+        READ,
+        lambda node: ranges.Ranges(node.engine),
+        Operation(
+            "getRange",
+            "Read a range of keys",
+            "A page of items and the `next` key, a count, or with NDJSON one item per line.",
+            {
+                JSON: fields(
+                    items=array(ref("Item")),
+                    revision=NUMBER,
+                    next={"type": ["string", "null"]},
+                    next_base64=TEXT,
+                    count=NUMBER,
+                ),
+                ranges.LINES: TEXT,
+            },
+            ranges.PARAMETERS,
+        ),
+    ),
+    Route(
+        CLIENT,
+        "DELETE /kv",
+        WRITE,
+        lambda node: txn.Deletions(node.engine),
+        Operation(
+            "deleteRange",
+            "Delete a range of keys",
+            "The revision and the number of keys deleted.",
+            {JSON: DELETED},
+            txn.BOUNDS,
+            overrides={"limit": (LEASE | {"maximum": 10**18}, "Delete at most this many keys.")},
+        ),
+    ),
+    Route(
+        CLIENT,
+        "POST /kv",
+        WRITE,
+        None,
+        Operation(
+            "postKey",
+            "Write a key and value given as JSON",
+            "The revision of the write.",
+            {JSON: WRITTEN},
+            body={JSON: ref("Post")},
+            errors=[412, 415],
+        ),
+    ),
+    Route(
+        CLIENT,
+        "POST /txn",
+        BY_OPERATION,
+        lambda node: txn.Transactions(node.engine, node.config.limits),
+        Operation(
+            "transact",
+            "Run a transaction",
+            "Whether the comparisons held, and the results of the branch that ran.",
+            {JSON: ref("Outcome")},
+            body={
+                JSON: fields(
+                    closed=True,
+                    compare=array(OBJECT),
+                    then=TXN_OPERATIONS,
+                    otherwise=TXN_OPERATIONS,
+                )
+            },
+        ),
+    ),
+    Route(
+        CLIENT,
+        "GET /leases",
+        READ_ALL,
+        on_leases(Leases.all),
+        Operation(
+            "listLeases",
+            "List leases",
+            "A page of leases.",
+            {JSON: ref("LeasePage")},
+            ["start", "limit", "consistency"],
+            overrides={"start": (NUMBER, "The lowest lease ID to return.")},
+        ),
+    ),
+    Route(
+        CLIENT,
+        "POST /leases",
+        WRITE,
+        on_leases(Leases.grant),
+        Operation(
+            "grantLease",
+            "Grant a lease with a TTL in seconds",
+            "The new lease.",
+            {JSON: ref("LeaseInfo")},
+            body={
+                JSON: fields(
+                    "ttl", closed=True, ttl={"type": "number", "minimum": 1, "maximum": 1e9}
+                )
+            },
+        ),
+    ),
+    Route(
+        CLIENT,
+        "POST /leases/renew",
+        WRITE,
+        on_leases(Leases.renew),
+        Operation(
+            "renewLeases",
+            "Renew leases",
+            "How many were renewed, and which are gone.",
+            {JSON: ref("Renewal")},
+            body={JSON: fields("ids", closed=True, ids=array(LEASE))},
+            idempotency_key=False,
+        ),
+    ),
+    Route(
+        CLIENT,
+        "GET /leases/{id}",
+        READ,
+        on_leases(Leases.get),
+        Operation(
+            "getLease",
+            "Read a lease",
+            "The lease and its keys.",
+            {JSON: ref("LeaseInfo")},
+            ["consistency"],
+            not_found="The lease does not exist.",
+        ),
+    ),
+    Route(
+        CLIENT,
+        "DELETE /leases/{id}",
+        WRITE,
+        on_leases(Leases.revoke),
+        Operation(
+            "revokeLease",
+            "Revoke a lease and delete its keys",
+            "Whether the lease existed.",
+            {JSON: ref("Revocation")},
+        ),
+    ),
+    Route(
+        CLIENT,
+        "GET /item/{key}",
+        READ,
+        on_leases(Leases.item),
+        Operation(
+            "getItem",
+            "Read a key with its metadata",
+            "The value with its revisions, version, lease and remaining TTL.",
+            {JSON: ref("Item")},
+            ["consistency"],
+            not_found=NO_KEY,
+        ),
+    ),
+    Route(
+        CLIENT,
+        "GET /watch",
+        WATCH,
+        lambda node: watch.WatchHandler(node.engine, node.max_watches),
+        Operation(
+            "watch",
+            "Watch a key or a range",
+            "Server-sent events, one per revision.",
+            {watch.EVENTS: TEXT},
+            watch.PARAMETERS,
+            overrides={"key": (TEXT, "Watch this single key instead of a range.")},
+        ),
+    ),
+    Route(
+        CLIENT,
+        "GET /limits",
+        ANY_TOKEN,
+        lambda node: Limits(node.engine, node.config),
+        Operation(
+            "getLimits",
+            "Read this node's size limits",
+            "The limits and the cluster version.",
+            {JSON: ref("NodeLimits")},
+        ),
+    ),
+    Route(
+        CLIENT,
+        "GET /waiter",
+        READ,
+        lambda node: Waiters(node.engine),
+        Operation(
+            "getWaiter",
+            "Read a waiter's position in a lock's queue",
+            "Whether it is queued, and behind which key.",
+            {JSON: ref("QueuePosition")},
+            ["key", "token"],
+            overrides={
+                "key": (TEXT, "The waiter's key, `NAME/lock@ID`."),
+                "token": (NUMBER, "The waiter's fencing token."),
+            },
+        ),
+    ),
+    Route(
+        CLIENT,
+        "GET /machines",
+        ANY_TOKEN,
+        lambda node: node.machines.all if node.machines else None,
+        Operation(
+            "listMachines",
+            "List the state machines",
+            "Each machine's commands and queries by name.",
+            {
+                JSON: OBJECT
+                | {
+                    "additionalProperties": OBJECT
+                    | {"additionalProperties": fields("takes changes", changes=BOOL)}
+                }
+            },
+            not_found=NO_MACHINES,
+        ),
+    ),
+    Route(
+        CLIENT,
+        "POST /machines/{machine}/{method}",
+        BY_OPERATION,
+        lambda node: node.machines.call if node.machines else None,
+        Operation(
+            "callMachine",
+            "Call a state machine's command or query",
+            "The return value.",
+            {JSON: fields("result", result={})},
+            ["consistency"],
+            {
+                JSON: {
+                    "type": ["object", "array"],
+                    "description": "The arguments, by name or position.",
+                }
+            },
+            optional_body=True,
+            errors=[406],
+            not_found=NO_MACHINES,
+        ),
+    ),
+    Route(
+        CLIENT,
+        "GET /openapi.json",
+        PUBLIC,
+        lambda node: describe,
+        Operation("getOpenApi", "Read this document", "An OpenAPI 3.1 document.", {JSON: OBJECT}),
+    ),
     Route(HEALTH, "GET /primary", PUBLIC),
     Route(HEALTH, "GET /replica", PUBLIC),
     Route(HEALTH, "GET /ready", PUBLIC),
@@ -176,7 +387,6 @@ ROUTES: tuple[Route, ...] = (
     Route(HEALTH, "PUT /admin/tokens/{name}", ADMIN),
     Route(HEALTH, "POST /admin/tokens/{name}", ADMIN),
     Route(HEALTH, "DELETE /admin/tokens/{name}", ADMIN),
-
     Route(ETCD, "GET /version", PUBLIC),
     Route(ETCD, "GET /health", PUBLIC),
     Route(ETCD, "POST /v3/auth/authenticate", PUBLIC),
@@ -204,12 +414,19 @@ ROUTES: tuple[Route, ...] = (
 )
 # These two are keyed by the path up to its first parameter, like a routing table.
 RULES = {(route.port, route.line.partition("{")[0]): route.needs for route in ROUTES}
-TEMPLATES = {path.partition("{")[0]: path
-             for path in (route.line.split()[1] for route in ROUTES if route.port == CLIENT)}
+TEMPLATES = {
+    path.partition("{")[0]: path
+    for path in (route.line.split()[1] for route in ROUTES if route.port == CLIENT)
+}
 
 
-def client_routes(engine: EngineBase, config: Config, max_watches: int = 1024,
-                  runner: AsyncRunner | None = None, admission: Admission | None = None) -> Table:
+def client_routes(
+    engine: EngineBase,
+    config: Config,
+    max_watches: int = 1024,
+    runner: AsyncRunner | None = None,
+    admission: Admission | None = None,
+) -> Table:
     """Return the routing table of the client port. `runner` enables /machines."""
     node = Node(engine, config, max_watches, None if runner is None else Machines(engine, runner))
     table: dict[str, dict[str, Handler]] = {}
@@ -223,20 +440,27 @@ def client_routes(engine: EngineBase, config: Config, max_watches: int = 1024,
     return table
 
 
-def protected(port: str, table: Table,
-              admission: Admission | None) -> dict[str, dict[str, Handler]]:
+def protected(
+    port: str, table: Table, admission: Admission | None
+) -> dict[str, dict[str, Handler]]:
     """Put each handler behind the rule of its route. Raise KeyError if it has none."""
+
     def protect(rule: Rule, handler: Handler) -> Handler:
         # On the health port, an operator must be able to inspect a node without a leader.
         return handler if admission is None else admission.protect(rule, handler, port == HEALTH)
 
-    return {path: {method: protect(RULES[port, f"{method} {path}"], handler)
-                   for method, handler in methods.items()} for path, methods in table.items()}
+    return {
+        path: {
+            method: protect(RULES[port, f"{method} {path}"], handler)
+            for method, handler in methods.items()
+        }
+        for path, methods in table.items()
+    }
 
 
 def template_of(path: str) -> str:
     """Return a path of the client port without its key or ID, or "" if it is unknown."""
-    return TEMPLATES.get(path) or TEMPLATES.get(path[:path.find("/", 1) + 1], "")
+    return TEMPLATES.get(path) or TEMPLATES.get(path[: path.find("/", 1) + 1], "")
 
 
 @cache

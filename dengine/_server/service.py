@@ -2,6 +2,7 @@
 
 Handles the order of startup and shutdown, and signals.
 """
+
 import asyncio
 import contextlib
 import gc
@@ -58,15 +59,15 @@ if TYPE_CHECKING:
     from dengine._server.http.admission import Admission
     from dengine._server.http.tracing import Spans
 
-KEEPALIVE_S = 15            # idle time before the first TCP keep-alive probe, and between probes
-KEEPALIVES = 2              # unanswered probes that end a connection
-ETCD_S = 2.0                # wait for a leader this long; etcd clients then try another node
-DRAIN_S = 1.0               # added to the request timeout, for the last response to arrive
-CLOSE_S = 10.0              # for the node to flush; the log is safe even if this is exceeded
-UNSENT = 128 << 10          # unsent bytes that the kernel buffers for a slow client
-TCP_NOTSENT_LOWAT = 25      # Linux value; missing from Pythons built with old headers
-GC_THRESHOLD = 100_000      # one change may wake 10,000 watches, which all allocate objects
-OTHER_FILES = 512           # file descriptors reserved for other uses than client connections
+KEEPALIVE_S = 15  # idle time before the first TCP keep-alive probe, and between probes
+KEEPALIVES = 2  # unanswered probes that end a connection
+ETCD_S = 2.0  # wait for a leader this long; etcd clients then try another node
+DRAIN_S = 1.0  # added to the request timeout, for the last response to arrive
+CLOSE_S = 10.0  # for the node to flush; the log is safe even if this is exceeded
+UNSENT = 128 << 10  # unsent bytes that the kernel buffers for a slow client
+TCP_NOTSENT_LOWAT = 25  # Linux value; missing from Pythons built with old headers
+GC_THRESHOLD = 100_000  # one change may wake 10,000 watches, which all allocate objects
+OTHER_FILES = 512  # file descriptors reserved for other uses than client connections
 
 T = TypeVar("T")
 logger = logging.getLogger("dengine.server")
@@ -76,7 +77,7 @@ def run(config: Config, log_level: str) -> int:
     """Serve until a signal or a fatal error. Return the exit status."""
     logs.setup(log_level, config.cluster.node_id)
     raise_file_limit()
-    gc.freeze()                                 # exclude imported modules from collection
+    gc.freeze()  # exclude imported modules from collection
     gc.set_threshold(GC_THRESHOLD, 10, 10)
     return uvloop.run(serve(config))
 
@@ -85,7 +86,7 @@ async def serve(config: Config) -> int:
     try:
         await Service(config).run()
     except RemovedError as error:
-        logger.warning("%s", error)             # intentional, so exit 0 to avoid a restart
+        logger.warning("%s", error)  # intentional, so exit 0 to avoid a restart
     except (Error, OSError) as error:
         logger.error("%s", error)
         final = isinstance(error, ConfigError) and not isinstance(error, ports.NoAddressError)
@@ -110,19 +111,19 @@ class Service:
     """Runs a node and its listeners until it is stopped or fails."""
 
     node: Node
-    runner: "AsyncRunner | None" = None         # runs the state machines, if any
-    spans: "Spans | None" = None                # set if tracing is enabled
+    runner: "AsyncRunner | None" = None  # runs the state machines, if any
+    spans: "Spans | None" = None  # set if tracing is enabled
 
     def __init__(self, config: Config) -> None:
         self.config = config
         self.loop = asyncio.get_running_loop()
         self.loop.set_exception_handler(logs.log_loop_error)
         self.systemd = Systemd(os.environ, self.loop)
-        self.stop: asyncio.Future[None] = self.loop.create_future()         # the first signal
-        self.stop_now: asyncio.Future[None] = self.loop.create_future()     # the second
+        self.stop: asyncio.Future[None] = self.loop.create_future()  # the first signal
+        self.stop_now: asyncio.Future[None] = self.loop.create_future()  # the second
         for number in (signal.SIGTERM, signal.SIGINT):
             self.loop.add_signal_handler(number, self.on_signal, number)
-        if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:               # respect nohup
+        if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # respect nohup
             self.loop.add_signal_handler(signal.SIGHUP, self.on_hangup, has_terminal())
 
     def on_signal(self, number: signal.Signals) -> None:
@@ -137,8 +138,10 @@ class Service:
         if on_terminal:
             self.on_signal(signal.SIGHUP)
         else:
-            logger.info("SIGHUP ignored: there is no log file to reopen, and the configuration is "
-                        "read only at startup; use SIGTERM to stop the node")
+            logger.info(
+                "SIGHUP ignored: there is no log file to reopen, and the configuration is "
+                "read only at startup; use SIGTERM to stop the node"
+            )
 
     async def run(self) -> None:
         """Return after a graceful shutdown, or raise the error that made the node fail."""
@@ -168,34 +171,53 @@ class Service:
                 await wait_first(closing, self.stop_now, timeout_s=CLOSE_S)
             if not closing.done():
                 closing.cancel()
-                logger.warning("exiting before the node finished closing; no acknowledged write "
-                               "is lost, and the next start replays the log")
+                logger.warning(
+                    "exiting before the node finished closing; no acknowledged write "
+                    "is lost, and the next start replays the log"
+                )
             elif closing.exception():
                 closing.result()
 
     async def open(self, stack: contextlib.ExitStack) -> list[socket.socket]:
         """Bind all ports, then open the data directory. Return the HTTP sockets (`http_ports`)."""
         directory = self.config.cluster.db_root_dir
-        if stack.enter_context(reserve(directory)):     # a helper may have the ports too
+        if stack.enter_context(reserve(directory)):  # a helper may have the ports too
             (await self.when_unlocked(lambda: Directory(directory))).close()
         raft: list[socket.socket] = []
-        serving = [stack.enter_context((await ports.hold(port, one=True))[0])
-                   for port in ports.http_ports(self.config)]
+        serving = [
+            stack.enter_context((await ports.hold(port, one=True))[0])
+            for port in ports.http_ports(self.config)
+        ]
         if LOOPBACK_ONLY and not ip_address(serving[0].getsockname()[0]).is_loopback:
             # A request that the network delays for too long could be applied after its retry.
-            raise ConfigError(needs_linux(f"http.host = {self.config.http.host}, which other "
-                                          "machines can reach,") + "; use 127.0.0.1")
+            raise ConfigError(
+                needs_linux(f"http.host = {self.config.http.host}, which other machines can reach,")
+                + "; use 127.0.0.1"
+            )
         if self.config.cluster.peers:
-            raft = [stack.enter_context(each)
-                    for each in await ports.hold(ports.raft_port(self.config))]
+            raft = [
+                stack.enter_context(each) for each in await ports.hold(ports.raft_port(self.config))
+            ]
         to_join = await cluster_to_join(self.config)
-        stack.enter_context(reserve(directory))         # it may have been shared meanwhile
-        self.node = await self.when_unlocked(lambda: Node(
-            self.config, self.loop, to_join=to_join, raft_port=raft, machines=self.runner,
-            shared=True))
+        stack.enter_context(reserve(directory))  # it may have been shared meanwhile
+        self.node = await self.when_unlocked(
+            lambda: Node(
+                self.config,
+                self.loop,
+                to_join=to_join,
+                raft_port=raft,
+                machines=self.runner,
+                shared=True,
+            )
+        )
         if owner := self.node.directory.owner:
-            logger.warning("running as root in a directory of user %d; if this process is killed, "
-                           "run `chown -R %d:%d %s`", owner[0], *owner, directory)
+            logger.warning(
+                "running as root in a directory of user %d; if this process is killed, "
+                "run `chown -R %d:%d %s`",
+                owner[0],
+                *owner,
+                directory,
+            )
         return serving
 
     async def when_unlocked(self, open_directory: Callable[[], T]) -> T:
@@ -207,8 +229,9 @@ class Service:
             except LockedError as error:
                 await asyncio.sleep(lock_wait.next_delay(error))
 
-    async def serve_clients(self, application: socket.socket, health: socket.socket,
-                            *etcd: socket.socket) -> None:
+    async def serve_clients(
+        self, application: socket.socket, health: socket.socket, *etcd: socket.socket
+    ) -> None:
         """Serve until shutdown, then drain the connections. `etcd` is at most one socket."""
         engine = create_engine(self.node, self.config)
         remote = create_engine(self.node, self.config, can_fail_over=True)
@@ -219,36 +242,53 @@ class Service:
         admission = create_admission(remote, self.node, self.config)
         guard = None if admission is None else admission.guard
         engine.driver.requests.value_bytes = self.config.limits.value_bytes
-        http = application_server(self.config, remote, self.runner, admission, limit, max_watches,
-                                  self.spans)
+        http = application_server(
+            self.config, remote, self.runner, admission, limit, max_watches, self.spans
+        )
         servers: list[HttpServer | EtcdPort] = [http]
         health_port = HealthPort(self.node, self.config, http, engine, admission)
-        Gauge("dengine_response_bytes", "Memory held for unsent responses, on all ports.",
-              registry=health_port.health.metrics.registry).set_function(
-                  lambda: response_memory().used)
+        Gauge(
+            "dengine_response_bytes",
+            "Memory held for unsent responses, on all ports.",
+            registry=health_port.health.metrics.registry,
+        ).set_function(lambda: response_memory().used)
         set_client_timeouts(application, self.config.http.idle_timeout_ms)
-        for each in etcd:       # a timeout would also end the watch of a client that is only slow
+        for each in etcd:  # a timeout would also end the watch of a client that is only slow
             set_client_timeouts(each, 0)
         listeners: list[Listener | asyncio.Server | SharedServer] = []
         try:
             if self.node.directory.socket is None:
-                logger.warning("other processes cannot attach to the data directory: %s",
-                               self.node.directory.socket_error)
+                logger.warning(
+                    "other processes cannot attach to the data directory: %s",
+                    self.node.directory.socket_error,
+                )
             else:
-                listeners.append(shared := SharedServer(
-                    self.node, engine, self.runner, options_of(self.config, False, None), http))
+                listeners.append(
+                    shared := SharedServer(
+                        self.node, engine, self.runner, options_of(self.config, False, None), http
+                    )
+                )
                 await shared.listen()
             listeners.append(await listen(application, http, self.node.identity, backlog=BACKLOG))
             await health_port.listen(health)
             for each in etcd:
                 from dengine._server.etcd import port  # rarely needed
 
-                servers.append(port.EtcdPort(
-                    create_engine(self.node, self.config, ETCD_S, can_fail_over=True), self.node,
-                    self.config, partial(http_server, self.config, limit, guard=guard), limit,
-                    max_watches, admission, health_port.health))
-                listeners.append(await listen(each, servers[-1], self.node.identity,
-                                              backlog=BACKLOG, http2=True))
+                servers.append(
+                    port.EtcdPort(
+                        create_engine(self.node, self.config, ETCD_S, can_fail_over=True),
+                        self.node,
+                        self.config,
+                        partial(http_server, self.config, limit, guard=guard),
+                        limit,
+                        max_watches,
+                        admission,
+                        health_port.health,
+                    )
+                )
+                listeners.append(
+                    await listen(each, servers[-1], self.node.identity, backlog=BACKLOG, http2=True)
+                )
                 logger.info("serving the etcd API on port %d", each.getsockname()[1])
             self.announce_ports(application, health)
             await wait_first(self.node.failed, self.stop)
@@ -258,9 +298,12 @@ class Service:
                 await wait_first(self.loop.create_task(self.node.resign()), self.stop_now)
                 for listener in listeners:
                     listener.close()
-                await wait_first(asyncio.gather(*(server.drain() for server in servers)),
-                                 self.node.failed, self.stop_now,
-                                 timeout_s=self.config.http.request_timeout_ms / 1000 + DRAIN_S)
+                await wait_first(
+                    asyncio.gather(*(server.drain() for server in servers)),
+                    self.node.failed,
+                    self.stop_now,
+                    timeout_s=self.config.http.request_timeout_ms / 1000 + DRAIN_S,
+                )
         finally:
             for listener in listeners:
                 listener.close()
@@ -272,10 +315,13 @@ class Service:
 
     def announce_ports(self, application: socket.socket, health: socket.socket) -> None:
         host = self.config.http.host
-        logger.info("serving on %s://%s:%d, health on port %d",
-                    "http" if self.node.identity is None else "https",
-                    f"[{host}]" if ":" in host else host,
-                    application.getsockname()[1], health.getsockname()[1])
+        logger.info(
+            "serving on %s://%s:%d, health on port %d",
+            "http" if self.node.identity is None else "https",
+            f"[{host}]" if ":" in host else host,
+            application.getsockname()[1],
+            health.getsockname()[1],
+        )
         self.node.on_role.append(self.report_role)
         self.report_role()
         self.systemd.notify_ready()
@@ -308,8 +354,15 @@ def fit_to_file_limit(limit: int, others: int, what: str, key: str) -> int:
     if files == resource.RLIM_INFINITY or limit + others + OTHER_FILES <= files:
         return limit
     fewer = min(limit, max(files - others - OTHER_FILES, files // (16 if others else 4)))
-    logger.warning("the open file limit is %d: allowing %d %s instead of %s = %d; raise the limit "
-                   "(ulimit -n, LimitNOFILE=)", files, fewer, what, key, limit)
+    logger.warning(
+        "the open file limit is %d: allowing %d %s instead of %s = %d; raise the limit "
+        "(ulimit -n, LimitNOFILE=)",
+        files,
+        fewer,
+        what,
+        key,
+        limit,
+    )
     return fewer
 
 
@@ -318,7 +371,7 @@ def set_client_timeouts(port: socket.socket, idle_timeout_ms: int) -> None:
     if PORTABLE:
         port.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         return
-    with contextlib.suppress(OSError):          # a sandbox may not support these options
+    with contextlib.suppress(OSError):  # a sandbox may not support these options
         port.setsockopt(socket.IPPROTO_TCP, socket.TCP_SYNCNT, HANDSHAKES)
         port.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT)
         # Otherwise a watch from a dead machine lingers for 15 minutes.
@@ -346,34 +399,60 @@ def start_tracing(config: Config, stack: contextlib.ExitStack) -> "Spans":
 
         provider = Provider(config.cluster.node_id)
     except ModuleNotFoundError as error:
-        raise ConfigError(f"tracing.enabled = true: no module named {error.name}; pip install "
-                          "'dengine[tracing]', or set it to false") from None
+        raise ConfigError(
+            f"tracing.enabled = true: no module named {error.name}; pip install "
+            "'dengine[tracing]', or set it to false"
+        ) from None
     except (ValueError, StopIteration) as error:
-        raise ConfigError(f"an OTEL_... environment variable names an unknown component: {error!r};"
-                          " correct it, or install the component") from None
+        raise ConfigError(
+            f"an OTEL_... environment variable names an unknown component: {error!r};"
+            " correct it, or install the component"
+        ) from None
     stack.callback(provider.close)
     return Spans(provider.tracer)
 
 
-def application_server(config: Config, engine: "EngineBase", runner: "AsyncRunner | None",
-                       admission: "Admission | None", limit: int, max_watches: int,
-                       spans: "Spans | None" = None) -> HttpServer:
+def application_server(
+    config: Config,
+    engine: "EngineBase",
+    runner: "AsyncRunner | None",
+    admission: "Admission | None",
+    limit: int,
+    max_watches: int,
+    spans: "Spans | None" = None,
+) -> HttpServer:
     """Build the server of the HTTP API."""
     router = Routes(client_routes(engine, config, max_watches, runner, admission), None, admission)
-    return http_server(config, limit, router.find, engine.driver,
-                       None if admission is None else admission.guard, spans)
+    return http_server(
+        config,
+        limit,
+        router.find,
+        engine.driver,
+        None if admission is None else admission.guard,
+        spans,
+    )
 
 
-def http_server(config: Config, limit: int, find: Any, driver: Driver | None = None,
-                guard: Guard | None = None, spans: "Spans | None" = None) -> HttpServer:
+def http_server(
+    config: Config,
+    limit: int,
+    find: Any,
+    driver: Driver | None = None,
+    guard: Guard | None = None,
+    spans: "Spans | None" = None,
+) -> HttpServer:
     """Build an HttpServer from the configuration. With a driver it also serves single keys."""
     http, limits = config.http, config.limits
     idle, late = safe_timeouts(http.idle_timeout_ms, http.idempotency_retention_ms)
     if idle < http.idle_timeout_ms:
-        logger.info("closing idle connections after %d ms instead of http.idle_timeout_ms = %d: "
-                    "with http.idempotency_retention_ms = %d, a longer timeout could let a "
-                    "delayed write be applied twice",
-                    idle, http.idle_timeout_ms, http.idempotency_retention_ms)
+        logger.info(
+            "closing idle connections after %d ms instead of http.idle_timeout_ms = %d: "
+            "with http.idempotency_retention_ms = %d, a longer timeout could let a "
+            "delayed write be applied twice",
+            idle,
+            http.idle_timeout_ms,
+            http.idempotency_retention_ms,
+        )
     return HttpServer(
         driver,
         find=find,

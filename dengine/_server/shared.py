@@ -4,6 +4,7 @@ Any user who may write to the directory can connect, and an attached process has
 HTTP requests are subject to access control, as on the client port. For the protocol, see
 dengine/_shared/handshake.py and _core/shared/wire.pxd.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -43,18 +44,29 @@ class SharedServer(ServerState):
     handle is closed.
     """
 
-    def __init__(self, node: Node, engine: EngineBase, runner: AsyncRunner | None, options: Options,
-                 http: Callable[[], Any],
-                 on_last_close: Callable[[], object] | None = None) -> None:
+    def __init__(
+        self,
+        node: Node,
+        engine: EngineBase,
+        runner: AsyncRunner | None,
+        options: Options,
+        http: Callable[[], Any],
+        on_last_close: Callable[[], object] | None = None,
+    ) -> None:
         super().__init__(node, engine, runner, on_last_close)
         self.http = http
         self.closed = False
         self._next_warning = 0.0
         self._table = NodeTable(node.driver)
         self._listener: asyncio.Server | None = None
-        description = json.dumps({
-            "version": VERSION, "cluster": node.status()["cluster_id"], "options": options,
-            "served": on_last_close is None}).encode()
+        description = json.dumps(
+            {
+                "version": VERSION,
+                "cluster": node.status()["cluster_id"],
+                "options": options,
+                "served": on_last_close is None,
+            }
+        ).encode()
         self._welcome = WELCOME.pack(MAGIC, PROTOCOL, os.urandom(16), len(description))
         self._welcome += description
         self._start_snapshot: Any = node.driver.snapshots.on_snapshot
@@ -65,7 +77,8 @@ class SharedServer(ServerState):
         """Accept connections. The directory keeps the socket open until it is unlocked."""
         assert self.node.directory.socket is not None
         self._listener = await self.node.loop.create_server(
-            lambda: Greeter(self), sock=self.node.directory.socket.dup(), backlog=SOCKET_BACKLOG)
+            lambda: Greeter(self), sock=self.node.directory.socket.dup(), backlog=SOCKET_BACKLOG
+        )
 
     def attach(self, transport: asyncio.Transport, handle_id: bytes) -> None:
         """Complete the handshake on a connection."""
@@ -92,8 +105,11 @@ class SharedServer(ServerState):
             return True
         if (now := self.node.loop.time()) >= self._next_warning:
             self._next_warning = now + WARNING_S
-            log.warning("the open file limit is %d: refusing new connections to the socket; close "
-                        "some watches or raise the limit (ulimit -n, LimitNOFILE=)", limit)
+            log.warning(
+                "the open file limit is %d: refusing new connections to the socket; close "
+                "some watches or raise the limit (ulimit -n, LimitNOFILE=)",
+                limit,
+            )
         return False
 
     def _report_progress(self) -> None:
@@ -145,7 +161,9 @@ class Greeter(asyncio.Protocol):
             self.transport.set_protocol(protocol)
             protocol.connection_made(self.transport)
             protocol.data_received(self.received)
-        elif not MAGIC.startswith(self.received[:len(MAGIC)]) or len(self.received) > GREETING.size:
+        elif (
+            not MAGIC.startswith(self.received[: len(MAGIC)]) or len(self.received) > GREETING.size
+        ):
             self.transport.abort()
         elif len(self.received) == GREETING.size:
             self.timer.cancel()

@@ -1,4 +1,5 @@
 """The calls of attached processes, other than single-key reads and writes."""
+
 from __future__ import annotations
 
 import asyncio
@@ -82,8 +83,9 @@ class Calls:
     def start(self, id: int, body: bytes, policy: int, timeout: float, session: bytes) -> None:
         try:
             name, args = msgpack.decode(body)
-            result = getattr(self, f"do_{name}")(Call(id, CONSISTENCIES[policy], timeout, session),
-                                                 *args)
+            result = getattr(self, f"do_{name}")(
+                Call(id, CONSISTENCIES[policy], timeout, session), *args
+            )
         except Exception as error:
             result = error
         if asyncio.iscoroutine(result) or asyncio.isfuture(result):
@@ -129,7 +131,8 @@ class Calls:
 
     def do_item(self, call: Call, key: bytes) -> Any:
         return self.read_once(
-            call, lambda _: leases.item(self.engine, key, consistency="eventual").result())
+            call, lambda _: leases.item(self.engine, key, consistency="eventual").result()
+        )
 
     def do_get_many(self, call: Call, keys: list[bytes]) -> Any:
         return self.read_once(call, partial(many.from_pin, keys=keys))
@@ -144,8 +147,9 @@ class Calls:
             return read(pinned.result())
         return self.read_later(call, pinned, read)
 
-    async def read_later(self, call: Call, pinned: Awaitable[Pin],
-                         read: Callable[[Pin], Any]) -> object:
+    async def read_later(
+        self, call: Call, pinned: Awaitable[Pin], read: Callable[[Pin], Any]
+    ) -> object:
         """Read once there is memory, and respond at once so that the result is counted."""
         pin = await pinned
         await self.backlog.memory.room()
@@ -162,13 +166,16 @@ class Calls:
 
     def read_pin(self, call: Call, id: int, revision: int, read: Callable[[Pin], Any]) -> Any:
         """Read from a pin. Rebuild it first if it was taken in another process."""
+
         async def find() -> Pin:
             if id in self.handle.pins:
                 return self.handle.pins[id]
             await self.engine.pin(consistency="linearizable", timeout=call.timeout)
             if (pin := pin_at(self.node.driver, revision)) is None:
-                raise RevisionGoneError(f"the node was restarted during a read of revision "
-                                        f"{revision}, which it no longer has; read again")
+                raise RevisionGoneError(
+                    f"the node was restarted during a read of revision "
+                    f"{revision}, which it no longer has; read again"
+                )
             return self.handle.pins.setdefault(id, pin)
 
         if id in self.handle.pins and not self.backlog.memory.is_full():
@@ -181,8 +188,16 @@ class Calls:
     def do_count(self, call: Call, id: int, revision: int, of: list[Any]) -> Any:
         return self.read_pin(call, id, revision, Range(*of).count)
 
-    def do_page(self, call: Call, id: int, revision: int, of: list[Any], part: int, limit: int,
-                max_bytes: int) -> Any:
+    def do_page(
+        self,
+        call: Call,
+        id: int,
+        revision: int,
+        of: list[Any],
+        part: int,
+        limit: int,
+        max_bytes: int,
+    ) -> Any:
         def read(pin: Pin) -> tuple[list[Any], bytes | None, bool]:
             scan = Range(*of).scan(pin, part)
             items = scan.take(min(limit, MAX_PAGE_ITEMS), min(max_bytes, PAGE_BYTES))
@@ -205,17 +220,33 @@ class Calls:
         pin = await self.engine.pin(consistency="linearizable", timeout=call.timeout)
         return leases.predecessor(self.node.driver, pin, prefix, key, token)
 
-    def do_machine(self, call: Call, machine: str, name: str, args: list[Any],
-                   named: dict[str, Any]) -> Any:
+    def do_machine(
+        self, call: Call, machine: str, name: str, args: list[Any], named: dict[str, Any]
+    ) -> Any:
         if self.server.runner is None:
             raise RequestError("this store has no machines")
-        return self.server.runner.call(machine, name, args, named, call.consistency, call.session,
-                                       call.timeout, in_session=True)
+        return self.server.runner.call(
+            machine,
+            name,
+            args,
+            named,
+            call.consistency,
+            call.session,
+            call.timeout,
+            in_session=True,
+        )
 
     # ------------------------------------------------------------------------------------ streams
-    async def do_watch(self, call: Call, key: bytes | None, prefix: bytes | None,
-                       start: bytes | None, end: bytes | None, since: int | None,
-                       previous: bool) -> object:
+    async def do_watch(
+        self,
+        call: Call,
+        key: bytes | None,
+        prefix: bytes | None,
+        start: bytes | None,
+        end: bytes | None,
+        since: int | None,
+        previous: bool,
+    ) -> object:
         watch = EngineWatch(self.engine, key, prefix, start, end, since, previous)
         self.on_close()
         self.on_close = watch.close
@@ -229,7 +260,8 @@ class Calls:
             raft = self.node.driver.core.raft
             if not self.connection.paused:
                 self.connection.respond(
-                    call.id, (raft.term, raft.leader or None, raft.leader == self.node.id), False)
+                    call.id, (raft.term, raft.leader or None, raft.leader == self.node.id), False
+                )
 
         self.on_close()
         self.node.on_role.append(send)
@@ -264,8 +296,9 @@ class WatchStream:
     A message is a revision and its changes, or None if only the watch's position has advanced.
     """
 
-    def __init__(self, connection: Connection, id: int, watch: EngineWatch,
-                 streams: set[WatchStream]) -> None:
+    def __init__(
+        self, connection: Connection, id: int, watch: EngineWatch, streams: set[WatchStream]
+    ) -> None:
         self.connection, self.id, self.watch, self.streams = connection, id, watch, streams
         self.waiter: Any = None  # the future that announces the next event
         self.sent = watch.revision
@@ -279,8 +312,11 @@ class WatchStream:
             self.waiter = None
         try:
             for _ in range(limit):
-                if (self.connection.paused or self.watch.closed
-                        or self.connection.calls.backlog.must_wait()):
+                if (
+                    self.connection.paused
+                    or self.watch.closed
+                    or self.connection.calls.backlog.must_wait()
+                ):
                     return
                 if isinstance(found := self.watch.step(), Event):
                     self.sent = found.revision
@@ -300,8 +336,12 @@ class WatchStream:
         """Send all events and the position. `only_if_read` skips a process that is not reading."""
         if not only_if_read:
             self.send_events(1 << 20)
-        if (not self.watch.closed and self.watch.revision > self.sent and not self.connection.paused
-                and not (only_if_read and self.has_unread_bytes())):
+        if (
+            not self.watch.closed
+            and self.watch.revision > self.sent
+            and not self.connection.paused
+            and not (only_if_read and self.has_unread_bytes())
+        ):
             self.sent = self.watch.revision
             self.connection.respond(self.id, (self.sent, None), False)
         self.connection.flush()

@@ -1,4 +1,5 @@
 """The state behind one shared Store or Engine: how it reaches its node, forks and closes."""
+
 from __future__ import annotations
 
 import asyncio
@@ -63,8 +64,15 @@ class Attachment(Pool):
     the caller chose.
     """
 
-    def __init__(self, directory: str, options: Options, wanted: dict[str, Any],
-                 lock_timeout: float, cache_bytes: int | None, closed: str) -> None:
+    def __init__(
+        self,
+        directory: str,
+        options: Options,
+        wanted: dict[str, Any],
+        lock_timeout: float,
+        cache_bytes: int | None,
+        closed: str,
+    ) -> None:
         LockTimeout(lock_timeout)  # validates it
         if cache_bytes is not None and (type(cache_bytes) is not int or cache_bytes < 0):
             raise ArgumentError(f"cache_bytes must be a number of bytes, not {cache_bytes!r}")
@@ -88,9 +96,18 @@ class Attachment(Pool):
         _attachments.add(self)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return (Attachment, (self.directory, self.options, self.wanted, self.lock_timeout,
-                             self.cache_bytes, self.closed),
-                (self.usable, self.cluster, self.is_served))
+        return (
+            Attachment,
+            (
+                self.directory,
+                self.options,
+                self.wanted,
+                self.lock_timeout,
+                self.cache_bytes,
+                self.closed,
+            ),
+            (self.usable, self.cluster, self.is_served),
+        )
 
     def __setstate__(self, state: tuple[bool, str, bool]) -> None:
         self.usable, self.cluster, self.is_served = state
@@ -99,8 +116,10 @@ class Attachment(Pool):
         return ClosedError(self.closed)
 
     def read_only_error(self) -> RequestError:
-        return RequestError(f"{printable(self.directory)} is on a read-only file system: nothing "
-                            "was changed; mount it writable")
+        return RequestError(
+            f"{printable(self.directory)} is on a read-only file system: nothing "
+            "was changed; mount it writable"
+        )
 
     # --------------------------------------------------------------------------------- connecting
     def open(self) -> None:
@@ -200,9 +219,11 @@ class Attachment(Pool):
         """Check a node's process that this handle has not met, and start a cache for it."""
         node = json.loads(welcome.description)
         if welcome.protocol != PROTOCOL:
-            raise ConfigError(f"{printable(self.directory)} is open with dengine "
-                              f"{node['version']}, which cannot share it with {VERSION}; close it "
-                              "in all processes, and open it with one version")
+            raise ConfigError(
+                f"{printable(self.directory)} is open with dengine "
+                f"{node['version']}, which cannot share it with {VERSION}; close it "
+                "in all processes, and open it with one version"
+            )
         if self.cluster not in ("", node["cluster"]):
             raise self._replaced_error()
         options = Options(*node["options"])._replace(user=welcome.user)
@@ -216,15 +237,22 @@ class Attachment(Pool):
             self.cache, self.process = cache, welcome.process
 
     def _replaced_error(self) -> StorageError:
-        return StorageError(f"{printable(self.directory)} was moved, removed or replaced while it "
-                            "was open; open it again to use what is there now")
+        return StorageError(
+            f"{printable(self.directory)} was moved, removed or replaced while it "
+            "was open; open it again to use what is there now"
+        )
 
     def _timeout_error(self, timeout: float) -> UnavailableError:
-        why = ("`dengine serve` ran it; check that it is running" if self.is_served else
-               "it may be paused, still starting or at its open file limit, which it inherited "
-               "from the process that started it; see node.log in that directory")
-        return UnavailableError(f"the process that runs {printable(self.directory)} did not "
-                                f"respond within {timeout:.1f} s: {why}")
+        why = (
+            "`dengine serve` ran it; check that it is running"
+            if self.is_served
+            else "it may be paused, still starting or at its open file limit, which it inherited "
+            "from the process that started it; see node.log in that directory"
+        )
+        return UnavailableError(
+            f"the process that runs {printable(self.directory)} did not "
+            f"respond within {timeout:.1f} s: {why}"
+        )
 
     # -------------------------------------------------------------------------------- event loops
     def channel(self, loop: asyncio.AbstractEventLoop) -> Channel:
@@ -244,8 +272,11 @@ class Attachment(Pool):
             with suppress(RuntimeError):  # the loop is closed
                 loop.call_soon_threadsafe(method, channel)
 
-    def connect_in_thread(self, loop: asyncio.AbstractEventLoop,
-                          done: Callable[[Link | None, Exception | None], object]) -> None:
+    def connect_in_thread(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        done: Callable[[Link | None, Exception | None], object],
+    ) -> None:
         in_thread(loop, lambda: self.connect(CONNECT_S), done)
 
     # ------------------------------------------------------------------------------ fork and close
@@ -288,12 +319,16 @@ class Attachment(Pool):
                 link.receive(EXIT_S)  # raises Disconnected when the process has exited
 
 
-def in_thread(loop: asyncio.AbstractEventLoop, work: Callable[[], Any],
-              done: Callable[[Any, Exception | None], object]) -> None:
+def in_thread(
+    loop: asyncio.AbstractEventLoop,
+    work: Callable[[], Any],
+    done: Callable[[Any, Exception | None], object],
+) -> None:
     """Run `work` in a new thread, then `done(result, error)` in the loop.
 
     The loop's executor is not used, since the application may have filled it.
     """
+
     def run() -> None:
         outcome: tuple[Any, Exception | None]
         try:
@@ -308,6 +343,7 @@ def in_thread(loop: asyncio.AbstractEventLoop, work: Callable[[], Any],
 
 async def to_thread(work: Callable[[], Any]) -> Any:
     """Await `work` in a new thread."""
+
     def done(result: Any, error: Exception | None) -> None:
         if not future.done():
             future.set_result(result) if error is None else future.set_exception(error)

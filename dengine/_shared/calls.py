@@ -2,6 +2,7 @@
 
 Each returns its result or, for an Engine, an awaitable of it.
 """
+
 from __future__ import annotations
 
 import importlib
@@ -50,20 +51,34 @@ class NodeCalls(SharedCalls):
     def pin(self, *, consistency: str | None = None, timeout: float | None = None) -> Any:
         return RemotePin(self, timeout).take(consistency)
 
-    def item(self, key: Any, *, consistency: str | None = None,
-             timeout: float | None = None) -> Any:
-        return self._call("item", as_bytes(key), convert=item_of, consistency=consistency,
-                          timeout=timeout)
+    def item(
+        self, key: Any, *, consistency: str | None = None, timeout: float | None = None
+    ) -> Any:
+        return self._call(
+            "item", as_bytes(key), convert=item_of, consistency=consistency, timeout=timeout
+        )
 
     def get_many(self, keys: Iterable[Any], *, timeout: float | None = None) -> Any:
         return self._call("get_many", check_keys(keys), timeout=timeout)
 
-    def scan(self, prefix: Any = b"", start: Any = b"", *, end: Any = None,
-             limit: int | None = None, reverse: bool = False, consistency: str | None = None,
-             timeout: float | None = None) -> Any:
-        return self._call("scan", range_of(prefix, start, end, limit, reverse, MAX_PAGE_ITEMS),
-                          convert=lambda page: Page([*map(tuple, page[0])], *page[1:]),
-                          consistency=consistency, timeout=timeout)
+    def scan(
+        self,
+        prefix: Any = b"",
+        start: Any = b"",
+        *,
+        end: Any = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        consistency: str | None = None,
+        timeout: float | None = None,
+    ) -> Any:
+        return self._call(
+            "scan",
+            range_of(prefix, start, end, limit, reverse, MAX_PAGE_ITEMS),
+            convert=lambda page: Page([*map(tuple, page[0])], *page[1:]),
+            consistency=consistency,
+            timeout=timeout,
+        )
 
     def _renew(self, ids: Collection[int], timeout: float) -> Any:
         return self._call("renew", list(ids), timeout=timeout)
@@ -72,8 +87,14 @@ class NodeCalls(SharedCalls):
         return self._call("lease_keys", id, timeout=timeout)
 
     def _lock_position(self, prefix: bytes, key: bytes, token: int, timeout: float) -> Any:
-        return self._call("lock_position", prefix, key, token, timeout=min(timeout, 60),
-                          convert=lambda found: QueuePosition(*found))
+        return self._call(
+            "lock_position",
+            prefix,
+            key,
+            token,
+            timeout=min(timeout, 60),
+            convert=lambda found: QueuePosition(*found),
+        )
 
     def machine(self, name: str, kind: type[Machine] | None = None) -> Any:
         self._attachment.check()
@@ -112,16 +133,26 @@ class SharedMachine(MachineProxy):
             raise AttributeError(name)
         method = self._methods.get(name)
         if method is None and self._methods:
-            raise RequestError(f"the machine {self._name!r} has no command {name!r}; available: "
-                               f"{', '.join(self._methods)}")
+            raise RequestError(
+                f"the machine {self._name!r} has no command {name!r}; available: "
+                f"{', '.join(self._methods)}"
+            )
 
-        def call(*args: Any, consistency: str | None = None, timeout: float | None = None,
-                 **named: Any) -> Any:
+        def call(
+            *args: Any, consistency: str | None = None, timeout: float | None = None, **named: Any
+        ) -> Any:
             if method is not None:
                 method.encode(args, named)
             return self._calls._call(
-                "machine", self._name, name, args, named, consistency=consistency, timeout=timeout,
+                "machine",
+                self._name,
+                name,
+                args,
+                named,
+                consistency=consistency,
+                timeout=timeout,
                 convert=None if method is None else method.result,
-                retry="in_session" if method is None or method.changes else "always")
+                retry="in_session" if method is None or method.changes else "always",
+            )
 
         return call

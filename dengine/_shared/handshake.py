@@ -6,6 +6,7 @@ protocol version, an ID of its process and the size of a description in JSON, wh
 descriptor of its change counters comes with the first byte. These layouts never change, so that any
 two versions can tell that they differ. For the frames that follow, see _core/shared/wire.pxd.
 """
+
 from __future__ import annotations
 
 import errno
@@ -56,7 +57,8 @@ def greet(directory: str, handle: bytes, check: Callable[[], object]) -> Welcome
                 connection.connect(address)
             connection.send(GREETING.pack(MAGIC, PROTOCOL, handle), NO_SIGNAL)
             magic, protocol, process, size = WELCOME.unpack(
-                receive(connection, WELCOME.size, fds, check))
+                receive(connection, WELCOME.size, fds, check)
+            )
             if magic != MAGIC or size > MAX_DESCRIPTION:
                 raise OSError(errno.EPROTO, "another program is listening on its socket")
             if not fds:
@@ -68,7 +70,8 @@ def greet(directory: str, handle: bytes, check: Callable[[], object]) -> Welcome
             if error.errno in NO_LISTENER:
                 raise NotListening from None
             if error.errno == errno.ENOTCONN or isinstance(
-                    error, (ConnectionError, BlockingIOError, TimeoutError)):
+                error, (ConnectionError, BlockingIOError, TimeoutError)
+            ):
                 return None
             raise
         finally:
@@ -76,8 +79,9 @@ def greet(directory: str, handle: bytes, check: Callable[[], object]) -> Welcome
                 os.close(fd)
 
 
-def receive(connection: socket.socket, size: int, fds: list[int],
-            check: Callable[[], object]) -> bytes:
+def receive(
+    connection: socket.socket, size: int, fds: list[int], check: Callable[[], object]
+) -> bytes:
     """Return `size` bytes, and append any descriptor that came with them to `fds`."""
     data = b""
     while len(data) < size:

@@ -5,6 +5,7 @@ writes back PID and REPORT, followed by an exception if it could not start. Any 
 may be started at once, since only one gets the directory's lock. Locks on DIR/start keep that
 number low, and make a helper give way to `dengine serve`.
 """
+
 from __future__ import annotations
 
 import errno
@@ -125,14 +126,17 @@ def start_helper(directory: str, options: Options, check: Callable[[], object]) 
     text, reported, error = announcement.sub(b"", bytes(output), 1).partition(REPORT)
     if not reported:
         why = text.decode(errors="replace").strip().rpartition("\n")[2] or "it was killed"
-        raise HelperDied(f"the process that runs {printable(directory)} could not start: {why}; "
-                         f"see node.log in that directory{inherited_limits()}")
+        raise HelperDied(
+            f"the process that runs {printable(directory)} could not start: {why}; "
+            f"see node.log in that directory{inherited_limits()}"
+        )
     if error:
         raise unpack_error(error)
 
 
 def reap_if_adopted(pid: int) -> None:
     """Leave no zombie if this process adopts orphans, as process 1 of a container does."""
+
     def is_running() -> bool:
         with suppress(ChildProcessError):
             return os.waitpid(pid, os.WNOHANG)[0] == 0
@@ -153,12 +157,17 @@ def spawn(directory: str, channel: int) -> int:
     path = os.pathsep.join(each for each in sys.path if isinstance(each, str))
     try:
         return os.posix_spawn(
-            python, [python, "-P", "-m", HELPER, directory], {**os.environ, "PYTHONPATH": path},
+            python,
+            [python, "-P", "-m", HELPER, directory],
+            {**os.environ, "PYTHONPATH": path},
             file_actions=[(os.POSIX_SPAWN_DUP2, channel, fd) for fd in range(3)],
-            setpgroup=0, setsigmask=())
+            setpgroup=0,
+            setsigmask=(),
+        )
     except OSError as error:
-        raise StorageError(f"cannot start {python} to run {printable(directory)}: "
-                           f"{error.strerror}") from None
+        raise StorageError(
+            f"cannot start {python} to run {printable(directory)}: {error.strerror}"
+        ) from None
 
 
 def interpreter() -> str:
@@ -170,18 +179,21 @@ def interpreter() -> str:
     for candidate in candidates:
         if os.access(candidate, os.X_OK):
             return candidate
-    raise ConfigError("a shared store needs a Python interpreter for its node, and "
-                      f"{candidates[-1]} cannot be run; start `dengine serve` first")
+    raise ConfigError(
+        "a shared store needs a Python interpreter for its node, and "
+        f"{candidates[-1]} cannot be run; start `dengine serve` first"
+    )
 
 
-def exchange(channel: socket.socket, request: bytes, output: bytearray,
-             check: Callable[[], object]) -> None:
+def exchange(
+    channel: socket.socket, request: bytes, output: bytearray, check: Callable[[], object]
+) -> None:
     """Send the request, and append everything up to the end of the stream to `output`."""
     with suppress(ConnectionError):
         while True:
             try:
                 if request:
-                    request = request[channel.send(request, NO_SIGNAL):]
+                    request = request[channel.send(request, NO_SIGNAL) :]
                 elif piece := channel.recv(1 << 16):
                     output += piece
                 else:

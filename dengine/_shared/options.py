@@ -1,4 +1,5 @@
 """The options of a shared node, and what happens when the processes that share it disagree."""
+
 from __future__ import annotations
 
 import logging
@@ -39,8 +40,11 @@ class Options(NamedTuple):
 
     def absolute_paths(self) -> dict[str, str]:
         """Return the settings that name a file, made independent of the working directory."""
-        return {name: os.path.join(self.cwd, value) for name, value in flattened(self.settings)
-                if value and FIELDS[name].range == "path"}
+        return {
+            name: os.path.join(self.cwd, value)
+            for name, value in flattened(self.settings)
+            if value and FIELDS[name].range == "path"
+        }
 
 
 def flattened(table: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
@@ -51,14 +55,20 @@ def flattened(table: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str,
             yield from flattened(value, f"{prefix}{name}.")
 
 
-def options_of(config: configuration.Config, from_directory: bool,
-               machines: Mapping[str, object] | None, health: list[Any] | None = None) -> Options:
+def options_of(
+    config: configuration.Config,
+    from_directory: bool,
+    machines: Mapping[str, object] | None,
+    health: list[Any] | None = None,
+) -> Options:
     settings = configuration.as_table(config)
     for section, name in NEWER:
         if settings[section][name] == getattr(type(getattr(config, section))(), name):
             del settings[section][name]
-    settings["machines"] = {**settings["machines"], **{
-        name: import_path(name, machine) for name, machine in (machines or {}).items()}}
+    settings["machines"] = {
+        **settings["machines"],
+        **{name: import_path(name, machine) for name, machine in (machines or {}).items()},
+    }
     try:
         cwd = os.getcwd()
     except OSError:  # it was removed
@@ -72,11 +82,15 @@ def import_path(name: str, machine: object) -> str:
     if isinstance(machine, type):
         machine = f"{machine.__module__}:{machine.__qualname__}"
     if not isinstance(machine, str):
-        raise ConfigError(f"the machine {name} of a shared store runs in another process; pass its "
-                          'class or its import path, such as "shop.ledger:Ledger", not an object')
+        raise ConfigError(
+            f"the machine {name} of a shared store runs in another process; pass its "
+            'class or its import path, such as "shop.ledger:Ledger", not an object'
+        )
     if machine.startswith(("__main__:", "__mp_main__:")) or "<locals>" in machine:
-        raise ConfigError(f"the machine {name} of a shared store runs in another process, which "
-                          f"cannot import {machine}; define the class in a module")
+        raise ConfigError(
+            f"the machine {name} of a shared store runs in another process, which "
+            f"cannot import {machine}; define the class in a module"
+        )
     return machine
 
 
@@ -86,8 +100,12 @@ def required(options: Options, given: tuple[str, ...] = ()) -> dict[str, Any]:
     defaults: dict[str, Any] = {"health_port": None, "machines": {}}
     if options.from_directory:
         defaults |= flattened(configuration.as_table(configuration.single(".")))
-    return {name: value for name, value in values.items() if name not in IGNORED
-            and (name in given or name not in defaults or value != defaults[name])}
+    return {
+        name: value
+        for name, value in values.items()
+        if name not in IGNORED
+        and (name in given or name not in defaults or value != defaults[name])
+    }
 
 
 def check_agreement(directory: str, wanted: Mapping[str, Any], running: Options) -> None:
@@ -97,9 +115,12 @@ def check_agreement(directory: str, wanted: Mapping[str, Any], running: Options)
         found = values.get(name)
         if found == value or (name == "machines" and value.items() <= values[name].items()):
             continue
-        problem = (f"{printable(directory)} is already open with {name} = {show(found)}, not "
-                   f"{show(value)}")
+        problem = (
+            f"{printable(directory)} is already open with {name} = {show(found)}, not {show(value)}"
+        )
         if name.startswith(ESSENTIAL) or (name, value) == (STRATEGY, "DiskFirst"):
-            raise ConfigError(f"{problem}; open it with the same options everywhere, or close it "
-                              "in all processes first")
+            raise ConfigError(
+                f"{problem}; open it with the same options everywhere, or close it "
+                "in all processes first"
+            )
         log.warning("%s; %s", problem, TO_CHANGE)

@@ -2,6 +2,7 @@
 
 The classes stand in for the core's Pin and Scan. For an Engine, their reads return awaitables.
 """
+
 from __future__ import annotations
 
 from collections.abc import Iterator
@@ -30,12 +31,14 @@ class RemotePin:
 
     def take(self, consistency: str | None = None) -> Any:
         """Pin the current revision, and return self."""
+
         def pinned(found: list[int]) -> RemotePin:
             self.revision, self._count = found
             return self
 
-        return self._calls._call("pin", self._id, convert=pinned, consistency=consistency,
-                                 timeout=self._timeout)
+        return self._calls._call(
+            "pin", self._id, convert=pinned, consistency=consistency, timeout=self._timeout
+        )
 
     def __del__(self) -> None:
         if self._calls._attachment.usable:  # see NodeCalls.__del__
@@ -45,14 +48,23 @@ class RemotePin:
         return self._count
 
     def read(self, name: str, *args: Any, convert: Any = None) -> Any:
-        return self._calls._call(name, self._id, self.revision, *args, convert=convert,
-                                 timeout=self._timeout)
+        return self._calls._call(
+            name, self._id, self.revision, *args, convert=convert, timeout=self._timeout
+        )
 
     def entry(self, key: bytes) -> Any:
         return self.read("pinned_entry", key)
 
-    def scan(self, prefix: bytes = b"", start: bytes = b"", end: bytes | None = None, *,
-             limit: int | None = None, reverse: bool = False, part: int = Part.PAIRS) -> RemoteScan:
+    def scan(
+        self,
+        prefix: bytes = b"",
+        start: bytes = b"",
+        end: bytes | None = None,
+        *,
+        limit: int | None = None,
+        reverse: bool = False,
+        part: int = Part.PAIRS,
+    ) -> RemoteScan:
         return RemoteScan(self, Range(prefix, start, end or b"", limit, reverse), int(part))
 
 
@@ -73,8 +85,9 @@ class RemoteScan(Iterator[Any]):
     def take(self, limit: int, max_bytes: int) -> Any:
         if self._pin is None:
             return []
-        return self._pin.read("page", self._range, self._part, limit, max_bytes,
-                              convert=self._advance)
+        return self._pin.read(
+            "page", self._range, self._part, limit, max_bytes, convert=self._advance
+        )
 
     def _advance(self, page: list[Any]) -> list[Any]:
         items, self._bound, ended = page
@@ -83,8 +96,9 @@ class RemoteScan(Iterator[Any]):
             self.close()
         else:
             start, end = (rest.start, self._bound) if rest.reverse else (self._bound, rest.end)
-            self._range = rest._replace(start=start, end=end,
-                                        limit=rest.limit and rest.limit - len(items))
+            self._range = rest._replace(
+                start=start, end=end, limit=rest.limit and rest.limit - len(items)
+            )
         return items if self._part in (Part.KEYS, Part.VALUES) else [*map(tuple, items)]
 
     def __next__(self) -> Any:

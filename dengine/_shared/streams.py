@@ -3,6 +3,7 @@
 Each has a connection of its own, into which the node writes ahead of the consumer. What it has
 written survives its process, and the stream then resumes on the node's successor.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -49,8 +50,9 @@ class Stream:
                 return None
             try:
                 if (link := self._link) is None:
-                    link = self._link = await self._connect(min(max(seconds, MIN_START_S),
-                                                                CONNECT_S))
+                    link = self._link = await self._connect(
+                        min(max(seconds, MIN_START_S), CONNECT_S)
+                    )
                     start_stream(link, msgpack.encode(self._call()), MIN_START_S)
                     continue
                 message = await self._receive(link, min(max(end - monotonic(), 0), CONNECT_S))
@@ -101,8 +103,15 @@ class AsyncStream(Stream):
 class BaseWatch:
     """The position of a watch. A message is a revision, with its changes or None for progress."""
 
-    def __init__(self, kind: type[Stream], calls: SharedCalls, keys: tuple[Any, ...],
-                 since: int | None, previous: bool, timeout: float | None) -> None:
+    def __init__(
+        self,
+        kind: type[Stream],
+        calls: SharedCalls,
+        keys: tuple[Any, ...],
+        since: int | None,
+        previous: bool,
+        timeout: float | None,
+    ) -> None:
         bounds = [None if each is None else as_bytes(each) for each in keys]
         # The last revision received. The stream refers to this list, and not to the watch.
         self._received = received = [None if since is None else int(since)]
@@ -145,8 +154,14 @@ class BaseWatch:
 class SharedWatch(BaseWatch, Watch):
     """The watch of a shared Store."""
 
-    def __init__(self, calls: SharedCalls, keys: tuple[Any, ...], since: int | None,
-                 previous: bool, timeout: float | None) -> None:
+    def __init__(
+        self,
+        calls: SharedCalls,
+        keys: tuple[Any, ...],
+        since: int | None,
+        previous: bool,
+        timeout: float | None,
+    ) -> None:
         super().__init__(Stream, calls, keys, since, previous, timeout)
         self._lock = threading.Lock()
         run_blocking(self._begin())
@@ -170,8 +185,14 @@ class SharedWatch(BaseWatch, Watch):
 class AsyncSharedWatch(BaseWatch, AsyncWatch):
     """The watch of a shared Engine. It starts as an EngineWatch does."""
 
-    def __init__(self, calls: SharedCalls, keys: tuple[Any, ...], since: int | None,
-                 previous: bool, timeout: float | None) -> None:
+    def __init__(
+        self,
+        calls: SharedCalls,
+        keys: tuple[Any, ...],
+        since: int | None,
+        previous: bool,
+        timeout: float | None,
+    ) -> None:
         attachment = calls._attachment
         attachment.check()
         self._fresh: list[bool] = []

@@ -4,6 +4,7 @@ The portable backend is always used on other systems than Linux. DENGINE_PORTABL
 Linux, so that it can be tested there. The few calls that only macOS makes are in this file and in
 _core/base/system.h.
 """
+
 from __future__ import annotations
 
 import fcntl

@@ -1,4 +1,5 @@
 """The clock for timeouts. It keeps running when an application's tests use freezegun."""
+
 import time
 from functools import partial
 

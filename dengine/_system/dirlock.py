@@ -1,7 +1,8 @@
 """Creates data directories, and locks them so that only one process has each open.
 
-    DIR/lock    held with flock while a process has the directory open; contains its pid
+DIR/lock    held with flock while a process has the directory open; contains its pid
 """
+
 from __future__ import annotations
 
 import contextlib
@@ -52,7 +53,8 @@ class Lock:
             raise StorageError(
                 f"the file system of {printable(self.path)} does not support locks "
                 f"({error.strerror}), so two programs could write to the store at once; use a "
-                "directory on a local disk") from None
+                "directory on a local disk"
+            ) from None
         self._lock_directory()
         _held.add(self)
         with contextlib.suppress(OSError):  # the pid is informational, and the disk may be full
@@ -65,8 +67,10 @@ class Lock:
             fcntl.flock(self.files.fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             self.release()
-            raise LockedError(f"{printable(self.path)} is open elsewhere, and its lock file was "
-                              "deleted; close it there first") from None
+            raise LockedError(
+                f"{printable(self.path)} is open elsewhere, and its lock file was "
+                "deleted; close it there first"
+            ) from None
         except OSError:  # some network file systems can only lock files
             pass
 
@@ -91,15 +95,19 @@ class Lock:
             return LockedError(
                 f"{name} is open in the parent of this process (pid {pid}); open it in only one of "
                 "them, or with shared=True in both (a server with auto-reload runs the program "
-                "twice)")
+                "twice)"
+            )
         if pid == 0 or (pid is None and written == str(own)):
             return LockedError(
                 f"{name} is open in another container or on another machine (pid {written} there); "
                 "close it there first, give each its own directory, or, on one machine, open it "
-                "with shared=True in both")
-        return LockedError(f"{name} is open in another process (pid {pid or written}); close it "
-                           "there first, or use another directory (processes that share data, such "
-                           "as web server workers, must all open it with shared=True)")
+                "with shared=True in both"
+            )
+        return LockedError(
+            f"{name} is open in another process (pid {pid or written}); close it "
+            "there first, or use another directory (processes that share data, such "
+            "as web server workers, must all open it with shared=True)"
+        )
 
 
 def own_lock_error(path: str) -> LockedError | None:
@@ -109,10 +117,15 @@ def own_lock_error(path: str) -> LockedError | None:
     except OSError:
         return None
     here = [lock for lock in list(_held) if lock._file == (file.st_dev, file.st_ino)]
-    return LockedError(
-        f"{printable(path)} is open in this process (pid {os.getpid()}); close it there first, use "
-        "another directory, or open it with shared=True each time",
-        here=not here[0].releasing) if here else None
+    return (
+        LockedError(
+            f"{printable(path)} is open in this process (pid {os.getpid()}); close it there first, use "
+            "another directory, or open it with shared=True each time",
+            here=not here[0].releasing,
+        )
+        if here
+        else None
+    )
 
 
 def locker(file: tuple[int, int], written: str) -> int | None:
@@ -163,8 +176,10 @@ class LockTimeout:
 
     def __init__(self, seconds: float) -> None:
         if not 0 <= seconds <= MAX_TIMEOUT_S:
-            raise ValueError("lock_timeout must be a number of seconds from 0 to "
-                             f"{MAX_TIMEOUT_S}, or None, not {seconds!r}")
+            raise ValueError(
+                "lock_timeout must be a number of seconds from 0 to "
+                f"{MAX_TIMEOUT_S}, or None, not {seconds!r}"
+            )
         self._seconds = seconds
         self._until = 0.0  # set by the first failed attempt
 

@@ -1,4 +1,5 @@
 """Runs a function at interpreter exit, after all `atexit` handlers."""
+
 from __future__ import annotations
 
 import atexit

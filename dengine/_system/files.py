@@ -1,4 +1,5 @@
 """Reaches the files of a directory through its descriptor, so that its path may change."""
+
 from __future__ import annotations
 
 import errno
@@ -89,8 +90,12 @@ class Files:
         except OSError as error:
             if error.errno not in (errno.EINVAL, *UNSUPPORTED):
                 raise
-            raise OSError(error.errno, "its file system cannot sync a directory, so new files "
-                          "could be lost in a power cut", self.path) from None
+            raise OSError(
+                error.errno,
+                "its file system cannot sync a directory, so new files "
+                "could be lost in a power cut",
+                self.path,
+            ) from None
 
     def is_foreign(self, name: str, own: bytes) -> bool:
         """Return whether `name` belongs to another program, and must not be changed or removed.
@@ -109,8 +114,11 @@ class Files:
         return any(head) and not re.match(own, head)
 
     def foreign_error(self, name: str) -> OSError:
-        return OSError(errno.EEXIST, "a file that dengine did not create is in the way",
-                       os.path.join(self.path, name))
+        return OSError(
+            errno.EEXIST,
+            "a file that dengine did not create is in the way",
+            os.path.join(self.path, name),
+        )
 
     def current_path(self) -> str:
         """Return a path that leads to the directory now. Only Linux finds one that was moved."""

@@ -3,6 +3,7 @@
 The child runs only that function: no threads, event loop or exit handlers. It closes the files,
 ports and connections that it inherits, so the parent can exit and restart in the meantime.
 """
+
 from __future__ import annotations
 
 import os
@@ -16,12 +17,12 @@ from contextlib import suppress
 
 from dengine._system.backend import PORTABLE
 
-TIMEOUT_S = 600.0               # a child that takes longer is killed
-POLL_S = 0.005                  # interval between checks whether a child has exited
+TIMEOUT_S = 600.0  # a child that takes longer is killed
+POLL_S = 0.005  # interval between checks whether a child has exited
 CHUNK = 1 << 20
-SIZE = 8                        # bytes in the length prefix of the result
-FILES = 4096                    # descriptors to close if the open ones cannot be listed
-FAILED = b"\xff" * SIZE         # replaces the length prefix when a traceback follows
+SIZE = 8  # bytes in the length prefix of the result
+FILES = 4096  # descriptors to close if the open ones cannot be listed
+FAILED = b"\xff" * SIZE  # replaces the length prefix when a traceback follows
 
 Done = Callable[[bytes | None, str], object]
 
@@ -35,7 +36,7 @@ class Child:
         self.lock = threading.Lock()
 
     def end(self) -> None:
-        with self.lock, suppress(OSError):      # the application may have reaped it
+        with self.lock, suppress(OSError):  # the application may have reaped it
             if not self.reaped and os.waitid(os.P_PID, self.pid, WAIT_NO_REAP | os.WNOHANG) is None:
                 os.kill(self.pid, signal.SIGKILL)
 
@@ -65,7 +66,7 @@ class PolledChild(Child):
     def _is_running(self) -> bool:
         try:
             self.reaped = self.reaped or os.waitpid(self.pid, os.WNOHANG)[0] != 0
-        except OSError:                         # the application has reaped it
+        except OSError:  # the application has reaped it
             self.reaped = True
         return not self.reaped
 
@@ -80,8 +81,9 @@ def fork(work: Callable[[], bytes], done: Done) -> Child:
     """
     # Python warns about locks held by other threads, but the child only takes the interpreter's
     # own. The application may have put an "error" filter first, with which Python 3.15 raises.
-    warnings.filterwarnings("ignore", "This process .* is multi-threaded", DeprecationWarning,
-                            __name__)
+    warnings.filterwarnings(
+        "ignore", "This process .* is multi-threaded", DeprecationWarning, __name__
+    )
     source, target = os.pipe()
     try:
         pid = os.fork()
@@ -96,8 +98,9 @@ def fork(work: Callable[[], bytes], done: Done) -> Child:
             os._exit(0)
     os.close(target)
     child = PolledChild(pid) if PORTABLE else Child(pid)
-    threading.Thread(target=collect, args=(child, source, done), daemon=True,
-                     name="dengine-child").start()
+    threading.Thread(
+        target=collect, args=(child, source, done), daemon=True, name="dengine-child"
+    ).start()
     return child
 
 
@@ -107,7 +110,7 @@ def run(work: Callable[[], bytes], target: int) -> None:
         isolate(target)
         data = work()
         head = len(data).to_bytes(SIZE, "little")
-    except BaseException:                       # report it to the parent
+    except BaseException:  # report it to the parent
         head, data = FAILED, traceback.format_exc().encode(errors="replace")
     write(target, head)
     write(target, data)
@@ -128,18 +131,18 @@ def close_other_descriptors(keep: int = -1) -> None:
     """Close every descriptor except the standard streams and `keep`."""
     try:
         others = [int(name) for name in os.listdir("/dev/fd" if PORTABLE else "/proc/self/fd")]
-    except OSError:                             # a container may have no /proc
+    except OSError:  # a container may have no /proc
         others = [*range(FILES)]
     for fd in others:
         if fd > 2 and fd != keep:
-            with suppress(OSError):             # listdir's own descriptor is already closed
+            with suppress(OSError):  # listdir's own descriptor is already closed
                 os.close(fd)
 
 
 def write(target: int, data: bytes) -> None:
     rest = memoryview(data)
     while rest:
-        rest = rest[os.write(target, rest[:CHUNK]):]
+        rest = rest[os.write(target, rest[:CHUNK]) :]
 
 
 # ----------------------------------------------------------------------------------- in the parent

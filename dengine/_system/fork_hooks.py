@@ -1,4 +1,5 @@
 """Runs functions in the child after a fork, on systems that can fork."""
+
 import os
 from collections.abc import Callable
 

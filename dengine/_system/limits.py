@@ -2,6 +2,7 @@
 
 The helper inherits them from whichever process started it, so its other users cannot know them.
 """
+
 from __future__ import annotations
 
 import resource
@@ -21,8 +22,17 @@ LIMITS = (  # the resource, its description, the errors that it causes, and the 
 
 def inherited_limits(error: BaseException | None = None) -> str:
     """Return the text to append to the message of `error`, or of an unknown failure. May be ""."""
-    found = [f"{limit} {what}" for kind, what, errors, most in LIMITS
-             if (error is None or isinstance(error, errors))
-             and 0 <= (limit := resource.getrlimit(kind)[0]) <= most]
-    return (f" (the store's helper process inherited a limit of {' and '.join(found)} from the "
-            "process that started it)") if found else ""
+    found = [
+        f"{limit} {what}"
+        for kind, what, errors, most in LIMITS
+        if (error is None or isinstance(error, errors))
+        and 0 <= (limit := resource.getrlimit(kind)[0]) <= most
+    ]
+    return (
+        (
+            f" (the store's helper process inherited a limit of {' and '.join(found)} from the "
+            "process that started it)"
+        )
+        if found
+        else ""
+    )

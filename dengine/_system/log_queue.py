@@ -3,6 +3,7 @@
 Producers never block, however slow the consumer is. When the queue is full, the oldest lines are
 dropped and the consumer receives their count.
 """
+
 from __future__ import annotations
 
 import os
@@ -131,5 +132,8 @@ def _after_fork(*, child: bool) -> None:
         queue.after_fork(child=child)
 
 
-os.register_at_fork(before=_before_fork, after_in_parent=partial(_after_fork, child=False),
-                    after_in_child=partial(_after_fork, child=True))
+os.register_at_fork(
+    before=_before_fork,
+    after_in_parent=partial(_after_fork, child=False),
+    after_in_child=partial(_after_fork, child=True),
+)

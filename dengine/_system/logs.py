@@ -4,6 +4,7 @@ The handlers of the "dengine..." loggers run in a background thread, so a blocki
 stall a node. This module also formats the server's log. An application that embeds dengine
 configures the "dengine" logger as usual and does not need to call anything here.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -29,10 +30,27 @@ if TYPE_CHECKING:
 LEVELS = ("debug", "info", "warning", "error")
 VARIABLE = "DENGINE_LOG"
 # Every dengine logger must be listed, because a filter only sees its own logger's records.
-LOGGERS = ("dengine", "dengine.audit", "dengine.cache", "dengine.contrib", "dengine.engine",
-           "dengine.http", "dengine.join", "dengine.leases", "dengine.lock", "dengine.locks",
-           "dengine.machines", "dengine.mirror", "dengine.node", "dengine.ports", "dengine.server",
-           "dengine.shared", "dengine.storage", "dengine.store", "dengine.tls")
+LOGGERS = (
+    "dengine",
+    "dengine.audit",
+    "dengine.cache",
+    "dengine.contrib",
+    "dengine.engine",
+    "dengine.http",
+    "dengine.join",
+    "dengine.leases",
+    "dengine.lock",
+    "dengine.locks",
+    "dengine.machines",
+    "dengine.mirror",
+    "dengine.node",
+    "dengine.ports",
+    "dengine.server",
+    "dengine.shared",
+    "dengine.storage",
+    "dengine.store",
+    "dengine.tls",
+)
 FLUSH_TIMEOUT_S = 1.0  # how long a blocking call or a closing node waits for the handlers
 PAUSE_S, LONGEST_PAUSE_S = 60.0, 3600.0  # initial and maximum interval between repeats
 MAX_KEYS = 200  # maximum keys that a rate limiter remembers
@@ -68,7 +86,7 @@ class LogRateLimiter:
         now = time.monotonic()
         entry = self._entries.get(key)
         if entry is None or (now >= entry.since + entry.pause and not entry.suppressed):
-            for oldest in list(self._entries)[:1 + len(self._entries) - MAX_KEYS]:
+            for oldest in list(self._entries)[: 1 + len(self._entries) - MAX_KEYS]:
                 self._entries.pop(oldest, None)
             self._entries.pop(key, None)
             self._entries[key] = _Entry(now, burst, line)
@@ -83,9 +101,11 @@ class LogRateLimiter:
     def overdue(self) -> list[tuple[Any, int]]:
         """Return (latest line, count) for each suppressed message that is now due."""
         now = time.monotonic()
-        return [(entry.line, self._next_interval(entry, now))
-                for entry in list(self._entries.values())
-                if entry.suppressed and now >= entry.since + entry.pause]
+        return [
+            (entry.line, self._next_interval(entry, now))
+            for entry in list(self._entries.values())
+            if entry.suppressed and now >= entry.since + entry.pause
+        ]
 
     def forget(self, key: Hashable) -> None:
         """Forget a resolved problem, so that its suppressed occurrences are never logged."""
@@ -133,9 +153,17 @@ def _may_wait(record: logging.LogRecord) -> bool:
 def _handle(entry: tuple[logging.LogRecord, int, Context], lost: int) -> None:
     record, _current.term, context = entry
     if lost:
-        _dispatch(logging.makeLogRecord({
-            "name": "dengine", "levelno": logging.WARNING, "levelname": "WARNING", "args": (lost,),
-            "msg": "%d log lines were dropped: the log was not read, or a handler was too slow"}))
+        _dispatch(
+            logging.makeLogRecord(
+                {
+                    "name": "dengine",
+                    "levelno": logging.WARNING,
+                    "levelname": "WARNING",
+                    "args": (lost,),
+                    "msg": "%d log lines were dropped: the log was not read, or a handler was too slow",
+                }
+            )
+        )
     context.run(_dispatch, record)  # filters may read context variables
     _current.term = None
 
@@ -154,8 +182,7 @@ def _dispatch(record: logging.LogRecord) -> None:
 
 def log_loop_error(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
     """An event loop exception handler. asyncio's default one would block on an unread stderr."""
-    logging.getLogger("dengine").error("%s", context["message"],
-                                       exc_info=context.get("exception"))
+    logging.getLogger("dengine").error("%s", context["message"], exc_info=context.get("exception"))
 
 
 async def delivered() -> None:

@@ -1,4 +1,5 @@
 """Gives the files that root created in another user's data directory to that user."""
+
 from __future__ import annotations
 
 import os
@@ -9,8 +10,10 @@ from collections.abc import Iterable
 from dengine._system.backend import PORTABLE
 from dengine._system.files import Files
 
-OWN_NAME = re.compile(r"lock|clock|deletions|admin\.token|(meta|reserve)(\.new|\.lost)?"
-                      r"|[0-9a-f]{16}\.(seg|snap)(\..*)?")
+OWN_NAME = re.compile(
+    r"lock|clock|deletions|admin\.token|(meta|reserve)(\.new|\.lost)?"
+    r"|[0-9a-f]{16}\.(seg|snap)(\..*)?"
+)
 SUBDIRECTORIES = ("log", "snapshot")
 
 
@@ -34,8 +37,10 @@ def chown_tree(files: Files, owner: tuple[int, int], new_directories: Iterable[s
         for each in filter(os.path.lexists, new_directories):
             chown_entry(each, None, owner)
     except OSError as error:
-        return (f"cannot change the owner of root's files in {path} ({error.strerror}); run "
-                f"`chown -R {owner[0]}:{owner[1]} {path}` before starting the node")
+        return (
+            f"cannot change the owner of root's files in {path} ({error.strerror}); run "
+            f"`chown -R {owner[0]}:{owner[1]} {path}` before starting the node"
+        )
     return ""
 
 
@@ -48,8 +53,9 @@ def chown_entry(name: str, directory: int | None, owner: tuple[int, int]) -> Non
     fd = os.open(name, access | os.O_NOFOLLOW, dir_fd=directory)
     try:
         found = os.fstat(fd)
-        if found.st_uid == 0 and (stat.S_ISDIR(found.st_mode) or (
-                stat.S_ISREG(found.st_mode) and found.st_nlink == 1)):
+        if found.st_uid == 0 and (
+            stat.S_ISDIR(found.st_mode) or (stat.S_ISREG(found.st_mode) and found.st_nlink == 1)
+        ):
             os.chown(fd if PORTABLE else f"/proc/self/fd/{fd}", *owner)
     finally:
         os.close(fd)

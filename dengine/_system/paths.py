@@ -1,4 +1,5 @@
 """Validates and normalises paths supplied by the user."""
+
 from __future__ import annotations
 
 import os
@@ -22,18 +23,23 @@ def user_path(path: str | bytes | os.PathLike[str] | os.PathLike[bytes], what: s
     """
     text = os.fsdecode(path)
     if not text.strip():
-        raise ConfigError(f"the path of the {what} is empty; check for an unset environment "
-                          "variable")
+        raise ConfigError(
+            f"the path of the {what} is empty; check for an unset environment variable"
+        )
     if "\0" in text:
         raise ConfigError(f"the path of the {what}, {text!r}, contains a zero byte")
     if text.lower().startswith(("http://", "https://")) and not os.path.lexists(text):
-        raise ConfigError(f"the path of the {what} is a URL; use a local path, or use "
-                          "dengine.Client to connect to a remote node")
+        raise ConfigError(
+            f"the path of the {what} is a URL; use a local path, or use "
+            "dengine.Client to connect to a remote node"
+        )
     if text.startswith("~") and not os.path.lexists(text):
         home = os.path.expanduser(text)
         if home == text:
-            raise ConfigError(f"{text}: there is no home directory {text.partition('/')[0]}; use "
-                              f"./{text} for a {what} of that name in the current directory")
+            raise ConfigError(
+                f"{text}: there is no home directory {text.partition('/')[0]}; use "
+                f"./{text} for a {what} of that name in the current directory"
+            )
         return home
     return text
 
@@ -45,6 +51,8 @@ def store_path(path: str | bytes | os.PathLike[str] | os.PathLike[bytes]) -> str
         for pattern, meaning in MISTAKES.items():
             if re.search(pattern, text):
                 shown = text.rpartition("@")[2]  # a URL may have a password
-                raise ConfigError(f"{shown!r} looks like {meaning}; to use it as the name of a new "
-                                  "store, create that directory first")
+                raise ConfigError(
+                    f"{shown!r} looks like {meaning}; to use it as the name of a new "
+                    "store, create that directory first"
+                )
     return text

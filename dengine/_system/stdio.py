@@ -1,4 +1,5 @@
 """Helpers for the process's standard streams and controlling terminal."""
+
 from __future__ import annotations
 
 import os
@@ -59,6 +60,6 @@ def write(fd: int, data: bytes) -> None:
     """Write all of `data`, even if another process made `fd` non-blocking. May raise OSError."""
     while data:
         try:
-            data = data[os.write(fd, data):]
+            data = data[os.write(fd, data) :]
         except BlockingIOError:
             select.select([], [fd], [])

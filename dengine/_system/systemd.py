@@ -9,6 +9,7 @@ to the page cache, where the kernel may block it until the disk makes progress. 
 therefore exceed the longest disk stall; `dengine init` sets five minutes. This does not delay
 failover, since the other nodes elect a new leader within about a second.
 """
+
 from __future__ import annotations
 
 import logging
@@ -111,6 +112,11 @@ class Systemd:
             raise
         except OSError as error:
             if times := self._limiter.due("silent"):
-                log.warning("%s", with_count(
-                    f"cannot notify systemd: $NOTIFY_SOCKET = "
-                    f"{self._address.replace(chr(0), '@')}: {error.strerror}", times))
+                log.warning(
+                    "%s",
+                    with_count(
+                        f"cannot notify systemd: $NOTIFY_SOCKET = "
+                        f"{self._address.replace(chr(0), '@')}: {error.strerror}",
+                        times,
+                    ),
+                )

@@ -1,4 +1,5 @@
 """Unix sockets at paths of any length."""
+
 from __future__ import annotations
 
 import os

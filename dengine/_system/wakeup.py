@@ -1,4 +1,5 @@
 """A descriptor through which worker threads wake an event loop."""
+
 from __future__ import annotations
 
 import os

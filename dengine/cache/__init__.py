@@ -1,4 +1,5 @@
 """Cache and AsyncCache: a bounded cache of Python values in any store or client."""
+
 from __future__ import annotations
 
 from collections.abc import Iterable
@@ -22,18 +23,28 @@ MISSING: Any = object()
 class BaseCache:
     """The logic of both classes. Its coroutines suspend only in AsyncCache."""
 
-    def __init__(self, store: Any, prefix: str = "cache/", *, max_bytes: int = MAX_BYTES,
-                 codec: CodecName | Codec = "msgpack") -> None:
+    def __init__(
+        self,
+        store: Any,
+        prefix: str = "cache/",
+        *,
+        max_bytes: int = MAX_BYTES,
+        codec: CodecName | Codec = "msgpack",
+    ) -> None:
         if not hasattr(store, "txn") or is_async(store) != isinstance(self, AsyncCache):
-            raise TypeError("Cache takes a Store or Client, and AsyncCache an Engine or "
-                            f"AsyncClient; {type(self).__name__} got {type(store).__name__}")
+            raise TypeError(
+                "Cache takes a Store or Client, and AsyncCache an Engine or "
+                f"AsyncClient; {type(self).__name__} got {type(store).__name__}"
+            )
         self._store, self._entries = store, Entries(store, prefix, max_bytes)
         self._codec_name = codec
         self._codec = codec if isinstance(codec, Codec) else codec_of(codec)
 
     def __reduce__(self) -> tuple[Any, ...]:
         return partial(type(self), max_bytes=self._entries.max_bytes, codec=self._codec_name), (
-            self._store, self._entries.prefix)
+            self._store,
+            self._entries.prefix,
+        )
 
     def __repr__(self) -> str:
         return f"<dengine.{type(self).__name__} {self._entries.prefix!r}>"
@@ -41,7 +52,7 @@ class BaseCache:
     async def _get_many(self, keys: Iterable[str]) -> dict[str, Any]:
         names, found = list(check_key_list(keys)), {}
         for start in range(0, len(names), MAX_KEYS):
-            part = names[start:start + MAX_KEYS]
+            part = names[start : start + MAX_KEYS]
             entries = await self._read_many([self._entries.key(key) for key in part])
             for key, entry in zip(part, entries, strict=True):
                 value = self._entries.value_of(key, entry, self._codec, MISSING)
@@ -135,8 +146,9 @@ class Cache(BaseCache, MemoizeMethod):
         """Replace the key's TTL, and return whether the key is present."""
         return run_blocking(self._touch(key, ttl))
 
-    def incr(self, key: str, n: int = 1, *, default: int | None = 0,
-             ttl: Duration | None = None) -> int:
+    def incr(
+        self, key: str, n: int = 1, *, default: int | None = 0, ttl: Duration | None = None
+    ) -> int:
         """Atomically add `n` to a number, keeping its deadline, and return the sum.
 
         A missing key starts at `default`, with `ttl`. If `default` is None, KeyError is raised.
@@ -182,8 +194,9 @@ class AsyncCache(BaseCache, AsyncMemoizeMethod):
         """Replace the key's TTL, and return whether the key is present."""
         return await self._touch(key, ttl)
 
-    async def incr(self, key: str, n: int = 1, *, default: int | None = 0,
-                   ttl: Duration | None = None) -> int:
+    async def incr(
+        self, key: str, n: int = 1, *, default: int | None = 0, ttl: Duration | None = None
+    ) -> int:
         """Atomically add `n` to a number and return the sum. See `Cache.incr`."""
         return await self._incr(key, n, default, ttl)
 

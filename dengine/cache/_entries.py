@@ -6,6 +6,7 @@ finds the records, some room. The same goes for the results that a deduplicated 
 
 The coroutines suspend only on an async store; see _recipes/blocking.py.
 """
+
 from __future__ import annotations
 
 import logging
@@ -145,8 +146,11 @@ class Entries:
         deferred.recorded_at, deferred.record_at = now, now + RECORD_S
         reads, deferred.reads = deferred.reads, {}
         try:
-            if not reads or monotonic() < deferred.retry_at or (
-                    await index.size() or 0) < self.max_bytes // 2:
+            if (
+                not reads
+                or monotonic() < deferred.retry_at
+                or (await index.size() or 0) < self.max_bytes // 2
+            ):
                 return
             median, recorded, then = await index.median_use(), deferred.recorded, []
             if len(recorded) > MAX_RECORDED:
@@ -185,8 +189,9 @@ class Entries:
                 return []
         if not (half := len(keys) // 2):
             return keys
-        return (await self.set_many({key: payloads[key] for key in keys[:half]}, deadline)
-                + await self.set_many({key: payloads[key] for key in keys[half:]}, deadline))
+        return await self.set_many(
+            {key: payloads[key] for key in keys[:half]}, deadline
+        ) + await self.set_many({key: payloads[key] for key in keys[half:]}, deadline)
 
     async def overwrite(self, payloads: dict[str, bytes], deadline: float) -> bool:
         """Write entries without reading them first. Return False if there is no room."""
@@ -202,13 +207,15 @@ class Entries:
         for key, old in zip(payloads, results or (), strict=False):
             if old is not None:
                 deferred.overwritten_bytes += (size := size_of(key, len(old)))
-                deferred.overwritten.append((index.records + old[:HEADER_BYTES],
-                                             f"{size} {key}".encode()))
+                deferred.overwritten.append(
+                    (index.records + old[:HEADER_BYTES], f"{size} {key}".encode())
+                )
         await self.after_write()
         return True
 
-    async def replace(self, key: str, old: bytes | None, payload: bytes, deadline: float,
-                      is_full: bool = False) -> bool:
+    async def replace(
+        self, key: str, old: bytes | None, payload: bytes, deadline: float, is_full: bool = False
+    ) -> bool:
         """Replace the entry `old`, or delete it if the deadline has passed.
 
         Return False if the key has changed or there was no room. The caller then reads it again.
@@ -239,14 +246,18 @@ class Entries:
     def add_puts(self, then: list[Operation], key: str, payload: bytes, deadline: float) -> int:
         """Append the operations that write an entry, and return its size."""
         if (size := size_of(key, HEADER_BYTES + len(payload))) > self.max_bytes:
-            raise TooLargeError(f"the entry takes {size} bytes, but the cache has max_bytes="
-                                f"{self.max_bytes}; nothing was changed")
+            raise TooLargeError(
+                f"the entry takes {size} bytes, but the cache has max_bytes="
+                f"{self.max_bytes}; nothing was changed"
+            )
         id, now = self.new_id(), time()
         header = HEADER.pack(deadline, id, b":")
         ttl = None if deadline > NEVER else max(deadline - now, 0) + 0.001
-        then += ({"put": {"key": key, "value": header + payload, "ttl": ttl}},
-                 {"put": {"key": self.index.records + header, "value": f"{size} {key}"}},
-                 {"put": {"key": self.index.uses + id, "value": USE.pack(now, deadline)}})
+        then += (
+            {"put": {"key": key, "value": header + payload, "ttl": ttl}},
+            {"put": {"key": self.index.records + header, "value": f"{size} {key}"}},
+            {"put": {"key": self.index.uses + id, "value": USE.pack(now, deadline)}},
+        )
         return size
 
     async def make_room(self, size: int) -> None:
@@ -259,14 +270,20 @@ class Entries:
     async def after_write(self) -> None:
         deferred = self.deferred
         is_due = monotonic() >= deferred.cleanup_at
-        if (is_due or len(deferred.overwritten) >= MAX_OVERWRITTEN
-                or deferred.overwritten_bytes > self.max_overwritten_bytes):
+        if (
+            is_due
+            or len(deferred.overwritten) >= MAX_OVERWRITTEN
+            or deferred.overwritten_bytes > self.max_overwritten_bytes
+        ):
             if is_due:
                 deferred.cleanup_at = monotonic() + CLEANUP_S
             with suppress(Error):  # the write itself has succeeded
                 await self.release_overwritten()
-                if is_due and (await self.index.remove_expired()
-                               or await self.index.remove_orphans() or await self.clean_siblings()):
+                if is_due and (
+                    await self.index.remove_expired()
+                    or await self.index.remove_orphans()
+                    or await self.clean_siblings()
+                ):
                     deferred.cleanup_at = 0  # the next write continues
 
     async def release_overwritten(self) -> None:
@@ -281,7 +298,7 @@ class Entries:
             if not (first := await self.index.scan(self.parent, deferred.next_sibling, limit=1)):
                 deferred.next_sibling = b""
                 break
-            name = self.parent + first[0][0][len(self.parent):].partition(b"/")[0]
+            name = self.parent + first[0][0][len(self.parent) :].partition(b"/")[0]
             sibling = Index(self.store, name.decode(errors="replace") + "/")
             if sibling.used != self.index.used and await sibling.size() is not None:
                 if await sibling.remove_expired():

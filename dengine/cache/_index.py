@@ -2,6 +2,7 @@
 
 It never reads an entry's value. See _layout.py for the keys.
 """
+
 from __future__ import annotations
 
 import os
@@ -37,8 +38,12 @@ class Index:
         self.records, self.uses = f"{prefix}i/".encode(), f"{prefix}u/".encode()
         self.used, self.scanned = f"{prefix}used", f"{prefix}scanned"
 
-    async def commit(self, compare: list[Operation], then: list[Operation],
-                     if_full: list[Operation] | None = None) -> bool:
+    async def commit(
+        self,
+        compare: list[Operation],
+        then: list[Operation],
+        if_full: list[Operation] | None = None,
+    ) -> bool:
         """Return whether the comparisons held. In a full store, commit the deletes `if_full`."""
         try:
             return bool((await resolve(self.store.txn(compare, then))).succeeded)
@@ -57,8 +62,10 @@ class Index:
         return int(used) - ZERO if is_valid else None
 
     def is_at_most(self, size: int) -> list[Operation]:
-        return [{"key": self.used, "value": {">": b"5"}},  # at least ZERO
-                {"key": self.used, "value": {"<": b"%d" % (ZERO + size + 1)}}]
+        return [
+            {"key": self.used, "value": {">": b"5"}},  # at least ZERO
+            {"key": self.used, "value": {"<": b"%d" % (ZERO + size + 1)}},
+        ]
 
     # -------------------------------------------------------------------------------------- uses
     async def sample(self, count: int) -> list[tuple[float, bytes]]:
@@ -67,8 +74,13 @@ class Index:
         found = await self.scan(self.uses, start, limit=count)
         if len(found) < count:
             found += await self.scan(self.uses, end=start, limit=count - len(found))
-        return sorted([(USE.unpack(use)[0], b"%b%b%b:" % (self.records, use[8:], key[-ID_BYTES:]))
-                       for key, use in found if len(use) == USE.size])
+        return sorted(
+            [
+                (USE.unpack(use)[0], b"%b%b%b:" % (self.records, use[8:], key[-ID_BYTES:]))
+                for key, use in found
+                if len(use) == USE.size
+            ]
+        )
 
     async def median_use(self) -> float:
         sample = await self.sample(MEDIAN_SAMPLE)
@@ -81,8 +93,12 @@ class Index:
 
     def set_use(self, header: bytes, when: float) -> Operation:
         use = {"key": self.uses + header[ID], "value": USE.pack(when, read_header(header)[0])}
-        return {"txn": {"compare": [{"key": self.records + header, "exists": True}],
-                        "then": [{"put": use}]}}
+        return {
+            "txn": {
+                "compare": [{"key": self.records + header, "exists": True}],
+                "then": [{"put": use}],
+            }
+        }
 
     async def add_missing_uses(self) -> None:
         """Search one more page for entries of release 0.3, and mark them as never used."""
@@ -90,10 +106,24 @@ class Index:
             return
         page = await resolve(self.store.scan(self.records, start or b"", limit=SAMPLE))
         headers = [name[-HEADER_BYTES:] for name, _ in page.items]
-        then = [self.set_use(header, 0) for header, use in zip(
-            headers, await self.last_uses(headers), strict=True) if use < 0]
-        await self.commit([], [*then, {"put": {"key": self.scanned, "value": page.next or b"",
-                                               "ttl": None if page.next else RESCAN_S}}])
+        then = [
+            self.set_use(header, 0)
+            for header, use in zip(headers, await self.last_uses(headers), strict=True)
+            if use < 0
+        ]
+        await self.commit(
+            [],
+            [
+                *then,
+                {
+                    "put": {
+                        "key": self.scanned,
+                        "value": page.next or b"",
+                        "ttl": None if page.next else RESCAN_S,
+                    }
+                },
+            ],
+        )
 
     # ---------------------------------------------------------------------------------- eviction
     async def shrink(self, limit: int) -> None:
@@ -103,22 +133,26 @@ class Index:
                 await self.evict(victims)
             elif size and (victims := await self.least_used(size - limit + limit // SPARE_SHARE)):
                 # Several processes find the cache full at once, and only one should evict.
-                await self.evict(victims, {"key": self.used,
-                                           "value": {">": b"%d" % (ZERO + limit)}})
+                await self.evict(
+                    victims, {"key": self.used, "value": {">": b"%d" % (ZERO + limit)}}
+                )
             elif victims := await self.scan(self.records, limit=BATCH):
                 await self.evict(victims)
             else:
-                await self.commit([{"prefix": self.records, "exists": False}],
-                                  [{"put": {"key": self.used, "value": b"%d" % ZERO}}])
+                await self.commit(
+                    [{"prefix": self.records, "exists": False}],
+                    [{"put": {"key": self.used, "value": b"%d" % ZERO}}],
+                )
 
     async def expired(self) -> list[Record]:
-        return await self.scan(self.records, end=self.records + HEADER.pack(time(), b"", b":"),
-                               limit=BATCH)
+        return await self.scan(
+            self.records, end=self.records + HEADER.pack(time(), b"", b":"), limit=BATCH
+        )
 
     async def least_used(self, wanted_bytes: int) -> list[Record]:
         await self.add_missing_uses()
         sample, victims = await self.sample(SAMPLE), []
-        for record in await self.records_of(sample[:max(1, len(sample) // 4)]):
+        for record in await self.records_of(sample[: max(1, len(sample) // 4)]):
             victims.append(record)
             if (wanted_bytes := wanted_bytes - size_in(record)) <= 0:
                 break
@@ -127,22 +161,37 @@ class Index:
     async def records_of(self, sample: list[tuple[float, bytes]]) -> list[Record]:
         """Return the records, with an empty value for one that no longer exists."""
         names = [name for _, name in sample]
-        return [(name, value or b"") for name, value in zip(
-            names, await resolve(self.store.get_many(names)), strict=True)]
+        return [
+            (name, value or b"")
+            for name, value in zip(names, await resolve(self.store.get_many(names)), strict=True)
+        ]
 
-    async def evict(self, records: list[Record], *compare: Operation,
-                    if_full: list[Operation] | None = None) -> None:
+    async def evict(
+        self, records: list[Record], *compare: Operation, if_full: list[Operation] | None = None
+    ) -> None:
         """Remove records and their entries, unless another process was faster."""
         then: list[Operation] = []
         for record in records:
             name, value = record
             then.append({"delete": {"key": self.uses + name[ID]}})
             if value:
-                then += [{"txn": {"compare": [{"key": name, "exists": True}], "then": [
-                            {"delete": {"key": name}},
-                            {"add": {"key": self.used, "n": -size_in(record)}}]}},
-                         {"txn": {"compare": has_entry(record),
-                                  "then": [{"delete": {"key": key_in(record)}}]}}]
+                then += [
+                    {
+                        "txn": {
+                            "compare": [{"key": name, "exists": True}],
+                            "then": [
+                                {"delete": {"key": name}},
+                                {"add": {"key": self.used, "n": -size_in(record)}},
+                            ],
+                        }
+                    },
+                    {
+                        "txn": {
+                            "compare": has_entry(record),
+                            "then": [{"delete": {"key": key_in(record)}}],
+                        }
+                    },
+                ]
         if then:
             await self.commit(list(compare), then, if_full)
 
@@ -151,10 +200,12 @@ class Index:
         last = await self.scan(self.records, limit=1, reverse=True)
         start = self.records if last else None
         while start is not None:
-            page = await resolve(self.store.scan(self.records, start, end=last[0][0] + b"\0",
-                                                 limit=BATCH))
-            await self.evict(page.items,
-                             if_full=[{"delete": {"key": key_in(each)}} for each in page.items])
+            page = await resolve(
+                self.store.scan(self.records, start, end=last[0][0] + b"\0", limit=BATCH)
+            )
+            await self.evict(
+                page.items, if_full=[{"delete": {"key": key_in(each)}} for each in page.items]
+            )
             start = page.next
         with suppress(NoSpaceError):
             await resolve(self.store.delete(self.scanned))
@@ -166,9 +217,12 @@ class Index:
     async def release(self, records: list[Record]) -> None:
         """Remove records whose entries are gone. This is a cheaper form of `evict`."""
         if records and not await self.commit(
-                [{"key": name, "exists": True} for name, _ in records],
-                [*[each for name, _ in records for each in self.removal(name)],
-                 {"add": {"key": self.used, "n": -sum(map(size_in, records))}}]):
+            [{"key": name, "exists": True} for name, _ in records],
+            [
+                *[each for name, _ in records for each in self.removal(name)],
+                {"add": {"key": self.used, "n": -sum(map(size_in, records))}},
+            ],
+        ):
             await self.evict(records)
 
     async def remove_expired(self) -> bool:
@@ -181,17 +235,23 @@ class Index:
         sample = await self.records_of(await self.sample(BATCH))
         orphans = [record for record in sample if not record[1]]
         if records := [record for record in sample if record[1]]:
-            outcome = await resolve(self.store.txn((), [{"txn": {"compare": has_entry(record)}}
-                                                        for record in records]))
-            orphans += [record for record, found in zip(records, outcome.results or (),
-                                                        strict=False) if not found.succeeded]
+            outcome = await resolve(
+                self.store.txn((), [{"txn": {"compare": has_entry(record)}} for record in records])
+            )
+            orphans += [
+                record
+                for record, found in zip(records, outcome.results or (), strict=False)
+                if not found.succeeded
+            ]
         await self.evict(orphans)
         return len(orphans) > BATCH // 4
 
     async def remove_if_empty(self) -> None:
         if await self.size() == 0 and not await self.remove_orphans():
-            await self.commit(self.is_at_most(0), [{"delete": {"key": self.used}},
-                                                   {"delete": {"key": self.scanned}}])
+            await self.commit(
+                self.is_at_most(0),
+                [{"delete": {"key": self.used}}, {"delete": {"key": self.scanned}}],
+            )
 
 
 def size_in(record: Record) -> int:

@@ -4,6 +4,7 @@ The hash covers the function's code, defaults and captured values, which may be 
 object that has an identity but no value, such as a connection, is refused as an argument. A closure
 that has captured one gets keys that no other process uses.
 """
+
 from __future__ import annotations
 
 import copyreg
@@ -43,7 +44,8 @@ class Keys:
 
     def __init__(self, function: Callable[..., Any], store: object) -> None:
         if "<lambda>" in getattr(function, "__qualname__", "<lambda>") or hasattr(
-                function, "__self__"):
+            function, "__self__"
+        ):
             raise ArgumentError(f"{function!r} has no name of its own; pass key= to memoize")
         self.function, self.name, self.store = function, name_of(function), store
         # The name of a module's function stands for the objects in its decorators.
@@ -71,16 +73,18 @@ class Keys:
                 return f"{prefix}{args!r}"
             return prefix + Describer().describe((args, named))
         except (TypeError, ValueError, RecursionError) as error:
-            raise ArgumentError(f"cannot derive a cache key from the arguments: {error}; pass key= "
-                                "to memoize") from None
+            raise ArgumentError(
+                f"cannot derive a cache key from the arguments: {error}; pass key= to memoize"
+            ) from None
 
     def _examine(self, outdated: object) -> str:
         """Hash the function, on its first call and after a captured variable was assigned."""
         self.is_unique &= not has_opaque_default(unwrap(self.function), self.store)
         describer = Describer(self._stand_in, self.store)
         prefix = f"{self.name}#{digest(describer.captured(self.function))[:16]}"
-        variables = [variable for name, variable in describer.variables
-                     if name not in describer.assigned]  # such as a counter of its calls
+        variables = [
+            variable for name, variable in describer.variables if name not in describer.assigned
+        ]  # such as a counter of its calls
         if self.known is outdated or any(read() is not value for read, value in self.known[1]):
             self.known = prefix, variables
             return prefix
@@ -101,8 +105,9 @@ def has_opaque_default(function: Any, store: object) -> bool:
         kinds.add(type(value))
         return ""
 
-    Describer(note, store).captured([getattr(function, name, None)
-                                     for name in ("__defaults__", "__kwdefaults__")])
+    Describer(note, store).captured(
+        [getattr(function, name, None) for name in ("__defaults__", "__kwdefaults__")]
+    )
     return not kinds <= WITHOUT_DATA
 
 
@@ -154,8 +159,9 @@ class Describer:
         elif kind in (set, frozenset):
             parts = sorted(map(self.describe, value))
         elif kind is dict:
-            parts = sorted(f"{self.describe(key)}:{self.describe(each)}"
-                           for key, each in value.items())
+            parts = sorted(
+                f"{self.describe(key)}:{self.describe(each)}" for key, each in value.items()
+            )
         else:
             return f"{class_name(kind)}({','.join(self._parts(value))})"
         return f"{kind.__name__}({','.join(parts)})"
@@ -191,17 +197,27 @@ class Describer:
         if (fields := fields_of(value)) is not None and not isinstance(value, (dict, list, set)):
             slots = [name for base in kind.__mro__ for name in vars(base).get("__slots__", ())]
             others = {*getattr(value, "__dict__", ()), *slots} - {*fields}
-            return [self.describe([fields, is_model(kind) and value.model_fields_set]), *(
-                f"{name}={self.captured(getattr(value, name, None))}" for name in sorted(others)
-                if name[:2] != "__" and not isinstance(getattr(kind, name, None), cached_property))]
+            return [
+                self.describe([fields, is_model(kind) and value.model_fields_set]),
+                *(
+                    f"{name}={self.captured(getattr(value, name, None))}"
+                    for name in sorted(others)
+                    if name[:2] != "__"
+                    and not isinstance(getattr(kind, name, None), cached_property)
+                ),
+            ]
         if "__wrapped__" in getattr(value, "__dict__", ()) and kind.__module__.startswith(
-                ("functools", "dengine.")):  # another cache
+            ("functools", "dengine.")
+        ):  # another cache
             return [self.describe(value.__wrapped__)]
         if value is self.store:
             return []
         is_view = kind.__module__.partition(".")[0] == "dengine" and hasattr(value, "_codec")
-        if kind.__eq__ in (object.__eq__, Mapping.__eq__) and not is_view and not isinstance(
-                value, (tzinfo, partial, logging.Logger)):
+        if (
+            kind.__eq__ in (object.__eq__, Mapping.__eq__)
+            and not is_view
+            and not isinstance(value, (tzinfo, partial, logging.Logger))
+        ):
             raise TypeError(f"objects of type {kind.__qualname__} cannot be compared by value")
         return self._pickled(value)
 
@@ -217,23 +233,34 @@ class Describer:
         build, arguments, *rest = reduced
         if rest and isinstance(value, (dict, list, tuple, set, frozenset)):
             rest[0] = self.captured(rest[0])  # the attributes of a subclass, as for a record
-        return [getattr(build, "__qualname__", ""),
-                self.describe([each for each in arguments if each is not type(value)]),
-                *(self.describe([*each] if isinstance(each, Iterator) else each) for each in rest)]
+        return [
+            getattr(build, "__qualname__", ""),
+            self.describe([each for each in arguments if each is not type(value)]),
+            *(self.describe([*each] if isinstance(each, Iterator) else each) for each in rest),
+        ]
 
     def _function(self, function: FunctionType) -> list[str]:
         code, used, assigned = examine_code(function.__code__)
         self.assigned |= assigned
         readers: list[tuple[str, Callable[[], Any]]] = [
-            (name, partial(contents, cell)) for name, cell in zip(
-                function.__code__.co_freevars, function.__closure__ or (), strict=True)]
+            (name, partial(contents, cell))
+            for name, cell in zip(
+                function.__code__.co_freevars, function.__closure__ or (), strict=True
+            )
+        ]
         if (title := name_of(function)).startswith("__main__."):  # all notebooks have this name
-            readers += [(name, partial(function.__globals__.get, name)) for name in sorted(used)
-                        if function.__globals__.get("__name__") in SCRIPTS]
+            readers += [
+                (name, partial(function.__globals__.get, name))
+                for name in sorted(used)
+                if function.__globals__.get("__name__") in SCRIPTS
+            ]
         variables = [(name, (read, read())) for name, read in readers]
         self.variables += variables
-        values = [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values(),
-                  *(value for _, (_, value) in variables)]
+        values = [
+            *(function.__defaults__ or ()),
+            *(function.__kwdefaults__ or {}).values(),
+            *(value for _, (_, value) in variables),
+        ]
         return [digest(repr([title, code, *map(self.captured, values)]))]
 
 
@@ -247,9 +274,23 @@ def examine_code(code: CodeType) -> tuple[str, set[str], set[str]]:
         if isinstance(inner, CodeType):
             used |= examine_code(inner)[1]
             assigned |= examine_code(inner)[2]
-    return digest(Describer().describe((
-        code.co_code, code.co_consts, code.co_names, code.co_varnames, code.co_argcount,
-        code.co_kwonlyargcount, code.co_exceptiontable))), used, assigned - {*code.co_cellvars}
+    return (
+        digest(
+            Describer().describe(
+                (
+                    code.co_code,
+                    code.co_consts,
+                    code.co_names,
+                    code.co_varnames,
+                    code.co_argcount,
+                    code.co_kwonlyargcount,
+                    code.co_exceptiontable,
+                )
+            )
+        ),
+        used,
+        assigned - {*code.co_cellvars},
+    )
 
 
 def name_of(function: Any) -> str:
@@ -277,5 +318,9 @@ def contents(cell: CellType) -> Any:
 
 @lru_cache(FUNCTIONS)
 def warn_unshared(name: str, kind: str) -> None:
-    log.warning("other processes cannot use the results of %s, as no cache key can be derived from "
-                "the %s that it has captured; pass key= to memoize", name, kind)
+    log.warning(
+        "other processes cannot use the results of %s, as no cache key can be derived from "
+        "the %s that it has captured; pass key= to memoize",
+        name,
+        kind,
+    )

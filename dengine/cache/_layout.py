@@ -16,6 +16,7 @@ record may outlive an entry that has expired, was overwritten, or was deleted on
 Release 0.3 may use the same cache. It relies on all of this, including `size_of`, except that it
 neither writes nor deletes the keys under u/.
 """
+
 from __future__ import annotations
 
 import struct
@@ -47,7 +48,7 @@ def has_header(key: str | bytes, entry: bytes | None) -> list[Operation]:
     """Return the comparisons that hold if the key still has this entry, without sending it."""
     if entry is None:
         return [{"key": key, "exists": False}]
-    if entry[HEADER_BYTES - 1:HEADER_BYTES] != b":":  # not written by a cache
+    if entry[HEADER_BYTES - 1 : HEADER_BYTES] != b":":  # not written by a cache
         return [{"key": key, "value": entry}]
-    stem = entry[:HEADER_BYTES - 1]
+    stem = entry[: HEADER_BYTES - 1]
     return [{"key": key, "value": {">": stem}}, {"key": key, "value": {"<": stem + b";"}}]

@@ -5,6 +5,7 @@ writes PREFIX l/HASH/failed, so that those who were waiting run the function sid
 
 A key from `key=` does not name the function, so the ID in the entry's header does; see `mark`.
 """
+
 from __future__ import annotations
 
 import logging
@@ -49,9 +50,9 @@ R = TypeVar("R")
 class MemoizeMethod:
     """The method that Cache inherits."""
 
-    def memoize(self, *, ttl: Duration | None = None,
-                key: Callable[..., str] | None = None) -> Callable[[Callable[P, R]],
-                                                                   Callable[P, R]]:
+    def memoize(
+        self, *, ttl: Duration | None = None, key: Callable[..., str] | None = None
+    ) -> Callable[[Callable[P, R]], Callable[P, R]]:
         """Return a decorator that caches results. Concurrent callers wait for one computation.
 
         Results are decoded to the function's annotated result type. Exceptions are not cached. If
@@ -61,6 +62,7 @@ class MemoizeMethod:
         you pass a function `key` that maps the arguments to a str. Most methods need that, and it
         lets you `delete` a result. If two functions use one key, ArgumentError is raised.
         """
+
         def decorate(function: Callable[P, R]) -> Callable[P, R]:
             results = Results(self, function, ttl, key)
 
@@ -83,9 +85,14 @@ class MemoizeMethod:
 class AsyncMemoizeMethod:
     """The method that AsyncCache inherits."""
 
-    def memoize(self, *, ttl: Duration | None = None, key: Callable[..., str] | None = None,
-                ) -> Callable[[Callable[P, Awaitable[R]]], Callable[P, Coroutine[Any, Any, R]]]:
+    def memoize(
+        self,
+        *,
+        ttl: Duration | None = None,
+        key: Callable[..., str] | None = None,
+    ) -> Callable[[Callable[P, Awaitable[R]]], Callable[P, Coroutine[Any, Any, R]]]:
         """Return a decorator that caches the results of an async function. See `Cache.memoize`."""
+
         def decorate(function: Callable[P, Awaitable[R]]) -> Callable[P, Coroutine[Any, Any, R]]:
             results = Results(self, function, ttl, key)
 
@@ -108,14 +115,22 @@ class Results:
     It stands for a missing result itself, as joblib would copy any other marker with the function.
     """
 
-    def __init__(self, cache: Any, function: Callable[..., Any], ttl: Duration | None,
-                 key: Callable[..., str] | None) -> None:
+    def __init__(
+        self,
+        cache: Any,
+        function: Callable[..., Any],
+        ttl: Duration | None,
+        key: Callable[..., str] | None,
+    ) -> None:
         deadline_after(ttl)
         if iscoroutinefunction(function) and not is_async(cache._store):
             raise ArgumentError("the function is async; memoize it with an AsyncCache")
         self.cache, self.__wrapped__, self.ttl, self.owner = cache, function, ttl, 0
-        self.key_of = Keys(function, cache._store).key if key is None else (
-            lambda args, named: key(*args, **named))
+        self.key_of = (
+            Keys(function, cache._store).key
+            if key is None
+            else (lambda args, named: key(*args, **named))
+        )
         if key is not None:
             name = name_of(function)
             code = getattr(function, "__code__", None) if name.endswith("<lambda>") else None
@@ -139,8 +154,9 @@ class Results:
         entries, entry = self.cache._entries, None
         try:
             if not (self.resume_at and self.is_paused()):
-                entry = entries.store.get(entries.key(key) if self.owner or len(key) >= LONG_KEY
-                                          else entries.short + key)
+                entry = entries.store.get(
+                    entries.key(key) if self.owner or len(key) >= LONG_KEY else entries.short + key
+                )
         except STORE_ERRORS as error:
             self.note(key, error)
         value = entries.value_of(key, entry, self.codec or self.make_codec(), self)
@@ -161,13 +177,18 @@ class Results:
 
     def if_own(self, key: str, entry: Any, value: Any) -> Any:
         """Return the value, unless another function stored it."""
-        if value is self or (found := entry[MARK]) == (own := mark(self.owner, key)) or (
-                found[:2] != own[:2]):  # from `set`, or from 0.3
+        if (
+            value is self
+            or (found := entry[MARK]) == (own := mark(self.owner, key))
+            or (found[:2] != own[:2])
+        ):  # from `set`, or from 0.3
             return value
         for owner, name in list(_owners.items()):
             if found == mark(owner, key):
-                raise ArgumentError(f"{name} and {name_of(self.__wrapped__)} both use the cache "
-                                    f"key {key!r:.200}; give each function keys of its own")
+                raise ArgumentError(
+                    f"{name} and {name_of(self.__wrapped__)} both use the cache "
+                    f"key {key!r:.200}; give each function keys of its own"
+                )
         return self  # the function may have been renamed
 
     async def set(self, key: str, payload: bytes) -> None:
@@ -273,6 +294,7 @@ def mark(owner: int, key: str) -> bytes:
 
 def result_type(function: Callable[..., Any]) -> Any:
     """Return the annotated result type. Annotations of arguments need not be resolvable."""
+
     def stub() -> None: ...
 
     function = unwrap(function)

@@ -72,12 +72,17 @@ class Root(Group):
 
 def missing_command(name: str) -> click.Command:
     """Return a stand-in for a command that the pure Python wheel does not have."""
+
     def refuse() -> None:
         raise unavailable(f"`dengine {name}`")
 
-    return click.Command(name, callback=refuse, help="Not available: only clients are installed.",
-                         add_help_option=False, context_settings={
-                             "ignore_unknown_options": True, "allow_extra_args": True})
+    return click.Command(
+        name,
+        callback=refuse,
+        help="Not available: only clients are installed.",
+        add_help_option=False,
+        context_settings={"ignore_unknown_options": True, "allow_extra_args": True},
+    )
 
 
 def without_secrets(message: str) -> str:
@@ -93,10 +98,18 @@ def print_version(ctx: click.Context, _: click.Parameter, requested: bool) -> No
         ctx.exit()
 
 
-@click.group(cls=Root, context_settings={"help_option_names": ["-h", "--help"],
-                                         "token_normalize_func": str.lower})
-@click.option("--version", is_flag=True, is_eager=True, expose_value=False, callback=print_version,
-              help="Print the version and exit.")
+@click.group(
+    cls=Root,
+    context_settings={"help_option_names": ["-h", "--help"], "token_normalize_func": str.lower},
+)
+@click.option(
+    "--version",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=print_version,
+    help="Print the version and exit.",
+)
 def root() -> None:
     """Run, query and administer dengine, a strongly consistent key-value store.
 

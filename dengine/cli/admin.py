@@ -1,4 +1,5 @@
 """Admin requests to a node's health port: their options, and how failures map to errors."""
+
 from __future__ import annotations
 
 import json
@@ -32,10 +33,22 @@ USE_RUNNING_NODE = "; specify the health port of a running node as http://HOST:P
 def health_options(timeout: float, timeout_help: str, note: str = "") -> Callable[[F], F]:
     """Return a decorator that adds --health and --timeout. `note` extends the help of --health."""
     add_health = click.option(
-        "--health", envvar="DENGINE_HEALTH", default=HEALTH, show_default=True, show_envvar=True,
-        metavar="URL[,URL...]", help=f"Health endpoints of the nodes. {note}".rstrip())
-    add_timeout = click.option("--timeout", default=timeout, show_default=True, metavar="SECONDS",
-                               type=SECONDS, help=timeout_help)
+        "--health",
+        envvar="DENGINE_HEALTH",
+        default=HEALTH,
+        show_default=True,
+        show_envvar=True,
+        metavar="URL[,URL...]",
+        help=f"Health endpoints of the nodes. {note}".rstrip(),
+    )
+    add_timeout = click.option(
+        "--timeout",
+        default=timeout,
+        show_default=True,
+        metavar="SECONDS",
+        type=SECONDS,
+        help=timeout_help,
+    )
     return lambda command: add_health(add_timeout(command))
 
 
@@ -59,7 +72,8 @@ def refuse_password(url: str) -> None:
     if "@" in url:
         raise errors.ConfigError(
             f"…@{url.rpartition('@')[2]}: the URL must not contain a password, which would leak "
-            "into logs; pass the token with --token-file or $DENGINE_ACCESS_TOKEN")
+            "into logs; pass the token with --token-file or $DENGINE_ACCESS_TOKEN"
+        )
 
 
 def send(request: urllib.request.Request | str, timeout: float) -> HTTPResponse:
@@ -94,12 +108,14 @@ def open_response(request: urllib.request.Request | str, timeout: float) -> Iter
     except INCOMPLETE as error:
         if RAFT.decode() in str(error):
             raise errors.RequestError(
-                f"{url} is the Raft port of a node; {USE_HEALTH_PORT}") from None
+                f"{url} is the Raft port of a node; {USE_HEALTH_PORT}"
+            ) from None
         if isinstance(request, str):
             raise no_response(url, error) from None
         raise errors.OutcomeUnknownError(
             f"the response from {url} was lost: {error}; the request may have succeeded, so check "
-            "before retrying") from None
+            "before retrying"
+        ) from None
     except (urllib.error.URLError, HTTPException, ValueError, KeyError) as error:
         raise no_response(url, error) from None
 
@@ -107,7 +123,8 @@ def open_response(request: urllib.request.Request | str, timeout: float) -> Iter
 def no_response(url: str, error: Exception) -> errors.UnavailableError:
     if isinstance(error, (json.JSONDecodeError, KeyError)):
         return errors.UnavailableError(
-            f"{url} responded, but is not a dengine node{USE_RUNNING_NODE}")
+            f"{url} responded, but is not a dengine node{USE_RUNNING_NODE}"
+        )
     advice = "" if is_tls_error(getattr(error, "reason", error)) else USE_RUNNING_NODE
     return errors.UnavailableError(f"no response from {url}: {failure_reason(error)}{advice}")
 
@@ -138,11 +155,18 @@ def error_from(url: str, error: urllib.error.HTTPError, *, changes: bool) -> err
             return errors.RequestError(message + USE_RUNNING_NODE)
         if changes:  # a proxy may have forwarded the request
             return errors.OutcomeUnknownError(
-                f"{message}; the request may have succeeded, so check before retrying")
+                f"{message}; the request may have succeeded, so check before retrying"
+            )
         return errors.UnavailableError(message + USE_RUNNING_NODE)
     if "/kv" in text:
         return errors.RequestError(f"{url} is the HTTP port of a node; {USE_HEALTH_PORT}")
-    kind = (errors.AccessError if error.code in (401, 403) else
-            errors.OutcomeUnknownError if code == "outcome_unknown" else
-            errors.UnavailableError if error.code >= 500 else errors.RequestError)
+    kind = (
+        errors.AccessError
+        if error.code in (401, 403)
+        else errors.OutcomeUnknownError
+        if code == "outcome_unknown"
+        else errors.UnavailableError
+        if error.code >= 500
+        else errors.RequestError
+    )
     return kind(f"the node returned {error.code}: {text}")

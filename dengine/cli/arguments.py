@@ -1,4 +1,5 @@
 """Argument types and click classes shared by several commands."""
+
 from __future__ import annotations
 
 import re
@@ -11,8 +12,7 @@ import click
 class Seconds(click.FloatRange):
     """A duration in seconds. Accepts `inf`, and rejects `nan`, which click's range check allows."""
 
-    def convert(self, value: Any, param: click.Parameter | None,
-                ctx: click.Context | None) -> Any:
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         number = super().convert(value, param, ctx)
         if number != number:
             self.fail(f"{value!r} is not a duration; use seconds, such as 2.5.", param, ctx)
@@ -30,22 +30,48 @@ def bytes_of(argument: str) -> bytes:
 
 # Command names of other tools, and the equivalent to suggest.
 SYNONYMS = {
-    "set": "put", "write": "put", "add": "put", "read": "get", "del": "delete", "rm": "remove",
-    "start": "serve", "run": "serve", "server": "serve", "nodes": "status", "health": "status",
-    "dump": "log", "verify": "check", "ls": "list", "scan": "list", "keys": "list",
-    "save": "backup", "follow": "watch", "subscribe": "watch", "endpoint": "status",
-    "lock": "run", "elect": "run", "user": "token", "role": "token", "auth": "token",
-    "move-leader": "transfer", "revoke": "end", "keep-alive": "renew", "timetolive": "list"}
+    "set": "put",
+    "write": "put",
+    "add": "put",
+    "read": "get",
+    "del": "delete",
+    "rm": "remove",
+    "start": "serve",
+    "run": "serve",
+    "server": "serve",
+    "nodes": "status",
+    "health": "status",
+    "dump": "log",
+    "verify": "check",
+    "ls": "list",
+    "scan": "list",
+    "keys": "list",
+    "save": "backup",
+    "follow": "watch",
+    "subscribe": "watch",
+    "endpoint": "status",
+    "lock": "run",
+    "elect": "run",
+    "user": "token",
+    "role": "token",
+    "auth": "token",
+    "move-leader": "transfer",
+    "revoke": "end",
+    "keep-alive": "renew",
+    "timetolive": "list",
+}
 # etcdctl users type --prefix out of habit. Ignore it where the argument is always a prefix.
-ignored_prefix_option = click.option("--prefix", "needless", is_flag=True, hidden=True,
-                                     expose_value=False)
+ignored_prefix_option = click.option(
+    "--prefix", "needless", is_flag=True, hidden=True, expose_value=False
+)
 
 
 class Group(click.Group):
     """A command group that suggests the closest command for an unknown name."""
 
-    def resolve_command(self, ctx: click.Context, args: list[str]
-                        ) -> tuple[str | None, click.Command | None, list[str]]:
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
         try:
             return super().resolve_command(ctx, args)
         except click.UsageError:
@@ -63,8 +89,11 @@ class TextCommand(click.Command):
     """A command whose arguments may start with a dash, such as -5, unless they match OPTION."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        takes = {name: isinstance(p, click.Option) and not p.is_flag
-                 for p in self.get_params(ctx) for name in p.opts}
+        takes = {
+            name: isinstance(p, click.Option) and not p.is_flag
+            for p in self.get_params(ctx)
+            for name in p.opts
+        }
         options: list[str] = []
         texts: list[str] = []
         rest = iter(args)
@@ -81,9 +110,13 @@ class TextCommand(click.Command):
             return super().parse_args(ctx, [*options, "--", *texts])
         except click.NoSuchOption as error:
             if (self.name, error.option_name) == ("get", "--prefix"):
-                raise click.UsageError("To read the keys with a prefix, use `dengine list PREFIX`.",
-                                       ctx) from None
+                raise click.UsageError(
+                    "To read the keys with a prefix, use `dengine list PREFIX`.", ctx
+                ) from None
             if error.possibilities:
                 raise
-            raise click.UsageError(f"No such option: {error.option_name}. If it is a key or value, "
-                                   "put -- before it, after all options.", ctx) from None
+            raise click.UsageError(
+                f"No such option: {error.option_name}. If it is a key or value, "
+                "put -- before it, after all options.",
+                ctx,
+            ) from None

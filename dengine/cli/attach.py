@@ -1,4 +1,5 @@
 """The option --dir, with which a command works on a data directory instead of a port."""
+
 from __future__ import annotations
 
 import os
@@ -17,9 +18,13 @@ from dengine._model.without_core import require_core
 from dengine.client._auth import TOKEN, TOKEN_FILE
 
 directory_option = click.option(
-    "--dir", "directory", metavar="DIR", type=click.Path(),
+    "--dir",
+    "directory",
+    metavar="DIR",
+    type=click.Path(),
     help="Use the store in this data directory. It may be closed, open with shared=True, or served "
-         "by `dengine serve`.")
+    "by `dengine serve`.",
+)
 
 
 @contextmanager
@@ -38,6 +43,7 @@ def attached(directory: str, instead_of: str = "") -> Iterator[Any]:
 
 def with_directory(command: Callable[..., Any]) -> Any:
     """Add --dir to a command with an `endpoint`, which it replaces with the directory's socket."""
+
     @wraps(command)
     def run(directory: str | None, **arguments: Any) -> Any:
         if directory is None:

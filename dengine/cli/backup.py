@@ -1,4 +1,5 @@
 """`dengine backup` and `restore`. A backup is a copy of a snapshot file."""
+
 from __future__ import annotations
 
 import errno
@@ -45,8 +46,12 @@ CHUNK_BYTES = 1 << 20
 SNAPSHOT_POLL_S = 0.005  # poll interval while a snapshot is being written
 COPY = "restore.new"  # temporary copy of a backup read from standard input, in the new directory
 NOT_A_SNAPSHOT = "the header is not that of a snapshot"  # must match the core's error message
-DECOMPRESSORS = {b"\x1f\x8b": "gunzip", b"BZh": "bunzip2", b"\xfd7zX": "unxz",
-                 b"(\xb5/\xfd": "unzstd"}
+DECOMPRESSORS = {
+    b"\x1f\x8b": "gunzip",
+    b"BZh": "bunzip2",
+    b"\xfd7zX": "unxz",
+    b"(\xb5/\xfd": "unzstd",
+}
 URL = re.compile(r"\w+://.*|(\[[^/]+\]|[^/:]*):[0-9]+(/.*)?")
 
 
@@ -54,8 +59,14 @@ URL = re.compile(r"\w+://.*|(\[[^/]+\]|[^/:]*):[0-9]+(/.*)?")
 @click.argument("source", metavar="DIR|URL[,URL...]")
 @click.argument("file", type=click.Path(), required=False, metavar="FILE")
 @directory_option
-@click.option("--timeout", default=300.0, show_default=True, metavar="SECONDS", type=SECONDS,
-              help="Time to wait for each response from the node.")
+@click.option(
+    "--timeout",
+    default=300.0,
+    show_default=True,
+    metavar="SECONDS",
+    type=SECONDS,
+    help="Time to wait for each response from the node.",
+)
 def backup(source: str, file: str | None, directory: str | None, timeout: float) -> None:
     """Save a backup of a node to FILE.
 
@@ -78,8 +89,10 @@ def backup(source: str, file: str | None, directory: str | None, timeout: float)
         return
     file = user_path(file, "backup")
     if os.path.isdir(file):
-        raise errors.StorageError(f"{file} is a directory; specify a new file, such as "
-                                  f"{os.path.join(file, 'dengine.backup')}")
+        raise errors.StorageError(
+            f"{file} is a directory; specify a new file, such as "
+            f"{os.path.join(file, 'dengine.backup')}"
+        )
     if os.path.lexists(file):
         raise errors.StorageError(f"{file} exists; choose another file name")
     with signals_raise():
@@ -88,28 +101,34 @@ def backup(source: str, file: str | None, directory: str | None, timeout: float)
 
 def require_source(source: str) -> None:
     """Raise StorageError unless the source is a directory or looks like a URL."""
-    if os.path.isdir(source) or (URL.fullmatch(source.partition(",")[0])
-                                 and not os.path.lexists(source)):
+    if os.path.isdir(source) or (
+        URL.fullmatch(source.partition(",")[0]) and not os.path.lexists(source)
+    ):
         return
     if not os.path.lexists(source) and re.match("[^/]*:[^/]*@", source):
         refuse_password(source)
     what = "is a file" if os.path.lexists(source) else "does not exist"
-    raise errors.StorageError(f"{source} {what}; specify a node's data directory, or the health "
-                              "port of a running node as http://HOST:PORT")
+    raise errors.StorageError(
+        f"{source} {what}; specify a node's data directory, or the health "
+        "port of a running node as http://HOST:PORT"
+    )
 
 
 def to_output(source: str, timeout: float) -> None:
     if "stdout" in stdio.closed or sys.stdout.isatty():
-        raise click.UsageError("-: cannot write a backup to a terminal; redirect the output with "
-                               "> FILE or | PROGRAM.")
+        raise click.UsageError(
+            "-: cannot write a backup to a terminal; redirect the output with > FILE or | PROGRAM."
+        )
     out, total = sys.stdout.buffer, 0
     for chunk in chunks_of(source, timeout):
         try:
             out.write(chunk)
             out.flush()
         except OSError as error:
-            raise errors.StorageError("the backup is incomplete and must be discarded: cannot "
-                                      f"write to standard output: {error.strerror}") from None
+            raise errors.StorageError(
+                "the backup is incomplete and must be discarded: cannot "
+                f"write to standard output: {error.strerror}"
+            ) from None
         total += len(chunk)
     click.echo(f"standard output: {total} bytes", err=True)
 
@@ -129,13 +148,16 @@ def save(source: str, file: str, timeout: float) -> None:
         publish(new, file)
         sync_directory(where)
     except FileExistsError:
-        raise errors.StorageError(f"{file} was created during the backup and was not overwritten; "
-                                  "choose another file name") from None
+        raise errors.StorageError(
+            f"{file} was created during the backup and was not overwritten; "
+            "choose another file name"
+        ) from None
     except FileNotFoundError:
         raise errors.StorageError(f"cannot write {file}: no such directory: {where}") from None
     except OSError as error:
-        raise errors.StorageError(f"cannot write {file}: {error.strerror}; check the path and the "
-                                  "free space") from None
+        raise errors.StorageError(
+            f"cannot write {file}: {error.strerror}; check the path and the free space"
+        ) from None
     finally:
         with suppress(FileNotFoundError):
             os.unlink(new)
@@ -180,8 +202,10 @@ def open_snapshot(directory: str) -> BinaryIO:
 
 def is_shared(directory: str) -> bool:
     """Return whether a node is listening on the directory's socket, also in another container."""
-    with (socket.socket(socket.AF_UNIX) as probe,
-          address_of(os.path.join(directory, SOCKET_FILE)) as address):
+    with (
+        socket.socket(socket.AF_UNIX) as probe,
+        address_of(os.path.join(directory, SOCKET_FILE)) as address,
+    ):
         probe.setblocking(False)
         return probe.connect_ex(address) in (0, errno.EAGAIN)
 
@@ -194,9 +218,11 @@ def open_store(directory: str) -> Iterator[tuple[Directory, LocalStore]]:
     store, and a snapshot includes them after the state that the application saved last.
     """
     if running := lock_holder(directory):
-        raise errors.LockedError(f"{directory} is open in process {running}; use the node's health "
-                                 "port instead, or close the Store (for a backup, call its "
-                                 "snapshot(), or open it with shared=True)")
+        raise errors.LockedError(
+            f"{directory} is open in process {running}; use the node's health "
+            "port instead, or close the Store (for a backup, call its "
+            "snapshot(), or open it with shared=True)"
+        )
     require_data_directory(directory)
     with writable(directory) as data_dir:
         setup = setup_of(configuration.single(directory), from_directory=True)
@@ -241,8 +267,10 @@ def download(source: str, timeout: float) -> Iterator[bytes]:
                 yield chunk
                 bar(len(chunk))
     if left:
-        raise errors.UnavailableError(f"connection to {url} lost with {left} of {size} bytes "
-                                      "missing; the backup failed, retry it")
+        raise errors.UnavailableError(
+            f"connection to {url} lost with {left} of {size} bytes "
+            "missing; the backup failed, retry it"
+        )
 
 
 def take_snapshot(urls: list[str], timeout: float) -> str:
@@ -271,9 +299,11 @@ def take_snapshot(urls: list[str], timeout: float) -> str:
 
 
 def warn_stale(source: str) -> None:
-    print_error(f"warning: the backup may be stale, because the node at {source} has no leader or "
-                "cannot catch up with it; see `dengine status`, and list the health ports of all "
-                "nodes, separated by commas")
+    print_error(
+        f"warning: the backup may be stale, because the node at {source} has no leader or "
+        "cannot catch up with it; see `dengine status`, and list the health ports of all "
+        "nodes, separated by commas"
+    )
 
 
 def fsync_file(file: str) -> None:
@@ -285,9 +315,13 @@ def fsync_file(file: str) -> None:
 
 
 election_timeout_option = click.option(
-    "--election-timeout-min-ms", "min_timeout_ms", metavar="MS", type=click.IntRange(10, 3_600_000),
+    "--election-timeout-min-ms",
+    "min_timeout_ms",
+    metavar="MS",
+    type=click.IntRange(10, 3_600_000),
     help="Minimum election timeout of the new cluster. Must match the new node's configuration.  "
-         "[default: 600]")
+    "[default: 600]",
+)
 
 
 @click.command()
@@ -307,17 +341,20 @@ def restore(file: str, directory: str, min_timeout_ms: int | None) -> None:
     """
     directory = user_path(directory, "data directory")
     if os.path.isfile(directory):
-        raise errors.StorageError(f"{directory} is a file; specify the backup first, then the new "
-                                  "directory")
+        raise errors.StorageError(
+            f"{directory} is a file; specify the backup first, then the new directory"
+        )
     require_empty(directory)
     if file == "-":
         if "stdin" in stdio.closed or sys.stdin.isatty():
-            raise click.UsageError("-: standard input is closed or a terminal; redirect it with "
-                                   "< FILE.")
+            raise click.UsageError(
+                "-: standard input is closed or a terminal; redirect it with < FILE."
+            )
     elif not os.path.isfile(file):
         what = "is not a file" if os.path.lexists(file) else "does not exist"
-        raise errors.StorageError(f"{file} {what}; specify a file created by `dengine backup`, "
-                                  "then the new directory")
+        raise errors.StorageError(
+            f"{file} {what}; specify a file created by `dengine backup`, then the new directory"
+        )
     setup = setup_of(configuration.single(directory), from_directory=True)
     setup.min_timeout_ms = min_timeout_ms or setup.min_timeout_ms
     with writable(directory) as data_dir:
@@ -326,8 +363,10 @@ def restore(file: str, directory: str, min_timeout_ms: int | None) -> None:
             info = restore_into(source, "standard input" if file == "-" else file, data_dir, setup)
         if info["wall_offset_ms"]:
             write_offsets(data_dir.files, Offsets(info["wall_offset_ms"]))
-    click.echo(f"{directory}: {info['keys']} keys, revision {info['revision']}, node 1 of cluster "
-               f"{info['cluster']:016x}")
+    click.echo(
+        f"{directory}: {info['keys']} keys, revision {info['revision']}, node 1 of cluster "
+        f"{info['cluster']:016x}"
+    )
 
 
 @contextmanager
@@ -339,9 +378,11 @@ def standard_input(files: Files) -> Iterator[str]:
             with open(COPY, "xb", opener=files.open) as out:
                 shutil.copyfileobj(sys.stdin.buffer, out, CHUNK_BYTES)
         except OSError as error:
-            raise errors.StorageError(f"cannot copy the backup to {files.path}: {error.strerror}; "
-                                      "restoring from standard input needs free space for twice "
-                                      "the size of the backup") from None
+            raise errors.StorageError(
+                f"cannot copy the backup to {files.path}: {error.strerror}; "
+                "restoring from standard input needs free space for twice "
+                "the size of the backup"
+            ) from None
         yield os.path.join(files.current_path(), COPY)
     finally:
         with suppress(OSError):
@@ -355,12 +396,14 @@ def restore_into(file: str, name: str, data_dir: Directory, setup: Setup) -> dic
             return restore_snapshot(os.fsencode(os.path.realpath(file)), data_dir.files, setup, bar)
     except errors.CorruptionError as error:
         if decompress := decompressor_of(file):
-            raise errors.StorageError("the backup is compressed; run "
-                                      f"`{decompress} < FILE | dengine restore - DIR`") from None
+            raise errors.StorageError(
+                f"the backup is compressed; run `{decompress} < FILE | dengine restore - DIR`"
+            ) from None
         if NOT_A_SNAPSHOT not in str(error):
             raise
-        raise errors.StorageError(f"{name} is not a dengine backup; specify a file created by "
-                                  "`dengine backup`") from None
+        raise errors.StorageError(
+            f"{name} is not a dengine backup; specify a file created by `dengine backup`"
+        ) from None
 
 
 def decompressor_of(file: str) -> str:

@@ -1,4 +1,5 @@
 """`dengine certificates`: creates a private CA and issues node and client certificates."""
+
 from __future__ import annotations
 
 import json
@@ -24,21 +25,49 @@ DEFAULT_DIRECTORY = Path("certs")
 
 @click.command()
 @click.argument("nodes", nargs=-1, metavar="[NODE[=HOST,HOST...]]...")
-@click.option("--client", "clients", multiple=True, metavar="NAME",
-              help="Issue a client certificate (see `dengine token new --for-certificate`). May be "
-              "repeated.")
-@click.option("--server", "servers", multiple=True, metavar="NAME[=HOST,HOST...]",
-              help="Issue a server-only certificate, for a proxy or for a node with a separate "
-              "peer certificate. May be repeated.")
-@click.option("--out", type=click.Path(file_okay=False, path_type=Path), metavar="DIR",
-              help="Directory for the CA and the new files.  [default: certs, or the current "
-              "directory if only that contains a CA, as after `dengine init --secure`]")
-@click.option("--days", type=click.IntRange(1, AUTHORITY_DAYS), default=825, show_default=True,
-              help="Validity period of the certificates, in days.")
-@click.option("--force", is_flag=True, help="Overwrite existing certificates. Running nodes reload "
-              "them within seconds.")
-def certificates(nodes: tuple[str, ...], clients: tuple[str, ...], servers: tuple[str, ...],
-                 out: Path | None, days: int, *, force: bool) -> None:
+@click.option(
+    "--client",
+    "clients",
+    multiple=True,
+    metavar="NAME",
+    help="Issue a client certificate (see `dengine token new --for-certificate`). May be repeated.",
+)
+@click.option(
+    "--server",
+    "servers",
+    multiple=True,
+    metavar="NAME[=HOST,HOST...]",
+    help="Issue a server-only certificate, for a proxy or for a node with a separate "
+    "peer certificate. May be repeated.",
+)
+@click.option(
+    "--out",
+    type=click.Path(file_okay=False, path_type=Path),
+    metavar="DIR",
+    help="Directory for the CA and the new files.  [default: certs, or the current "
+    "directory if only that contains a CA, as after `dengine init --secure`]",
+)
+@click.option(
+    "--days",
+    type=click.IntRange(1, AUTHORITY_DAYS),
+    default=825,
+    show_default=True,
+    help="Validity period of the certificates, in days.",
+)
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Overwrite existing certificates. Running nodes reload them within seconds.",
+)
+def certificates(
+    nodes: tuple[str, ...],
+    clients: tuple[str, ...],
+    servers: tuple[str, ...],
+    out: Path | None,
+    days: int,
+    *,
+    force: bool,
+) -> None:
     """Issue TLS certificates signed by a private CA.
 
     Each NODE gets a certificate for the HOSTs at which it is reached, or for its own name if no
@@ -47,13 +76,17 @@ def certificates(nodes: tuple[str, ...], clients: tuple[str, ...], servers: tupl
     """
     if not nodes and not clients and not servers:
         raise click.UsageError("Specify the nodes, for example: dengine certificates n1 n2 n3")
-    specs = [*(with_hosts(text, peer=True) for text in nodes),
-             *(with_hosts(text, peer=False) for text in servers), *map(CertSpec, clients)]
+    specs = [
+        *(with_hosts(text, peer=True) for text in nodes),
+        *(with_hosts(text, peer=False) for text in servers),
+        *map(CertSpec, clients),
+    ]
     names = [each.name for each in specs]
     for name in names:
         if not NAME.fullmatch(name):
-            raise click.UsageError(f"Invalid certificate name {name!r}. Use up to 63 letters, "
-                                   "digits, . _ -")
+            raise click.UsageError(
+                f"Invalid certificate name {name!r}. Use up to 63 letters, digits, . _ -"
+            )
         if name == AUTHORITY:
             raise click.UsageError(f"The name {AUTHORITY} is reserved for the CA.")
         if names.count(name) > 1:
@@ -68,17 +101,25 @@ def certificates(nodes: tuple[str, ...], clients: tuple[str, ...], servers: tupl
     for path in write_certificates(out, specs, days, force=force):
         click.echo(path)
     authority, secret = files(out, AUTHORITY)
-    click.echo(f"\nSigned by {authority}." if known else
-               f"\nCreated a new CA, {authority}. To sign with an existing CA, pass its directory "
-               "with --out.", err=True)
+    click.echo(
+        f"\nSigned by {authority}."
+        if known
+        else f"\nCreated a new CA, {authority}. To sign with an existing CA, pass its directory "
+        "with --out.",
+        err=True,
+    )
     if nodes:
         click.echo(f"Each node needs {authority} and its own files:\n\n[tls]", err=True)
-        for key, path in zip(("certificate", "key", "authority"),
-                             (*files(out, names[0]), authority), strict=True):
+        for key, path in zip(
+            ("certificate", "key", "authority"), (*files(out, names[0]), authority), strict=True
+        ):
             click.echo(f"{key} = {json.dumps(str(path), ensure_ascii=False)}", err=True)
     if servers:
-        click.echo("\nReload a proxy to make it use its new certificate. A node that presents a "
-                   "--server certificate needs its own as tls.peer_certificate.", err=True)
+        click.echo(
+            "\nReload a proxy to make it use its new certificate. A node that presents a "
+            "--server certificate needs its own as tls.peer_certificate.",
+            err=True,
+        )
     click.echo(f"\nKeep {secret} off the nodes: anyone who has it can impersonate them.", err=True)
     for warning in warnings:
         click.echo(f"warning: {warning}", err=True)
@@ -89,8 +130,10 @@ def with_hosts(text: str, *, peer: bool) -> CertSpec:
     hosts = tuple(re.sub(r"^\[(.+)\]$", r"\1", host) for host in (listed or name).split(","))
     for host in hosts:
         if not is_host(host.removeprefix("*.")):
-            raise click.UsageError(f"{host!r} is not a valid host. Use NODE or NODE=HOST,HOST with "
-                                   "host names or IP addresses, without ports.")
+            raise click.UsageError(
+                f"{host!r} is not a valid host. Use NODE or NODE=HOST,HOST with "
+                "host names or IP addresses, without ports."
+            )
     return CertSpec(name, hosts, peer)
 
 

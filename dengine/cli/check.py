@@ -11,8 +11,12 @@ from dengine._fsck.scan import lock_holder
 from dengine._fsck.verify import Verification
 from dengine.cli.directory import require_node, verify
 
-COLORS = {Severity.FINE: "green", Severity.REPAIRABLE: "yellow", Severity.CORRUPT: "red",
-          Severity.UNREADABLE: "red"}
+COLORS = {
+    Severity.FINE: "green",
+    Severity.REPAIRABLE: "yellow",
+    Severity.CORRUPT: "red",
+    Severity.UNREADABLE: "red",
+}
 
 
 @click.command()
@@ -38,8 +42,16 @@ def check(directory: str, as_json: bool) -> None:
         for finding in found.ordered():
             row = {"type": "finding", **asdict(finding), "severity": severity_name(finding)}
             click.echo(json.dumps(row))
-        click.echo(json.dumps({"type": "summary", "directory": directory, "running_pid": running,
-                               **found.summary()}))
+        click.echo(
+            json.dumps(
+                {
+                    "type": "summary",
+                    "directory": directory,
+                    "running_pid": running,
+                    **found.summary(),
+                }
+            )
+        )
     else:
         click.echo(f"{os.path.abspath(directory)}: {describe_holder(running)}")
         for finding in found.ordered():
@@ -49,8 +61,11 @@ def check(directory: str, as_json: bool) -> None:
 
 
 def describe_holder(running: int) -> str:
-    return (f"in use by a node (pid {running}); writes in progress may appear incomplete"
-            if running else "not in use")
+    return (
+        f"in use by a node (pid {running}); writes in progress may appear incomplete"
+        if running
+        else "not in use"
+    )
 
 
 def severity_name(finding: Finding) -> str:
@@ -59,8 +74,12 @@ def severity_name(finding: Finding) -> str:
 
 def line(f: Finding) -> str:
     """Format a finding: severity, file, location, description and remedy."""
-    location = "".join((f" offset {f.offset}" if f.offset is not None else "",
-                        f" entry {f.index}" if f.index is not None else ""))
+    location = "".join(
+        (
+            f" offset {f.offset}" if f.offset is not None else "",
+            f" entry {f.index}" if f.index is not None else "",
+        )
+    )
     todo = f" -> {f.do}" if f.do else ""
     file = f.file if f.file.isprintable() else ascii(f.file)
     severity = click.style(f"{severity_name(f):10}", COLORS[f.severity])
@@ -70,10 +89,15 @@ def line(f: Finding) -> str:
 def last_line(found: Verification) -> str:
     s = found.summary()
     mark = found.mark
-    watermark = (f"sync watermark {mark['sequence']} covers entries up to {mark['index']}"
-                 if mark["epoch"] else "no sync watermark")
+    watermark = (
+        f"sync watermark {mark['sequence']} covers entries up to {mark['index']}"
+        if mark["epoch"]
+        else "no sync watermark"
+    )
     entries = f"entries {s['first']} to {s['last']}" if s["first"] else "no entries"
     if s["snapshot"]:
         entries = f"a snapshot of entry {s['snapshot']}, {entries}"
-    return (f"{s['segments']} segments, {entries}, term {s['term']}, {watermark}: "
-            f"{click.style(str(s['means']), COLORS[found.verdict])}")
+    return (
+        f"{s['segments']} segments, {entries}, term {s['term']}, {watermark}: "
+        f"{click.style(str(s['means']), COLORS[found.verdict])}"
+    )

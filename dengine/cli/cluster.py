@@ -32,8 +32,13 @@ READY = b"GET /primary HTTP/1.0\r\n\r\n"
 
 @click.command()
 @click.argument("files", nargs=-1, metavar="FILE...")
-@click.option("--config", "more", multiple=True, metavar="FILE",
-              help="Configuration file of a node, as an alternative to FILE. May be repeated.")
+@click.option(
+    "--config",
+    "more",
+    multiple=True,
+    metavar="FILE",
+    help="Configuration file of a node, as an alternative to FILE. May be repeated.",
+)
 @click.option("--log-level", metavar="LEVEL", help="Log level of all nodes.")
 def cluster(files: tuple[str, ...], more: tuple[str, ...], log_level: str | None) -> None:
     """Run a local cluster in the foreground.
@@ -46,8 +51,9 @@ def cluster(files: tuple[str, ...], more: tuple[str, ...], log_level: str | None
         raise click.UsageError("Specify one FILE per node; `dengine init` creates them.")
     nodes = [Node(file, config.load(file)) for file in files]
     if len({n.name for n in nodes}) < len(nodes):
-        raise ConfigError(f"--config = {', '.join(files)}: duplicate node_id; each node needs its "
-                          "own")
+        raise ConfigError(
+            f"--config = {', '.join(files)}: duplicate node_id; each node needs its own"
+        )
     require_distinct(nodes)
     for node in nodes:
         ports.check(node.config)
@@ -65,8 +71,9 @@ def require_distinct(nodes: list["Node"]) -> None:
             here = f"{port.key} in {node.file}"
             other = owners.setdefault((port.host, port.number), here)
             if other != here:
-                raise ConfigError(f"port {port.number} is both {other} and {here}; each node needs "
-                                  "its own ports")
+                raise ConfigError(
+                    f"port {port.number} is both {other} and {here}; each node needs its own ports"
+                )
 
 
 def child_environment() -> dict[str, str]:
@@ -98,10 +105,20 @@ class Node:
     async def start(self, arguments: list[str]) -> None:
         """Start the node in its own session, so that Ctrl-C reaches it only once, through us."""
         self.process = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", "dengine", "serve", "--config-path", self.file, *arguments,
-            stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.STDOUT, limit=LINE_BYTES, start_new_session=True,
-            env={**child_environment(), "PYTHONUNBUFFERED": "1"})
+            sys.executable,
+            "-m",
+            "dengine",
+            "serve",
+            "--config-path",
+            self.file,
+            *arguments,
+            stdin=asyncio.subprocess.DEVNULL,
+            stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.STDOUT,
+            limit=LINE_BYTES,
+            start_new_session=True,
+            env={**child_environment(), "PYTHONUNBUFFERED": "1"},
+        )
 
     async def relay(self) -> None:
         """Forward the node's output until EOF, then report its exit status."""
@@ -131,7 +148,8 @@ class Node:
         """Return the health port's status line, or b"" on failure. No `request`: only connect."""
         try:
             reader, writer = await asyncio.open_connection(
-                self.config.http.host, self.config.http.health_port, ssl=self.context())
+                self.config.http.host, self.config.http.health_port, ssl=self.context()
+            )
             try:
                 writer.write(request)
                 return await reader.readline() if request else b"up"
@@ -148,8 +166,11 @@ class Node:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         if tls.client_certificates == "Required":
-            certificate, key = ((tls.peer_certificate, tls.peer_key) if tls.peer_certificate
-                                else (tls.certificate, tls.key))
+            certificate, key = (
+                (tls.peer_certificate, tls.peer_key)
+                if tls.peer_certificate
+                else (tls.certificate, tls.key)
+            )
             context.load_cert_chain(certificate, key or None, password="")
         return context
 
@@ -165,7 +186,8 @@ class Node:
         config = self.config
         token = str(Path(config.cluster.db_root_dir, ADMIN_TOKEN_FILE))
         return (f" --ca {shlex.quote(config.tls.authority)}" if config.tls.certificate else "") + (
-            f" --token-file {shlex.quote(token)}" if config.access.required else "")
+            f" --token-file {shlex.quote(token)}" if config.access.required else ""
+        )
 
     def signal(self, number: int) -> None:
         if self.process and self.process.returncode is None:
@@ -209,9 +231,12 @@ async def supervise(nodes: list[Node], arguments: list[str]) -> int:
 
 def listen_to_signals(loop: asyncio.AbstractEventLoop, stop_requested: asyncio.Event) -> None:
     """Stop the nodes on SIGINT and SIGTERM, and on SIGHUP if it means the terminal was closed."""
+
     def on_signal(number: signal.Signals, *, stops: bool = True) -> None:
-        output.put(f"[cluster] {number.name}: " + (
-            "stopping all nodes" if stops else "ignored; use SIGTERM to stop the nodes"))
+        output.put(
+            f"[cluster] {number.name}: "
+            + ("stopping all nodes" if stops else "ignored; use SIGTERM to stop the nodes")
+        )
         if stops:
             stop_requested.set()
 

@@ -32,8 +32,10 @@ def check(file: str, node_id: int | None) -> None:
     c = load(file, {"cluster.node_id": node_id})
     service.check(c)
     if (owner := read_meta(c.cluster.db_root_dir).get("node", 0)) not in (0, c.cluster.node_id):
-        raise ConfigError(f"cluster.db_root_dir = {c.cluster.db_root_dir}: belongs to node {owner},"
-                          f" not to node {c.cluster.node_id}; use this node's own directory")
+        raise ConfigError(
+            f"cluster.db_root_dir = {c.cluster.db_root_dir}: belongs to node {owner},"
+            f" not to node {c.cluster.node_id}; use this node's own directory"
+        )
     for warning in startup_warnings(c):
         click.echo(f"warning: {warning}", err=True)
     host = f"[{c.http.host}]" if ":" in c.http.host else c.http.host

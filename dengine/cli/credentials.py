@@ -2,6 +2,7 @@
 
 Their values are stored in the environment, where `dengine.client._auth` looks for its defaults.
 """
+
 from __future__ import annotations
 
 import os
@@ -26,15 +27,25 @@ NAMES = {"token_file": TOKEN_FILE, "ca": CA, "certificate": CERTIFICATE, "certif
 
 def options() -> list[click.Option]:
     def option(name: str, metavar: str, text: str) -> click.Option:
-        return click.Option([name], metavar=metavar, help=f"{text}  [env var: "
-                            f"{NAMES[name.strip('-').replace('-', '_')]}]", expose_value=False,
-                            callback=export, type=click.Path(exists=True))
+        return click.Option(
+            [name],
+            metavar=metavar,
+            help=f"{text}  [env var: {NAMES[name.strip('-').replace('-', '_')]}]",
+            expose_value=False,
+            callback=export,
+            type=click.Path(exists=True),
+        )
 
-    return [option("--token-file", "FILE", "File with an access token (see `dengine token new`)."),
-            option("--ca", "FILE", "CA bundle for verifying the nodes' TLS certificates."),
-            option("--certificate", "FILE", "TLS client certificate."),
-            option("--certificate-key", "FILE",
-                   "Private key of the client certificate, if it is in a separate file.")]
+    return [
+        option("--token-file", "FILE", "File with an access token (see `dengine token new`)."),
+        option("--ca", "FILE", "CA bundle for verifying the nodes' TLS certificates."),
+        option("--certificate", "FILE", "TLS client certificate."),
+        option(
+            "--certificate-key",
+            "FILE",
+            "Private key of the client certificate, if it is in a separate file.",
+        ),
+    ]
 
 
 def add_credential_options(command: click.Command) -> click.Command:

@@ -3,6 +3,7 @@
 A failed command leaves no partially created directory behind. A command run as root leaves no files
 that the directory's owner cannot open.
 """
+
 from __future__ import annotations
 
 import os
@@ -48,8 +49,9 @@ def diagnose_path(directory: str) -> str:
     above = os.path.dirname(os.path.abspath(directory))
     if os.path.basename(os.path.abspath(directory)) in SUBDIRECTORIES and is_node(above):
         return f"is a subdirectory of the data directory {above}; specify that instead"
-    inside = sorted(entry.path for entry in os.scandir(directory)
-                    if entry.is_dir() and is_node(entry.path))
+    inside = sorted(
+        entry.path for entry in os.scandir(directory) if entry.is_dir() and is_node(entry.path)
+    )
     return f"is not a data directory; specify one of: {', '.join(inside)}" if inside else ""
 
 
@@ -58,8 +60,10 @@ def require_data_directory(directory: str) -> None:
     if why := diagnose_path(directory):
         raise StorageError(f"{directory} {why}")
     if not os.path.lexists(os.path.join(directory, "meta")):
-        raise StorageError(f"{directory} is not a data directory; specify the directory that "
-                           "contains `meta` and `log`")
+        raise StorageError(
+            f"{directory} is not a data directory; specify the directory that "
+            "contains `meta` and `log`"
+        )
 
 
 def is_node(directory: str) -> bool:
@@ -86,12 +90,21 @@ def writable(path: str, *, like: str = "") -> Iterator[Directory]:
     """
     path = os.path.abspath(path)
     above = ancestors(path)
-    owner = next(os.stat(each) for each in (
-        f"{path}/meta", f"{path}/log", path, *([f"{like}/meta"] if like else []), *above)
-        if os.path.exists(each))
+    owner = next(
+        os.stat(each)
+        for each in (
+            f"{path}/meta",
+            f"{path}/log",
+            path,
+            *([f"{like}/meta"] if like else []),
+            *above,
+        )
+        if os.path.exists(each)
+    )
     new_directories = [each for each in above if not os.path.lexists(each)]
-    new_parts = [name for name in (*SUBDIRECTORIES, "lock")
-                 if not os.path.lexists(f"{path}/{name}")]
+    new_parts = [
+        name for name in (*SUBDIRECTORIES, "lock") if not os.path.lexists(f"{path}/{name}")
+    ]
     with signals_raise():
         directory = Directory(path)
         try:
@@ -103,7 +116,8 @@ def writable(path: str, *, like: str = "") -> Iterator[Directory]:
         finally:
             with closing(directory):
                 if (user := owner_of(owner)) and (
-                        problem := chown_tree(directory.files, user, new_directories)):
+                    problem := chown_tree(directory.files, user, new_directories)
+                ):
                     print_error(problem)
 
 
@@ -121,12 +135,16 @@ def remove(files: Files, parts: list[str], directories: list[str]) -> None:
 @contextmanager
 def signals_raise() -> Iterator[None]:
     """Turn SIGTERM and SIGHUP into SystemExit, so that cleanup code runs as it does on Ctrl-C."""
+
     def leave(number: int, _: object) -> None:
         sys.exit(128 + number)
 
-    numbers = [number for number in (signal.SIGTERM, signal.SIGHUP)
-               if signal.getsignal(number) == signal.SIG_DFL  # nohup ignores SIGHUP
-               and threading.current_thread() is threading.main_thread()]
+    numbers = [
+        number
+        for number in (signal.SIGTERM, signal.SIGHUP)
+        if signal.getsignal(number) == signal.SIG_DFL  # nohup ignores SIGHUP
+        and threading.current_thread() is threading.main_thread()
+    ]
     for number in numbers:
         signal.signal(number, leave)
     try:

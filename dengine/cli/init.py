@@ -3,6 +3,7 @@
 This module handles the options, prompts and output, and validates each node's configuration before
 writing it. `dengine.deploy` generates the files.
 """
+
 from __future__ import annotations
 
 import os
@@ -40,47 +41,90 @@ STRATEGIES = get_args(Strategy)
 DEFAULT = Plan()
 ONLY_FOR = {"image": ("--image", CONTAINERS), "binary": ("--program", (SYSTEMD,))}
 DESCRIPTIONS = {
-    LOCAL: "processes in this terminal", SYSTEMD: "systemd services",
-    COMPOSE: "containers on this machine", KUBERNETES: "pods in a Kubernetes cluster",
+    LOCAL: "processes in this terminal",
+    SYSTEMD: "systemd services",
+    COMPOSE: "containers on this machine",
+    KUBERNETES: "pods in a Kubernetes cluster",
 }
 
 
 @click.command()
 @click.argument("directory", default=".", metavar="[DIR]", type=click.Path())
-@click.option("--for", "target", multiple=True, type=click.Choice(TARGETS),
-              help="Deployment target. May be repeated.  [default: local, or systemd with --hosts]")
+@click.option(
+    "--for",
+    "target",
+    multiple=True,
+    type=click.Choice(TARGETS),
+    help="Deployment target. May be repeated.  [default: local, or systemd with --hosts]",
+)
 @click.option("--nodes", type=int, metavar="1|3|5", help="Number of nodes.  [default: 3]")
-@click.option("--hosts", default="", metavar="HOST[,HOST...]",
-              help="Host of each node, as reachable from the others.  [default: all nodes on this "
-                   "machine]")
-@click.option("--strategy", default=DEFAULT.strategy, show_default=True,
-              type=click.Choice(STRATEGIES, case_sensitive=False), metavar="|".join(STRATEGIES),
-              help="Acknowledge a write once a majority has it on disk (DiskFirst) or in the page "
-                   "cache (MemFirst).")
-@click.option("--data", default="", metavar="DIRECTORY",
-              help="Parent of the nodes' data directories.  [default: DIR/db, or /var/lib/dengine "
-                   "for systemd]")
-@click.option("--proxy", multiple=True, type=click.Choice([*PROXY_PORTS]),
-              help="Also generate a configuration for this reverse proxy. May be repeated.")
+@click.option(
+    "--hosts",
+    default="",
+    metavar="HOST[,HOST...]",
+    help="Host of each node, as reachable from the others.  [default: all nodes on this machine]",
+)
+@click.option(
+    "--strategy",
+    default=DEFAULT.strategy,
+    show_default=True,
+    type=click.Choice(STRATEGIES, case_sensitive=False),
+    metavar="|".join(STRATEGIES),
+    help="Acknowledge a write once a majority has it on disk (DiskFirst) or in the page "
+    "cache (MemFirst).",
+)
+@click.option(
+    "--data",
+    default="",
+    metavar="DIRECTORY",
+    help="Parent of the nodes' data directories.  [default: DIR/db, or /var/lib/dengine "
+    "for systemd]",
+)
+@click.option(
+    "--proxy",
+    multiple=True,
+    type=click.Choice([*PROXY_PORTS]),
+    help="Also generate a configuration for this reverse proxy. May be repeated.",
+)
 @click.option("--name", default=DEFAULT.name, show_default=True, help="Cluster name.")
 @click.option("--port", default=HTTP, show_default=True, help="HTTP port for client requests.")
-@click.option("--health-port", default=HEALTH, show_default=True,
-              help="Port for health checks, metrics and admin requests.")
+@click.option(
+    "--health-port",
+    default=HEALTH,
+    show_default=True,
+    help="Port for health checks, metrics and admin requests.",
+)
 @click.option("--raft-port", default=RAFT, show_default=True, help="Port for peer traffic.")
-@click.option("--etcd-port", default=0,
-              help="Port of the etcd API; etcd clients expect 2379.  [default: disabled]")
+@click.option(
+    "--etcd-port",
+    default=0,
+    help="Port of the etcd API; etcd clients expect 2379.  [default: disabled]",
+)
 @click.option("--image", default=DEFAULT.image, show_default=True, help="Container image.")
-@click.option("--program", "binary", default="", metavar="PATH",
-              help="Path of the dengine executable in the systemd unit.  [default: this "
-                   f"executable, or one in {program.SYSTEM_PREFIX} if services cannot read it]")
-@click.option("--secure", is_flag=True, help="Enable TLS on all ports, with certificates from a "
-              "private CA, and require access tokens.")
-@click.option("--names", default="", metavar="HOST[,HOST...]",
-              help="Additional host names that clients use, such as a proxy's. They are added to "
-                   "the certificates and to http.names.")
+@click.option(
+    "--program",
+    "binary",
+    default="",
+    metavar="PATH",
+    help="Path of the dengine executable in the systemd unit.  [default: this "
+    f"executable, or one in {program.SYSTEM_PREFIX} if services cannot read it]",
+)
+@click.option(
+    "--secure",
+    is_flag=True,
+    help="Enable TLS on all ports, with certificates from a private CA, and require access tokens.",
+)
+@click.option(
+    "--names",
+    default="",
+    metavar="HOST[,HOST...]",
+    help="Additional host names that clients use, such as a proxy's. They are added to "
+    "the certificates and to http.names.",
+)
 @click.option("--yes", is_flag=True, help="Accept the defaults without prompting.")
-@click.option("--force", is_flag=True,
-              help="Overwrite existing files, and allow ports that are in use.")
+@click.option(
+    "--force", is_flag=True, help="Overwrite existing files, and allow ports that are in use."
+)
 def init(directory: str, *, yes: bool, force: bool, **chosen: Any) -> None:
     """Generate configuration and deployment files.
 
@@ -106,8 +150,9 @@ def init(directory: str, *, yes: bool, force: bool, **chosen: Any) -> None:
         click.echo(f"warning: {warning}", err=True)
     for name, (flag, users) in ONLY_FOR.items():
         if name in flags and not {*users} & {*plan.targets}:
-            click.echo(f"warning: {flag} has no effect without --for {' or '.join(users)}",
-                       err=True)
+            click.echo(
+                f"warning: {flag} has no effect without --for {' or '.join(users)}", err=True
+            )
     print_next_steps(directory, plan, outputs, [*texts])
 
 
@@ -119,31 +164,68 @@ def prompt() -> dict[str, Any]:
     target = click.prompt("Choose", type=click.Choice(TARGETS), default=LOCAL, show_choices=False)
     hosts = ""
     if target == SYSTEMD:
-        hosts = click.prompt("Hosts (comma-separated names or addresses; empty for this machine)",
-                             default="", show_default=False)
-    count = None if hosts else click.prompt(
-        "Number of nodes (3 tolerate one failure, 5 tolerate two)",
-        type=click.Choice(["1", "3", "5"]), default="3", show_choices=False)
+        hosts = click.prompt(
+            "Hosts (comma-separated names or addresses; empty for this machine)",
+            default="",
+            show_default=False,
+        )
+    count = (
+        None
+        if hosts
+        else click.prompt(
+            "Number of nodes (3 tolerate one failure, 5 tolerate two)",
+            type=click.Choice(["1", "3", "5"]),
+            default="3",
+            show_choices=False,
+        )
+    )
     strategy = click.prompt(
         "Acknowledge writes once they are on disk (DiskFirst), or once they are in memory, which "
         "is faster but not safe against power loss (MemFirst)",
-        default=DEFAULT.strategy, show_choices=False,
-        type=click.Choice(STRATEGIES, case_sensitive=False))
-    return {"target": (target,), "hosts": hosts, "nodes": count and int(count),
-            "strategy": strategy}
+        default=DEFAULT.strategy,
+        show_choices=False,
+        type=click.Choice(STRATEGIES, case_sensitive=False),
+    )
+    return {
+        "target": (target,),
+        "hosts": hosts,
+        "nodes": count and int(count),
+        "strategy": strategy,
+    }
 
 
-def make_plan(directory: str, *, target: tuple[str, ...], nodes: int | None, hosts: str, data: str,
-              proxy: tuple[str, ...], port: int, binary: str, names: str, **fields: Any) -> Plan:
+def make_plan(
+    directory: str,
+    *,
+    target: tuple[str, ...],
+    nodes: int | None,
+    hosts: str,
+    data: str,
+    proxy: tuple[str, ...],
+    port: int,
+    binary: str,
+    names: str,
+    **fields: Any,
+) -> Plan:
     machines = split_list(hosts)
     target = tuple(dict.fromkeys(target)) or ((SYSTEMD,) if machines else (LOCAL,))
     if nodes is not None and machines and nodes != len(machines):
-        raise click.UsageError(f"--nodes = {nodes}, but --hosts lists {len(machines)}; omit "
-                               "--nodes.")
+        raise click.UsageError(
+            f"--nodes = {nodes}, but --hosts lists {len(machines)}; omit --nodes."
+        )
     count = len(machines) or (DEFAULT.count if nodes is None else nodes)
-    return Plan(count=count, hosts=machines, targets=target, names=split_list(names),
-                proxies=tuple(dict.fromkeys(proxy)), http_port=port, program=binary,
-                data=os.path.expanduser(data), directory=directory, **fields)
+    return Plan(
+        count=count,
+        hosts=machines,
+        targets=target,
+        names=split_list(names),
+        proxies=tuple(dict.fromkeys(proxy)),
+        http_port=port,
+        program=binary,
+        data=os.path.expanduser(data),
+        directory=directory,
+        **fields,
+    )
 
 
 def split_list(text: str) -> tuple[str, ...]:
@@ -173,22 +255,31 @@ def certificates(plan: Plan, outputs: list[Target]) -> tuple[dict[str, str], lis
         elif not ca.is_usable(directory, spec):
             needed.append(spec)
         elif is_due:
-            warnings.append(f"{spec.name}.crt expires within {ca.RENEW_DAYS} days; to renew it, "
-                            "put ca.key back and run this command again")
-    return (ca.issue(directory, needed, CERTIFICATE_DAYS) if needed else {},
-            warnings + ca.warnings_for(directory, needed))
+            warnings.append(
+                f"{spec.name}.crt expires within {ca.RENEW_DAYS} days; to renew it, "
+                "put ca.key back and run this command again"
+            )
+    return (
+        ca.issue(directory, needed, CERTIFICATE_DAYS) if needed else {},
+        warnings + ca.warnings_for(directory, needed),
+    )
 
 
 def environment_step(plan: Plan) -> dict[str, list[str]]:
     """Return the step that points the CLI at the nodes, since it defaults to 127.0.0.1."""
     nodes = plan.nodes()
-    variables = {"DENGINE_ENDPOINT": ",".join(node.url for node in nodes),
-                 "DENGINE_HEALTH": ",".join(node.url_of(node.health_port) for node in nodes)}
+    variables = {
+        "DENGINE_ENDPOINT": ",".join(node.url for node in nodes),
+        "DENGINE_HEALTH": ",".join(node.url_of(node.health_port) for node in nodes),
+    }
     if plan.secure:
         variables[CA] = os.path.abspath(os.path.join(plan.directory, "ca.crt"))
-    return {"Point the CLI at the nodes; the cluster forms once all of them are running": [
-        *(f"export {name}={shlex.quote(value)}" for name, value in variables.items()),
-        f"{program.shell_command()} status"]}
+    return {
+        "Point the CLI at the nodes; the cluster forms once all of them are running": [
+            *(f"export {name}={shlex.quote(value)}" for name, value in variables.items()),
+            f"{program.shell_command()} status",
+        ]
+    }
 
 
 def example_command(plan: Plan) -> tuple[str, str] | None:
@@ -197,15 +288,25 @@ def example_command(plan: Plan) -> tuple[str, str] | None:
     if not plan.is_local:
         return None
     if {*plan.targets} <= {*CONTAINERS} and (plan.secure or COMPOSE not in plan.targets):
-        return ("docker compose exec n1 dengine" if COMPOSE in plan.targets
-                else f"kubectl exec {plan.name}-1 -- dengine"), ""
+        return (
+            "docker compose exec n1 dengine"
+            if COMPOSE in plan.targets
+            else f"kubectl exec {plan.name}-1 -- dengine"
+        ), ""
     if plan.secure:  # an admin token is valid only on its own node
         directory = os.path.abspath(plan.directory)
         default = f"{directory}/db" if LOCAL in plan.targets else DATA_DIR
         data = os.path.abspath(plan.data or default)
-        return program.shell_command(), " " + shlex.join([
-            "--endpoint", first.url, "--ca", f"{directory}/ca.crt", "--token-file",
-            f"{data}/n1/{ADMIN_TOKEN_FILE}"])
+        return program.shell_command(), " " + shlex.join(
+            [
+                "--endpoint",
+                first.url,
+                "--ca",
+                f"{directory}/ca.crt",
+                "--token-file",
+                f"{data}/n1/{ADMIN_TOKEN_FILE}",
+            ]
+        )
     urls = shlex.quote(",".join(node.url for node in plan.nodes()))
     return program.shell_command(), f" --endpoint {urls}" * (first.url != DEFAULT.nodes()[0].url)
 
@@ -219,8 +320,9 @@ def print_next_steps(directory: str, plan: Plan, outputs: list[Target], names: l
         click.echo(f"Wrote {', '.join(names)} into {inside}.")
         steps = {"Change to that directory": [f"cd {shlex.quote(inside)}"], **steps}
     if around := example_command(plan):
-        steps["Try it in another terminal"] = [around[0] + words + around[1] for words in (
-            " put greeting hello", " get greeting")]
+        steps["Try it in another terminal"] = [
+            around[0] + words + around[1] for words in (" put greeting hello", " get greeting")
+        ]
     if plan.hosts:
         steps |= environment_step(plan)
     for what, commands in steps.items():
@@ -228,5 +330,7 @@ def print_next_steps(directory: str, plan: Plan, outputs: list[Target], names: l
         for command in commands:
             click.echo(f"    {command}")
     if "ca.key" in names:
-        click.echo("\nKeep ca.key off the nodes and out of version control: anyone who has it can "
-                   "impersonate a node.")
+        click.echo(
+            "\nKeep ca.key off the nodes and out of version control: anyone who has it can "
+            "impersonate a node."
+        )

@@ -24,21 +24,34 @@ ENDPOINTS = "http://127.0.0.1:8081,http://127.0.0.1:8082,http://127.0.0.1:8083"
 def client_options(waits: str) -> Callable[[F], F]:
     """Return a decorator that adds --endpoint, --dir and --timeout, whose help is `waits`."""
     endpoint = click.option(
-        "--endpoint", envvar="DENGINE_ENDPOINT", default=ENDPOINTS, show_envvar=True,
-        show_default="ports 8081, 8082, 8083 of 127.0.0.1", metavar="URL[,URL...]",
-        help="HTTP endpoints of the nodes. If one fails, the next is tried.")
-    timeout = click.option("--timeout", default=6.0, show_default=True, metavar="SECONDS",
-                           type=SECONDS, help=waits)
+        "--endpoint",
+        envvar="DENGINE_ENDPOINT",
+        default=ENDPOINTS,
+        show_envvar=True,
+        show_default="ports 8081, 8082, 8083 of 127.0.0.1",
+        metavar="URL[,URL...]",
+        help="HTTP endpoints of the nodes. If one fails, the next is tried.",
+    )
+    timeout = click.option(
+        "--timeout", default=6.0, show_default=True, metavar="SECONDS", type=SECONDS, help=waits
+    )
     return lambda command: endpoint(with_directory(timeout(command)))
 
 
-connection = client_options("Total timeout, including retries. Keep it above the nodes' request "
-                            "timeout (5 s by default).")
+connection = client_options(
+    "Total timeout, including retries. Keep it above the nodes' request timeout (5 s by default)."
+)
 consistency_option = click.option(
-    "--consistency", type=click.Choice(CONSISTENCIES),
-    help="Read consistency.  [default: the node's default policy]")
-if_match = click.option("--if-match", type=int, metavar="REVISION",
-                        help="Proceed only if the key was last modified at this revision.")
+    "--consistency",
+    type=click.Choice(CONSISTENCIES),
+    help="Read consistency.  [default: the node's default policy]",
+)
+if_match = click.option(
+    "--if-match",
+    type=int,
+    metavar="REVISION",
+    help="Proceed only if the key was last modified at this revision.",
+)
 
 
 @click.command(cls=TextCommand)
@@ -49,8 +62,15 @@ if_match = click.option("--if-match", type=int, metavar="REVISION",
 @click.option("--ttl", type=SECONDS, metavar="SECONDS", help="Expire the key after this time.")
 @click.option("--lease", type=int, metavar="ID", help="Attach the key to this lease.")
 @connection
-def put(key: str, value: str, if_match: int | None, if_none_match: bool, endpoint: str,
-        timeout: float, **expiry: float | int | None) -> None:
+def put(
+    key: str,
+    value: str,
+    if_match: int | None,
+    if_none_match: bool,
+    endpoint: str,
+    timeout: float,
+    **expiry: float | int | None,
+) -> None:
     """Set KEY to VALUE and print the new revision.
 
     If VALUE is -, it is read from standard input.
@@ -58,8 +78,9 @@ def put(key: str, value: str, if_match: int | None, if_none_match: bool, endpoin
     data = standard_input() if value == "-" else bytes_of(value)
     more: dict[str, Any] = {name: given for name, given in expiry.items() if given is not None}
     with open_client(endpoint, timeout, write=True) as client:
-        revision = client.put(bytes_of(key), data, if_match=if_match, if_none_match=if_none_match,
-                              **more)
+        revision = client.put(
+            bytes_of(key), data, if_match=if_match, if_none_match=if_none_match, **more
+        )
     click.echo(revision)
 
 
@@ -83,15 +104,19 @@ def get(key: str, consistency: Consistency | None, endpoint: str, timeout: float
 @click.command(cls=TextCommand)
 @click.argument("key")
 @if_match
-@click.option("--prefix", is_flag=True,
-              help="Delete all keys that start with KEY, and print how many were deleted.")
+@click.option(
+    "--prefix",
+    is_flag=True,
+    help="Delete all keys that start with KEY, and print how many were deleted.",
+)
 @connection
 def delete(key: str, if_match: int | None, prefix: bool, endpoint: str, timeout: float) -> None:
     """Delete KEY, or all keys with a prefix."""
     if prefix:
         if not key or if_match is not None:  # an unset shell variable must not delete every key
-            raise click.UsageError("--prefix needs a non-empty KEY and cannot be combined with "
-                                   "--if-match.")
+            raise click.UsageError(
+                "--prefix needs a non-empty KEY and cannot be combined with --if-match."
+            )
         with open_client(endpoint, timeout, write=True) as client:
             deleted = client.delete_range(bytes_of(key))
         click.echo(deleted)
@@ -104,8 +129,9 @@ def delete(key: str, if_match: int | None, prefix: bool, endpoint: str, timeout:
 @contextmanager
 def open_client(endpoint: str, timeout: float, *, write: bool) -> Iterator[Client]:
     """Yield a Client. Report a slow request on a terminal, and an interrupted write as unknown."""
-    waiting = threading.Timer(SLOW_S, print_error, [
-        f"no response yet from {endpoint}; retrying for up to {timeout:g} s"])
+    waiting = threading.Timer(
+        SLOW_S, print_error, [f"no response yet from {endpoint}; retrying for up to {timeout:g} s"]
+    )
     waiting.daemon = True
     with Client(endpoint, timeout) as client:
         if sys.stderr is not None and sys.stderr.isatty():
@@ -115,8 +141,9 @@ def open_client(endpoint: str, timeout: float, *, write: bool) -> Iterator[Clien
         except KeyboardInterrupt:
             if not write:
                 raise
-            raise errors.OutcomeUnknownError("interrupted: the write may or may not be applied; "
-                                             "read the key before retrying") from None
+            raise errors.OutcomeUnknownError(
+                "interrupted: the write may or may not be applied; read the key before retrying"
+            ) from None
         finally:
             waiting.cancel()
 
@@ -124,8 +151,10 @@ def open_client(endpoint: str, timeout: float, *, write: bool) -> Iterator[Clien
 def standard_input() -> bytes:
     """Read all of standard input, for a VALUE of -."""
     if "stdin" in stdio.closed:
-        raise click.UsageError("-: standard input is closed; pass the value as an argument, or "
-                               "redirect a file with < FILE")
+        raise click.UsageError(
+            "-: standard input is closed; pass the value as an argument, or "
+            "redirect a file with < FILE"
+        )
     try:
         return sys.stdin.buffer.read()
     except OSError as error:  # e.g. it is a directory
@@ -136,9 +165,13 @@ def _missing(client: Client, key: str) -> None:
     """Exit with status 1, suggesting a key that differs only in case or surrounding spaces."""
     hint = ""
     with suppress(errors.Error):
-        found = (other for other in dict.fromkeys((key.strip(), key.lower(), key.strip().lower()))
-                 if other != key and other and client.get(
-                     bytes_of(other), consistency="eventual") is not None)
+        found = (
+            other
+            for other in dict.fromkeys((key.strip(), key.lower(), key.strip().lower()))
+            if other != key
+            and other
+            and client.get(bytes_of(other), consistency="eventual") is not None
+        )
         if other := next(found, ""):
             hint = f"; did you mean {other!r}? Keys are sensitive to case and whitespace"
     print_error(f"no such key: {key}{hint}")

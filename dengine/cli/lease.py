@@ -1,4 +1,5 @@
 """`dengine lease`: manages leases with one-off requests, without a background keep-alive."""
+
 from __future__ import annotations
 
 import json
@@ -100,8 +101,9 @@ def list_leases(endpoint: str, timeout: float, *, as_json: bool) -> None:
         return
     table = Table("id", "ttl", "remaining", "keys", box=None)
     for row in rows:
-        table.add_row(str(row["id"]), f"{row['ttl']:g} s", f"{row['remaining']:g} s",
-                      str(row["count"]))
+        table.add_row(
+            str(row["id"]), f"{row['ttl']:g} s", f"{row['remaining']:g} s", str(row["count"])
+        )
     console().print(table)
 
 

@@ -1,4 +1,5 @@
 """`dengine list`: streams a range of keys and values, one per line."""
+
 from __future__ import annotations
 
 from contextlib import closing
@@ -22,16 +23,28 @@ LITERALS = ("b'", 'b"')  # prefixes of a Python bytes literal
 @ignored_prefix_option
 @click.option("--start", default="", metavar="KEY", help="Lower bound of the range (inclusive).")
 @click.option("--end", default="", metavar="KEY", help="Upper bound of the range (exclusive).")
-@click.option("--limit", type=click.IntRange(0, MAX_LIMIT), metavar="N",
-              help="Maximum number of keys.")
-@click.option("--reverse", is_flag=True,
-              help="List in descending order. --start is still the lower bound.")
+@click.option(
+    "--limit", type=click.IntRange(0, MAX_LIMIT), metavar="N", help="Maximum number of keys."
+)
+@click.option(
+    "--reverse", is_flag=True, help="List in descending order. --start is still the lower bound."
+)
 @click.option("--keys", is_flag=True, help="Print only the keys.")
 @click.option("--count", is_flag=True, help="Print only the number of keys.")
 @consistency_option
 @client_options("Time to wait for the first key, and for each further part of the response.")
-def list(prefix: str, start: str, end: str, limit: int | None, reverse: bool, keys: bool,
-         count: bool, consistency: Consistency | None, endpoint: str, timeout: float) -> None:
+def list(
+    prefix: str,
+    start: str,
+    end: str,
+    limit: int | None,
+    reverse: bool,
+    keys: bool,
+    count: bool,
+    consistency: Consistency | None,
+    endpoint: str,
+    timeout: float,
+) -> None:
     """List keys and values, optionally by PREFIX or range.
 
     Prints one line per key, with a tab before the value. Keys are sorted bytewise and come from a
@@ -44,11 +57,18 @@ def list(prefix: str, start: str, end: str, limit: int | None, reverse: bool, ke
     if keys and count:
         raise click.UsageError("--keys and --count are mutually exclusive.")
     query: dict[str, Any] = {
-        "prefix": bytes_of(prefix), "start": bytes_of(start), "end": bytes_of(end), "limit": limit,
-        "reverse": reverse, "consistency": consistency}
+        "prefix": bytes_of(prefix),
+        "start": bytes_of(start),
+        "end": bytes_of(end),
+        "limit": limit,
+        "reverse": reverse,
+        "consistency": consistency,
+    }
     if bounds(**query).is_empty:
-        raise click.UsageError("The range is empty: --start is the lower bound and --end the upper "
-                               "bound, even with --reverse, and both are combined with PREFIX.")
+        raise click.UsageError(
+            "The range is empty: --start is the lower bound and --end the upper "
+            "bound, even with --reverse, and both are combined with PREFIX."
+        )
     with open_client(endpoint, timeout, write=False) as client:
         if count:
             number = client.count(**query)
@@ -86,13 +106,18 @@ def escape(data: bytes) -> bytes:
     return data if plain else repr(data).encode()
 
 
-def truncated_error(error: errors.UnavailableError, last: bytes | None,
-                    reverse: bool) -> errors.UnavailableError:
+def truncated_error(
+    error: errors.UnavailableError, last: bytes | None, reverse: bool
+) -> errors.UnavailableError:
     """Replace the Client's advice, which is meant for Python code, with how to resume the list."""
     what = str(error).rpartition("; ")[0]
     if last is None:
         return errors.UnavailableError(f"{what}; nothing was printed, retry the command")
-    advice = "pass it as --end to resume below it" if reverse else (
-        "pass it as --start to resume (it will be printed again)")
-    return errors.UnavailableError(f"{what}; the last key received was {escape(last).decode()}: "
-                                   f"{advice}")
+    advice = (
+        "pass it as --end to resume below it"
+        if reverse
+        else ("pass it as --start to resume (it will be printed again)")
+    )
+    return errors.UnavailableError(
+        f"{what}; the last key received was {escape(last).decode()}: {advice}"
+    )

@@ -29,10 +29,22 @@ def log() -> None:
 
 @log.command()
 @click.argument("directory", metavar="DIR", type=click.Path())
-@click.option("--from", "first", type=click.IntRange(1), default=1, metavar="N",
-              help="Index of the first entry to print.")
-@click.option("--to", "last", type=click.IntRange(1), default=MAX_INDEX, metavar="N",
-              help="Index of the last entry to print.")
+@click.option(
+    "--from",
+    "first",
+    type=click.IntRange(1),
+    default=1,
+    metavar="N",
+    help="Index of the first entry to print.",
+)
+@click.option(
+    "--to",
+    "last",
+    type=click.IntRange(1),
+    default=MAX_INDEX,
+    metavar="N",
+    help="Index of the last entry to print.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 def dump(directory: str, first: int, last: int, as_json: bool) -> None:
     """Print the Raft log as it is stored on disk.
@@ -49,15 +61,20 @@ def dump(directory: str, first: int, last: int, as_json: bool) -> None:
     terminal = sys.stdout is not None and sys.stdout.isatty()
     with Bar("read", 2 * total_bytes(directory), hidden=terminal) as bar:
         found = scan_directory(directory, bar)
-        click.echo(json.dumps({"type": "directory", "path": directory, "running_pid": running})
-                   if as_json else f"{os.path.abspath(directory)}: {describe_holder(running)}")
+        click.echo(
+            json.dumps({"type": "directory", "path": directory, "running_pid": running})
+            if as_json
+            else f"{os.path.abspath(directory)}: {describe_holder(running)}"
+        )
         try:
             for row in lines(found, first, last):
                 click.echo(json.dumps(to_json(row)) if as_json else text(row))
                 bar(row.get("length", 0))
         except FileNotFoundError as error:
-            raise errors.StorageError(f"{os.fsdecode(error.filename)} was removed while the running"
-                                      " node compacted its log; retry the command") from None
+            raise errors.StorageError(
+                f"{os.fsdecode(error.filename)} was removed while the running"
+                " node compacted its log; retry the command"
+            ) from None
     for finding in found.ordered():
         if finding.severity == Severity.UNREADABLE:
             click.echo(f"dengine: {finding.file}: {finding.means}; {finding.do}", err=True)
@@ -72,8 +89,15 @@ def lines(found: Verification, first: int, last: int) -> Iterator[dict[str, Any]
         if (s.fault == 0 and s.first > last) or (s.state == "live" and s.last < first):
             continue
         header = HEADERS[DAMAGED if s.headless else s.fault]
-        yield {"type": "segment", "file": s.name, "epoch": s.epoch, "bytes": s.size,
-               "header": header, "state": s.state, **(header_fields(s))}
+        yield {
+            "type": "segment",
+            "file": s.name,
+            "epoch": s.epoch,
+            "bytes": s.size,
+            "header": header,
+            "state": s.state,
+            **(header_fields(s)),
+        }
         for number, mark in enumerate(s.marks, 1):
             if mark is not None:
                 yield {"type": "mark", "mark": number, **mark, "newest": mark == found.mark}
@@ -82,44 +106,64 @@ def lines(found: Verification, first: int, last: int) -> Iterator[dict[str, Any]
 
 
 def header_fields(s: Segment) -> dict[str, int]:
-    return {} if s.fault else {k: s.header[k] for k in (
-        "cluster", "incarnation", "anchor_index", "anchor_term", "anchor_crc")}
+    return (
+        {}
+        if s.fault
+        else {
+            k: s.header[k]
+            for k in ("cluster", "incarnation", "anchor_index", "anchor_term", "anchor_crc")
+        }
+    )
 
 
 # ------------------------------------------------------------------------------ formatting
 def text(row: dict[str, Any]) -> str:
-    return {"slot": slot, "segment": segment, "mark": mark, "record": record,
-            "end": end}[row["type"]](row)
+    return {"slot": slot, "segment": segment, "mark": mark, "record": record, "end": end}[
+        row["type"]
+    ](row)
 
 
 def slot(row: dict[str, Any]) -> str:
-    what = row["state"] if row["state"] != "ok" else (
-        f"save {row['sequence']}, node {row['node']} of cluster {row['cluster']:016x}, "
-        f"incarnation {row['incarnation']:016x}, term {row['term']}, vote for {row['vote']}"
-        + (", the last run acknowledged from the page cache" if row["dirty"] else "")
-        + (", recovering" if row["doubt"] else ""))
+    what = (
+        row["state"]
+        if row["state"] != "ok"
+        else (
+            f"save {row['sequence']}, node {row['node']} of cluster {row['cluster']:016x}, "
+            f"incarnation {row['incarnation']:016x}, term {row['term']}, vote for {row['vote']}"
+            + (", the last run acknowledged from the page cache" if row["dirty"] else "")
+            + (", recovering" if row["doubt"] else "")
+        )
+    )
     return f"meta slot {row['slot']}: {what}"
 
 
 def segment(row: dict[str, Any]) -> str:
-    what = f"header {row['header']}" if row["header"] != "ok" else (
-        f"anchored at entry {row['anchor_index']} of term {row['anchor_term']}, "
-        f"crc {row['anchor_crc']:08x}")
-    return (f"\n{row['file']}: epoch {row['epoch']}, {row['bytes']} bytes, {what}: "
-            f"{row['state']}")
+    what = (
+        f"header {row['header']}"
+        if row["header"] != "ok"
+        else (
+            f"anchored at entry {row['anchor_index']} of term {row['anchor_term']}, "
+            f"crc {row['anchor_crc']:08x}"
+        )
+    )
+    return f"\n{row['file']}: epoch {row['epoch']}, {row['bytes']} bytes, {what}: {row['state']}"
 
 
 def mark(row: dict[str, Any]) -> str:
     newest = " (newest: all entries up to here are durable)" if row["newest"] else ""
-    return (f"  watermark {row['mark']}: sync {row['sequence']} covered entry {row['index']} of "
-            f"term {row['term']}, epoch {row['epoch']} up to offset {row['offset']}, "
-            f"commit {row['commit']}{newest}")
+    return (
+        f"  watermark {row['mark']}: sync {row['sequence']} covered entry {row['index']} of "
+        f"term {row['term']}, epoch {row['epoch']} up to offset {row['offset']}, "
+        f"commit {row['commit']}{newest}"
+    )
 
 
 def record(row: dict[str, Any]) -> str:
-    return (f"  {row['index']:>8} term {row['term']} {row['kind']:<7} flags {row['flags']} "
-            f"{row['length']:>5} bytes at {row['offset']:<8} {payload(row)}"
-            f"{' (dead)' if row['dead'] else ''}").rstrip()
+    return (
+        f"  {row['index']:>8} term {row['term']} {row['kind']:<7} flags {row['flags']} "
+        f"{row['length']:>5} bytes at {row['offset']:<8} {payload(row)}"
+        f"{' (dead)' if row['dead'] else ''}"
+    ).rstrip()
 
 
 def payload(row: dict[str, Any]) -> str:
@@ -129,7 +173,8 @@ def payload(row: dict[str, Any]) -> str:
         members = ", ".join(
             f"{m['id']} {quote(m['address'])} incarnation {m['incarnation']:016x} "
             f"({' and '.join(name for bit, name in FLAGS if m['flags'] & bit)})"
-            for m in row["members"])
+            for m in row["members"]
+        )
         return f"minimum election timeout {row['promise_ms']} ms, members {members}"
     if "jump" in row:
         return f"the revision jumps by {row['jump']}"
@@ -139,8 +184,10 @@ def payload(row: dict[str, Any]) -> str:
         return ""
     prefix = f"{row['op']} session {row['session']} sequence {row['sequence']} floor {row['floor']}"
     if row["op"] == "register":
-        return (f"{prefix} node {row['node']} incarnation {row['incarnation']:016x} "
-                f"nonce {row['nonce']:016x}")
+        return (
+            f"{prefix} node {row['node']} incarnation {row['incarnation']:016x} "
+            f"nonce {row['nonce']:016x}"
+        )
     if "changes" in row:
         return f"{prefix}: " + ", ".join(f"{c['op']} {change(c)}" for c in row["changes"])
     return f"{prefix} {change(row)}" if "key" in row else prefix

@@ -2,6 +2,7 @@
 
 Each change is sent to the leader. Once accepted, the cluster completes it on its own.
 """
+
 from __future__ import annotations
 
 import contextlib
@@ -51,17 +52,24 @@ def list_members(health: str, timeout: float, *, as_json: bool) -> None:
     for name in ("role", "connected", "match"):
         table.add_column(name, no_wrap=True)
     for row in rows:
-        table.add_row(str(row["id"]), row["address"],
-                      row["role"] + (", being promoted" if row["promoting"] else ""),
-                      "yes" if row["connected"] else "no", str(row["match"]))
+        table.add_row(
+            str(row["id"]),
+            row["address"],
+            row["role"] + (", being promoted" if row["promoting"] else ""),
+            "yes" if row["connected"] else "no",
+            str(row["match"]),
+        )
     console(wide=True).print(table)
 
 
 @member.command()
 @ID
 @click.argument("address", metavar="HOST:PORT")
-@click.option("--promote", is_flag=True,
-              help="Promote the node to voter once it has caught up, and wait for that.")
+@click.option(
+    "--promote",
+    is_flag=True,
+    help="Promote the node to voter once it has caught up, and wait for that.",
+)
 @common_options
 def add(node: int, address: str, health: str, timeout: float, *, promote: bool) -> None:
     """Add a node to the cluster as a learner.
@@ -117,8 +125,9 @@ def change(what: str, health: str, timeout: float, **fields: object) -> None:
     while True:
         try:
             url = leader(health, timeout)
-            request = urllib.request.Request(f"{url}/admin/member/{what}?{urlencode(fields)}",
-                                             method="POST")
+            request = urllib.request.Request(
+                f"{url}/admin/member/{what}?{urlencode(fields)}", method="POST"
+            )
             with open_response(request, timeout) as response:
                 response.read()
             return
@@ -151,4 +160,5 @@ def wait_for_voter(node: int, health: str, timeout: float) -> None:
     raise errors.OutcomeUnknownError(
         f"node {node} has not caught up within {timeout:g} s; the change was accepted and the node "
         "will be promoted when it catches up, so do not retry; check `dengine member list` and the "
-        "node's log")
+        "node's log"
+    )

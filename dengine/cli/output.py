@@ -2,6 +2,7 @@
 
 A command whose output fails must not exit with a status that suggests its operation failed.
 """
+
 from __future__ import annotations
 
 import errno

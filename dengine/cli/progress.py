@@ -1,4 +1,5 @@
 """A progress bar on stderr, shown only on a terminal and only after one second."""
+
 from __future__ import annotations
 
 import time
@@ -16,8 +17,14 @@ class Bar:
     def __init__(self, what: str, total: int, *, hidden: bool = False) -> None:
         self.console = Console(stderr=True)
         self.hidden = hidden or not self.console.is_terminal
-        self.progress = Progress(TextColumn(what), BarColumn(), DownloadColumn(),
-                                 TransferSpeedColumn(), console=self.console, transient=True)
+        self.progress = Progress(
+            TextColumn(what),
+            BarColumn(),
+            DownloadColumn(),
+            TransferSpeedColumn(),
+            console=self.console,
+            transient=True,
+        )
         self.task = self.progress.add_task(what, total=total)
         self.begun = time.monotonic()
 
@@ -30,7 +37,11 @@ class Bar:
     def __enter__(self) -> Bar:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None,
-                 trace: TracebackType | None) -> None:
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
         if self.progress.live.is_started:
             self.progress.stop()

@@ -3,6 +3,7 @@
 That node may lack acknowledged writes and may hold unacknowledged ones. The command therefore
 reports what it found first, and writes to a new directory, leaving the old one unchanged.
 """
+
 import click
 
 from dengine import config as configuration
@@ -52,8 +53,10 @@ def recover(directory: str, new: str | None, yes: bool, min_timeout_ms: int | No
             require_empty(new)  # check again while holding the lock
             with Bar("recover", info["last"]) as bar:
                 created = old.recover(setup, to, fresh, bar)
-    click.echo(f"{new}: {created['keys']} keys, revision {created['revision']}, node {setup.node} "
-               f"of cluster {created['cluster']:016x}")
+    click.echo(
+        f"{new}: {created['keys']} keys, revision {created['revision']}, node {setup.node} "
+        f"of cluster {created['cluster']:016x}"
+    )
 
 
 def setup_to_read(directory: str) -> Setup:
@@ -64,7 +67,8 @@ def setup_to_read(directory: str) -> Setup:
     if found.meta is None:
         raise errors.CorruptionError(
             f"{directory} has no readable `meta` file, so its node cannot be identified; use "
-            "another node or a backup")
+            "another node or a backup"
+        )
     setup = setup_of(configuration.single(directory))
     setup.node, setup.cluster, setup.cluster_named = found.meta["node"], found.cluster, False
     setup.repair = True
@@ -79,8 +83,10 @@ def describe(info: dict[str, object]) -> str:
         f"Node {info['node']} of cluster {info['cluster']:016x}, whose voters are {voters}.",
         f"Its log ends at entry {last} (term {info['term']}) and is known to be committed up to "
         f"entry {commit}.",
-        f"Anything that the other nodes acknowledged after entry {last} is lost."]
+        f"Anything that the other nodes acknowledged after entry {last} is lost.",
+    ]
     if last != commit:
-        lines.append(f"Entries after {commit} are kept, although they may never have been "
-                     "acknowledged.")
+        lines.append(
+            f"Entries after {commit} are kept, although they may never have been acknowledged."
+        )
     return "\n".join(lines)

@@ -4,6 +4,7 @@ Any candidate that the node voted for saved its term before requesting votes. Th
 cannot have voted in a term above the highest one saved by another voter. It resumes in that term
 as if it had voted for itself, so it cannot vote twice, and starts in the recovering state.
 """
+
 import json
 
 import click
@@ -22,10 +23,15 @@ HEALTH_S = 5.0
 
 @click.command()
 @click.argument("directory", metavar="DIR", type=click.Path(exists=True, file_okay=False))
-@click.option("--config-path", required=True, metavar="FILE",
-              help="Configuration file of this node.")
-@click.option("--health", required=True, metavar="URL,URL",
-              help="Health endpoints of all other nodes. Every one must respond.")
+@click.option(
+    "--config-path", required=True, metavar="FILE", help="Configuration file of this node."
+)
+@click.option(
+    "--health",
+    required=True,
+    metavar="URL,URL",
+    help="Health endpoints of all other nodes. Every one must respond.",
+)
 def rejoin(directory: str, config_path: str, health: str) -> None:
     """Rebuild a node's lost term and vote from its peers.
 
@@ -42,8 +48,9 @@ def rejoin(directory: str, config_path: str, health: str) -> None:
         click.echo(f"{directory} has a valid hard state; just start the node")
         return
     if any(f.file == "meta" and f.severity == Severity.UNREADABLE for f in found.findings):
-        raise errors.FormatError(f"{directory}/meta is unreadable or has a newer format; run "
-                                 "`dengine check` for details")
+        raise errors.FormatError(
+            f"{directory}/meta is unreadable or has a newer format; run `dengine check` for details"
+        )
     identify(directory, found, setup)
     info = [query_peer(url, setup) for url in health.split(",") if url.strip()]
     terms = {node: term for node, term, *_ in info}
@@ -51,12 +58,15 @@ def rejoin(directory: str, config_path: str, health: str) -> None:
     if not voters <= set(terms):
         raise errors.UnavailableError(
             f"only nodes {sorted(terms)} responded, but the other voters are {sorted(voters)}; "
-            "pass the health ports of all of them")
+            "pass the health ports of all of them"
+        )
     term = max([found.term, *terms.values()])
     with writable(directory) as lock:
         write_meta(lock.files, setup, term, max(start for _, _, start, _ in info))
-    click.echo(f"node {setup.node} is restored to term {term}; start it, and it recovers any "
-               "missing entries from the leader")
+    click.echo(
+        f"node {setup.node} is restored to term {term}; start it, and it recovers any "
+        "missing entries from the leader"
+    )
 
 
 def identify(directory: str, found: Verification, setup: Setup) -> None:
@@ -64,7 +74,8 @@ def identify(directory: str, found: Verification, setup: Setup) -> None:
     if not found.incarnation:
         raise errors.CorruptionError(
             f"{directory} has no log that identifies its node, so it cannot rejoin; remove or "
-            "replace it with `dengine member`")
+            "replace it with `dengine member`"
+        )
     setup.incarnation = found.incarnation
     setup.cluster = found.cluster
 
@@ -74,12 +85,15 @@ def query_peer(url: str, setup: Setup) -> tuple[int, int, int, set[int]]:
     with open_response(f"{url_of(url)}/admin/status", HEALTH_S) as response:
         info = json.load(response)
     if info.get("cluster_id") != f"{setup.cluster:016x}":
-        raise errors.FormatError(f"{url} belongs to cluster {info.get('cluster_id')}, not "
-                                 f"{setup.cluster:016x}; specify the nodes of this cluster")
+        raise errors.FormatError(
+            f"{url} belongs to cluster {info.get('cluster_id')}, not "
+            f"{setup.cluster:016x}; specify the nodes of this cluster"
+        )
     if not info["formed"]:  # its directory is empty, so it has lost its term too
         raise errors.UnavailableError(
             f"node {info['node_id']} at {url} has no log, so its term is unknown; restore its data "
-            "directory first")
+            "directory first"
+        )
     start = info["starts"].get(str(setup.node), 0)
     voters = {row["id"] for row in info["members"] if row["role"] != "learner"}
     return int(info["node_id"]), int(info["term"]), int(start), voters

@@ -3,6 +3,7 @@
 As in a multi-node cluster, recovery keeps the entries before the damage. No peer has the rest, so
 the command reports what will be lost and asks for confirmation.
 """
+
 import dataclasses
 import itertools
 import os
@@ -66,8 +67,10 @@ def repair(directory: str, yes: bool) -> None:
             restore.rejoin(opened.files, setup, newest_term(found), 0)
         control.close(opened.open_driver(setup))
     jump(directory)
-    click.echo(f"{directory} is repaired and can be opened; run `dengine check {directory}` to see "
-               "its contents")
+    click.echo(
+        f"{directory} is repaired and can be opened; run `dengine check {directory}` to see "
+        "its contents"
+    )
 
 
 def jump(directory: str) -> None:
@@ -80,7 +83,8 @@ def jump(directory: str) -> None:
             if time.monotonic() > until:
                 raise errors.StorageError(
                     f"{directory} is repaired, but the revision jump could not be written; check "
-                    "the disk, and use `dengine recover` if revisions must not repeat")
+                    "the disk, and use `dengine recover` if revisions must not repeat"
+                )
             store.driver.run()
             time.sleep(POLL_S)
 
@@ -99,12 +103,14 @@ def identify(directory: str, found: Verification, setup: Setup) -> int:
     if found.mark.get("shared") or len(info["voters"]) > 1:
         raise errors.CorruptionError(
             f"{directory} has no readable `meta` file and belongs to a multi-node cluster; use "
-            "`dengine rejoin`")
+            "`dengine rejoin`"
+        )
     if not info["voters"]:
         raise errors.CorruptionError(
             f"{directory} has no readable `meta` file, and no other file identifies its node; "
-            "restore a backup into a new directory")
-    setup.node, = info["voters"]
+            "restore a backup into a new directory"
+        )
+    (setup.node,) = info["voters"]
     return int(info["last"])
 
 
@@ -123,19 +129,24 @@ def back_up_segments(files: Files, found: Verification, left: int) -> None:
     try:
         for s in found.segments:
             if s.state not in ("prepared", "blank") and (
-                    s.fault or s.why != END or max(s.first, s.last) > left):
+                s.fault or s.why != END or max(s.first, s.last) > left
+            ):
                 rotate_copy(files, s.name + ".corrupt")
                 copies.append(s.name + ".corrupt")
-                with (open(s.name, "rb", opener=files.open) as source,
-                      open(copies[-1], "xb", opener=files.open) as target):
+                with (
+                    open(s.name, "rb", opener=files.open) as source,
+                    open(copies[-1], "xb", opener=files.open) as target,
+                ):
                     shutil.copyfileobj(source, target)
                     target.flush()
                     fsync(target.fileno())
     except OSError as error:
         for copy in copies:
             files.remove(copy)
-        raise errors.StorageError(f"cannot write a copy of {s.name}: {error.strerror}; nothing was "
-                                  "changed; free some space for the .corrupt files") from None
+        raise errors.StorageError(
+            f"cannot write a copy of {s.name}: {error.strerror}; nothing was "
+            "changed; free some space for the .corrupt files"
+        ) from None
 
 
 def rotate_copy(files: Files, copy: str) -> None:
@@ -150,9 +161,13 @@ def describe_loss(found: Verification, left: int) -> str:
     known = found.meta["known"] if found.meta else 0
     previous = max(found.mark["index"], known, found.newest, left)
     if previous == left and found.meta is None:
-        return (f"All entries up to {left} are intact. The `meta` file is lost, but can be rebuilt "
-                "from them.")
+        return (
+            f"All entries up to {left} are intact. The `meta` file is lost, but can be rebuilt "
+            "from them."
+        )
     if previous == left:
         return f"All entries up to {left} are intact, but the node's vote is lost."
-    return (f"Entries up to {left} are intact. Entries {left + 1} to {previous}, and any later "
-            "ones, are lost, even if they were acknowledged.")
+    return (
+        f"Entries up to {left} are intact. Entries {left + 1} to {previous}, and any later "
+        "ones, are lost, even if they were acknowledged."
+    )

@@ -3,6 +3,7 @@
 A lock elects the leader. A watchdog process (watchdog.py) kills the command before the lock's lease
 can expire.
 """
+
 from __future__ import annotations
 
 import os
@@ -38,11 +39,21 @@ NOT_FOUND, NOT_EXECUTABLE = 127, 126  # the shell's exit statuses
 
 
 @click.command(context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False})
-@click.option("--lead", "name", required=True, metavar="NAME",
-              help="Name of the election. Only one process holds it at a time.")
-@click.option("--ttl", default=10.0, show_default=True, metavar="SECONDS",
-              type=Seconds(MIN_TTL_S, MAX_TTL_S),
-              help="Lease TTL: how soon another process takes over if this one dies.")
+@click.option(
+    "--lead",
+    "name",
+    required=True,
+    metavar="NAME",
+    help="Name of the election. Only one process holds it at a time.",
+)
+@click.option(
+    "--ttl",
+    default=10.0,
+    show_default=True,
+    metavar="SECONDS",
+    type=Seconds(MIN_TTL_S, MAX_TTL_S),
+    help="Lease TTL: how soon another process takes over if this one dies.",
+)
 @client_options("Timeout for each request.")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 def run(name: str, ttl: float, endpoint: str, timeout: float, command: tuple[str, ...]) -> None:
@@ -56,8 +67,10 @@ def run(name: str, ttl: float, endpoint: str, timeout: float, command: tuple[str
     Example: `dengine run --lead cron -- ./job --all`
     """
     if PORTABLE:
-        raise ConfigError(f"{needs_linux('`dengine run`')}, because only Linux lets it kill all of "
-                          "a command's processes in time; use Client.lock in the program instead")
+        raise ConfigError(
+            f"{needs_linux('`dengine run`')}, because only Linux lets it kill all of "
+            "a command's processes in time; use Client.lock in the program instead"
+        )
     context = click.get_current_context()
     if shutil.which(command[0]) is None:
         exists = os.path.exists(command[0])
@@ -121,11 +134,23 @@ class Supervisor:
             with self.child_end:
                 self.child_end.set_inheritable(True)
                 return subprocess.Popen(
-                    [sys.executable, "-I", "-S", watchdog.__file__, str(self.child_end.fileno()),
-                     str(self.sent_deadline), str(min(GRACE * self.ttl, MAX_GRACE_S)),
-                     *self.command],
-                    env={**os.environ, "DENGINE_LOCK": os.fsdecode(name),
-                         "DENGINE_TOKEN": str(token)}, close_fds=False)
+                    [
+                        sys.executable,
+                        "-I",
+                        "-S",
+                        watchdog.__file__,
+                        str(self.child_end.fileno()),
+                        str(self.sent_deadline),
+                        str(min(GRACE * self.ttl, MAX_GRACE_S)),
+                        *self.command,
+                    ],
+                    env={
+                        **os.environ,
+                        "DENGINE_LOCK": os.fsdecode(name),
+                        "DENGINE_TOKEN": str(token),
+                    },
+                    close_fds=False,
+                )
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
@@ -161,14 +186,18 @@ class Supervisor:
     @contextmanager
     def forwarding_signals(self) -> Iterator[None]:
         """Forward signals to the command, except those that the terminal already sent to it."""
+
         def forward(number: int, _: FrameType | None) -> None:
             if number in (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT):
                 self.stopped_by = number
             if number not in (signal.SIGINT, signal.SIGQUIT) or not in_foreground():
                 self.send(watchdog.SIGNAL.pack(1, number))
 
-        before = {number: signal.signal(number, forward) for number in watchdog.FORWARDED
-                  if signal.getsignal(number) is not signal.SIG_IGN}
+        before = {
+            number: signal.signal(number, forward)
+            for number in watchdog.FORWARDED
+            if signal.getsignal(number) is not signal.SIG_IGN
+        }
         try:
             yield
         finally:

@@ -27,29 +27,49 @@ def parse_node_id(ctx: click.Context, param: click.Parameter, value: str | None)
     raise ConfigError(
         f"--node-id = hostname: the host name {host} {why}; use names such as node-1 and node-2 "
         "(in a StatefulSet, set ordinals.start = 1, available since Kubernetes 1.27), or pass a "
-        "number")
+        "number"
+    )
 
 
 node_id_option = click.option(
-    "--node-id", callback=parse_node_id, metavar="NUMBER|hostname",
-    help="ID of this node, or `hostname` to use the number at the end of the host name.")
+    "--node-id",
+    callback=parse_node_id,
+    metavar="NUMBER|hostname",
+    help="ID of this node, or `hostname` to use the number at the end of the host name.",
+)
 
 
 @click.command()
 @click.argument("file", required=False)
-@click.option("--config-path", metavar="FILE",
-              help="Configuration file, as an alternative to the FILE argument.")
+@click.option(
+    "--config-path",
+    metavar="FILE",
+    help="Configuration file, as an alternative to the FILE argument.",
+)
 @node_id_option
 @click.option("--host", help="Address to bind the HTTP and health ports to.")
 @click.option("--port", type=int, help="HTTP port for client requests.")
 @click.option("--health-port", type=int, help="Port for health checks, metrics and admin requests.")
 @click.option("--listen-address", metavar="HOST:PORT", help="Address to listen on for peers.")
 @click.option("--db-root-dir", metavar="DIRECTORY", help="Path of the data directory.")
-@click.option("--log-level", envvar=logs.VARIABLE, metavar="|".join(logs.LEVELS),
-              show_envvar=True, help="Log level.")
-def serve(file: str | None, config_path: str | None, node_id: int | None, host: str | None,
-          port: int | None, health_port: int | None, listen_address: str | None,
-          db_root_dir: str | None, log_level: str | None) -> None:
+@click.option(
+    "--log-level",
+    envvar=logs.VARIABLE,
+    metavar="|".join(logs.LEVELS),
+    show_envvar=True,
+    help="Log level.",
+)
+def serve(
+    file: str | None,
+    config_path: str | None,
+    node_id: int | None,
+    host: str | None,
+    port: int | None,
+    health_port: int | None,
+    listen_address: str | None,
+    db_root_dir: str | None,
+    log_level: str | None,
+) -> None:
     """Run a node until SIGINT or SIGTERM.
 
     FILE is the configuration file; the .toml suffix is optional. Options override environment
@@ -57,8 +77,10 @@ def serve(file: str | None, config_path: str | None, node_id: int | None, host: 
     """
     files = [each for each in (file, config_path) if each is not None]
     if len(files) != 1:
-        raise click.UsageError("Specify exactly one FILE, as an argument or with --config-path; "
-                               "`dengine init` creates one.")
+        raise click.UsageError(
+            "Specify exactly one FILE, as an argument or with --config-path; "
+            "`dengine init` creates one."
+        )
     level = logs.setup(log_level)
     settings = config.load(files[0], {
         "http.host": host, "http.port": port, "http.health_port": health_port,

@@ -1,4 +1,5 @@
 """`dengine snapshot`: makes a running node write a snapshot."""
+
 from __future__ import annotations
 
 import json
@@ -14,10 +15,23 @@ HEALTH = "http://127.0.0.1:10001"
 
 
 @click.command()
-@click.option("--health", envvar="DENGINE_HEALTH", default=HEALTH, show_default=True,
-              show_envvar=True, metavar="URL", help="Health endpoint of the node.")
-@click.option("--timeout", default=300.0, show_default=True, metavar="SECONDS", type=SECONDS,
-              help="Time to wait for the snapshot.")
+@click.option(
+    "--health",
+    envvar="DENGINE_HEALTH",
+    default=HEALTH,
+    show_default=True,
+    show_envvar=True,
+    metavar="URL",
+    help="Health endpoint of the node.",
+)
+@click.option(
+    "--timeout",
+    default=300.0,
+    show_default=True,
+    metavar="SECONDS",
+    type=SECONDS,
+    help="Time to wait for the snapshot.",
+)
 def snapshot(health: str, timeout: float) -> None:
     """Make a running node write a snapshot now.
 
@@ -39,4 +53,5 @@ def request_snapshot(health: str, timeout: float) -> dict[str, int]:
     except errors.OutcomeUnknownError as error:
         raise errors.UnavailableError(
             f"{error.args[0].partition(';')[0]}; the node may still be writing its snapshot; "
-            "retry, with a longer --timeout if it was slow") from None
+            "retry, with a longer --timeout if it was slow"
+        ) from None

@@ -1,4 +1,5 @@
 """`dengine status`: shows the status of each node in a table, once or continuously."""
+
 from __future__ import annotations
 
 import json
@@ -40,10 +41,17 @@ EVENTS = 10  # number of recent events shown, across all nodes
 @directory_option
 @click.option("--json", "as_json", is_flag=True, help="Print the full status of each node as JSON.")
 @click.option("--watch", is_flag=True, help="Refresh until interrupted, and show recent events.")
-@click.option("--interval", default=1.0, show_default=True, metavar="SECONDS",
-              type=Seconds(0.05), help="Refresh interval for --watch.")
-def status(health: str, timeout: float, directory: str | None, as_json: bool, watch: bool,
-           interval: float) -> None:
+@click.option(
+    "--interval",
+    default=1.0,
+    show_default=True,
+    metavar="SECONDS",
+    type=Seconds(0.05),
+    help="Refresh interval for --watch.",
+)
+def status(
+    health: str, timeout: float, directory: str | None, as_json: bool, watch: bool, interval: float
+) -> None:
     """Show the status of each node.
 
     Prints each node's role, term, commit index, lag and health, and any peers it cannot reach. Lag
@@ -67,8 +75,9 @@ def status(health: str, timeout: float, directory: str | None, as_json: bool, wa
     click.get_current_context().exit(0 if any("term" in n for n in nodes) else 3)
 
 
-def samples(take: Callable[[], list[dict[str, Any]]],
-            interval: float) -> Iterator[list[dict[str, Any]]]:
+def samples(
+    take: Callable[[], list[dict[str, Any]]], interval: float
+) -> Iterator[list[dict[str, Any]]]:
     while True:
         yield take()
         time.sleep(interval)
@@ -95,7 +104,7 @@ class History:
 
     commits: dict[str, tuple[float, int]] = field(default_factory=dict)
     health: dict[str, str] = field(default_factory=dict)
-    events: dict[tuple[float, str], None] = field(default_factory=dict)     # oldest first
+    events: dict[tuple[float, str], None] = field(default_factory=dict)  # oldest first
 
     def render(self, nodes: list[dict[str, Any]]) -> Group:
         now = time.time()
@@ -103,8 +112,9 @@ class History:
             url, commit = node["url"], node.get("commit")
             if commit is not None:
                 before, at = self.commits.get(url, (now, commit))
-                node["entries/s"] = round(max(0, commit - at) / (now - before)) if (
-                    now > before) else "-"
+                node["entries/s"] = (
+                    round(max(0, commit - at) / (now - before)) if (now > before) else "-"
+                )
                 self.commits[url] = now, commit
             node["waiting"] = node.get("counters", {}).get("writes_waiting", "-")
             if self.health.setdefault(url, node["health"]) != node["health"]:
@@ -113,8 +123,9 @@ class History:
             for event in node.get("events", ()):
                 self.events[event["at"], f"{name(node)}: {event['what']}"] = None
         self.events = dict.fromkeys(sorted(self.events)[-EVENTS:])
-        lines = [f"{time.strftime('%H:%M:%S', time.localtime(at))}  {what}"
-                 for at, what in self.events]
+        lines = [
+            f"{time.strftime('%H:%M:%S', time.localtime(at))}  {what}" for at, what in self.events
+        ]
         return Group(table(nodes, WATCHED), Text("\n".join(["", *lines])))
 
 
@@ -129,8 +140,12 @@ def table(nodes: list[dict[str, Any]], columns: tuple[str, ...]) -> Group:
         grid.add_column(column, no_wrap=column != PORT, overflow="fold")
     for node in nodes:
         where = node["url"].rpartition("//")[2]
-        row = {**node, PORT: where, "health": node["health"].partition(":")[0],
-               "role": node.get("role", "-").removeprefix("pre")}  # precandidate -> candidate
+        row = {
+            **node,
+            PORT: where,
+            "health": node["health"].partition(":")[0],
+            "role": node.get("role", "-").removeprefix("pre"),
+        }  # precandidate -> candidate
         grid.add_row(*(str(row.get(LONG.get(c, c), "-")) for c in columns))
     lines = list(dict.fromkeys(line for node in nodes for line in problems(node)))
     lines += advice(nodes)
@@ -150,10 +165,12 @@ def problems(node: dict[str, Any]) -> Iterator[str]:
         when = f"expires in {left / 86400:.1f} days" if left > 0 else "has expired"
         yield f"{name(node)}: the certificate in {each['file']} {when}"
     for other in node.get("unreached", ()):
-        yield (f"{name(node)} has not reached node {other['id']} at {other['address']} for "
-               f"{other['for_s']:.0f} s: {other['why']}")
+        yield (
+            f"{name(node)} has not reached node {other['id']} at {other['address']} for "
+            f"{other['for_s']:.0f} s: {other['why']}"
+        )
     for other in node.get("level_kept_by", ()):
-        if "version" in other["why"]:       # a node that is down already shows in the table
+        if "version" in other["why"]:  # a node that is down already shows in the table
             yield f"the cluster stays at level {node['level']}: node {other['id']} {other['why']}"
 
 
@@ -161,28 +178,39 @@ def advice(nodes: list[dict[str, Any]]) -> Iterator[str]:
     """Yield cluster-wide problems found by comparing the nodes' responses, with remedies."""
     up = [node for node in nodes if "term" in node]
     if not up:
-        yield ("no node responded; pass their health ports with --health or $DENGINE_HEALTH (an "
-               "Engine has one only if health_port= is set)")
+        yield (
+            "no node responded; pass their health ports with --health or $DENGINE_HEALTH (an "
+            "Engine has one only if health_port= is set)"
+        )
     if len({node.get("cluster_id") for node in up} - {None}) > 1:
         yield "these nodes belong to different clusters: " + ", ".join(
-            f"{node['url']} is in {node.get('cluster_id')}" for node in up)
+            f"{node['url']} is in {node.get('cluster_id')}" for node in up
+        )
     formed = [node for node in up if node.get("formed")]
     members = {each["id"]: each for node in formed for each in node.get("members", ())}
     for node in up:
         if node.get("formed") is not False:
             continue
         if not formed:
-            yield (f"{name(node)} is not in a cluster yet; start all nodes of initial_cluster to "
-                   "form one, or use `dengine member` to join an existing one")
+            yield (
+                f"{name(node)} is not in a cluster yet; start all nodes of initial_cluster to "
+                "form one, or use `dengine member` to join an existing one"
+            )
         elif members and node["node"] not in members:
-            yield (f"{name(node)} is waiting for `dengine member add {node['node']} HOST:PORT "
-                   "--promote`")
+            yield (
+                f"{name(node)} is waiting for `dengine member add {node['node']} HOST:PORT "
+                "--promote`"
+            )
         else:
-            yield (f"{name(node)} has no data yet; if it lost its directory, start it with `join = "
-                   f"true` under [cluster] and run `dengine member replace {node['node']}`")
+            yield (
+                f"{name(node)} has no data yet; if it lost its directory, start it with `join = "
+                f"true` under [cluster] and run `dengine member replace {node['node']}`"
+            )
     if len(up) == len(nodes) and (others := sorted(members.keys() - {n["node"] for n in up})):
-        yield (f"not queried: node {', '.join(map(str, others))}; list all health ports, separated "
-               "by commas, in --health or $DENGINE_HEALTH")
+        yield (
+            f"not queried: node {', '.join(map(str, others))}; list all health ports, separated "
+            "by commas, in --health or $DENGINE_HEALTH"
+        )
 
 
 def sample(urls: list[str], timeout: float) -> list[dict[str, Any]]:
@@ -223,8 +251,13 @@ def query(url: str, timeout: float) -> dict[str, Any]:
 def described(url: str, node: dict[str, Any]) -> dict[str, Any]:
     words = ("recovering", "disk_full", "memory_full", "ready")
     state = next((word for word in words if node.get(word)), "not ready")
-    return {"url": url, "node": node.get("node_id"), "health": state.replace("_", " "), "level": 1,
-            **node}
+    return {
+        "url": url,
+        "node": node.get("node_id"),
+        "health": state.replace("_", " "),
+        "level": 1,
+        **node,
+    }
 
 
 def why_down(error: Exception) -> str:

@@ -2,6 +2,7 @@
 
 Secrets are generated locally and only their hashes are sent. Any node accepts these requests.
 """
+
 from __future__ import annotations
 
 import json
@@ -24,17 +25,26 @@ from dengine.client._auth import load_credentials
 PATH = "/admin/tokens"
 
 
-common_options = health_options(10.0, "Time to wait for each node.",
-                                "If one fails, the next is tried.")
+common_options = health_options(
+    10.0, "Time to wait for each node.", "If one fails, the next is tried."
+)
 
 
 def permission_options(command: Callable[..., None]) -> Callable[..., None]:
-    helps = {"read": "Allow reading keys.", "write": "Allow writing and deleting keys.",
-             "watch": "Allow watching keys.",
-             "admin": "Allow everything, including membership changes, tokens and backups.",
-             "backup": "Allow taking backups, which contain all keys."}
-    command = click.option("--prefix", "prefixes", multiple=True, metavar="TEXT",
-                           help="Restrict to keys with this prefix. May be repeated.")(command)
+    helps = {
+        "read": "Allow reading keys.",
+        "write": "Allow writing and deleting keys.",
+        "watch": "Allow watching keys.",
+        "admin": "Allow everything, including membership changes, tokens and backups.",
+        "backup": "Allow taking backups, which contain all keys.",
+    }
+    command = click.option(
+        "--prefix",
+        "prefixes",
+        multiple=True,
+        metavar="TEXT",
+        help="Restrict to keys with this prefix. May be repeated.",
+    )(command)
     for name in reversed(PERMISSIONS):
         command = click.option(f"--{name}", is_flag=True, help=helps[name])(command)
     return command
@@ -52,12 +62,22 @@ def token() -> None:
 @token.command()
 @click.argument("name", metavar="NAME")
 @permission_options
-@click.option("--for-certificate", "common_name", metavar="NAME",
-              help="Grant the permissions to the client certificate with this name instead of "
-                   "generating a secret.")
+@click.option(
+    "--for-certificate",
+    "common_name",
+    metavar="NAME",
+    help="Grant the permissions to the client certificate with this name instead of "
+    "generating a secret.",
+)
 @common_options
-def new(name: str, prefixes: tuple[str, ...], common_name: str | None, health: str, timeout: float,
-        **chosen: bool) -> None:
+def new(
+    name: str,
+    prefixes: tuple[str, ...],
+    common_name: str | None,
+    health: str,
+    timeout: float,
+    **chosen: bool,
+) -> None:
     """Create a token and print its secret.
 
     The secret is shown only once. A token without permissions can only read metrics and status.
@@ -77,8 +97,15 @@ def new(name: str, prefixes: tuple[str, ...], common_name: str | None, health: s
 @permission_options
 @click.option("--all-keys", is_flag=True, help="Remove all prefix restrictions.")
 @common_options
-def change(name: str, prefixes: tuple[str, ...], health: str, timeout: float, *, all_keys: bool,
-           **chosen: bool) -> None:
+def change(
+    name: str,
+    prefixes: tuple[str, ...],
+    health: str,
+    timeout: float,
+    *,
+    all_keys: bool,
+    **chosen: bool,
+) -> None:
     """Replace the permissions of a token.
 
     The token keeps its prefixes unless --prefix, --all-keys or --admin is given.
@@ -116,13 +143,21 @@ def list_tokens(health: str, timeout: float, *, as_json: bool) -> None:
     if as_json:
         click.echo(json.dumps(found))
         return
-    table = Table(*(Column(heading, overflow="fold") for heading in (
-        "name", "permissions", "prefixes", "certificate", "created")), box=None)
+    table = Table(
+        *(
+            Column(heading, overflow="fold")
+            for heading in ("name", "permissions", "prefixes", "certificate", "created")
+        ),
+        box=None,
+    )
     for each in found:
-        table.add_row(each["name"], " ".join(each["rights"]) or "-",
-                      " ".join(map(as_word, each["prefixes"])) or "all keys",
-                      as_word(each["certificate"]) or "-",
-                      time.strftime("%Y-%m-%d", time.gmtime(each["made"])))
+        table.add_row(
+            each["name"],
+            " ".join(each["rights"]) or "-",
+            " ".join(map(as_word, each["prefixes"])) or "all keys",
+            as_word(each["certificate"]) or "-",
+            time.strftime("%Y-%m-%d", time.gmtime(each["made"])),
+        )
     console(wide=True).print(table)
 
 
@@ -132,8 +167,10 @@ def as_word(text: str) -> str:
 
 
 def permission_fields(prefixes: tuple[str, ...], chosen: dict[str, bool]) -> dict[str, Any]:
-    return {"rights": [name for name in PERMISSIONS if chosen[name]],
-            "prefixes_base64": [b64encode(bytes_of(prefix)).decode() for prefix in prefixes]}
+    return {
+        "rights": [name for name in PERMISSIONS if chosen[name]],
+        "prefixes_base64": [b64encode(bytes_of(prefix)).decode() for prefix in prefixes],
+    }
 
 
 def send(method: str, path: str, health: str, timeout: float, body: Any = None) -> dict[str, Any]:
@@ -141,8 +178,11 @@ def send(method: str, path: str, health: str, timeout: float, body: Any = None) 
     first_error: errors.Error | None = None
     for url in urls_of(health):
         request = urllib.request.Request(
-            f"{url}{PATH}{path}", None if body is None else json.dumps(body).encode(),
-            {"Content-Type": "application/json"}, method=method)
+            f"{url}{PATH}{path}",
+            None if body is None else json.dumps(body).encode(),
+            {"Content-Type": "application/json"},
+            method=method,
+        )
         try:
             with open_response(request, timeout) as response:
                 found: dict[str, Any] = json.load(response)

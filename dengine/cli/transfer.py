@@ -1,4 +1,5 @@
 """`dengine transfer`: finds the leader and asks it to transfer leadership."""
+
 from __future__ import annotations
 
 import json
@@ -13,8 +14,12 @@ PROBE_S = 2.0  # timeout for reading one node's role; a healthy node responds im
 
 
 @click.command()
-@click.option("--to", type=click.IntRange(min=1), metavar="ID",
-              help="ID of the new leader.  [default: the most up-to-date follower]")
+@click.option(
+    "--to",
+    type=click.IntRange(min=1),
+    metavar="ID",
+    help="ID of the new leader.  [default: the most up-to-date follower]",
+)
 @health_options(10.0, "Time to wait for the transfer.")
 def transfer(to: int | None, health: str, timeout: float) -> None:
     """Transfer leadership to another node.
@@ -23,7 +28,8 @@ def transfer(to: int | None, health: str, timeout: float) -> None:
     Exits with status 3 if the transfer fails; the current leader then remains, and no data is lost.
     """
     request = urllib.request.Request(
-        f"{leader(health, timeout)}/admin/transfer{f'?to={to}' if to else ''}", method="POST")
+        f"{leader(health, timeout)}/admin/transfer{f'?to={to}' if to else ''}", method="POST"
+    )
     with open_response(request, timeout) as response:
         click.echo(f"node {json.load(response)['leader']} is now the leader")
 
@@ -43,4 +49,5 @@ def leader(health: str, timeout: float) -> str:
             seen.append(str(error).partition(";")[0])
     raise errors.UnavailableError(
         f"no leader found ({', '.join(seen)}); pass the health ports of all nodes with --health, "
-        "or wait for an election")
+        "or wait for an election"
+    )

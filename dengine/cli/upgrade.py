@@ -1,4 +1,5 @@
 """`dengine upgrade`: raises the cluster version, through a running node or in a closed store."""
+
 from __future__ import annotations
 
 import json
@@ -34,6 +35,8 @@ def upgrade(directory: str | None, health: str, timeout: float) -> None:
     with open_response(request, timeout) as response:
         reached = json.load(response)["level"]
     if reached < HIGHEST_LEVEL:
-        raise UnavailableError(f"the cluster has level {reached}, not {HIGHEST_LEVEL}, because the "
-                               "contacted node runs an older release; upgrade all nodes first")
+        raise UnavailableError(
+            f"the cluster has level {reached}, not {HIGHEST_LEVEL}, because the "
+            "contacted node runs an older release; upgrade all nodes first"
+        )
     click.echo(f"the cluster has level {reached}")

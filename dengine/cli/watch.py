@@ -1,4 +1,5 @@
 """`dengine watch`: streams the changes to a key or range, one per line."""
+
 from __future__ import annotations
 
 from itertools import islice
@@ -22,13 +23,29 @@ from dengine.client._commands.ranges import bounds
 @click.option("--key", metavar="KEY", help="Watch a single key instead of a range.")
 @click.option("--start", default="", metavar="KEY", help="Lower bound of the range (inclusive).")
 @click.option("--end", default="", metavar="KEY", help="Upper bound of the range (exclusive).")
-@click.option("--since", type=click.IntRange(0), metavar="REVISION",
-              help="Start with the changes after this revision.  [default: only new changes]")
-@click.option("--limit", type=click.IntRange(1), metavar="N",
-              help="Exit after N revisions, however many keys each one changed.")
+@click.option(
+    "--since",
+    type=click.IntRange(0),
+    metavar="REVISION",
+    help="Start with the changes after this revision.  [default: only new changes]",
+)
+@click.option(
+    "--limit",
+    type=click.IntRange(1),
+    metavar="N",
+    help="Exit after N revisions, however many keys each one changed.",
+)
 @client_options("Time to wait for a node to respond. Does not limit the wait for changes.")
-def watch(prefix: str, key: str | None, start: str, end: str, since: int | None, limit: int | None,
-          endpoint: str, timeout: float) -> None:
+def watch(
+    prefix: str,
+    key: str | None,
+    start: str,
+    end: str,
+    since: int | None,
+    limit: int | None,
+    endpoint: str,
+    timeout: float,
+) -> None:
     """Watch keys for changes, optionally by PREFIX or range.
 
     Prints one tab-separated line per change until interrupted: the revision, `put` or `delete`, the
@@ -42,10 +59,15 @@ def watch(prefix: str, key: str | None, start: str, end: str, since: int | None,
     if key == "" and not (prefix or start or end):
         raise click.UsageError("--key must not be empty. Omit it to watch all keys.")
     if bounds(bytes_of(prefix), bytes_of(start), bytes_of(end), None, False, None).is_empty:
-        raise click.UsageError("The range is empty: --start is the lower bound and --end the upper "
-                               "bound, and both are combined with PREFIX.")
-    query: dict[str, Any] = {"key": bytes_of(key)} if key else {
-        "prefix": bytes_of(prefix), "start": bytes_of(start), "end": bytes_of(end)}
+        raise click.UsageError(
+            "The range is empty: --start is the lower bound and --end the upper "
+            "bound, and both are combined with PREFIX."
+        )
+    query: dict[str, Any] = (
+        {"key": bytes_of(key)}
+        if key
+        else {"prefix": bytes_of(prefix), "start": bytes_of(start), "end": bytes_of(end)}
+    )
     with Client(endpoint, timeout) as client, client.watch(**query, since=since) as found:
         follow(found, limit)
 
@@ -61,7 +83,15 @@ def follow(found: Watch, limit: int | None) -> None:
 
 
 def lines(event: Event) -> bytes:
-    return b"".join(b"\t".join([
-        b"%d" % event.revision, b"delete" if change.value is None else b"put", escape(change.key),
-        *([] if change.value is None else [escape(change.value)])]) + b"\n"
-        for change in event.changes)
+    return b"".join(
+        b"\t".join(
+            [
+                b"%d" % event.revision,
+                b"delete" if change.value is None else b"put",
+                escape(change.key),
+                *([] if change.value is None else [escape(change.value)]),
+            ]
+        )
+        + b"\n"
+        for change in event.changes
+    )

@@ -8,6 +8,7 @@
 On the socket FD it receives new deadlines (UNTIL) and signals to forward (SIGNAL), and reports how
 the command ended (ENDED).
 """
+
 from __future__ import annotations
 
 import ctypes
@@ -27,8 +28,14 @@ SIGNAL = struct.Struct("=Bi")  # tag 1, signal number
 ENDED = struct.Struct("=Bi")  # EXITED and exit status, NOT_STARTED and errno, or EXPIRED
 EXITED, NOT_STARTED, EXPIRED = range(3)
 POLL_S = 0.01  # interval between checks whether the signalled processes have exited
-FORWARDED = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1,
-             signal.SIGUSR2)
+FORWARDED = (
+    signal.SIGTERM,
+    signal.SIGINT,
+    signal.SIGHUP,
+    signal.SIGQUIT,
+    signal.SIGUSR1,
+    signal.SIGUSR2,
+)
 DEATH_SIGNAL, SUBREAPER = 1, 36  # PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER
 libc = ctypes.CDLL(None)
 
@@ -75,8 +82,9 @@ def kill_all() -> None:
 
 
 class Watchdog:
-    def __init__(self, channel: socket.socket, until: float, grace: float,
-                 command: list[str]) -> None:
+    def __init__(
+        self, channel: socket.socket, until: float, grace: float, command: list[str]
+    ) -> None:
         """Start the command. `grace` is the time from SIGTERM to SIGKILL, in seconds."""
         self.channel, self.until, self.grace = channel, until, grace
         self.status: int | None = None  # the command's exit code; negative for a signal
@@ -90,8 +98,12 @@ class Watchdog:
         """
         how = EXITED
         while self.status is None and how == EXITED:
-            select.select([self.channel.fileno(), wakeup_fd], [], [], max(0.0, min(
-                self.until - self.grace - now(), 1.0)))
+            select.select(
+                [self.channel.fileno(), wakeup_fd],
+                [],
+                [],
+                max(0.0, min(self.until - self.grace - now(), 1.0)),
+            )
             self.receive()
             self.reap(wakeup_fd)
             if self.status is None and (self.orphaned or now() >= self.until - self.grace):
@@ -129,6 +141,7 @@ class Watchdog:
 
 def die_with(parent: int) -> Callable[[], None]:
     """Return a preexec_fn that makes the command receive SIGKILL when the watchdog dies."""
+
     def prepare() -> None:
         libc.prctl(DEATH_SIGNAL, int(signal.SIGKILL), 0, 0, 0)
         if os.getppid() != parent:

@@ -1,15 +1,16 @@
 """HTTP clients for a cluster. They never load the engine, and Client does not load asyncio.
 
-    _sync.py, _async.py     Client and AsyncClient; _base.py has what they share
-    _commands/              builds each request and decodes its result
-    _short_path.py          the common case: one attempt on an open connection
-    _retry.py               retries and failover
-    _response.py            maps error responses to exceptions
-    _endpoint.py            URLs, DNS and connection pools
-    _connection.py          non-blocking HTTP; _tls.py and _auth.py add TLS and credentials
-    _wait.py                how a thread waits for sockets; _async_wait.py, how a task does
-    _poller.py              waits for a task whose event loop cannot, as on Windows
+_sync.py, _async.py     Client and AsyncClient; _base.py has what they share
+_commands/              builds each request and decodes its result
+_short_path.py          the common case: one attempt on an open connection
+_retry.py               retries and failover
+_response.py            maps error responses to exceptions
+_endpoint.py            URLs, DNS and connection pools
+_connection.py          non-blocking HTTP; _tls.py and _auth.py add TLS and credentials
+_wait.py                how a thread waits for sockets; _async_wait.py, how a task does
+_poller.py              waits for a task whose event loop cannot, as on Windows
 """
+
 from dengine._model.types import Consistency, Page
 from dengine._recipes.interfaces import Watch
 from dengine.client._retry import MAX_TIMEOUT_S as LONGEST_S

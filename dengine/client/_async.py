@@ -1,4 +1,5 @@
 """AsyncClient, and how an asyncio task waits for requests, range streams and watches."""
+
 # ruff: noqa: ASYNC109 - unlike asyncio.timeout, `timeout` reports whether a write was sent
 from __future__ import annotations
 
@@ -62,10 +63,17 @@ class AsyncClient(BaseClient, AsyncValueMethods):
     Cancelling a call aborts its connection, but a write may still be applied.
     """
 
-    def __init__(self, endpoints: str | Sequence[str], timeout: float = 6.0, *,
-                 max_calls: int = 100, silence: float = 5.0, token: File | None = None,
-                 ca: File | None = None,
-                 certificate: File | tuple[File, File] | None = None) -> None:
+    def __init__(
+        self,
+        endpoints: str | Sequence[str],
+        timeout: float = 6.0,
+        *,
+        max_calls: int = 100,
+        silence: float = 5.0,
+        token: File | None = None,
+        ca: File | None = None,
+        certificate: File | tuple[File, File] | None = None,
+    ) -> None:
         if max_calls < 1:
             raise ValueError(f"max_calls must be at least 1, not {max_calls}")
         self._max_calls = max_calls
@@ -83,61 +91,111 @@ class AsyncClient(BaseClient, AsyncValueMethods):
         AsyncClient.__init__(self, **arguments)
 
     # ------------------------------------------------------------------------------------- keys
-    async def put(self, key: Bytes, value: Bytes, *, if_revision: int | None = None,
-                  ttl: Duration | None = None, lease: Any = None, fence: Any = None,
-                  timeout: float | None = None) -> int:
+    async def put(
+        self,
+        key: Bytes,
+        value: Bytes,
+        *,
+        if_revision: int | None = None,
+        ttl: Duration | None = None,
+        lease: Any = None,
+        fence: Any = None,
+        timeout: float | None = None,
+    ) -> int:
         """Set a key and return the revision of the write. See `Client.put`."""
         return await self._request(kv.put(key, value, if_revision, ttl, lease, fence), timeout)
 
     @overload
-    async def get(self, key: Bytes, default: None = None, *,
-                  consistency: Consistency | None = None,
-                  timeout: float | None = None) -> bytes | None: ...
+    async def get(
+        self,
+        key: Bytes,
+        default: None = None,
+        *,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> bytes | None: ...
     @overload
-    async def get(self, key: Bytes, default: T, *, consistency: Consistency | None = None,
-                  timeout: float | None = None) -> bytes | T: ...
-    async def get(self, key: Bytes, default: Any = None, *,
-                  consistency: Consistency | None = None, timeout: float | None = None) -> Any:
+    async def get(
+        self,
+        key: Bytes,
+        default: T,
+        *,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> bytes | T: ...
+    async def get(
+        self,
+        key: Bytes,
+        default: Any = None,
+        *,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> Any:
         """Return the key's value, or `default` if it does not exist. See `Client.get`."""
         return await self._request(kv.get(key, default, consistency), timeout)
 
-    async def entry(self, key: Bytes, *, consistency: Consistency | None = None,
-                    timeout: float | None = None) -> Entry | None:
+    async def entry(
+        self, key: Bytes, *, consistency: Consistency | None = None, timeout: float | None = None
+    ) -> Entry | None:
         """Return the key's value with its revisions, or None. See `Client.entry`."""
         return await self._request(kv.entry(key, consistency), timeout)
 
-    async def delete(self, key: Bytes, *, if_revision: int | None = None, fence: Any = None,
-                     timeout: float | None = None) -> bool:
+    async def delete(
+        self,
+        key: Bytes,
+        *,
+        if_revision: int | None = None,
+        fence: Any = None,
+        timeout: float | None = None,
+    ) -> bool:
         """Delete a key and return whether it existed. See `Client.delete`."""
         return await self._request(kv.delete(key, if_revision, fence), timeout)
 
     # ------------------------------------------------------------------------------ transactions
-    async def add(self, key: Bytes, n: int = 1, *, ttl: Duration | None = None,
-                  timeout: float | None = None) -> int:
+    async def add(
+        self, key: Bytes, n: int = 1, *, ttl: Duration | None = None, timeout: float | None = None
+    ) -> int:
         """Atomically add `n` to a counter and return its new value. See `Client.add`."""
         return await self._request(txn.add(key, n, ttl), timeout)
 
-    async def get_many(self, keys: Iterable[Bytes], *,
-                       timeout: float | None = None) -> list[bytes | None]:
+    async def get_many(
+        self, keys: Iterable[Bytes], *, timeout: float | None = None
+    ) -> list[bytes | None]:
         """Return the values of several keys at one revision. See `Store.get_many`."""
         return await many.from_txn(partial(self.txn, timeout=timeout), keys)
 
-    async def touch(self, key: Bytes, ttl: Duration | None, *,
-                    timeout: float | None = None) -> bool:
+    async def touch(
+        self, key: Bytes, ttl: Duration | None, *, timeout: float | None = None
+    ) -> bool:
         """Replace the key's TTL, and return whether the key exists. See `Store.touch`."""
         return await many.touch(partial(self.txn, timeout=timeout), key, ttl)
 
-    async def delete_range(self, prefix: Bytes | None = None, start: Bytes | None = None,
-                           end: Bytes | None = None, limit: int | None = None, *,
-                           timeout: float | None = None) -> int:
+    async def delete_range(
+        self,
+        prefix: Bytes | None = None,
+        start: Bytes | None = None,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        *,
+        timeout: float | None = None,
+    ) -> int:
         """Delete a range and return the number of keys deleted. See `Client.delete_range`."""
         return await self._request(txn.clear(prefix, start, end, limit), timeout)
 
-    def batch(self, *, if_revisions: Mapping[Bytes, int] | None = None, fence: Any = None,
-              timeout: float | None = None) -> AsyncBatch:
+    def batch(
+        self,
+        *,
+        if_revisions: Mapping[Bytes, int] | None = None,
+        fence: Any = None,
+        timeout: float | None = None,
+    ) -> AsyncBatch:
         """Return a batch: `async with client.batch() as b: b[key] = value`. See `Client.batch`."""
-        return AsyncClientBatch(lambda request: self._request(request, timeout),
-                                lambda: self._limits(timeout), if_revisions, fence)
+        return AsyncClientBatch(
+            lambda request: self._request(request, timeout),
+            lambda: self._limits(timeout),
+            if_revisions,
+            fence,
+        )
 
     async def _limits(self, timeout: float | None) -> Limits:
         """Return the nodes' cached size limits. Errors are left for the write to report."""
@@ -147,9 +205,15 @@ class AsyncClient(BaseClient, AsyncValueMethods):
             self._limits_expire = monotonic() + LIMITS_CACHE_S
         return self._known_limits
 
-    async def txn(self, compare: Operations = (), then: Operations = (),
-                  otherwise: Operations = (), *, fence: Any = None,
-                  timeout: float | None = None) -> Outcome:
+    async def txn(
+        self,
+        compare: Operations = (),
+        then: Operations = (),
+        otherwise: Operations = (),
+        *,
+        fence: Any = None,
+        timeout: float | None = None,
+    ) -> Outcome:
         """Atomically run `then` if all comparisons hold, else `otherwise`. See `Client.txn`."""
         return await self._request(fenced(txn.request, compare, then, otherwise, fence), timeout)
 
@@ -161,9 +225,15 @@ class AsyncClient(BaseClient, AsyncValueMethods):
         """Return a proxy for a state machine, whose calls are awaited. See `Client.machine`."""
         return RemoteMachine(self._request, name, kind)
 
-    async def transact(self, function: Callable[[AsyncTransaction], Awaitable[T]], *,
-                       fence: Any = None, timeout: float | None = None) -> T:
+    async def transact(
+        self,
+        function: Callable[[AsyncTransaction], Awaitable[T]],
+        *,
+        fence: Any = None,
+        timeout: float | None = None,
+    ) -> T:
         """Await `function(t)` as a transaction and return its result. See `Client.transact`."""
+
         async def begin() -> tuple[_Reader, bool]:
             return _Reader(self, timeout), False
 
@@ -173,8 +243,9 @@ class AsyncClient(BaseClient, AsyncValueMethods):
         return await transact.run_async(function, begin, commit, transact.Retries(self, timeout))
 
     # ------------------------------------------------------------------------------------- leases
-    async def item(self, key: Bytes, *, consistency: Consistency | None = None,
-                   timeout: float | None = None) -> Item | None:
+    async def item(
+        self, key: Bytes, *, consistency: Consistency | None = None, timeout: float | None = None
+    ) -> Item | None:
         """Return the key's value and metadata, or None if it does not exist."""
         return await self._request(leases.item(key, consistency), timeout)
 
@@ -199,15 +270,18 @@ class AsyncClient(BaseClient, AsyncValueMethods):
         """Return a distributed lock, for `async with`. See `Client.lock` and `AsyncLock`."""
         return AsyncLock(self, name, ttl, timeout)
 
-    async def lead(self, name: Bytes, main: Callable[..., Awaitable[T]], *,
-                   ttl: Duration = 10) -> T:
+    async def lead(
+        self, name: Bytes, main: Callable[..., Awaitable[T]], *, ttl: Duration = 10
+    ) -> T:
         """Win the leader election `name`, then await `main`. See `Engine.lead`."""
         return await lead(lambda: self.lock(name, ttl), main)
 
-    async def _lock_position(self, prefix: bytes, key: bytes, token: int,
-                             timeout: float) -> QueuePosition:
-        return await self._read_position(partial(self._request, for_lease=True), prefix, key, token,
-                                         timeout)
+    async def _lock_position(
+        self, prefix: bytes, key: bytes, token: int, timeout: float
+    ) -> QueuePosition:
+        return await self._read_position(
+            partial(self._request, for_lease=True), prefix, key, token, timeout
+        )
 
     def _watch_key(self, key: bytes, since: int, timeout: float) -> AsyncWatch:
         state = WatchState(key, None, None, None, since, False, self._silence)
@@ -217,59 +291,108 @@ class AsyncClient(BaseClient, AsyncValueMethods):
         return await self._drive(kv.entry(key, "linearizable"), timeout)
 
     # ------------------------------------------------------------------------------------- ranges
-    def items(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
-              limit: int | None = None, reverse: bool = False,
-              consistency: Consistency | None = None,
-              timeout: float | None = None) -> AsyncItems[Pair]:
+    def items(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> AsyncItems[Pair]:
         """Return the (key, value) pairs of a range, for `async for` or `await`.
 
         They are read at one revision, when the first is requested. See `Client.items`.
         """
-        return self._stream(ranges.items(bounds(prefix, start, end, limit, reverse, consistency)),
-                            timeout)
+        return self._stream(
+            ranges.items(bounds(prefix, start, end, limit, reverse, consistency)), timeout
+        )
 
-    def keys(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
-             limit: int | None = None, reverse: bool = False,
-             consistency: Consistency | None = None,
-             timeout: float | None = None) -> AsyncItems[bytes]:
+    def keys(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> AsyncItems[bytes]:
         """Return the keys of a range in order. See `items`."""
-        return self._stream(ranges.keys(bounds(prefix, start, end, limit, reverse, consistency)),
-                            timeout)
+        return self._stream(
+            ranges.keys(bounds(prefix, start, end, limit, reverse, consistency)), timeout
+        )
 
-    def values(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
-               limit: int | None = None, reverse: bool = False,
-               consistency: Consistency | None = None,
-               timeout: float | None = None) -> AsyncItems[bytes]:
+    def values(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> AsyncItems[bytes]:
         """Return the values of a range in key order. See `items`."""
-        return self._stream(ranges.values(bounds(prefix, start, end, limit, reverse, consistency)),
-                            timeout)
+        return self._stream(
+            ranges.values(bounds(prefix, start, end, limit, reverse, consistency)), timeout
+        )
 
     def _stream(self, request: Request[Rows[T]], timeout: float | None) -> AsyncItems[T]:
         return AsyncItems(lambda: self._request(request, timeout), self._seconds(timeout))
 
-    async def _read_all(self, request: Request[Rows[T]],
-                        timeout: float | None) -> tuple[list[T], int]:
+    async def _read_all(
+        self, request: Request[Rows[T]], timeout: float | None
+    ) -> tuple[list[T], int]:
         stream = self._stream(request, timeout)
         return await stream, stream.revision
 
-    async def count(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
-                    limit: int | None = None, reverse: bool = False,
-                    consistency: Consistency | None = None, timeout: float | None = None) -> int:
+    async def count(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> int:
         """Return the number of keys in a range. See `items`."""
         selected = bounds(prefix, start, end, limit, reverse, consistency)
         return await self._request(ranges.count(selected), timeout)
 
-    async def scan(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
-                   limit: int | None = None, reverse: bool = False,
-                   consistency: Consistency | None = None, timeout: float | None = None) -> Page:
+    async def scan(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> Page:
         """Return one page of a range. See `Client.scan`."""
         selected = bounds(prefix, start, end, limit, reverse, consistency, MAX_PAGE_ITEMS)
         return await self._request(ranges.page(selected), timeout)
 
     # ------------------------------------------------------------------------------------- watches
-    def watch(self, key: Bytes | None = None, *, prefix: Bytes | None = None,
-              start: Bytes | None = None, end: Bytes | None = None, since: int | None = None,
-              previous: bool = False, timeout: float | None = None) -> AsyncWatch:
+    def watch(
+        self,
+        key: Bytes | None = None,
+        *,
+        prefix: Bytes | None = None,
+        start: Bytes | None = None,
+        end: Bytes | None = None,
+        since: int | None = None,
+        previous: bool = False,
+        timeout: float | None = None,
+    ) -> AsyncWatch:
         """Watch a key or a range with `async for`. See `Client.watch`.
 
         The watch starts on entering `async with`, or else when the first event is requested.
@@ -278,12 +401,15 @@ class AsyncClient(BaseClient, AsyncValueMethods):
         state = WatchState(key, prefix, start, end, since, previous, self._silence)
         return AsyncClientWatch(state, lambda request: self._request(request, None), timeout)
 
-    def mirror(self, prefix: Bytes = b"", *,
-               on_change: Callable[[Event], object] | None = None) -> AsyncMirror:
+    def mirror(
+        self, prefix: Bytes = b"", *, on_change: Callable[[Event], object] | None = None
+    ) -> AsyncMirror:
         """Return a live, read-only dict of a prefix, for `async with`. See `Client.mirror`."""
         return AsyncMirror(
             lambda: self._read_mirror(prefix),
-            lambda since: self.watch(prefix=prefix, since=since, timeout=IDLE_CHECK_S), on_change)
+            lambda since: self.watch(prefix=prefix, since=since, timeout=IDLE_CHECK_S),
+            on_change,
+        )
 
     # ---------------------------------------------------------------------------------- life cycle
     async def close(self) -> None:
@@ -303,8 +429,9 @@ class AsyncClient(BaseClient, AsyncValueMethods):
         super()._after_fork()
 
     # ------------------------------------------------------------------------------------- waiting
-    async def _request(self, request: Request[T], timeout: float | None, *,
-                       for_lease: bool = False) -> T:
+    async def _request(
+        self, request: Request[T], timeout: float | None, *, for_lease: bool = False
+    ) -> T:
         """Send a request within `max_calls`. Leases have their own quota; renewals bypass both."""
         seconds = self._seconds(timeout)
         slots = self._loop_slots()[for_lease]
@@ -333,7 +460,8 @@ class AsyncClient(BaseClient, AsyncValueMethods):
         except TimeoutError:
             raise OverloadedError(
                 f"this client had {self._max_calls} other calls in flight for {seconds:g} s: "
-                "nothing was changed; retry later, or raise max_calls") from None
+                "nothing was changed; retry later, or raise max_calls"
+            ) from None
         return monotonic() - started
 
     async def _drive(self, request: Request[T], timeout: float) -> T:
@@ -341,8 +469,12 @@ class AsyncClient(BaseClient, AsyncValueMethods):
         if responses is None or responses.loop is not asyncio.get_running_loop():
             responses = self._responses = Responses(asyncio.get_running_loop())
         try:
-            if (not _tracing.is_active() and first.send(self._endpoints, request, timeout)
-                    and await responses.wait(first.fd) and (response := first.receive(request))):
+            if (
+                not _tracing.is_active()
+                and first.send(self._endpoints, request, timeout)
+                and await responses.wait(first.fd)
+                and (response := first.receive(request))
+            ):
                 self._latency.record(monotonic() - first.started)
                 return decode(request, response)
             return await _run(self._steps(first, request, timeout))
@@ -415,9 +547,12 @@ class AsyncItems(AsyncRangeIterator[T]):
 class AsyncClientWatch(BaseClientWatch, AsyncWatch):
     """The watch that `AsyncClient.watch` returns."""
 
-    def __init__(self, state: WatchState,
-                 send: Callable[[Request[ResponseStream]], Awaitable[ResponseStream]],
-                 timeout: float | None) -> None:
+    def __init__(
+        self,
+        state: WatchState,
+        send: Callable[[Request[ResponseStream]], Awaitable[ResponseStream]],
+        timeout: float | None,
+    ) -> None:
         super().__init__(state, send, timeout)
         self._lock = asyncio.Lock()
 

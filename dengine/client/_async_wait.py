@@ -1,4 +1,5 @@
 """Suspends an asyncio task until sockets are ready. Nothing stays registered after a wait."""
+
 from __future__ import annotations
 
 import asyncio

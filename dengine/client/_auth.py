@@ -2,6 +2,7 @@
 
 They come from arguments, files or the environment. The ssl module is imported only for https.
 """
+
 from __future__ import annotations
 
 import os
@@ -66,19 +67,29 @@ class Credentials(NamedTuple):
         is_directory = os.path.isdir(self.ca)
         ca = "" if is_directory else self.ca
         with loading("CA certificate", "specify a PEM file", ca):
-            context = ssl.create_default_context(cafile=ca or None,
-                                                 capath=self.ca if is_directory else None)
+            context = ssl.create_default_context(
+                cafile=ca or None, capath=self.ca if is_directory else None
+            )
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate needs no root
         if self.certificate:
-            with loading("certificate with a matching key", "specify both as PEM files (the key "
-                         f"with --certificate-key or ${KEY})", self.certificate, self.key):
-                context.load_cert_chain(self.certificate, self.key or None,
-                                        password=None if os.isatty(0) else self.no_password)
+            with loading(
+                "certificate with a matching key",
+                f"specify both as PEM files (the key with --certificate-key or ${KEY})",
+                self.certificate,
+                self.key,
+            ):
+                context.load_cert_chain(
+                    self.certificate,
+                    self.key or None,
+                    password=None if os.isatty(0) else self.no_password,
+                )
         return context
 
     def no_password(self) -> str:
-        raise ConfigError(f"{self.key or self.certificate}: the key has a password, and there is no"
-                          " terminal to prompt for it; use an unencrypted key")
+        raise ConfigError(
+            f"{self.key or self.certificate}: the key has a password, and there is no"
+            " terminal to prompt for it; use an unencrypted key"
+        )
 
 
 @contextmanager
@@ -92,8 +103,9 @@ def loading(what: str, advice: str, *files: str) -> Iterator[None]:
             try:
                 Path(file).open("rb").close()
             except OSError as unreadable:
-                raise ConfigError(f"{file}: {unreadable.strerror}; specify a PEM file that this "
-                                  "user can read") from None
+                raise ConfigError(
+                    f"{file}: {unreadable.strerror}; specify a PEM file that this user can read"
+                ) from None
         reason = getattr(error, "reason", None)
         why = f" ({reason.replace('_', ' ').lower()})" if reason else ""
         raise ConfigError(f"{', '.join(named)}: found no {what}{why}; {advice}") from None
@@ -112,8 +124,11 @@ def mtime(file: str) -> int:
     return 0
 
 
-def load_credentials(token: File | None = None, ca: File | None = None,
-                     certificate: File | tuple[File, File] | None = None) -> Credentials:
+def load_credentials(
+    token: File | None = None,
+    ca: File | None = None,
+    certificate: File | tuple[File, File] | None = None,
+) -> Credentials:
     """Combine the arguments with the environment. `token` is a token or a Path to its file."""
     own, key = certificate if isinstance(certificate, tuple) else (certificate, None)
     if token is None:
@@ -124,8 +139,13 @@ def load_credentials(token: File | None = None, ca: File | None = None,
         own, key = os.environ.get(CERTIFICATE, ""), os.environ.get(KEY, "")
     file = os.fspath(token) if isinstance(token, os.PathLike) else ""
     text = read_token(file, mtime(file)) if file else clean_token(str(token or ""))
-    return Credentials(text, file, os.fspath(os.environ.get(CA, "") if ca is None else ca),
-                       os.fspath(own or ""), os.fspath(key or ""))
+    return Credentials(
+        text,
+        file,
+        os.fspath(os.environ.get(CA, "") if ca is None else ca),
+        os.fspath(own or ""),
+        os.fspath(key or ""),
+    )
 
 
 @lru_cache(32)
@@ -134,13 +154,16 @@ def read_token(file: str, _: int) -> str:
     try:
         return clean_token(Path(file).read_text(encoding="utf-8-sig"))
     except (OSError, ValueError) as error:
-        raise ConfigError(f"{file}: cannot read the token: "
-                          f"{getattr(error, 'strerror', None) or 'not a text file'}") from None
+        raise ConfigError(
+            f"{file}: cannot read the token: "
+            f"{getattr(error, 'strerror', None) or 'not a text file'}"
+        ) from None
 
 
 def clean_token(token: str) -> str:
     token = token.strip().removeprefix("Bearer ").strip()
     if not token.isascii() or any(c.isspace() or not c.isprintable() for c in token):
-        raise ConfigError("the token contains whitespace or invalid characters; copy it again, as "
-                          "one word")
+        raise ConfigError(
+            "the token contains whitespace or invalid characters; copy it again, as one word"
+        )
     return token

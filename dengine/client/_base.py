@@ -1,4 +1,5 @@
 """The state and logic that Client and AsyncClient share."""
+
 # ruff: noqa: ASYNC109 - `timeout` is passed on to the retry loop
 from __future__ import annotations
 
@@ -38,20 +39,29 @@ class BaseClient(ABC):
     The coroutines here suspend only in AsyncClient; see _recipes/blocking.py.
     """
 
-    def __init__(self, endpoints: str | Sequence[str], timeout: float, silence: float,
-                 token: File | None = None, ca: File | None = None,
-                 certificate: File | tuple[File, File] | None = None) -> None:
+    def __init__(
+        self,
+        endpoints: str | Sequence[str],
+        timeout: float,
+        silence: float,
+        token: File | None = None,
+        ca: File | None = None,
+        certificate: File | tuple[File, File] | None = None,
+    ) -> None:
         urls = [endpoints] if isinstance(endpoints, str) else endpoints
         credentials = load_credentials(token, ca, certificate)
-        self._endpoints = [Endpoint(url, credentials) for text in urls
-                           for url in split_endpoints(text)]
+        self._endpoints = [
+            Endpoint(url, credentials) for text in urls for url in split_endpoints(text)
+        ]
         if not self._endpoints:
             raise errors.ConfigError("endpoints: none given; pass at least one URL")
         if not isinstance(timeout, (int, float)) or timeout != timeout:
             raise errors.ConfigError(f"timeout must be a number of seconds, not {timeout!r}")
         if not isinstance(silence, (int, float)) or not silence > 0:
-            raise errors.ConfigError(f"silence must be a positive number of seconds, not "
-                                     f"{silence!r}; use more than 3, the nodes' keep-alive period")
+            raise errors.ConfigError(
+                f"silence must be a positive number of seconds, not "
+                f"{silence!r}; use more than 3, the nodes' keep-alive period"
+            )
         self._timeout, self._silence = timeout, silence
         self._latency = Latency()
         _clients.add(self)
@@ -60,18 +70,23 @@ class BaseClient(ABC):
         """Return the constructor's arguments, independent of the directory and the environment."""
         token, *files = self._endpoints[0].credentials
         token_file, ca, certificate, key = (file and os.path.abspath(file) for file in files)
-        return {"endpoints": [endpoint.url for endpoint in self._endpoints],
-                "timeout": self._timeout, "silence": self._silence,
-                "token": Path(token_file) if token_file else token, "ca": ca,
-                "certificate": (certificate, key)}
+        return {
+            "endpoints": [endpoint.url for endpoint in self._endpoints],
+            "timeout": self._timeout,
+            "silence": self._silence,
+            "token": Path(token_file) if token_file else token,
+            "ca": ca,
+            "certificate": (certificate, key),
+        }
 
     @abstractmethod
     def _request(self, request: Request[Any], timeout: float | None) -> Any:
         """Send a request, with retries, and return its result or an awaitable of it."""
 
     @abstractmethod
-    async def _read_all(self, request: Request[ranges.Rows[T]],
-                        timeout: float | None) -> tuple[list[T], int]:
+    async def _read_all(
+        self, request: Request[ranges.Rows[T]], timeout: float | None
+    ) -> tuple[list[T], int]:
         """Return all items of a streamed range, and the revision at which they were read."""
 
     def _seconds(self, timeout: float | None) -> float:
@@ -85,17 +100,25 @@ class BaseClient(ABC):
         found = await resolve(self._request(kv.entry(key, None), timeout))
         return None if found is None else KeyValue(key, found.value, found.mod_revision)
 
-    async def _read_entries(self, prefix: bytes, start: bytes, end: bytes,
-                            timeout: float | None) -> tuple[list[KeyValue], int]:
-        return await self._read_all(ranges.entries(_range(prefix, start, end, "linearizable")),
-                                    timeout)
+    async def _read_entries(
+        self, prefix: bytes, start: bytes, end: bytes, timeout: float | None
+    ) -> tuple[list[KeyValue], int]:
+        return await self._read_all(
+            ranges.entries(_range(prefix, start, end, "linearizable")), timeout
+        )
 
     async def _read_mirror(self, prefix: Bytes) -> State:
         items, revision = await self._read_all(ranges.items(_range(prefix, b"", b"", None)), None)
         return State(dict(items), revision)
 
-    async def _read_position(self, send: Callable[[Request[Any], float], Any], prefix: bytes,
-                             key: bytes, token: int, timeout: float) -> QueuePosition:
+    async def _read_position(
+        self,
+        send: Callable[[Request[Any], float], Any],
+        prefix: bytes,
+        key: bytes,
+        token: int,
+        timeout: float,
+    ) -> QueuePosition:
         seconds = min(timeout, self._timeout)
         with suppress(errors.RequestError):  # a 0.2 node does not have this route
             position: QueuePosition = await resolve(send(leases.lock_position(key, token), seconds))
@@ -113,16 +136,21 @@ class BaseClient(ABC):
             endpoint.after_fork()
 
 
-def _range(prefix: Bytes, start: bytes, end: bytes,
-           consistency: Consistency | None) -> ranges.Bounds:
+def _range(
+    prefix: Bytes, start: bytes, end: bytes, consistency: Consistency | None
+) -> ranges.Bounds:
     return ranges.bounds(prefix, start, end, None, False, consistency)
 
 
 class BaseClientWatch(ABC):
     """The part of a client's watch that does not depend on how it waits."""
 
-    def __init__(self, state: WatchState, send: Callable[[Request[ResponseStream]], Any],
-                 timeout: float | None) -> None:
+    def __init__(
+        self,
+        state: WatchState,
+        send: Callable[[Request[ResponseStream]], Any],
+        timeout: float | None,
+    ) -> None:
         self._state, self._request, self._timeout = state, send, timeout
 
     @property

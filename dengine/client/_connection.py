@@ -3,6 +3,7 @@
 It tracks whether the request was sent in full, which decides whether a write may have been applied,
 and whether the connection can be reused. Responses are parsed by httptools.
 """
+
 from __future__ import annotations
 
 import os
@@ -34,8 +35,16 @@ NO_LINGER = b"".join(n.to_bytes(2 if sys.platform == "win32" else 4, sys.byteord
 RAFT = b"not a dengine peer"  # a node's reply to HTTP on its Raft port
 
 # The exceptions that decoding a malformed response can raise.
-MALFORMED = (ValueError, TypeError, LookupError, AttributeError, ArithmeticError, RecursionError,
-             StopIteration, AssertionError)
+MALFORMED = (
+    ValueError,
+    TypeError,
+    LookupError,
+    AttributeError,
+    ArithmeticError,
+    RecursionError,
+    StopIteration,
+    AssertionError,
+)
 
 SocketAddress = tuple[Any, ...] | str  # an IP address and port, or the path of a Unix socket
 
@@ -87,8 +96,13 @@ class Connection:
 
     sock: socket.socket | TlsSocket
 
-    def __init__(self, family: int, address: SocketAddress, idle: list[Connection],
-                 secure: Callable[[socket.socket], TlsSocket] | None = None) -> None:
+    def __init__(
+        self,
+        family: int,
+        address: SocketAddress,
+        idle: list[Connection],
+        secure: Callable[[socket.socket], TlsSocket] | None = None,
+    ) -> None:
         """Start connecting, or raise TransportError. `idle` is its pool, and `secure` adds TLS."""
         self.idle = idle
         self.process = os.getpid()
@@ -163,9 +177,13 @@ class Connection:
         coding = self.headers.get(b"content-encoding", "identity").strip().lower()
         if coding not in ("identity", ""):
             raise self.transport_error(
-                f"a proxy compressed the response ({coding}); disable its compression")
-        return Response(self.parser.get_status_code(), self.headers,
-                        b"" if self.is_streaming else self.take_body())
+                f"a proxy compressed the response ({coding}); disable its compression"
+            )
+        return Response(
+            self.parser.get_status_code(),
+            self.headers,
+            b"" if self.is_streaming else self.take_body(),
+        )
 
     @property
     def is_streaming(self) -> bool:
@@ -193,7 +211,7 @@ class Connection:
         if now > self.attempts.latest and (not self.sent or self.attempts.count > 1):
             raise TransportError("the retry could not be sent in time")
         try:
-            count = self.sock.send(memoryview(self.request)[self.sent:])
+            count = self.sock.send(memoryview(self.request)[self.sent :])
         except OSError as error:
             if not self.sent and (isinstance(error, ConnectionError) or error.errno == ENOTCONN):
                 self.check_connecting(error)
@@ -232,7 +250,8 @@ class Connection:
             if not self.has_headers or {b"content-length", b"transfer-encoding"} & {*self.headers}:
                 when = "mid-response" if self.has_headers else "without a response"
                 raise self.transport_error(
-                    broken.strerror if broken else f"the server closed the connection {when}")
+                    broken.strerror if broken else f"the server closed the connection {when}"
+                )
             self.complete = True  # the body ends with the connection
             return True
         try:
@@ -246,8 +265,9 @@ class Connection:
         return True
 
     def transport_error(self, why: str | None, error: OSError | None = None) -> TransportError:
-        return TransportError(why or "connection lost",
-                              sent=self.fully_sent and not getattr(error, "unread", False))
+        return TransportError(
+            why or "connection lost", sent=self.fully_sent and not getattr(error, "unread", False)
+        )
 
     # -------------------------------------------------------------------------- httptools callbacks
     def on_header(self, name: bytes, value: bytes) -> None:

@@ -1,4 +1,5 @@
 """Endpoints: URL parsing, the addresses that a host resolves to, and a pool for each address."""
+
 from __future__ import annotations
 
 import os
@@ -152,8 +153,9 @@ class Endpoint:
     def set_addresses(self, found: list[tuple[int, Any]]) -> None:
         """Replace the addresses, keeping the pool and failure time of those that remain."""
         known = {each.address: each for each in self.addresses}
-        self.addresses = [known.pop(ip) if ip in known else Address(self, family, ip)
-                          for family, ip in found]
+        self.addresses = [
+            known.pop(ip) if ip in known else Address(self, family, ip) for family, ip in found
+        ]
         for address in known.values():
             address.close()
         self.outdated = False
@@ -190,18 +192,23 @@ def split_endpoints(text: str) -> list[str]:
 def socket_path_of(text: str) -> str:
     """Return the absolute path in unix:PATH or unix:///PATH. Raises ConfigError."""
     url = text.strip()
-    path = url[len("unix:"):]
+    path = url[len("unix:") :]
     if not hasattr(socket, "AF_UNIX"):
-        raise errors.ConfigError(f"endpoint {url!r}: this system has no Unix sockets; use "
-                                 "http://HOST:PORT")
+        raise errors.ConfigError(
+            f"endpoint {url!r}: this system has no Unix sockets; use http://HOST:PORT"
+        )
     if not os.path.basename(path) or "\0" in path or re.match("//[^/]", path):
-        raise errors.ConfigError(f"endpoint {url!r}: is not the path of a socket; use "
-                                 "unix:/ABSOLUTE/PATH or unix:RELATIVE/PATH")
+        raise errors.ConfigError(
+            f"endpoint {url!r}: is not the path of a socket; use "
+            "unix:/ABSOLUTE/PATH or unix:RELATIVE/PATH"
+        )
     try:
         return path.removeprefix("//") if os.path.isabs(path) else os.path.join(os.getcwd(), path)
     except OSError as error:
-        raise errors.ConfigError(f"endpoint {url!r}: cannot find the current directory: "
-                                 f"{error.strerror}; use an absolute path") from None
+        raise errors.ConfigError(
+            f"endpoint {url!r}: cannot find the current directory: "
+            f"{error.strerror}; use an absolute path"
+        ) from None
 
 
 def parts_of(text: str, what: str = "endpoint") -> tuple[str, str, int]:
@@ -212,32 +219,44 @@ def parts_of(text: str, what: str = "endpoint") -> tuple[str, str, int]:
     url = text.strip()
     label, example = f"{what} {url!r}", "use http://HOST:PORT, and separate several with commas"
     if url.startswith((".", "~", "/")) and not url.startswith("//"):
-        raise errors.ConfigError(f"{label}: is a path, but clients connect to running nodes; "
-                                 f"{example}; dengine.open opens a directory, and unix:PATH names "
-                                 "a socket")
+        raise errors.ConfigError(
+            f"{label}: is a path, but clients connect to running nodes; "
+            f"{example}; dengine.open opens a directory, and unix:PATH names "
+            "a socket"
+        )
     if "@" in url:  # checked first, because the other messages quote the URL
         scheme = next((each for each in ("http://", "https://") if url.startswith(each)), "")
-        raise errors.ConfigError(f"{what} {scheme}…@{url.rpartition('@')[2]}: has a password, which"
-                                 " would appear in logs; remove it, and pass the token with "
-                                 "token= or in $DENGINE_ACCESS_TOKEN")
+        raise errors.ConfigError(
+            f"{what} {scheme}…@{url.rpartition('@')[2]}: has a password, which"
+            " would appear in logs; remove it, and pass the token with "
+            "token= or in $DENGINE_ACCESS_TOKEN"
+        )
     bare = url.lower().removeprefix("http://").removeprefix("https://").rstrip("/")
     if is_ipv6(bare) or is_ipv6(bare.rpartition(":")[0]) or ("[" in url) != ("]" in url):
-        raise errors.ConfigError(f"{label}: an IPv6 address must be in brackets; use "
-                                 "http://[ADDRESS]:PORT")
+        raise errors.ConfigError(
+            f"{label}: an IPv6 address must be in brackets; use http://[ADDRESS]:PORT"
+        )
     try:
         parts = urlsplit(url if "://" in url else f"http://{url.removeprefix('//')}")
         host, port = parts.hostname or "", parts.port
     except ValueError:
         raise errors.ConfigError(f"{label}: port must be from 1 to 65535; {example}") from None
-    if (parts.scheme not in PORTS or port == 0 or (host.lower() in ("http", "https") and parts.path)
-            or any(c.isspace() for c in parts.netloc)):
+    if (
+        parts.scheme not in PORTS
+        or port == 0
+        or (host.lower() in ("http", "https") and parts.path)
+        or any(c.isspace() for c in parts.netloc)
+    ):
         raise errors.ConfigError(f"{label}: is not a valid node address; {example}")
     if not host or host.isdigit():
-        raise errors.ConfigError(f"{label}: has no host; use http://127.0.0.1:"
-                                 f"{port or host or 'PORT'} for a node on this machine")
+        raise errors.ConfigError(
+            f"{label}: has no host; use http://127.0.0.1:"
+            f"{port or host or 'PORT'} for a node on this machine"
+        )
     if parts.path.strip("/") or parts.query or parts.fragment:
-        raise errors.ConfigError(f"{label}: must not have a path; use "
-                                 f"{parts.scheme}://{parts.netloc}")
+        raise errors.ConfigError(
+            f"{label}: must not have a path; use {parts.scheme}://{parts.netloc}"
+        )
     with suppress(UnicodeError):  # an invalid name fails later, in the lookup
         host = host if host.isascii() else host.encode("idna").decode()
     return parts.scheme, host, port or PORTS[parts.scheme]

@@ -2,6 +2,7 @@
 
 The threads only report readiness. All reads and writes stay in the loop.
 """
+
 from __future__ import annotations
 
 import socket
@@ -17,20 +18,24 @@ IDLE_S = 5.0  # a thread ends after this time without work
 
 
 class Waiter:
-    def __init__(self, readers: Collection[int], writers: Collection[int],
-                 notify: Callable[[], object]) -> None:
+    def __init__(
+        self, readers: Collection[int], writers: Collection[int], notify: Callable[[], object]
+    ) -> None:
         """`writers` are among `readers`."""
         self.readers, self.writers, self.notify = {*readers}, {*writers}, notify
 
 
 @contextmanager
-def polled(readers: Collection[int], writers: Collection[int],
-           notify: Callable[[], object]) -> Iterator[None]:
+def polled(
+    readers: Collection[int], writers: Collection[int], notify: Callable[[], object]
+) -> Iterator[None]:
     """Call `notify` once, from another thread, when one of the descriptors is ready."""
     waiter = Waiter(readers, writers, notify)
     with _lock:
-        poller = next((each for each in _pollers if each.sockets + len(readers) <= MAX_SOCKETS),
-                      None) or Poller()
+        poller = (
+            next((each for each in _pollers if each.sockets + len(readers) <= MAX_SOCKETS), None)
+            or Poller()
+        )
         poller.add(waiter)
     try:
         yield
@@ -91,8 +96,9 @@ class Poller:
             elif not (waiters or self.waiters):
                 _pollers.remove(self)
                 return False
-            due = [each for each in waiters
-                   if not each.readers.isdisjoint(ready) and self.remove(each)]
+            due = [
+                each for each in waiters if not each.readers.isdisjoint(ready) and self.remove(each)
+            ]
         for waiter in due:
             with suppress(RuntimeError):  # its loop is closed
                 waiter.notify()

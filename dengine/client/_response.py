@@ -3,6 +3,7 @@
 A node's error is identified by its problem `code`, and a proxy's by its status. _retry.py decides
 what to do about it.
 """
+
 from __future__ import annotations
 
 import json
@@ -17,7 +18,8 @@ from dengine.client._connection import Response
 ERRORS = [row for row in OUTCOMES.values() if row.error is not None]
 # For responses without one of our codes, such as a proxy's. The first row with the status wins.
 BY_STATUS = {row.http: row for row in reversed(ERRORS) if row.http < 500} | {
-    429: OUTCOMES["TOO_BUSY"]}
+    429: OUTCOMES["TOO_BUSY"]
+}
 HEALTH = "/primary"  # appears in the health port's response to an unknown path
 NOT_FROM_NODE = "not from a node"  # marks the error for a proxy's response; see Request.explain
 HTTP_PORT = "nothing was changed; use its HTTP port (http.port in its configuration)"
@@ -96,8 +98,10 @@ def describe(response: Response) -> str:
     if response.status == 414:
         return "status 414 from a proxy; raise its limit on the size of URLs, or use shorter bounds"
     to = response.headers.get(b"location", "")
-    return (f"status {response.status}{to and f', to {to}'}, but {NOT_FROM_NODE}; use the HTTP "
-            "port of a dengine node")
+    return (
+        f"status {response.status}{to and f', to {to}'}, but {NOT_FROM_NODE}; use the HTTP "
+        "port of a dengine node"
+    )
 
 
 def retry_after(response: Response) -> float:

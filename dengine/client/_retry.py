@@ -12,6 +12,7 @@
 The loop never blocks. It is a generator that a thread or an asyncio task drives. Most requests
 do not need it: see _short_path.py.
 """
+
 from __future__ import annotations
 
 import socket
@@ -68,16 +69,23 @@ class RetryLoop(Generic[T]):
     If `first` has a connection, the loop continues that attempt.
     """
 
-    def __init__(self, endpoints: Sequence[Endpoint], timeout: float, latency: Latency,
-                 request: Request[T], first: FirstAttempt) -> None:
+    def __init__(
+        self,
+        endpoints: Sequence[Endpoint],
+        timeout: float,
+        latency: Latency,
+        request: Request[T],
+        first: FirstAttempt,
+    ) -> None:
         self.endpoints, self.timeout, self.latency = endpoints, timeout, latency
         self.request, self.write, self.first = request, request.write, first
         self.attempts = Attempts(RETRY_WINDOW_S if self.write else None)
         # When the next attempt may start.
         self.next_at = monotonic() if first.connection is None else first.started
         self.deadline = self.next_at + min(timeout, MAX_TIMEOUT_S)
-        self.last_attempt_at = (self.deadline if timeout < MAX_TIMEOUT_S
-                                else self.next_at + UNLIMITED_RETRY_S)
+        self.last_attempt_at = (
+            self.deadline if timeout < MAX_TIMEOUT_S else self.next_at + UNLIMITED_RETRY_S
+        )
         self.backoff = FIRST_BACKOFF_S
         self.silence = min(SILENCE_S, timeout / MAX_SILENT)
         self.pending: list[Address | Endpoint] = []  # not yet tried in this round
@@ -102,10 +110,14 @@ class RetryLoop(Generic[T]):
                 if now >= until:
                     response = self.start_attempt(now)
                 elif more or self.in_flight or self.lookups:
-                    writers = [fd for fd, (_, connection) in self.in_flight.items()
-                               if connection.waits_to_send]
+                    writers = [
+                        fd
+                        for fd, (_, connection) in self.in_flight.items()
+                        if connection.waits_to_send
+                    ]
                     response = self.on_ready(
-                        (yield [*self.in_flight, *self.lookups], writers, until - now))
+                        (yield [*self.in_flight, *self.lookups], writers, until - now)
+                    )
                 else:
                     break
             if response is None:
@@ -127,7 +139,8 @@ class RetryLoop(Generic[T]):
             return True
         # While the write is known to have failed, avoid an attempt that would time out as unknown.
         return now < self.attempts.latest and (
-            self.unknown or self.deadline - now > self.rejection_s)
+            self.unknown or self.deadline - now > self.rejection_s
+        )
 
     def next_attempt_at(self) -> float:
         """Return when the next attempt may start.
@@ -145,8 +158,10 @@ class RetryLoop(Generic[T]):
 
     def silent_at(self) -> float:
         """Return when all attempts in flight will count as silent."""
-        return self.silence + max((connection.last_activity for _, connection
-                                   in self.in_flight.values()), default=self.deadline)
+        return self.silence + max(
+            (connection.last_activity for _, connection in self.in_flight.values()),
+            default=self.deadline,
+        )
 
     # ----------------------------------------------------------------------------------- attempts
     def adopt(self, first: FirstAttempt) -> Response | None:
@@ -170,8 +185,10 @@ class RetryLoop(Generic[T]):
         if not self.pending:
             self.pending = self.next_round()
         if not self.pending:
-            self.next_at = min((at for at in (*self.retry_after.values(), self.silent_at())
-                                if at > now), default=self.deadline)
+            self.next_at = min(
+                (at for at in (*self.retry_after.values(), self.silent_at()) if at > now),
+                default=self.deadline,
+            )
             return None
         self.next_at = now + self.hedge_delay()
         target = self.pending.pop(0)
@@ -186,8 +203,11 @@ class RetryLoop(Generic[T]):
             return None
         self.in_flight[connection.fd] = target, connection
         endpoint = target.endpoint
-        connection.start(self.request.encode(endpoint.name, endpoint.credentials.header),
-                         self.attempts, streamed=self.request.streamed)
+        connection.start(
+            self.request.encode(endpoint.name, endpoint.credentials.header),
+            self.attempts,
+            streamed=self.request.streamed,
+        )
         return self.advance(connection.fd)
 
     def next_round(self, *, again: bool = False) -> list[Address | Endpoint]:
@@ -209,8 +229,10 @@ class RetryLoop(Generic[T]):
 
     def hedge_delay(self) -> float:
         """Return how long to wait for a silent node before trying another in parallel."""
-        return max(min(HEDGE_DELAY_S, self.timeout / (len(self.endpoints) + 1)),
-                   min(HEDGE_LATENCY_FACTOR * self.latency.seconds, self.timeout / 3))
+        return max(
+            min(HEDGE_DELAY_S, self.timeout / (len(self.endpoints) + 1)),
+            min(HEDGE_LATENCY_FACTOR * self.latency.seconds, self.timeout / 3),
+        )
 
     def record_failure(self, target: Address | Endpoint, reason: str, after: float = 0.0) -> None:
         """Record a failed attempt and schedule the next. `after` is the node's Retry-After."""
@@ -259,8 +281,9 @@ class RetryLoop(Generic[T]):
             del self.in_flight[fd]
             address.abort(connection)
             if isinstance(error, WrongPort):
-                self.reject(errors.RequestError(f"{address.url} is the Raft port of a node: "
-                                                f"{HTTP_PORT}"))
+                self.reject(
+                    errors.RequestError(f"{address.url} is the Raft port of a node: {HTTP_PORT}")
+                )
                 return None
             self.unknown |= self.write and error.sent
             self.record_failure(address, str(error))
@@ -276,8 +299,9 @@ class RetryLoop(Generic[T]):
             address.release(connection)
         return self.on_response(address, connection, response)
 
-    def on_response(self, address: Address, connection: Connection,
-                    response: Response) -> Response | None:
+    def on_response(
+        self, address: Address, connection: Connection, response: Response
+    ) -> Response | None:
         """Return a successful response, raise a final error, or schedule a retry."""
         now = monotonic()
         self.responded = address.endpoint, response.status
@@ -345,8 +369,9 @@ def decode(request: Request[T], response: Response) -> T:
         raise
     except MALFORMED as error:
         row = OUTCOMES["OUTCOME_UNKNOWN" if request.write else "NO_LEADER"]
-        raise error_of(row, row.message(
-            "the response is malformed", "check the proxies in front of the nodes")) from error
+        raise error_of(
+            row, row.message("the response is malformed", "check the proxies in front of the nodes")
+        ) from error
 
 
 def is_generic(spec: OutcomeSpec) -> bool:

@@ -3,6 +3,7 @@
 This module never retries and never interprets an error. On anything but a node's complete,
 successful response, `RetryLoop.adopt` continues the attempt as if it had started it.
 """
+
 from __future__ import annotations
 
 import re
@@ -21,10 +22,12 @@ KEY_HEAD = re.compile(
     rb"HTTP/1\.1 (?:200 OK|(404) Not Found)\r\nDate: [^\r]*\r\n"
     rb"(?:Cache-Control: no-store\r\n)?(?:Vary: Accept\r\n)?"
     rb'(?:ETag: ("[0-9]+")\r\n)?Dengine-Revision: ([0-9]+)\r\n'
-    rb"Content-Type: ([ -~]*)\r\nContent-Length: ([0-9]{1,9})\r\n\r\n")
+    rb"Content-Type: ([ -~]*)\r\nContent-Length: ([0-9]{1,9})\r\n\r\n"
+)
 OTHER_HEAD = re.compile(
     rb"HTTP/1\.1 200 OK\r\nDate: [^\r]*\r\nContent-Type: ([ -~]*)\r\nCache-Control: no-store\r\n"
-    rb"Content-Length: ([0-9]{1,9})\r\n(?:Vary: Accept\r\n)?Dengine-Revision: ([0-9]+)\r\n\r\n")
+    rb"Content-Length: ([0-9]{1,9})\r\n(?:Vary: Accept\r\n)?Dengine-Revision: ([0-9]+)\r\n\r\n"
+)
 
 
 class FirstAttempt:
@@ -83,7 +86,7 @@ class FirstAttempt:
             missing, tag, kind, length, revision = b"", b"", *head.groups()
         else:
             return None
-        body = data[head.end():]
+        body = data[head.end() :]
         if len(body) != int(length) or (missing and request.write):
             return None
         headers = {b"dengine-revision": revision.decode(), b"content-type": kind.decode()}

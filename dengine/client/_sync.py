@@ -1,4 +1,5 @@
 """Client, and how a thread waits for requests, range streams and watches."""
+
 # ruff: noqa: ASYNC109 - the coroutines here block; see _recipes/blocking.py
 from __future__ import annotations
 
@@ -72,9 +73,16 @@ class Client(BaseClient, ValueMethods):
     Raises ConfigError for invalid arguments. Connections are opened on demand and pooled.
     """
 
-    def __init__(self, endpoints: str | Sequence[str], timeout: float = 6.0, *,
-                 silence: float = 5.0, token: File | None = None, ca: File | None = None,
-                 certificate: File | tuple[File, File] | None = None) -> None:
+    def __init__(
+        self,
+        endpoints: str | Sequence[str],
+        timeout: float = 6.0,
+        *,
+        silence: float = 5.0,
+        token: File | None = None,
+        ca: File | None = None,
+        certificate: File | tuple[File, File] | None = None,
+    ) -> None:
         self._renewer = Renewer()
         super().__init__(endpoints, timeout, silence, token, ca, certificate)
 
@@ -82,10 +90,19 @@ class Client(BaseClient, ValueMethods):
         Client.__init__(self, **arguments)
 
     # ------------------------------------------------------------------------------------- keys
-    def put(self, key: Bytes, value: Bytes, *, if_revision: int | None = None,
-            ttl: Duration | None = None, lease: Any = None, fence: Any = None,
-            timeout: float | None = None, if_match: int | None = None,
-            if_none_match: bool = False) -> int:
+    def put(
+        self,
+        key: Bytes,
+        value: Bytes,
+        *,
+        if_revision: int | None = None,
+        ttl: Duration | None = None,
+        lease: Any = None,
+        fence: Any = None,
+        timeout: float | None = None,
+        if_match: int | None = None,
+        if_none_match: bool = False,
+    ) -> int:
         """Set a key and return the revision of the write.
 
         With `if_revision`, raise ConflictError unless that is the key's `mod_revision`; 0 means
@@ -100,13 +117,31 @@ class Client(BaseClient, ValueMethods):
         return self._request(kv.put(key, value, if_revision, ttl, lease, fence), timeout)
 
     @overload
-    def get(self, key: Bytes, default: None = None, *, consistency: Consistency | None = None,
-            timeout: float | None = None) -> bytes | None: ...
+    def get(
+        self,
+        key: Bytes,
+        default: None = None,
+        *,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> bytes | None: ...
     @overload
-    def get(self, key: Bytes, default: T, *, consistency: Consistency | None = None,
-            timeout: float | None = None) -> bytes | T: ...
-    def get(self, key: Bytes, default: Any = None, *, consistency: Consistency | None = None,
-            timeout: float | None = None) -> Any:
+    def get(
+        self,
+        key: Bytes,
+        default: T,
+        *,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> bytes | T: ...
+    def get(
+        self,
+        key: Bytes,
+        default: Any = None,
+        *,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> Any:
         """Return the key's value as bytes, or `default` if the key does not exist.
 
         `consistency` is "linearizable", "lease" or "eventual", and defaults to the node's setting.
@@ -116,21 +151,30 @@ class Client(BaseClient, ValueMethods):
             default, consistency = compat.split_default(default, consistency)
         return self._request(kv.get(key, default, consistency), timeout)
 
-    def entry(self, key: Bytes, consistency: Consistency | None = None, *,
-              timeout: float | None = None) -> Entry | None:
+    def entry(
+        self, key: Bytes, consistency: Consistency | None = None, *, timeout: float | None = None
+    ) -> Entry | None:
         """Return the key's value with the revision that `if_revision` needs, or None."""
         return self._request(kv.entry(key, consistency), timeout)
 
-    def delete(self, key: Bytes, *, if_revision: int | None = None, fence: Any = None,
-               timeout: float | None = None, if_match: int | None = None) -> bool:
+    def delete(
+        self,
+        key: Bytes,
+        *,
+        if_revision: int | None = None,
+        fence: Any = None,
+        timeout: float | None = None,
+        if_match: int | None = None,
+    ) -> bool:
         """Delete a key and return whether it existed. Conditions and errors are as in `put`."""
         if if_match is not None:
             if_revision = compat.merge_conditions(if_revision, if_match, False)
         return self._request(kv.delete(key, if_revision, fence), timeout)
 
     # ------------------------------------------------------------------------------ transactions
-    def add(self, key: Bytes, n: int = 1, *, ttl: Duration | None = None,
-            timeout: float | None = None) -> int:
+    def add(
+        self, key: Bytes, n: int = 1, *, ttl: Duration | None = None, timeout: float | None = None
+    ) -> int:
         """Atomically add `n` to a counter and return its new value.
 
         The value is stored as decimal text, and a missing key counts as 0. `ttl` counts from the
@@ -138,8 +182,9 @@ class Client(BaseClient, ValueMethods):
         """
         return self._request(txn.add(key, n, ttl), timeout)
 
-    def get_many(self, keys: Iterable[Bytes], *,
-                 timeout: float | None = None) -> list[bytes | None]:
+    def get_many(
+        self, keys: Iterable[Bytes], *, timeout: float | None = None
+    ) -> list[bytes | None]:
         """Return the values of several keys at one revision. See `Store.get_many`."""
         return run_blocking(many.from_txn(partial(self.txn, timeout=timeout), keys))
 
@@ -147,17 +192,28 @@ class Client(BaseClient, ValueMethods):
         """Replace the key's TTL, and return whether the key exists. See `Store.touch`."""
         return run_blocking(many.touch(partial(self.txn, timeout=timeout), key, ttl))
 
-    def delete_range(self, prefix: Bytes | None = None, start: Bytes | None = None,
-                     end: Bytes | None = None, limit: int | None = None, *,
-                     timeout: float | None = None) -> int:
+    def delete_range(
+        self,
+        prefix: Bytes | None = None,
+        start: Bytes | None = None,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        *,
+        timeout: float | None = None,
+    ) -> int:
         """Delete the keys of a range, or only the first `limit`, and return their number.
 
         At least one bound is required. Keys are deleted in atomic groups of up to 10,000.
         """
         return self._request(txn.clear(prefix, start, end, limit), timeout)
 
-    def batch(self, *, if_revisions: Mapping[Bytes, int] | None = None, fence: Any = None,
-              timeout: float | None = None) -> Batch:
+    def batch(
+        self,
+        *,
+        if_revisions: Mapping[Bytes, int] | None = None,
+        fence: Any = None,
+        timeout: float | None = None,
+    ) -> Batch:
         """Return a batch of atomic changes: `with client.batch() as b: b[key] = value`.
 
         Committing raises ConflictError unless every key in `if_revisions` is at its given revision,
@@ -165,8 +221,15 @@ class Client(BaseClient, ValueMethods):
         """
         return ClientBatch(lambda request: self._request(request, timeout), if_revisions, fence)
 
-    def txn(self, compare: Operations = (), then: Operations = (), otherwise: Operations = (), *,
-            fence: Any = None, timeout: float | None = None) -> Outcome:
+    def txn(
+        self,
+        compare: Operations = (),
+        then: Operations = (),
+        otherwise: Operations = (),
+        *,
+        fence: Any = None,
+        timeout: float | None = None,
+    ) -> Outcome:
         """Atomically run `then` if all comparisons hold, else `otherwise`, and return the Outcome.
 
         See `Store.txn` for the format. With `fence`, raise LeaseLostError unless that lock is held.
@@ -186,8 +249,13 @@ class Client(BaseClient, ValueMethods):
         """
         return RemoteMachine(self._request, name, kind)
 
-    def transact(self, function: Callable[[Transaction], T], *, fence: Any = None,
-                 timeout: float | None = None) -> T:
+    def transact(
+        self,
+        function: Callable[[Transaction], T],
+        *,
+        fence: Any = None,
+        timeout: float | None = None,
+    ) -> T:
         """Run `function(t)` as a transaction and return its result.
 
         The function uses `t` like a dict; see `Transaction`. Its writes are committed atomically if
@@ -195,15 +263,21 @@ class Client(BaseClient, ValueMethods):
         effects. `timeout` applies to each request and to all retries together, which by default
         raise ConflictError after 60 s. `fence` is as in `put`.
         """
+
         def commit(compare: Operations, then: Operations) -> bool:
             return self.txn(compare, then, fence=fence, timeout=timeout).succeeded
 
-        return transact.run(function, lambda: (_Reader(self, timeout), False), commit,
-                            transact.Retries(self, timeout))
+        return transact.run(
+            function,
+            lambda: (_Reader(self, timeout), False),
+            commit,
+            transact.Retries(self, timeout),
+        )
 
     # ------------------------------------------------------------------------------------- leases
-    def item(self, key: Bytes, *, consistency: Consistency | None = None,
-             timeout: float | None = None) -> Item | None:
+    def item(
+        self, key: Bytes, *, consistency: Consistency | None = None, timeout: float | None = None
+    ) -> Item | None:
         """Return the key's value and metadata, or None if it does not exist."""
         return self._request(leases.item(key, consistency), timeout)
 
@@ -240,8 +314,9 @@ class Client(BaseClient, ValueMethods):
         """
         return lead(lambda: self.lock(name, ttl), main)
 
-    def _lock_position(self, prefix: bytes, key: bytes, token: int,
-                       timeout: float) -> QueuePosition:
+    def _lock_position(
+        self, prefix: bytes, key: bytes, token: int, timeout: float
+    ) -> QueuePosition:
         return run_blocking(self._read_position(self._request, prefix, key, token, timeout))
 
     def _watch_key(self, key: bytes, since: int, timeout: float) -> Watch:
@@ -252,52 +327,94 @@ class Client(BaseClient, ValueMethods):
         return self.entry(key, "linearizable", timeout=timeout)
 
     # ------------------------------------------------------------------------------------- ranges
-    def items(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
-              limit: int | None = None, reverse: bool = False,
-              consistency: Consistency | None = None,
-              timeout: float | None = None) -> Items[Pair]:
+    def items(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> Items[Pair]:
         """Return an iterator over the (key, value) pairs of a range, in key order.
 
         The range has the keys that begin with `prefix` and satisfy `start <= key < end`, up to
         `limit` of them. `reverse` begins with the last key. All pairs are read at the revision of
         this call. `timeout` applies to the request and to each pause in the stream.
         """
-        return self._stream(ranges.items(bounds(prefix, start, end, limit, reverse, consistency)),
-                            timeout)
+        return self._stream(
+            ranges.items(bounds(prefix, start, end, limit, reverse, consistency)), timeout
+        )
 
-    def keys(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
-             limit: int | None = None, reverse: bool = False,
-             consistency: Consistency | None = None, timeout: float | None = None) -> Items[bytes]:
+    def keys(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> Items[bytes]:
         """Return an iterator over the keys of a range, in order. See `items`."""
-        return self._stream(ranges.keys(bounds(prefix, start, end, limit, reverse, consistency)),
-                            timeout)
+        return self._stream(
+            ranges.keys(bounds(prefix, start, end, limit, reverse, consistency)), timeout
+        )
 
-    def values(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
-               limit: int | None = None, reverse: bool = False,
-               consistency: Consistency | None = None,
-               timeout: float | None = None) -> Items[bytes]:
+    def values(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> Items[bytes]:
         """Return an iterator over the values of a range, in key order. See `items`."""
-        return self._stream(ranges.values(bounds(prefix, start, end, limit, reverse, consistency)),
-                            timeout)
+        return self._stream(
+            ranges.values(bounds(prefix, start, end, limit, reverse, consistency)), timeout
+        )
 
     def _stream(self, request: Request[Rows[T]], timeout: float | None) -> Items[T]:
         return Items(self._request(request, timeout), self._seconds(timeout))
 
-    async def _read_all(self, request: Request[Rows[T]],
-                        timeout: float | None) -> tuple[list[T], int]:
+    async def _read_all(
+        self, request: Request[Rows[T]], timeout: float | None
+    ) -> tuple[list[T], int]:
         stream = self._stream(request, timeout)
         return list(stream), stream._rows.revision
 
-    def count(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
-              limit: int | None = None, reverse: bool = False,
-              consistency: Consistency | None = None, timeout: float | None = None) -> int:
+    def count(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> int:
         """Return the number of keys in a range. See `items`."""
         selected = bounds(prefix, start, end, limit, reverse, consistency)
         return self._request(ranges.count(selected), timeout)
 
-    def scan(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
-             limit: int | None = None, reverse: bool = False,
-             consistency: Consistency | None = None, timeout: float | None = None) -> Page:
+    def scan(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> Page:
         """Return one page of a range. See `items` for the arguments, and `Page` for continuing.
 
         A page has up to `limit` items (1,000 by default, 10,000 at most), and ends early once it
@@ -307,9 +424,17 @@ class Client(BaseClient, ValueMethods):
         return self._request(ranges.page(selected), timeout)
 
     # ------------------------------------------------------------------------------------- watches
-    def watch(self, key: Bytes | None = None, *, prefix: Bytes | None = None,
-              start: Bytes | None = None, end: Bytes | None = None, since: int | None = None,
-              previous: bool = False, timeout: float | None = None) -> Watch:
+    def watch(
+        self,
+        key: Bytes | None = None,
+        *,
+        prefix: Bytes | None = None,
+        start: Bytes | None = None,
+        end: Bytes | None = None,
+        since: int | None = None,
+        previous: bool = False,
+        timeout: float | None = None,
+    ) -> Watch:
         """Return an iterator over the changes to a key or a range, one Event per revision.
 
         It starts now, or after the revision `since`, and fails over between nodes without gaps or
@@ -321,15 +446,18 @@ class Client(BaseClient, ValueMethods):
         state = WatchState(key, prefix, start, end, since, previous, self._silence)
         return ClientWatch(state, lambda request: self._request(request, None), timeout)
 
-    def mirror(self, prefix: Bytes = b"", *,
-               on_change: Callable[[Event], object] | None = None) -> Mirror:
+    def mirror(
+        self, prefix: Bytes = b"", *, on_change: Callable[[Event], object] | None = None
+    ) -> Mirror:
         """Return a live, read-only dict of the keys that begin with `prefix`. See `Store.mirror`.
 
         While the cluster is unreachable, the mirror keeps its last contents.
         """
-        return Mirror(lambda: run_blocking(self._read_mirror(prefix)),
-                      lambda since: self.watch(prefix=prefix, since=since, timeout=IDLE_CHECK_S),
-                      on_change)
+        return Mirror(
+            lambda: run_blocking(self._read_mirror(prefix)),
+            lambda since: self.watch(prefix=prefix, since=since, timeout=IDLE_CHECK_S),
+            on_change,
+        )
 
     # ---------------------------------------------------------------------------------- life cycle
     def close(self) -> None:
@@ -346,8 +474,12 @@ class Client(BaseClient, ValueMethods):
         seconds = self._timeout if timeout is None else self._seconds(timeout)
         first = FirstAttempt()
         try:
-            if (not _tracing.is_active() and first.send(self._endpoints, request, seconds)
-                    and is_readable(first.fd, WAIT_S) and (response := first.receive(request))):
+            if (
+                not _tracing.is_active()
+                and first.send(self._endpoints, request, seconds)
+                and is_readable(first.fd, WAIT_S)
+                and (response := first.receive(request))
+            ):
                 self._latency.record(monotonic() - first.started)
                 return decode(request, response)
             return _run(self._steps(first, request, seconds))
@@ -402,8 +534,12 @@ class Items(RangeIterator[T]):
 class ClientWatch(BaseClientWatch, Watch):
     """The watch that `Client.watch` returns."""
 
-    def __init__(self, state: WatchState, send: Callable[[Request[ResponseStream]], ResponseStream],
-                 timeout: float | None) -> None:
+    def __init__(
+        self,
+        state: WatchState,
+        send: Callable[[Request[ResponseStream]], ResponseStream],
+        timeout: float | None,
+    ) -> None:
         super().__init__(state, send, timeout)
         self._lock = threading.Lock()
         while not state.has_started():  # so that no later change is missed

@@ -1,4 +1,5 @@
 """Non-blocking TLS for clients, on memory BIOs. The certificates are loaded in _auth.py."""
+
 from __future__ import annotations
 
 import socket
@@ -82,7 +83,7 @@ class TlsSocket:
     def flush(self) -> None:
         self.pending += self.outgoing.read()
         while self.pending:
-            self.pending = self.pending[self.sock.send(self.pending):]
+            self.pending = self.pending[self.sock.send(self.pending) :]
 
     def fill(self) -> None:
         data = self.sock.recv(CHUNK_BYTES)

@@ -2,6 +2,7 @@
 
 Unless the program has imported opentelemetry, this costs a dict lookup.
 """
+
 from __future__ import annotations
 
 import sys
@@ -15,8 +16,12 @@ if TYPE_CHECKING:
     from dengine.client._retry import RetryLoop, Steps
 
 T = TypeVar("T")
-TEMPLATES = {"/kv/": "/kv/{key}", "/item/": "/item/{key}", "/leases/": "/leases/{id}",
-             "/machines/": "/machines/{machine}/{method}"}
+TEMPLATES = {
+    "/kv/": "/kv/{key}",
+    "/item/": "/item/{key}",
+    "/leases/": "/leases/{id}",
+    "/machines/": "/machines/{machine}/{method}",
+}
 
 
 def is_active() -> bool:
@@ -33,8 +38,9 @@ def _probe() -> Callable[[], bool]:
 
     trace.get_tracer_provider()  # loads the one that the environment names, if any
     # Calling that each time would add a tenth to a request. Without the private name, always trace.
-    return lambda: getattr(trace, "_TRACER_PROVIDER", True) is not None or bool(
-        context.get_current())
+    return lambda: (
+        getattr(trace, "_TRACER_PROVIDER", True) is not None or bool(context.get_current())
+    )
 
 
 def steps(loop: RetryLoop[T]) -> Steps[T]:
@@ -45,7 +51,7 @@ def steps(loop: RetryLoop[T]) -> Steps[T]:
 def route_of(target: str) -> str:
     """Return the path without its key or ID, which has too many values to group traces by."""
     path = target.partition("?")[0]
-    return path if path == "/leases/renew" else TEMPLATES.get(path[:path.find("/", 1) + 1], path)
+    return path if path == "/leases/renew" else TEMPLATES.get(path[: path.find("/", 1) + 1], path)
 
 
 def _traced(loop: RetryLoop[T]) -> Steps[T]:
@@ -53,12 +59,15 @@ def _traced(loop: RetryLoop[T]) -> Steps[T]:
 
     request, route = loop.request, route_of(loop.request.path)
     span = trace.get_tracer("dengine.client", VERSION).start_span(
-        f"{request.method} {route}", kind=trace.SpanKind.CLIENT,
-        attributes={"http.request.method": request.method, "url.template": route})
+        f"{request.method} {route}",
+        kind=trace.SpanKind.CLIENT,
+        attributes={"http.request.method": request.method, "url.template": route},
+    )
     headers: dict[str, str] = {}
     propagate.inject(headers, trace.set_span_in_context(span))
-    loop.request = request._replace(headers=request.headers + "".join(
-        f"{name}: {value}\r\n" for name, value in headers.items()))
+    loop.request = request._replace(
+        headers=request.headers + "".join(f"{name}: {value}\r\n" for name, value in headers.items())
+    )
     try:
         return (yield from loop.steps())
     except Exception as error:
@@ -69,9 +78,13 @@ def _traced(loop: RetryLoop[T]) -> Steps[T]:
         if loop.responded is not None:
             endpoint, status = loop.responded
             origin = endpoint.url if endpoint.port else f"http://{endpoint.name}"
-            span.set_attributes({"http.response.status_code": status,
-                                 "url.full": origin + request.path,
-                                 "server.address": endpoint.host})
+            span.set_attributes(
+                {
+                    "http.response.status_code": status,
+                    "url.full": origin + request.path,
+                    "server.address": endpoint.host,
+                }
+            )
             if endpoint.port:  # a Unix socket has none
                 span.set_attribute("server.port", endpoint.port)
         span.end()

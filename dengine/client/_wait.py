@@ -3,6 +3,7 @@
 It uses poll, because select fails on descriptors above 1023, and select where there is no poll.
 Both are looked up on every call, since gevent may replace them at any time.
 """
+
 from __future__ import annotations
 
 import select

@@ -55,10 +55,35 @@ from dengine.config._schema import (
 )
 from dengine.errors import ConfigError
 
-__all__ = ["Access", "Batch", "BatchPolicy", "Cluster", "Config", "Election", "Etcd", "Http",
-           "Limits", "Log", "Member", "Mmap", "Persistence", "Policy", "Raft", "ReadConsistency",
-           "Replication", "Snapshot", "Strategy", "Tls", "Tracing", "Watch", "load", "loads",
-           "reference", "single", "split_address"]
+__all__ = [
+    "Access",
+    "Batch",
+    "BatchPolicy",
+    "Cluster",
+    "Config",
+    "Election",
+    "Etcd",
+    "Http",
+    "Limits",
+    "Log",
+    "Member",
+    "Mmap",
+    "Persistence",
+    "Policy",
+    "Raft",
+    "ReadConsistency",
+    "Replication",
+    "Snapshot",
+    "Strategy",
+    "Tls",
+    "Tracing",
+    "Watch",
+    "load",
+    "loads",
+    "reference",
+    "single",
+    "split_address",
+]
 
 ENVIRONMENT = "DENGINE__"  # + SECTION__KEY
 # Variable names with single underscores are a common mistake and cause a warning.
@@ -67,8 +92,11 @@ MISSPELLED = {f"DENGINE_{key.upper().replace('.', '_')}": key for key in FIELDS}
 log = logging.getLogger("dengine")
 
 
-def load(path: str | bytes | os.PathLike[str] | os.PathLike[bytes],
-         overrides: Mapping[str, object] = {}, environ: Mapping[str, str] | None = None) -> Config:
+def load(
+    path: str | bytes | os.PathLike[str] | os.PathLike[bytes],
+    overrides: Mapping[str, object] = {},
+    environ: Mapping[str, str] | None = None,
+) -> Config:
     """Load a TOML configuration file. Raise `ConfigError` if it is unreadable or invalid.
 
     The `.toml` suffix of `path` is optional. `DENGINE__SECTION__KEY` variables in `environ` (by
@@ -84,8 +112,12 @@ def load(path: str | bytes | os.PathLike[str] | os.PathLike[bytes],
         data = file.read_bytes()
     except OSError as e:
         raise ConfigError(f"{file}: {e.strerror}; specify a .toml file") from None
-    return loads(decode_file(data, str(file)), str(file), overrides,
-                 os.environ if environ is None else environ)
+    return loads(
+        decode_file(data, str(file)),
+        str(file),
+        overrides,
+        os.environ if environ is None else environ,
+    )
 
 
 def _example(directory: Path) -> str:
@@ -93,8 +125,9 @@ def _example(directory: Path) -> str:
     return f", such as {directory / names[0]}" if names else ""
 
 
-def loads(text: str, name: str, overrides: Mapping[str, object] = {},
-          environ: Mapping[str, str] = {}) -> Config:
+def loads(
+    text: str, name: str, overrides: Mapping[str, object] = {}, environ: Mapping[str, str] = {}
+) -> Config:
     """Like `load`, but parse a string. `name` is the file name to use in error messages.
 
     Environment variables apply only if `environ` is passed.
@@ -105,9 +138,13 @@ def loads(text: str, name: str, overrides: Mapping[str, object] = {},
     return config
 
 
-def single(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *,
-           strategy: Strategy = "DiskFirst", flush_policy: object = None,
-           overrides: Mapping[str, object] = {}) -> Config:
+def single(
+    directory: str | bytes | os.PathLike[str] | os.PathLike[bytes],
+    *,
+    strategy: Strategy = "DiskFirst",
+    flush_policy: object = None,
+    overrides: Mapping[str, object] = {},
+) -> Config:
     """Return the configuration of an embedded single-node cluster with its data in `directory`.
 
     `strategy` and `flush_policy` are the settings of `[raft.persistence]`. By default, MemFirst
@@ -118,8 +155,13 @@ def single(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *,
     if flush_policy is None and strategy == "MemFirst":
         flush_policy = {"Batch": {"threshold": 10_000, "interval_ms": 20}}
     name = store_path(directory)
-    table = {"cluster": {"node_id": 1, "db_root_dir": name,
-                         "initial_cluster": [{"id": 1, "address": "127.0.0.1:9081"}]}}
+    table = {
+        "cluster": {
+            "node_id": 1,
+            "db_root_dir": name,
+            "initial_cluster": [{"id": 1, "address": "127.0.0.1:9081"}],
+        }
+    }
     given = {"raft.persistence.strategy": strategy, FLUSH: flush_policy}
     return _check(name, table, {**given, **overrides}, {})
 
@@ -150,14 +192,20 @@ class Setting(NamedTuple):
     written: str = ""  # the key as spelled in the file
 
 
-def _check(name: str, table: Mapping[str, object], overrides: Mapping[str, object],
-           environ: Mapping[str, str]) -> Config:
+def _check(
+    name: str,
+    table: Mapping[str, object],
+    overrides: Mapping[str, object],
+    environ: Mapping[str, str],
+) -> Config:
     settings: dict[str, Setting] = {}
     for path, setting in _from_table(table, name):
         if path in settings:
             odd = next(w for w in (setting.written, settings[path].written) if w != path)
-            raise _error(f"{name}: {odd}: did you mean {path}? That key is already set; remove one "
-                         "of the two")
+            raise _error(
+                f"{name}: {odd}: did you mean {path}? That key is already set; remove one "
+                "of the two"
+            )
         settings[path] = setting
     settings |= _from_environment(environ)
     settings |= _from_overrides(overrides)
@@ -183,7 +231,8 @@ def _check(name: str, table: Mapping[str, object], overrides: Mapping[str, objec
             origin = next((o for o in origins if o != name), name)
             than = f" {rule.other_label} = {show(other)}" if rule.other else ""
             raise _error(
-                f"{origin}: {rule.key} = {show(value)}: must {rule.requirement}{than}; {rule.fix}")
+                f"{origin}: {rule.key} = {show(value)}: must {rule.requirement}{than}; {rule.fix}"
+            )
     return config
 
 
@@ -194,8 +243,9 @@ def _value(config: Config, path: str) -> Any:
     return value
 
 
-def _from_table(table: Mapping[str, object], origin: str,
-                prefix: str = "") -> Iterator[tuple[str, Setting]]:
+def _from_table(
+    table: Mapping[str, object], origin: str, prefix: str = ""
+) -> Iterator[tuple[str, Setting]]:
     for key, value in table.items():
         written = prefix + key
         path = normalize_key(written)
@@ -261,20 +311,26 @@ def variable(path: str) -> str:
 
 def _error(message: str) -> ConfigError:
     """Return a ConfigError with control characters escaped as in TOML."""
-    return ConfigError("".join(
-        c if c.isprintable() else f"\\u{ord(c):04X}" if ord(c) <= 0xFFFF else f"\\U{ord(c):08X}"
-        for c in message))
+    return ConfigError(
+        "".join(
+            c if c.isprintable() else f"\\u{ord(c):04X}" if ord(c) <= 0xFFFF else f"\\U{ord(c):08X}"
+            for c in message
+        )
+    )
 
 
 def _unknown(origin: str, path: str, value: object) -> ConfigError:
     spelled = variable if origin.startswith("$") else str
     if path in SECTIONS:
         first = next(key for key in FIELDS if key.startswith(f"{path}."))
-        return _error(f"{origin}: {path} = {show(value)}: is a section; set one of its keys, such "
-                      f"as {spelled(first)}")
+        return _error(
+            f"{origin}: {path} = {show(value)}: is a section; set one of its keys, such "
+            f"as {spelled(first)}"
+        )
     leaves = {p.rpartition(".")[2]: p for p in KEYS}
     near = difflib.get_close_matches(path, KEYS, 1, 0.8) or [
-        leaves[k] for k in difflib.get_close_matches(path.rpartition(".")[2], leaves, 1)]
+        leaves[k] for k in difflib.get_close_matches(path.rpartition(".")[2], leaves, 1)
+    ]
     fix = f"did you mean {near[0]}?" if near else "remove it: this version has no such key"
     if near and origin.startswith("$") and near[0] in FIELDS:
         fix += f" Its environment variable is {variable(near[0])}"
@@ -282,15 +338,22 @@ def _unknown(origin: str, path: str, value: object) -> ConfigError:
 
 
 # -------------------------------------------------------------------------------- error messages
-KINDS = {"int": "an integer", "float": "a float", "str": "a string", "bool": "a boolean",
-         "array": "an array", "object": "a table"}
+KINDS = {
+    "int": "an integer",
+    "float": "a float",
+    "str": "a string",
+    "bool": "a boolean",
+    "array": "an array",
+    "object": "a table",
+}
 
 
 def _explain(what: str, value: Any) -> str:
     """Rephrase a msgspec validation error in TOML's terms instead of Python's."""
     if found := re.fullmatch("Expected `(.+)`, got `(.+)`", what):
-        wanted = " or ".join(KINDS.get(kind, kind) for kind in found[1].split(" | ")
-                             if kind != "null")
+        wanted = " or ".join(
+            KINDS.get(kind, kind) for kind in found[1].split(" | ") if kind != "null"
+        )
         return f"expected {wanted}, got {KINDS.get(found[2], found[2])}"
     if found := re.fullmatch("Expected `int` ([<>])= (.+)", what):
         return f"must be at {'least' if found[1] == '>' else 'most'} {found[2]}"
@@ -298,9 +361,11 @@ def _explain(what: str, value: Any) -> str:
         return "must not be empty" if found[1] == ">" else f"has more than {found[2]} items"
     if found := re.fullmatch("Expected `str` matching regex '(.+)'", what):
         return explain_address(value) if "{1,5}" in found[1] else explain_text(value, found[1])
-    return what.replace("Invalid enum value", "invalid choice").replace(
-        "Object missing required field", "missing key").replace(
-        "Object contains unknown field", "unknown key")
+    return (
+        what.replace("Invalid enum value", "invalid choice")
+        .replace("Object missing required field", "missing key")
+        .replace("Object contains unknown field", "unknown key")
+    )
 
 
 def explain_text(text: str, pattern: str) -> str:

@@ -3,6 +3,7 @@
 Unambiguous variants are accepted: different case, a quoted number, an array written as JSON, a
 multi-line inline table. Syntax errors are reported with their likely cause.
 """
+
 from __future__ import annotations
 
 import codecs
@@ -19,29 +20,45 @@ from dengine.config._schema import FIELDS, KEYS, Batch, BatchPolicy, Member, Mma
 from dengine.errors import ConfigError
 
 # Strings and comments are matched as whole tokens, so that braces inside them are ignored.
-TOKENS = re.compile(r'"""(?:[^\\]|\\.)*?"""|' r"'''.*?'''|" r'"(?:[^"\\\n]|\\.)*"|' r"'[^'\n]*'|"
-                    r"#[^\n]*|,(?=(?:\s|#[^\n]*\n)*\})|[{}\n]", re.DOTALL)
+TOKENS = re.compile(
+    r'"""(?:[^\\]|\\.)*?"""|'
+    r"'''.*?'''|"
+    r'"(?:[^"\\\n]|\\.)*"|'
+    r"'[^'\n]*'|"
+    r"#[^\n]*|,(?=(?:\s|#[^\n]*\n)*\})|[{}\n]",
+    re.DOTALL,
+)
 CURLY = "\u201c\u201d\u201e\u2018\u2019\u00ab\u00bb"  # typographic quotes from word processors
-WORDS = {word.lower(): word for word in (
-    *get_args(Strategy), *get_args(Policy), *get_args(Mmap), "Immediate",
-    *(name for s in (Member, BatchPolicy, Batch) for name in s.__struct_encode_fields__))}
+WORDS = {
+    word.lower(): word
+    for word in (
+        *get_args(Strategy),
+        *get_args(Policy),
+        *get_args(Mmap),
+        "Immediate",
+        *(name for s in (Member, BatchPolicy, Batch) for name in s.__struct_encode_fields__),
+    )
+}
 
 
 # ------------------------------------------------------------------------------------- files
 def decode_file(data: bytes, name: str) -> str:
     """Decode the contents of the file `name` as UTF-8, dropping any byte order mark."""
     if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) or 0 < 2 * data.count(
-            b"\0", 0, 64) == len(data[:64]):
+        b"\0", 0, 64
+    ) == len(data[:64]):
         raise ConfigError(f'{name}: saved as UTF-16 ("Unicode" in Notepad); save it as UTF-8')
     if b"\0" in data[:4096]:
-        raise ConfigError(f"{name}: not a text file; expected a TOML configuration file or a data "
-                          "directory")
+        raise ConfigError(
+            f"{name}: not a text file; expected a TOML configuration file or a data directory"
+        )
     try:
         return data.decode("utf-8-sig")
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
-        raise ConfigError(f"{name}: invalid UTF-8 at byte {error.start}, line {line}; save it as "
-                          "UTF-8") from None
+        raise ConfigError(
+            f"{name}: invalid UTF-8 at byte {error.start}, line {line}; save it as UTF-8"
+        ) from None
 
 
 def parse_toml(text: str, name: str) -> dict[str, Any]:
@@ -86,7 +103,7 @@ def _hint(text: str, error: str) -> str:
     line = text.split("\n")[int(number[1]) - 1] if number else ""
     _, equals, value = line.partition("=")
     if any(c in line for c in CURLY):
-        return f"line {number and number[1]} has curly quotation marks; use straight ones: \""
+        return f'line {number and number[1]} has curly quotation marks; use straight ones: "'
     if "\u00a0" in line:
         return f"line {number and number[1]} has a no-break space (U+00A0); use a regular space"
     if line.startswith("```"):

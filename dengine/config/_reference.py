@@ -34,13 +34,25 @@ def reference() -> str:
     for section, definition in SECTIONS.items():
         rows = [_row(p, f) for p, f in FIELDS.items() if p.rpartition(".")[0] == section]
         if rows:
-            lines += [f"## `[{section}]`", "", f"{definition.__doc__}", "",
-                      "| Key | Default | Unit | Range | Description |", "|---|---|---|---|---|",
-                      *rows, ""]
+            lines += [
+                f"## `[{section}]`",
+                "",
+                f"{definition.__doc__}",
+                "",
+                "| Key | Default | Unit | Range | Description |",
+                "|---|---|---|---|---|",
+                *rows,
+                "",
+            ]
     for path, field in FIELDS.items():
         if "." not in path:  # a table with user-defined keys
-            lines += [f"## `[{path}]`", "", f"{field.meta.description}. Each entry has the form "
-                      f"`NAME = {field.range.strip('`')}`.", ""]
+            lines += [
+                f"## `[{path}]`",
+                "",
+                f"{field.meta.description}. Each entry has the form "
+                f"`NAME = {field.range.strip('`')}`.",
+                "",
+            ]
     lines += ["## Constraints", ""]
     for rule in RULES:
         other = f"`{rule.other}`" if rule.other in FIELDS else rule.other_label
@@ -50,8 +62,14 @@ def reference() -> str:
 
 def _row(path: str, field: Field) -> str:
     default = field.extra("default") or (
-        "required" if field.default is msgspec.NODEFAULT else f"`{show(field.default)}`")
+        "required" if field.default is msgspec.NODEFAULT else f"`{show(field.default)}`"
+    )
     flag = f" Flag: `{f}`." if (f := field.extra("flag")) else ""
-    cells = (f"`{path.rpartition('.')[2]}`", default, field.extra("unit"), field.range,
-             f"{field.meta.description}.{flag}")
+    cells = (
+        f"`{path.rpartition('.')[2]}`",
+        default,
+        field.extra("unit"),
+        field.range,
+        f"{field.meta.description}.{flag}",
+    )
     return "| " + " | ".join(cells) + " |"

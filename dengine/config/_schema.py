@@ -28,7 +28,10 @@ Strategy = Literal["DiskFirst", "MemFirst"]
 Mmap = Literal["Auto", "Always", "Never"]
 Policy = Literal["LinearizableRead", "LeaseRead", "EventualRead"]
 CONSISTENCY_OF: dict[Policy, Consistency] = {
-    "LinearizableRead": "linearizable", "LeaseRead": "lease", "EventualRead": "eventual"}
+    "LinearizableRead": "linearizable",
+    "LeaseRead": "lease",
+    "EventualRead": "eventual",
+}
 
 
 def _int(unit: str, low: int, high: int, meaning: str, **extra: str) -> msgspec.Meta:
@@ -59,44 +62,91 @@ class Member(Section, frozen=True, kw_only=True):
 class Cluster(Section, frozen=True, kw_only=True):
     """Node identity, initial membership and data directory."""
 
-    name: Annotated[str, _text("Cluster name. Only nodes with the same name form a cluster",
-                               "^[A-Za-z0-9._-]{1,64}$",
-                               range="1 to 64 letters, digits, . _ -")] = "dengine"
-    node_id: Annotated[int, _int("", 1, 65535, "ID of this node. Must appear in `initial_cluster`",
-                                 flag="--node-id")]
-    listen_address: Annotated[str, _text(
-        "Address to listen on for peer traffic. May differ from the address that peers connect to, "
-        "for wildcard binds, containers and proxies", ADDRESS, range="`host:port`",
-        flag="--listen-address", default="its address in `initial_cluster`")] = ""
-    initial_cluster: Annotated[tuple[Member, ...], msgspec.Meta(
-        min_length=1, max_length=14,
-        description="Initial members, including this node. Role 1 is a voter; role 4 is a learner "
-        "that waits to be added. Status 3 means active (2 is treated as 3)",
-        extra={"range": '1 to 14 of `{ id = 1, address = "host:port", role = 1, status = 3 }`'})]
-    join: Annotated[bool, _text(
-        "Never bootstrap a new cluster: if the data directory is empty, wait for `dengine member` "
-        "or `dengine restore`. Equivalent to role 4 in this node's own entry, but usable in a file "
-        "shared by all nodes", range="`true`, `false`")] = False
-    db_root_dir: Annotated[str, _text(
-        "Path of the data directory, relative to the working directory. `~` is expanded",
-        "^[^\0]+$", range="path", flag="--db-root-dir")]
-    lock_timeout_ms: Annotated[int, _int(
-        "ms", 0, HOUR_MS, "Time to wait at startup for another process to release the data "
-        "directory, as when a reloading server starts a new worker before the old one exits")
+    name: Annotated[
+        str,
+        _text(
+            "Cluster name. Only nodes with the same name form a cluster",
+            "^[A-Za-z0-9._-]{1,64}$",
+            range="1 to 64 letters, digits, . _ -",
+        ),
+    ] = "dengine"
+    node_id: Annotated[
+        int,
+        _int("", 1, 65535, "ID of this node. Must appear in `initial_cluster`", flag="--node-id"),
+    ]
+    listen_address: Annotated[
+        str,
+        _text(
+            "Address to listen on for peer traffic. May differ from the address that peers connect to, "
+            "for wildcard binds, containers and proxies",
+            ADDRESS,
+            range="`host:port`",
+            flag="--listen-address",
+            default="its address in `initial_cluster`",
+        ),
+    ] = ""
+    initial_cluster: Annotated[
+        tuple[Member, ...],
+        msgspec.Meta(
+            min_length=1,
+            max_length=14,
+            description="Initial members, including this node. Role 1 is a voter; role 4 is a learner "
+            "that waits to be added. Status 3 means active (2 is treated as 3)",
+            extra={"range": '1 to 14 of `{ id = 1, address = "host:port", role = 1, status = 3 }`'},
+        ),
+    ]
+    join: Annotated[
+        bool,
+        _text(
+            "Never bootstrap a new cluster: if the data directory is empty, wait for `dengine member` "
+            "or `dengine restore`. Equivalent to role 4 in this node's own entry, but usable in a file "
+            "shared by all nodes",
+            range="`true`, `false`",
+        ),
+    ] = False
+    db_root_dir: Annotated[
+        str,
+        _text(
+            "Path of the data directory, relative to the working directory. `~` is expanded",
+            "^[^\0]+$",
+            range="path",
+            flag="--db-root-dir",
+        ),
+    ]
+    lock_timeout_ms: Annotated[
+        int,
+        _int(
+            "ms",
+            0,
+            HOUR_MS,
+            "Time to wait at startup for another process to release the data "
+            "directory, as when a reloading server starts a new worker before the old one exits",
+        ),
     ] = 10_000
-    count_downtime: Annotated[bool | None, _text(
-        "Let TTLs and leases keep running while a single-node cluster is stopped. Without this "
-        "key, the data directory keeps its last choice. A new one counts downtime only if a "
-        "program opens it by its path", range="`true`, `false`", default="unchanged")] = None
+    count_downtime: Annotated[
+        bool | None,
+        _text(
+            "Let TTLs and leases keep running while a single-node cluster is stopped. Without this "
+            "key, the data directory keeps its last choice. A new one counts downtime only if a "
+            "program opens it by its path",
+            range="`true`, `false`",
+            default="unchanged",
+        ),
+    ] = None
 
     def __post_init__(self) -> None:
         own = [m.address for m in self.initial_cluster if m.id == self.node_id]
         if own and not self.listen_address:
             force_setattr(self, "listen_address", own[0])
         if self.join:
-            force_setattr(self, "initial_cluster", tuple(
-                replace(m, role=LEARNER) if m.id == self.node_id else m
-                for m in self.initial_cluster))
+            force_setattr(
+                self,
+                "initial_cluster",
+                tuple(
+                    replace(m, role=LEARNER) if m.id == self.node_id else m
+                    for m in self.initial_cluster
+                ),
+            )
 
     @property
     def me(self) -> Member:
@@ -110,13 +160,23 @@ class Cluster(Section, frozen=True, kw_only=True):
 class ReadConsistency(Section, frozen=True, kw_only=True):
     """Consistency of reads that do not request a specific level."""
 
-    default_policy: Annotated[Policy, _text(
-        "`LinearizableRead` confirms leadership with a quorum, `LeaseRead` relies on the leader "
-        "lease, and `EventualRead` reads local state, which may be stale")
+    default_policy: Annotated[
+        Policy,
+        _text(
+            "`LinearizableRead` confirms leadership with a quorum, `LeaseRead` relies on the leader "
+            "lease, and `EventualRead` reads local state, which may be stale"
+        ),
     ] = "LinearizableRead"
-    lease_duration_ms: Annotated[int, _int(
-        "ms", 1, HOUR_MS, "Duration of the leader lease: how long the leader serves lease reads on "
-        "the strength of its last completed heartbeat round")] = 500
+    lease_duration_ms: Annotated[
+        int,
+        _int(
+            "ms",
+            1,
+            HOUR_MS,
+            "Duration of the leader lease: how long the leader serves lease reads on "
+            "the strength of its last completed heartbeat round",
+        ),
+    ] = 500
 
     @property
     def default_consistency(self) -> Consistency:
@@ -140,17 +200,32 @@ class BatchPolicy(Section, frozen=True, kw_only=True):
 class Persistence(Section, frozen=True, kw_only=True):
     """Durability of acknowledged writes. The guarantees require the same settings on all nodes."""
 
-    strategy: Annotated[Strategy, _text(
-        "Acknowledge a write once a majority has it on disk (`DiskFirst`) or in the page cache "
-        "(`MemFirst`)")] = "DiskFirst"
-    flush_policy: Annotated[Literal["Immediate"] | BatchPolicy, _text(
-        "When MemFirst syncs acknowledged writes to disk: immediately, or after `threshold` "
-        "entries or `interval_ms`, whichever comes first. DiskFirst always syncs immediately",
-        range='`"Immediate"`, `{ Batch = { threshold = 100, interval_ms = 20 } }`')] = "Immediate"
-    max_unflushed_ms: Annotated[int, _int(
-        "ms", 1, HOUR_MS, "MemFirst stops acknowledging writes while an entry older than this has "
-        "not been synced",
-        default=f"10 intervals; {IMMEDIATE_UNFLUSHED_MS} with Immediate")] = 0
+    strategy: Annotated[
+        Strategy,
+        _text(
+            "Acknowledge a write once a majority has it on disk (`DiskFirst`) or in the page cache "
+            "(`MemFirst`)"
+        ),
+    ] = "DiskFirst"
+    flush_policy: Annotated[
+        Literal["Immediate"] | BatchPolicy,
+        _text(
+            "When MemFirst syncs acknowledged writes to disk: immediately, or after `threshold` "
+            "entries or `interval_ms`, whichever comes first. DiskFirst always syncs immediately",
+            range='`"Immediate"`, `{ Batch = { threshold = 100, interval_ms = 20 } }`',
+        ),
+    ] = "Immediate"
+    max_unflushed_ms: Annotated[
+        int,
+        _int(
+            "ms",
+            1,
+            HOUR_MS,
+            "MemFirst stops acknowledging writes while an entry older than this has "
+            "not been synced",
+            default=f"10 intervals; {IMMEDIATE_UNFLUSHED_MS} with Immediate",
+        ),
+    ] = 0
 
     def __post_init__(self) -> None:
         if not self.max_unflushed_ms:
@@ -166,44 +241,83 @@ class Persistence(Section, frozen=True, kw_only=True):
 class Election(Section, frozen=True, kw_only=True):
     """Raft election timeouts. The minimum is fixed when the cluster is formed."""
 
-    election_timeout_min_ms: Annotated[int, _int(
-        "ms", 10, HOUR_MS, "Minimum election timeout. A follower grants no vote for this long "
-        "after hearing from the leader. A node whose value differs from the cluster's refuses to "
-        "start")
+    election_timeout_min_ms: Annotated[
+        int,
+        _int(
+            "ms",
+            10,
+            HOUR_MS,
+            "Minimum election timeout. A follower grants no vote for this long "
+            "after hearing from the leader. A node whose value differs from the cluster's refuses to "
+            "start",
+        ),
     ] = 600
-    election_timeout_max_ms: Annotated[int, _int(
-        "ms", 10, HOUR_MS, "Maximum election timeout. A follower starts an election if the leader "
-        "is silent for a random time between the minimum and the maximum")
+    election_timeout_max_ms: Annotated[
+        int,
+        _int(
+            "ms",
+            10,
+            HOUR_MS,
+            "Maximum election timeout. A follower starts an election if the leader "
+            "is silent for a random time between the minimum and the maximum",
+        ),
     ] = 1200
 
 
 class Replication(Section, frozen=True, kw_only=True):
     """Heartbeats and reconnection between peers."""
 
-    heartbeat_ms: Annotated[int, _int(
-        "ms", 1, HOUR_MS, "Interval between the heartbeats of an idle leader")] = 100
-    reconnect_min_ms: Annotated[int, _int(
-        "ms", 1, HOUR_MS, "Initial delay before reconnecting to a peer. Doubles on each attempt, "
-        "with jitter")
+    heartbeat_ms: Annotated[
+        int, _int("ms", 1, HOUR_MS, "Interval between the heartbeats of an idle leader")
+    ] = 100
+    reconnect_min_ms: Annotated[
+        int,
+        _int(
+            "ms",
+            1,
+            HOUR_MS,
+            "Initial delay before reconnecting to a peer. Doubles on each attempt, with jitter",
+        ),
     ] = 20
-    reconnect_max_ms: Annotated[int, _int(
-        "ms", 1, HOUR_MS, "Maximum delay before reconnecting to a peer")] = 500
+    reconnect_max_ms: Annotated[
+        int, _int("ms", 1, HOUR_MS, "Maximum delay before reconnecting to a peer")
+    ] = 500
 
 
 class Snapshot(Section, frozen=True, kw_only=True):
     """When to take a snapshot and compact the log."""
 
-    entries: Annotated[int, _int(
-        "", 1, 1 << 40, "Number of applied entries that triggers a snapshot. A node's first "
-        "snapshot may take up to twice as many, so that nodes do not all snapshot at once")
+    entries: Annotated[
+        int,
+        _int(
+            "",
+            1,
+            1 << 40,
+            "Number of applied entries that triggers a snapshot. A node's first "
+            "snapshot may take up to twice as many, so that nodes do not all snapshot at once",
+        ),
     ] = 1_000_000
-    bytes: Annotated[int, _int(
-        "bytes", 64 * KIB, 1 << 40, "Log growth that triggers a snapshot. The log must also have "
-        "grown by the size of the last snapshot, so that a large store is not rewritten for a "
-        "small log")] = 256 * MIB
-    keep_bytes: Annotated[int, _int(
-        "bytes", 0, 1 << 40, "Amount of log to retain after compaction for lagging followers. A "
-        "follower that needs older entries receives the snapshot instead")] = 64 * MIB
+    bytes: Annotated[
+        int,
+        _int(
+            "bytes",
+            64 * KIB,
+            1 << 40,
+            "Log growth that triggers a snapshot. The log must also have "
+            "grown by the size of the last snapshot, so that a large store is not rewritten for a "
+            "small log",
+        ),
+    ] = 256 * MIB
+    keep_bytes: Annotated[
+        int,
+        _int(
+            "bytes",
+            0,
+            1 << 40,
+            "Amount of log to retain after compaction for lagging followers. A "
+            "follower that needs older entries receives the snapshot instead",
+        ),
+    ] = 64 * MIB
 
 
 class Raft(Section, frozen=True, kw_only=True):
@@ -219,173 +333,384 @@ class Raft(Section, frozen=True, kw_only=True):
 class Http(Section, frozen=True, kw_only=True):
     """The client and health ports, and limits on connections and requests."""
 
-    host: Annotated[str, _text("Address to bind the client and health ports to",
-                               "^[0-9A-Za-z.:_-]+$",
-                               range="a host name or IP address, without port or brackets",
-                               flag="--host")] = "127.0.0.1"
-    names: Annotated[tuple[str, ...], msgspec.Meta(
-        max_length=64,
-        description="Additional host names at which browsers reach this node, such as a proxy's. "
-                    "Requests from web pages under an unknown name are rejected",
-        extra={"default": "none", "range": "host names, without port"})] = ()
+    host: Annotated[
+        str,
+        _text(
+            "Address to bind the client and health ports to",
+            "^[0-9A-Za-z.:_-]+$",
+            range="a host name or IP address, without port or brackets",
+            flag="--host",
+        ),
+    ] = "127.0.0.1"
+    names: Annotated[
+        tuple[str, ...],
+        msgspec.Meta(
+            max_length=64,
+            description="Additional host names at which browsers reach this node, such as a proxy's. "
+            "Requests from web pages under an unknown name are rejected",
+            extra={"default": "none", "range": "host names, without port"},
+        ),
+    ] = ()
     port: Annotated[int, _int("", 1, 65535, "Port for client requests", flag="--port")] = 8081
-    health_port: Annotated[int, _int("", 1, 65535,
-                                     "Port for health checks, metrics and admin requests",
-                                     flag="--health-port")] = 10001
-    request_timeout_ms: Annotated[int, _int(
-        "ms", 1, HOUR_MS, "Request timeout. A request that finds no leader in this time fails with "
-        "503 or 504")] = 5000
-    idempotency_retention_ms: Annotated[int, _int(
-        "ms", 20_000, HOUR_MS,
-        "How long a retry with the same Idempotency-Key returns the original result. If you lower "
-        "it, shorten the timeouts of your proxies accordingly")
+    health_port: Annotated[
+        int,
+        _int(
+            "", 1, 65535, "Port for health checks, metrics and admin requests", flag="--health-port"
+        ),
+    ] = 10001
+    request_timeout_ms: Annotated[
+        int,
+        _int(
+            "ms",
+            1,
+            HOUR_MS,
+            "Request timeout. A request that finds no leader in this time fails with 503 or 504",
+        ),
+    ] = 5000
+    idempotency_retention_ms: Annotated[
+        int,
+        _int(
+            "ms",
+            20_000,
+            HOUR_MS,
+            "How long a retry with the same Idempotency-Key returns the original result. If you lower "
+            "it, shorten the timeouts of your proxies accordingly",
+        ),
     ] = 55_000
-    idle_timeout_ms: Annotated[int, _int(
-        "ms", 1, HOUR_MS, "Time after which an idle connection is closed, capped at 28% of "
-        "`idempotency_retention_ms`. Keep it above the idle timeout of your proxies")] = 15_000
-    header_timeout_ms: Annotated[int, _int(
-        "ms", 1, HOUR_MS, "Time allowed for receiving a request, from its first byte to its last "
-        "(408 if exceeded)")] = 10_000
-    max_connections: Annotated[int, _int(
-        "", 1, 65536, "Maximum number of client connections. The health port has a separate limit "
-        "of 128")] = 1024
-    max_pipeline: Annotated[int, _int(
-        "", 1, 4096, "Maximum number of pipelined requests per connection. At the limit, the node "
-        "stops reading from it")] = 64
-    max_line_bytes: Annotated[int, _int(
-        "bytes", 64, 64 * KIB, "Maximum size of the request line (414 if exceeded). A 4 KiB key "
-        "takes up to 12 KiB when percent-encoded")
+    idle_timeout_ms: Annotated[
+        int,
+        _int(
+            "ms",
+            1,
+            HOUR_MS,
+            "Time after which an idle connection is closed, capped at 28% of "
+            "`idempotency_retention_ms`. Keep it above the idle timeout of your proxies",
+        ),
+    ] = 15_000
+    header_timeout_ms: Annotated[
+        int,
+        _int(
+            "ms",
+            1,
+            HOUR_MS,
+            "Time allowed for receiving a request, from its first byte to its last "
+            "(408 if exceeded)",
+        ),
+    ] = 10_000
+    max_connections: Annotated[
+        int,
+        _int(
+            "",
+            1,
+            65536,
+            "Maximum number of client connections. The health port has a separate limit of 128",
+        ),
+    ] = 1024
+    max_pipeline: Annotated[
+        int,
+        _int(
+            "",
+            1,
+            4096,
+            "Maximum number of pipelined requests per connection. At the limit, the node "
+            "stops reading from it",
+        ),
+    ] = 64
+    max_line_bytes: Annotated[
+        int,
+        _int(
+            "bytes",
+            64,
+            64 * KIB,
+            "Maximum size of the request line (414 if exceeded). A 4 KiB key "
+            "takes up to 12 KiB when percent-encoded",
+        ),
     ] = 16 * KIB
-    max_header_bytes: Annotated[int, _int(
-        "bytes", 256, 256 * KIB, "Maximum total size of the request headers (431 if exceeded)")
+    max_header_bytes: Annotated[
+        int,
+        _int(
+            "bytes", 256, 256 * KIB, "Maximum total size of the request headers (431 if exceeded)"
+        ),
     ] = 16 * KIB
-    max_headers: Annotated[int, _int(
-        "", 8, 1024, "Maximum number of request headers (431 if exceeded)")] = 100
-    max_body_bytes: Annotated[int, _int(
-        "bytes", KIB, 64 * MIB, "Maximum size of a request body (413 if exceeded)",
-        default="1.5 times `limits.value_bytes`, at least 1.5 MiB")] = 0
+    max_headers: Annotated[
+        int, _int("", 8, 1024, "Maximum number of request headers (431 if exceeded)")
+    ] = 100
+    max_body_bytes: Annotated[
+        int,
+        _int(
+            "bytes",
+            KIB,
+            64 * MIB,
+            "Maximum size of a request body (413 if exceeded)",
+            default="1.5 times `limits.value_bytes`, at least 1.5 MiB",
+        ),
+    ] = 0
 
 
 class Limits(Section, frozen=True, kw_only=True):
     """Size and queue limits of a node. Reaching one causes backpressure or an error."""
 
-    key_bytes: Annotated[int, _int(
-        "bytes", 1, 4 * KIB, "Maximum key size. Long keys are slower, because they are compared at "
-        "every level of the tree")] = 4 * KIB
-    value_bytes: Annotated[int, _int(
-        "bytes", 1, 16 * MIB, "Maximum value size on a server; an embedded node always accepts "
-        "16 MiB. Values above 1 MiB require cluster version (`level`) 3",
-        default="1 MiB; 1.5 MiB with `etcd.port`")] = 0
-    waiting_writes: Annotated[int, _int(
-        "", 1, 1 << 20, "Maximum number of writes waiting to be proposed")] = 16_384
-    waiting_reads: Annotated[int, _int(
-        "", 1, 1 << 20, "Maximum number of reads waiting for a heartbeat round, a lease or a "
-        "leader")] = 65_536
-    waiting_bytes: Annotated[int, _int(
-        "bytes", 64 * KIB, 16 << 30, "Maximum total size of the keys and values of waiting writes")
+    key_bytes: Annotated[
+        int,
+        _int(
+            "bytes",
+            1,
+            4 * KIB,
+            "Maximum key size. Long keys are slower, because they are compared at "
+            "every level of the tree",
+        ),
+    ] = 4 * KIB
+    value_bytes: Annotated[
+        int,
+        _int(
+            "bytes",
+            1,
+            16 * MIB,
+            "Maximum value size on a server; an embedded node always accepts "
+            "16 MiB. Values above 1 MiB require cluster version (`level`) 3",
+            default="1 MiB; 1.5 MiB with `etcd.port`",
+        ),
+    ] = 0
+    waiting_writes: Annotated[
+        int, _int("", 1, 1 << 20, "Maximum number of writes waiting to be proposed")
+    ] = 16_384
+    waiting_reads: Annotated[
+        int,
+        _int(
+            "",
+            1,
+            1 << 20,
+            "Maximum number of reads waiting for a heartbeat round, a lease or a leader",
+        ),
+    ] = 65_536
+    waiting_bytes: Annotated[
+        int,
+        _int(
+            "bytes",
+            64 * KIB,
+            16 << 30,
+            "Maximum total size of the keys and values of waiting writes",
+        ),
     ] = 64 * MIB
-    memory_bytes: Annotated[int, _int(
-        "bytes", -1, 1 << 50, "Limit on the anonymous memory of the node's process. At about 75% "
-        "of it, the node has no room for new data. -1 uses the cgroup's limit, and 0 disables the "
-        "check")] = -1
+    memory_bytes: Annotated[
+        int,
+        _int(
+            "bytes",
+            -1,
+            1 << 50,
+            "Limit on the anonymous memory of the node's process. At about 75% "
+            "of it, the node has no room for new data. -1 uses the cgroup's limit, and 0 disables the "
+            "check",
+        ),
+    ] = -1
 
 
 class Log(Section, frozen=True, kw_only=True):
     """Storage of the Raft log."""
 
-    segment_bytes: Annotated[int, _int(
-        "bytes", MIB, 64 * MIB, "Maximum size of a log segment. Segments start at 64 KiB and "
-        "double up to this size. A larger value gets a segment sized to fit")] = 64 * MIB
-    mmap: Annotated[Mmap, _text(
-        "Whether to memory-map the newest segments for reads and MemFirst writes. `Auto` enables "
-        "it on ext4, XFS, tmpfs and overlayfs. `/health` reports the mode in use")] = "Auto"
+    segment_bytes: Annotated[
+        int,
+        _int(
+            "bytes",
+            MIB,
+            64 * MIB,
+            "Maximum size of a log segment. Segments start at 64 KiB and "
+            "double up to this size. A larger value gets a segment sized to fit",
+        ),
+    ] = 64 * MIB
+    mmap: Annotated[
+        Mmap,
+        _text(
+            "Whether to memory-map the newest segments for reads and MemFirst writes. `Auto` enables "
+            "it on ext4, XFS, tmpfs and overlayfs. `/health` reports the mode in use"
+        ),
+    ] = "Auto"
 
 
 class Watch(Section, frozen=True, kw_only=True):
     """Change history and limits for watches."""
 
-    history_bytes: Annotated[int, _int(
-        "bytes", 0, 1 << 40, "Size of the history of recent changes, including previous values. A "
-        "watcher that needs older changes must reread its keys. 0 disables watches",
-        default="16 MiB; 256 MiB with `etcd.port`")] = -1
-    max_connections: Annotated[int, _int(
-        "", 1, 65536, "Maximum number of HTTP watches on each port. They do not count toward "
-        "`http.max_connections`")] = 1024
+    history_bytes: Annotated[
+        int,
+        _int(
+            "bytes",
+            0,
+            1 << 40,
+            "Size of the history of recent changes, including previous values. A "
+            "watcher that needs older changes must reread its keys. 0 disables watches",
+            default="16 MiB; 256 MiB with `etcd.port`",
+        ),
+    ] = -1
+    max_connections: Annotated[
+        int,
+        _int(
+            "",
+            1,
+            65536,
+            "Maximum number of HTTP watches on each port. They do not count toward "
+            "`http.max_connections`",
+        ),
+    ] = 1024
 
 
 class Etcd(Section, frozen=True, kw_only=True):
     """etcd's v3 API over gRPC and JSON, for existing etcd clients."""
 
-    port: Annotated[int, _int(
-        "", 0, 65535, "Port of the etcd API on `http.host`; etcd uses 2379. 0 disables it")
+    port: Annotated[
+        int,
+        _int("", 0, 65535, "Port of the etcd API on `http.host`; etcd uses 2379. 0 disables it"),
     ] = 0
-    client_urls: Annotated[tuple[str, ...], msgspec.Meta(
-        max_length=14,
-        description="URLs of all nodes' etcd ports, in order of node ID. They are advertised to "
-                    "clients, which use them for failover",
-        extra={"default": "the host of each member's address, with this port",
-               "range": "`http://host:port`"})] = ()
-    history_ms: Annotated[int, _int(
-        "ms", 0, 24 * HOUR_MS, "Age at which changes are dropped from the history, apart from its "
-        "newest 16 MiB. With 0, only `watch.history_bytes` limits it",
-        default="15 minutes; 0 if `watch.history_bytes` is set")] = -1
-    max_streams: Annotated[int, _int(
-        "", 2, 1 << 20, "Maximum number of gRPC calls in progress, and of gRPC watches. One "
-        "connection may use half of the calls")] = 20_000
-    max_txn_ops: Annotated[int, _int(
-        "", 1, 10_000, "Maximum number of comparisons in a transaction, and of operations in each "
-        "branch, like etcd's `--max-txn-ops`")] = 128
+    client_urls: Annotated[
+        tuple[str, ...],
+        msgspec.Meta(
+            max_length=14,
+            description="URLs of all nodes' etcd ports, in order of node ID. They are advertised to "
+            "clients, which use them for failover",
+            extra={
+                "default": "the host of each member's address, with this port",
+                "range": "`http://host:port`",
+            },
+        ),
+    ] = ()
+    history_ms: Annotated[
+        int,
+        _int(
+            "ms",
+            0,
+            24 * HOUR_MS,
+            "Age at which changes are dropped from the history, apart from its "
+            "newest 16 MiB. With 0, only `watch.history_bytes` limits it",
+            default="15 minutes; 0 if `watch.history_bytes` is set",
+        ),
+    ] = -1
+    max_streams: Annotated[
+        int,
+        _int(
+            "",
+            2,
+            1 << 20,
+            "Maximum number of gRPC calls in progress, and of gRPC watches. One "
+            "connection may use half of the calls",
+        ),
+    ] = 20_000
+    max_txn_ops: Annotated[
+        int,
+        _int(
+            "",
+            1,
+            10_000,
+            "Maximum number of comparisons in a transaction, and of operations in each "
+            "branch, like etcd's `--max-txn-ops`",
+        ),
+    ] = 128
 
 
 class Tls(Section, frozen=True, kw_only=True):
     """TLS for all ports, including peer traffic. The files are reloaded when they change."""
 
-    certificate: Annotated[str, _text(
-        "PEM file with this node's certificate and any intermediate certificates", "^[^\0]*$",
-        range="path", default="none (TLS disabled)")] = ""
-    key: Annotated[str, _text("PEM file with the private key of `certificate`", "^[^\0]*$",
-                              range="path", default="read from `certificate`")] = ""
-    peer_certificate: Annotated[str, _text(
-        "Separate certificate for peer connections. If set, `certificate` is presented only to "
-        "clients and may be issued by any CA", "^[^\0]*$", range="path",
-        default="`certificate`")] = ""
-    peer_key: Annotated[str, _text("PEM file with the private key of `peer_certificate`",
-                                   "^[^\0]*$", range="path",
-                                   default="read from `peer_certificate`")] = ""
-    authority: Annotated[str, _text(
-        "PEM file with the root or intermediate CAs for verifying peers. A peer's certificate must "
-        "be valid for the host in its address", "^[^\0]*$", range="path",
-        default="required with `certificate`")] = ""
-    client_authority: Annotated[str, _text(
-        "PEM file with the CAs for verifying client certificates", "^[^\0]*$", range="path",
-        default="`authority`")] = ""
-    client_certificates: Annotated[Literal["Optional", "Required"], _text(
-        "Whether clients must present a certificate. Also applies to health checks")] = "Optional"
-    mixed: Annotated[bool, _text(
-        "Also accept plaintext connections, and connect in plaintext to peers without TLS. Use "
-        "this while enabling TLS one node at a time", range="`true`, `false`")
+    certificate: Annotated[
+        str,
+        _text(
+            "PEM file with this node's certificate and any intermediate certificates",
+            "^[^\0]*$",
+            range="path",
+            default="none (TLS disabled)",
+        ),
+    ] = ""
+    key: Annotated[
+        str,
+        _text(
+            "PEM file with the private key of `certificate`",
+            "^[^\0]*$",
+            range="path",
+            default="read from `certificate`",
+        ),
+    ] = ""
+    peer_certificate: Annotated[
+        str,
+        _text(
+            "Separate certificate for peer connections. If set, `certificate` is presented only to "
+            "clients and may be issued by any CA",
+            "^[^\0]*$",
+            range="path",
+            default="`certificate`",
+        ),
+    ] = ""
+    peer_key: Annotated[
+        str,
+        _text(
+            "PEM file with the private key of `peer_certificate`",
+            "^[^\0]*$",
+            range="path",
+            default="read from `peer_certificate`",
+        ),
+    ] = ""
+    authority: Annotated[
+        str,
+        _text(
+            "PEM file with the root or intermediate CAs for verifying peers. A peer's certificate must "
+            "be valid for the host in its address",
+            "^[^\0]*$",
+            range="path",
+            default="required with `certificate`",
+        ),
+    ] = ""
+    client_authority: Annotated[
+        str,
+        _text(
+            "PEM file with the CAs for verifying client certificates",
+            "^[^\0]*$",
+            range="path",
+            default="`authority`",
+        ),
+    ] = ""
+    client_certificates: Annotated[
+        Literal["Optional", "Required"],
+        _text("Whether clients must present a certificate. Also applies to health checks"),
+    ] = "Optional"
+    mixed: Annotated[
+        bool,
+        _text(
+            "Also accept plaintext connections, and connect in plaintext to peers without TLS. Use "
+            "this while enabling TLS one node at a time",
+            range="`true`, `false`",
+        ),
     ] = False
 
 
 class Access(Section, frozen=True, kw_only=True):
     """Client authentication and audit logging."""
 
-    required: Annotated[bool, _text(
-        "Require a token, or a client certificate registered with `dengine token`, for requests",
-        range="`true`, `false`")] = False
-    audit_file: Annotated[str, _text(
-        "File for the audit log, which records membership changes, token changes, leadership "
-        "transfers and backups as JSON lines", "^[^\0]*$",
-        range="path", default="the node's log")] = ""
+    required: Annotated[
+        bool,
+        _text(
+            "Require a token, or a client certificate registered with `dengine token`, for requests",
+            range="`true`, `false`",
+        ),
+    ] = False
+    audit_file: Annotated[
+        str,
+        _text(
+            "File for the audit log, which records membership changes, token changes, leadership "
+            "transfers and backups as JSON lines",
+            "^[^\0]*$",
+            range="path",
+            default="the node's log",
+        ),
+    ] = ""
 
 
 class Tracing(Section, frozen=True, kw_only=True):
     """OpenTelemetry tracing of client requests."""
 
-    enabled: Annotated[bool, _text(
-        "Emit a span for each HTTP request. Requires `pip install 'dengine[tracing]'`. Configure "
-        "export and sampling with the standard variables, such as `OTEL_EXPORTER_OTLP_ENDPOINT`",
-        range="`true`, `false`")] = False
+    enabled: Annotated[
+        bool,
+        _text(
+            "Emit a span for each HTTP request. Requires `pip install 'dengine[tracing]'`. Configure "
+            "export and sampling with the standard variables, such as `OTEL_EXPORTER_OTLP_ENDPOINT`",
+            range="`true`, `false`",
+        ),
+    ] = False
 
 
 class Config(Section, frozen=True, kw_only=True):
@@ -401,11 +726,14 @@ class Config(Section, frozen=True, kw_only=True):
     tls: Tls = msgspec.field(default_factory=Tls)
     access: Access = msgspec.field(default_factory=Access)
     tracing: Tracing = msgspec.field(default_factory=Tracing)
-    machines: Annotated[dict[str, str], msgspec.Meta(
-        description="User-defined state machines, as a mapping from name to the import path of the "
-                    "class. Must be the same on all nodes",
-        extra={"range": '`"module:Class"`', "default": "none"})] = msgspec.field(
-            default_factory=dict)
+    machines: Annotated[
+        dict[str, str],
+        msgspec.Meta(
+            description="User-defined state machines, as a mapping from name to the import path of the "
+            "class. Must be the same on all nodes",
+            extra={"range": '`"module:Class"`', "default": "none"},
+        ),
+    ] = msgspec.field(default_factory=dict)
 
     def __post_init__(self) -> None:
         """Fill in the defaults that depend on other settings."""
@@ -441,9 +769,10 @@ class Rule(NamedTuple):
     @property
     def other_label(self) -> str:
         """`other` for messages, or a description if it is a derived value rather than a key."""
-        return {"cluster.peers": "another node in cluster.initial_cluster",
-                "cluster.me.address": "its own address in cluster.initial_cluster"}.get(
-                    self.other, self.other)
+        return {
+            "cluster.peers": "another node in cluster.initial_cluster",
+            "cluster.me.address": "its own address in cluster.initial_cluster",
+        }.get(self.other, self.other)
 
 
 def split_address(address: str) -> tuple[str, int]:
@@ -463,12 +792,14 @@ def is_host(text: str) -> bool:
         return ip_address(text) is not None and "%" not in text
     labels = text.removesuffix(".").split(".")
     return not labels[-1].isdecimal() and all(
-        re.fullmatch(r"\w[\w-]{0,62}", label, re.ASCII) for label in labels)
+        re.fullmatch(r"\w[\w-]{0,62}", label, re.ASCII) for label in labels
+    )
 
 
 def _only_with(key: str, other: str, fix: str) -> Rule:
-    return Rule(key, "not be set without", other, fix,
-                lambda value, needed: bool(needed or not value))
+    return Rule(
+        key, "not be set without", other, fix, lambda value, needed: bool(needed or not value)
+    )
 
 
 def _distinct(values: list[object]) -> bool:
@@ -477,88 +808,245 @@ def _distinct(values: list[object]) -> bool:
 
 MIN_ELECTION = "raft.election.election_timeout_min_ms"
 LEASE, HEARTBEAT = "raft.read_consistency.lease_duration_ms", "raft.replication.heartbeat_ms"
-MEMBERS, LISTEN, FLUSH = ("cluster.initial_cluster", "cluster.listen_address",
-                          "raft.persistence.flush_policy")
+MEMBERS, LISTEN, FLUSH = (
+    "cluster.initial_cluster",
+    "cluster.listen_address",
+    "raft.persistence.flush_policy",
+)
 NO_TLS = "the node serves plain HTTP without a certificate; set tls.certificate or remove this key"
 RULES = (
-    Rule("cluster.node_id", "be the ID of a member of", MEMBERS, "add this node there",
-         lambda me, members: me in [m.id for m in members]),
-    Rule(MEMBERS, "not contain duplicate IDs", "", "give each member its own ID",
-         lambda members, _: _distinct([m.id for m in members])),
-    Rule(MEMBERS, "not contain duplicate addresses", "", "give each member its own address",
-         lambda members, _: _distinct([m.address for m in members])),
-    Rule(MEMBERS, "use ports from 1 to 65535", "", "correct the port",
-         lambda members, _: all(0 < split_address(m.address)[1] < 65536 for m in members)),
-    Rule(MEMBERS, "contain a node with role 1", "", "list the voters of the cluster",
-         lambda members, config: config.cluster.join or any(m.role == FOLLOWER for m in members)),
-    Rule("cluster.count_downtime", "be false in a cluster of several nodes", "", "remove this key",
-         lambda counts, config: not (counts and config.cluster.peers)),
-    Rule(LISTEN, "use a port from 1 to 65535", "", "correct the port",
-         lambda listen, _: 0 < split_address(listen)[1] < 65536),
-    Rule(LISTEN, "not be the address of", "cluster.peers",
-         "use this node's own address, or correct node_id",
-         lambda listen, peers: listen not in [m.address for m in peers]),
-    Rule(LISTEN, "have the same port if it has the same host as", "cluster.me.address",
-         "change that address too, on every node",  # same host but another port is likely a typo
-         lambda listen, own: listen == own or split_address(listen)[0] != split_address(own)[0]),
-    Rule("http.host", "not include a port", "", "set http.port instead",
-         lambda host, _: re.fullmatch("[^:]+:[0-9]*", host) is None),
-    Rule("http.health_port", "differ from", "http.port", "change one of them",
-         lambda health, port: health != port),
-    Rule("etcd.port", "differ from", "http.port", "change one of them",
-         lambda etcd, port: etcd != port),
-    Rule("etcd.port", "differ from", "http.health_port", "change one of them",
-         lambda etcd, port: etcd != port),
-    Rule("etcd.client_urls", "be URLs such as http://10.0.0.1:2379", "", "correct them",
-         lambda urls, _: all(re.fullmatch(r"https?://[^/:]+(:[0-9]+)?|https?://\[[^]]+\](:[0-9]+)?",
-                                          url) for url in urls)),
-    Rule(LISTEN, "not use the same port as", "http.port", "change one of them",
-         lambda listen, port: split_address(listen)[1] != port),
-    Rule(LISTEN, "not use the same port as", "http.health_port", "change one of them",
-         lambda listen, port: split_address(listen)[1] != port),
-    Rule("raft.persistence.strategy", 'be "MemFirst" to use a batched', FLUSH,
-         'DiskFirst always syncs immediately, so remove flush_policy or set strategy = "MemFirst"',
-         lambda strategy, flush: strategy == "MemFirst" or flush == "Immediate"),
-    Rule("raft.persistence.max_unflushed_ms", "be at least two intervals of", FLUSH,
-         "ten intervals is typical",
-         lambda limit, flush: flush == "Immediate" or limit >= 2 * flush.batch.interval_ms),
-    Rule(MIN_ELECTION, "be less than", "raft.election.election_timeout_max_ms",
-         "set the maximum to twice the minimum", lambda low, high: low < high),
-    Rule(HEARTBEAT, "be at most a third of", MIN_ELECTION,
-         "otherwise one lost heartbeat could trigger an election",
-         lambda heartbeat, timeout: 3 * heartbeat <= timeout),
-    Rule(LEASE, "be at most 0.9 of", MIN_ELECTION,
-         "the lease must expire before another leader can be elected",
-         lambda lease, timeout: 10 * lease <= 9 * timeout),
-    Rule(LEASE, "be greater than", HEARTBEAT, "an idle leader renews its lease with heartbeats",
-         lambda lease, heartbeat: lease > heartbeat),
-    Rule("raft.replication.reconnect_min_ms", "be at most", "raft.replication.reconnect_max_ms",
-         "raise the maximum", lambda low, high: low <= high),
-    Rule("http.max_body_bytes", "be at least", "limits.value_bytes", "lower limits.value_bytes too",
-         lambda body, value: body >= value),
-    Rule("http.idempotency_retention_ms", "be at least four times", "http.request_timeout_ms",
-         "raise it, so that a result is retained for as long as retries can arrive",
-         lambda retention, timeout: retention >= 4 * timeout),
-    Rule("tls.authority", "be set together with", "tls.certificate",
-         "specify the CA that signed the nodes' certificates",
-         lambda authority, certificate: bool(authority) or not certificate),
-    Rule("tls.certificate", "be set together with", "tls.authority",
-         "specify this node's certificate, or remove both",
-         lambda certificate, authority: bool(certificate) or not authority),
-    Rule("tls.client_certificates", 'be "Optional" without', "tls.certificate", NO_TLS,
-         lambda clients, certificate: clients == "Optional" or bool(certificate)),
-    *(_only_with(f"tls.{key}", "tls.certificate", NO_TLS)
-      for key in ("key", "peer_certificate", "client_authority", "mixed")),
+    Rule(
+        "cluster.node_id",
+        "be the ID of a member of",
+        MEMBERS,
+        "add this node there",
+        lambda me, members: me in [m.id for m in members],
+    ),
+    Rule(
+        MEMBERS,
+        "not contain duplicate IDs",
+        "",
+        "give each member its own ID",
+        lambda members, _: _distinct([m.id for m in members]),
+    ),
+    Rule(
+        MEMBERS,
+        "not contain duplicate addresses",
+        "",
+        "give each member its own address",
+        lambda members, _: _distinct([m.address for m in members]),
+    ),
+    Rule(
+        MEMBERS,
+        "use ports from 1 to 65535",
+        "",
+        "correct the port",
+        lambda members, _: all(0 < split_address(m.address)[1] < 65536 for m in members),
+    ),
+    Rule(
+        MEMBERS,
+        "contain a node with role 1",
+        "",
+        "list the voters of the cluster",
+        lambda members, config: config.cluster.join or any(m.role == FOLLOWER for m in members),
+    ),
+    Rule(
+        "cluster.count_downtime",
+        "be false in a cluster of several nodes",
+        "",
+        "remove this key",
+        lambda counts, config: not (counts and config.cluster.peers),
+    ),
+    Rule(
+        LISTEN,
+        "use a port from 1 to 65535",
+        "",
+        "correct the port",
+        lambda listen, _: 0 < split_address(listen)[1] < 65536,
+    ),
+    Rule(
+        LISTEN,
+        "not be the address of",
+        "cluster.peers",
+        "use this node's own address, or correct node_id",
+        lambda listen, peers: listen not in [m.address for m in peers],
+    ),
+    Rule(
+        LISTEN,
+        "have the same port if it has the same host as",
+        "cluster.me.address",
+        "change that address too, on every node",  # same host but another port is likely a typo
+        lambda listen, own: listen == own or split_address(listen)[0] != split_address(own)[0],
+    ),
+    Rule(
+        "http.host",
+        "not include a port",
+        "",
+        "set http.port instead",
+        lambda host, _: re.fullmatch("[^:]+:[0-9]*", host) is None,
+    ),
+    Rule(
+        "http.health_port",
+        "differ from",
+        "http.port",
+        "change one of them",
+        lambda health, port: health != port,
+    ),
+    Rule(
+        "etcd.port",
+        "differ from",
+        "http.port",
+        "change one of them",
+        lambda etcd, port: etcd != port,
+    ),
+    Rule(
+        "etcd.port",
+        "differ from",
+        "http.health_port",
+        "change one of them",
+        lambda etcd, port: etcd != port,
+    ),
+    Rule(
+        "etcd.client_urls",
+        "be URLs such as http://10.0.0.1:2379",
+        "",
+        "correct them",
+        lambda urls, _: all(
+            re.fullmatch(r"https?://[^/:]+(:[0-9]+)?|https?://\[[^]]+\](:[0-9]+)?", url)
+            for url in urls
+        ),
+    ),
+    Rule(
+        LISTEN,
+        "not use the same port as",
+        "http.port",
+        "change one of them",
+        lambda listen, port: split_address(listen)[1] != port,
+    ),
+    Rule(
+        LISTEN,
+        "not use the same port as",
+        "http.health_port",
+        "change one of them",
+        lambda listen, port: split_address(listen)[1] != port,
+    ),
+    Rule(
+        "raft.persistence.strategy",
+        'be "MemFirst" to use a batched',
+        FLUSH,
+        'DiskFirst always syncs immediately, so remove flush_policy or set strategy = "MemFirst"',
+        lambda strategy, flush: strategy == "MemFirst" or flush == "Immediate",
+    ),
+    Rule(
+        "raft.persistence.max_unflushed_ms",
+        "be at least two intervals of",
+        FLUSH,
+        "ten intervals is typical",
+        lambda limit, flush: flush == "Immediate" or limit >= 2 * flush.batch.interval_ms,
+    ),
+    Rule(
+        MIN_ELECTION,
+        "be less than",
+        "raft.election.election_timeout_max_ms",
+        "set the maximum to twice the minimum",
+        lambda low, high: low < high,
+    ),
+    Rule(
+        HEARTBEAT,
+        "be at most a third of",
+        MIN_ELECTION,
+        "otherwise one lost heartbeat could trigger an election",
+        lambda heartbeat, timeout: 3 * heartbeat <= timeout,
+    ),
+    Rule(
+        LEASE,
+        "be at most 0.9 of",
+        MIN_ELECTION,
+        "the lease must expire before another leader can be elected",
+        lambda lease, timeout: 10 * lease <= 9 * timeout,
+    ),
+    Rule(
+        LEASE,
+        "be greater than",
+        HEARTBEAT,
+        "an idle leader renews its lease with heartbeats",
+        lambda lease, heartbeat: lease > heartbeat,
+    ),
+    Rule(
+        "raft.replication.reconnect_min_ms",
+        "be at most",
+        "raft.replication.reconnect_max_ms",
+        "raise the maximum",
+        lambda low, high: low <= high,
+    ),
+    Rule(
+        "http.max_body_bytes",
+        "be at least",
+        "limits.value_bytes",
+        "lower limits.value_bytes too",
+        lambda body, value: body >= value,
+    ),
+    Rule(
+        "http.idempotency_retention_ms",
+        "be at least four times",
+        "http.request_timeout_ms",
+        "raise it, so that a result is retained for as long as retries can arrive",
+        lambda retention, timeout: retention >= 4 * timeout,
+    ),
+    Rule(
+        "tls.authority",
+        "be set together with",
+        "tls.certificate",
+        "specify the CA that signed the nodes' certificates",
+        lambda authority, certificate: bool(authority) or not certificate,
+    ),
+    Rule(
+        "tls.certificate",
+        "be set together with",
+        "tls.authority",
+        "specify this node's certificate, or remove both",
+        lambda certificate, authority: bool(certificate) or not authority,
+    ),
+    Rule(
+        "tls.client_certificates",
+        'be "Optional" without',
+        "tls.certificate",
+        NO_TLS,
+        lambda clients, certificate: clients == "Optional" or bool(certificate),
+    ),
+    *(
+        _only_with(f"tls.{key}", "tls.certificate", NO_TLS)
+        for key in ("key", "peer_certificate", "client_authority", "mixed")
+    ),
     _only_with("tls.peer_key", "tls.peer_certificate", "set both, or remove this key"),
-    Rule("tls.client_certificates", 'be "Optional" with', "tls.mixed",
-         "plaintext connections have no certificate, so remove tls.mixed first",
-         lambda clients, mixed: clients == "Optional" or not mixed),
-    Rule("machines", "not contain control characters", "", "remove them",
-         lambda machines, _: "".join([*machines, *machines.values()]).isprintable()),
-    Rule("limits.waiting_bytes", "be at least twice", "limits.value_bytes", "raise it",
-         lambda waiting, value: waiting >= 2 * value),
-    Rule("log.segment_bytes", "be a power of two", "", "the default is 67108864 (64 MiB)",
-         lambda size, _: size.bit_count() == 1),
+    Rule(
+        "tls.client_certificates",
+        'be "Optional" with',
+        "tls.mixed",
+        "plaintext connections have no certificate, so remove tls.mixed first",
+        lambda clients, mixed: clients == "Optional" or not mixed,
+    ),
+    Rule(
+        "machines",
+        "not contain control characters",
+        "",
+        "remove them",
+        lambda machines, _: "".join([*machines, *machines.values()]).isprintable(),
+    ),
+    Rule(
+        "limits.waiting_bytes",
+        "be at least twice",
+        "limits.value_bytes",
+        "raise it",
+        lambda waiting, value: waiting >= 2 * value,
+    ),
+    Rule(
+        "log.segment_bytes",
+        "be a power of two",
+        "",
+        "the default is 67108864 (64 MiB)",
+        lambda size, _: size.bit_count() == 1,
+    ),
 )
 
 
@@ -605,8 +1093,14 @@ def _keys(section: type[Section], prefix: str = "") -> Iterator[tuple[str, type[
             yield from _keys(f.type, path + ".")
         else:
             has_factory = f.default_factory is not msgspec.NODEFAULT
-            yield path, Field(f.type, f.default_factory() if has_factory else f.default,
-                              f.type.__metadata__[0])
+            yield (
+                path,
+                Field(
+                    f.type,
+                    f.default_factory() if has_factory else f.default,
+                    f.type.__metadata__[0],
+                ),
+            )
 
 
 KEYS = dict(_keys(Config))

@@ -1,4 +1,5 @@
 """What the backends have in common, above all one connection for each URL and process."""
+
 from __future__ import annotations
 
 import logging

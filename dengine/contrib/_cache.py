@@ -1,4 +1,5 @@
 """What the cache backends have in common."""
+
 from __future__ import annotations
 
 import logging
@@ -39,8 +40,14 @@ class FrameworkCache(Cache):
     def try_set_many(self, payloads: dict[str, bytes], ttl: float | None) -> list[str]:
         """Return the keys that were not set."""
         keys = {self._entries.key(key): key for key in payloads}
-        failed = [keys[name] for name in run_blocking(self._entries.set_many(
-            {name: payloads[key] for name, key in keys.items()}, deadline_after(ttl)))]
+        failed = [
+            keys[name]
+            for name in run_blocking(
+                self._entries.set_many(
+                    {name: payloads[key] for name, key in keys.items()}, deadline_after(ttl)
+                )
+            )
+        ]
         for key in failed:
             self.reject(key, "it exceeds the size of the cache or the store's limit")
         return failed

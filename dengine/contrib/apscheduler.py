@@ -11,6 +11,7 @@ timestamp of each job that is not paused.
 APScheduler reads a job, changes it and writes it back whole. If another process has written it
 meanwhile, only the changed fields are applied to the stored job.
 """
+
 from __future__ import annotations
 
 import pickle
@@ -40,12 +41,14 @@ RETRY = timedelta(seconds=1)
 class DengineJobStore(Backend, BaseJobStore):
     """Pickles jobs, as APScheduler's own stores do. Each `name` has separate jobs."""
 
-    def __init__(self, url: Url, name: str = "default",
-                 pickle_protocol: int = pickle.HIGHEST_PROTOCOL) -> None:
+    def __init__(
+        self, url: Url, name: str = "default", pickle_protocol: int = pickle.HIGHEST_PROTOCOL
+    ) -> None:
         Backend.__init__(self, url)
         self.pickle_protocol = pickle_protocol
         self._jobs, self._due, self._election = (
-            f"apscheduler/{segment(name)}{part}".encode() for part in ("jobs/", "due/", "leader"))
+            f"apscheduler/{segment(name)}{part}".encode() for part in ("jobs/", "due/", "leader")
+        )
         self._lock: Lock | None = None  # of the latest term as leader
         self._is_candidate = False
         self._starting: dict[str, StoredJob] = {}  # due jobs, until the scheduler has started them
@@ -119,7 +122,7 @@ class DengineJobStore(Backend, BaseJobStore):
         self._unreadable.intersection_update(keys)
         self._unrecorded = {key: self._unrecorded[key] for key in keys if key in self._unrecorded}
         for key in keys:
-            id = key[len(self._due) + len(PAUSED):]
+            id = key[len(self._due) + len(PAUSED) :]
             if (data := self.store.get(self._jobs + id)) is None or self._due_key(id, data) != key:
                 continue
             if (job := self._try_restore(id, data)) is None:
@@ -135,18 +138,31 @@ class DengineJobStore(Backend, BaseJobStore):
     def get_next_run_time(self) -> datetime | None:
         self._starting, skipped = {}, {*self._unreadable, *self._unrecorded}
         try:
-            first = [] if self._is_deposed() else list(
-                self.store.items(self._due, limit=len(skipped) + 1))
+            first = (
+                []
+                if self._is_deposed()
+                else list(self.store.items(self._due, limit=len(skipped) + 1))
+            )
         except Error as error:  # an exception would end the scheduler's thread
             self._logger.warning("cannot read the next run time: %s", error)
             return datetime.now(UTC) + RETRY
-        return min((datetime.now(UTC) + RETRY if key in skipped else
-                    datetime.fromtimestamp(float(when), UTC) for key, when in first), default=None)
+        return min(
+            (
+                datetime.now(UTC) + RETRY
+                if key in skipped
+                else datetime.fromtimestamp(float(when), UTC)
+                for key, when in first
+            ),
+            default=None,
+        )
 
     def get_all_jobs(self) -> list[Job]:
-        found = sorted(self.store.items(self._jobs), key=lambda item: item[1][:len(PAUSED)])
-        return [job for key, data in found
-                if (job := self._try_restore(key[len(self._jobs):], data)) is not None]
+        found = sorted(self.store.items(self._jobs), key=lambda item: item[1][: len(PAUSED)])
+        return [
+            job
+            for key, data in found
+            if (job := self._try_restore(key[len(self._jobs) :], data)) is not None
+        ]
 
     def add_job(self, job: Job) -> None:
         if not self._replace(job.id, lambda _: job, exists=False):
@@ -180,14 +196,16 @@ class DengineJobStore(Backend, BaseJobStore):
 
         Raise nothing, as that would end the scheduler's thread.
         """
+
         def advance(data: bytes) -> Job | None:
             if data == job.data:
                 return job if when else None
             stored = self._restore(data)
-            if data[:len(PAUSED)] != job.data[:len(PAUSED)]:
+            if data[: len(PAUSED)] != job.data[: len(PAUSED)]:
                 return stored
             stored.next_run_time = when or stored.trigger.get_next_fire_time(
-                stored.next_run_time, datetime.now(UTC))
+                stored.next_run_time, datetime.now(UTC)
+            )
             return stored if stored.next_run_time else None
 
         key = self._due_key(job.id.encode(), job.data)
@@ -202,10 +220,11 @@ class DengineJobStore(Backend, BaseJobStore):
 
     def remove_all_jobs(self) -> None:
         for key in list(self.store.keys(self._jobs)):
-            self._replace(key[len(self._jobs):].decode(), lambda _: None)
+            self._replace(key[len(self._jobs) :].decode(), lambda _: None)
 
-    def _replace(self, job_id: str, new: Callable[[Any], Job | None], *,
-                 exists: bool | None = True) -> bool:
+    def _replace(
+        self, job_id: str, new: Callable[[Any], Job | None], *, exists: bool | None = True
+    ) -> bool:
         """Atomically replace a job with `new(its bytes)`. Return False unless `exists` holds."""
         id = job_id.encode()
 
@@ -227,11 +246,11 @@ class DengineJobStore(Backend, BaseJobStore):
         return bool(self.store.transact(change))
 
     def _due_key(self, id: bytes, data: bytes) -> bytes:
-        return self._due + data[:len(PAUSED)] + id
+        return self._due + data[: len(PAUSED)] + id
 
     def _restore(self, data: bytes) -> StoredJob:
         job: StoredJob = StoredJob.__new__(StoredJob)
-        job.__setstate__(pickle.loads(data[len(PAUSED):]))
+        job.__setstate__(pickle.loads(data[len(PAUSED) :]))
         job._scheduler, job._jobstore_alias, job.data = self._scheduler, self._alias, data
         return job
 

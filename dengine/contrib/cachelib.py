@@ -1,7 +1,8 @@
 """A cachelib cache, for Flask-Session and others. For Flask-Caching, see flask_caching.py.
 
-    app.config["SESSION_CACHELIB"] = DengineCache("./data", key_prefix="sessions")
+app.config["SESSION_CACHELIB"] = DengineCache("./data", key_prefix="sessions")
 """
+
 from __future__ import annotations
 
 import logging
@@ -30,24 +31,38 @@ class DengineCache(CacheBackend, BaseCache):
 
     serializer = BaseSerializer()
 
-    def __init__(self, url: Url, default_timeout: int | timedelta = 300,
-                 ignore_delete_many_errors: bool = True, *excess: object, key_prefix: str = "",
-                 max_bytes: int = MAX_BYTES) -> None:
+    def __init__(
+        self,
+        url: Url,
+        default_timeout: int | timedelta = 300,
+        ignore_delete_many_errors: bool = True,
+        *excess: object,
+        key_prefix: str = "",
+        max_bytes: int = MAX_BYTES,
+    ) -> None:
         if excess:  # Flask-Caching passes four to a class that it does not know
-            raise TypeError("too many positional arguments; a class for CACHE_TYPE must derive "
-                            f"from {FLASK_CLASS}")
+            raise TypeError(
+                "too many positional arguments; a class for CACHE_TYPE must derive "
+                f"from {FLASK_CLASS}"
+            )
         # Flask-Caching withholds its settings from any class with "cachelib" in its path.
         caller = sys._getframe(1)
         if caller.f_globals.get("__name__") == "flask_caching" and flask_key_prefix(
-                caller.f_locals.get("config", {})):
+            caller.f_locals.get("config", {})
+        ):
             warn_once(f"CACHE_KEY_PREFIX has no effect unless CACHE_TYPE is {FLASK_CLASS}")
         BaseCache.__init__(self, default_timeout, ignore_delete_many_errors)
         CacheBackend.__init__(self, url)
         self.key_prefix, self._max_bytes = key_prefix, max_bytes
 
     def _new_cache(self) -> FrameworkCache:
-        return FrameworkCache(self.store, "cachelib/", self.key_prefix, max_bytes=self._max_bytes,
-                              codec=Codec(self._dumps, lambda data: self.serializer.loads(data)))
+        return FrameworkCache(
+            self.store,
+            "cachelib/",
+            self.key_prefix,
+            max_bytes=self._max_bytes,
+            codec=Codec(self._dumps, lambda data: self.serializer.loads(data)),
+        )
 
     def _dumps(self, value: Any) -> bytes:
         if (data := self.serializer.dumps(value)) is None:
@@ -78,8 +93,11 @@ class DengineCache(CacheBackend, BaseCache):
         return payload is not None and self._call(FrameworkCache.try_set, key, payload, ttl)
 
     def set_many(self, mapping: dict[str, Any], timeout: Timeout = None) -> list[Any]:
-        payloads = {key: payload for key, value in mapping.items()
-                    if (payload := self._payload(key, value)) is not None}
+        payloads = {
+            key: payload
+            for key, value in mapping.items()
+            if (payload := self._payload(key, value)) is not None
+        }
         failed = {*self._call(FrameworkCache.try_set_many, payloads, self._ttl(timeout))}
         return [key for key in payloads if key not in failed]
 

@@ -1,7 +1,8 @@
 """A Django cache backend, which also serves Django's cache sessions.
 
-    CACHES = {"default": {"BACKEND": "dengine.contrib.django.DengineCache", "LOCATION": "./data"}}
+CACHES = {"default": {"BACKEND": "dengine.contrib.django.DengineCache", "LOCATION": "./data"}}
 """
+
 # ruff: noqa: ASYNC109 - `timeout` is the TTL
 from __future__ import annotations
 
@@ -63,8 +64,9 @@ class DengineCache(CacheBackend, BaseCache):
             raise ImproperlyConfigured(f"LOCATION of the cache: {error}") from None
 
     def _new_cache(self) -> FrameworkCache:
-        return FrameworkCache(self.store, "django/", str(self.key_prefix), codec=PICKLE,
-                              max_bytes=self._max_bytes)
+        return FrameworkCache(
+            self.store, "django/", str(self.key_prefix), codec=PICKLE, max_bytes=self._max_bytes
+        )
 
     def _call_or(self, fallback: Any, method: Callable[..., T], *arguments: Any) -> T:
         """Call a method of the cache. With IGNORE_EXCEPTIONS, a failure returns `fallback`."""
@@ -80,7 +82,8 @@ class DengineCache(CacheBackend, BaseCache):
             if not is_down(self.url):
                 log.warning("bypassing the cache until its store is available: %s", error)
                 _probes[self.url] = probe = threading.Thread(
-                    target=self._wait_for_store, name="dengine-cache-probe", daemon=True)
+                    target=self._wait_for_store, name="dengine-cache-probe", daemon=True
+                )
                 probe.start()
         return result
 
@@ -117,20 +120,23 @@ class DengineCache(CacheBackend, BaseCache):
         key = self.make_and_validate_key(key, version)
         return self._call_or(False, FrameworkCache.__contains__, key)
 
-    def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT,
-            version: int | None = None) -> None:
+    def set(
+        self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> None:
         key = self.make_and_validate_key(key, version)
         self._call_or(False, FrameworkCache.try_set, key, PICKLE.dumps(value), self._ttl(timeout))
 
-    def set_many(self, data: dict[Any, Any], timeout: Any = DEFAULT_TIMEOUT,
-                 version: int | None = None) -> list[Any]:
+    def set_many(
+        self, data: dict[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> list[Any]:
         names = {self.make_and_validate_key(key, version): key for key in data}
         payloads = {name: PICKLE.dumps(data[key]) for name, key in names.items()}
         failed = self._call_or(names, FrameworkCache.try_set_many, payloads, self._ttl(timeout))
         return [names[name] for name in failed]
 
-    def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT,
-            version: int | None = None) -> bool:
+    def add(
+        self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> bool:
         key = self.make_and_validate_key(key, version)
         try:
             return self._call_or(False, FrameworkCache.try_add, key, value, self._ttl(timeout))
@@ -144,8 +150,12 @@ class DengineCache(CacheBackend, BaseCache):
     def incr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
         """An ignored failure returns None, as in django-redis."""
         try:
-            return self._call_or(None, partial(FrameworkCache.incr, default=None),
-                                 self.make_and_validate_key(key, version), delta)
+            return self._call_or(
+                None,
+                partial(FrameworkCache.incr, default=None),
+                self.make_and_validate_key(key, version),
+                delta,
+            )
         except KeyError:
             raise ValueError(f"Key '{key}' not found") from None
 
@@ -165,8 +175,9 @@ class DengineCache(CacheBackend, BaseCache):
     async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         return await sync_to_async(self.get_many)(keys, version)
 
-    async def aset_many(self, data: dict[Any, Any], timeout: Any = DEFAULT_TIMEOUT,
-                        version: int | None = None) -> list[Any]:
+    async def aset_many(
+        self, data: dict[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> list[Any]:
         return await sync_to_async(self.set_many)(data, timeout, version)
 
 

@@ -16,6 +16,7 @@ after running it. If the lease ends first, another consumer moves the ID back. U
 A full store accepts only deletes. A consumer then claims a task by just deleting its ID from the
 queue. Once there is space again, tasks that are neither waiting nor claimed return to the queue.
 """
+
 from __future__ import annotations
 
 import logging
@@ -81,17 +82,27 @@ class DengineStorage(Backend, BaseStorage):
 
     blocking = True
 
-    def __init__(self, name: str = "huey", *, url: Url, claim_ttl: float = 10,
-                 read_timeout: float = 1) -> None:
+    def __init__(
+        self, name: str = "huey", *, url: Url, claim_ttl: float = 10, read_timeout: float = 1
+    ) -> None:
         BaseStorage.__init__(self, name)
         try:
             Backend.__init__(self, url)
         except ConfigError as error:
             raise ConfigurationError(str(error)) from None
         self.claim_ttl, self.read_timeout = claim_ttl, read_timeout
-        (self._tasks, self._queue, self._claimed, self._consumers, self._schedule, self._data,
-         self._counters) = (f"huey/{segment(name)}{part}/".encode() for part in (
-             "tasks", "queue", "claimed", "consumers", "schedule", "data", "counters"))
+        (
+            self._tasks,
+            self._queue,
+            self._claimed,
+            self._consumers,
+            self._schedule,
+            self._data,
+            self._counters,
+        ) = (
+            f"huey/{segment(name)}{part}/".encode()
+            for part in ("tasks", "queue", "claimed", "consumers", "schedule", "data", "counters")
+        )
         self._candidates = MIN_CANDIDATES  # how many IDs a claim offers
         self._last_ns, self._recover_at, self._sweep_at = 0, 0.0, 0.0
         self._unrecorded: set[bytes] = set()  # the receipts of claims in a full store
@@ -110,8 +121,10 @@ class DengineStorage(Backend, BaseStorage):
     # ------------------------------------------------------------------------------------- queue
     def enqueue(self, data: bytes, priority: float | None = None) -> None:
         id = (sortable(-priority).encode() if priority else NO_PRIORITY) + self._unique()
-        then = [{"put": {"key": self._tasks + id, "value": data}},
-                {"put": {"key": self._queue + id, "value": b""}}]
+        then = [
+            {"put": {"key": self._tasks + id, "value": data}},
+            {"put": {"key": self._queue + id, "value": b""}},
+        ]
         compare, before = _move.get() or ([], [])
         self.store.txn(compare, before + then)
 
@@ -125,7 +138,8 @@ class DengineStorage(Backend, BaseStorage):
             data = self.store.get(self._tasks + key[-ID_BYTES:])
             deletes = [{"delete": {"key": prefix + key[-ID_BYTES:]}} for prefix in prefixes]
             if self.store.txn([{"key": key, "exists": True}], deletes).succeeded and (
-                    data is not None):
+                data is not None
+            ):
                 return data, key
         return None, None
 
@@ -155,10 +169,14 @@ class DengineStorage(Backend, BaseStorage):
         return None, None
 
     def _wait_for_keys(self, end: float) -> list[bytes]:
-        while not (page := self.store.scan(self._queue, limit=self._candidates)).items and (
-                left := end - time.monotonic()) > 0:
-            with suppress(TimeoutError, CompactedError), self.store.watch(
-                    prefix=self._queue, since=page.revision, timeout=left) as watch:
+        while (
+            not (page := self.store.scan(self._queue, limit=self._candidates)).items
+            and (left := end - time.monotonic()) > 0
+        ):
+            with (
+                suppress(TimeoutError, CompactedError),
+                self.store.watch(prefix=self._queue, since=page.revision, timeout=left) as watch,
+            ):
                 next(watch, None)
         return [key for key, _ in page.items]
 
@@ -169,27 +187,43 @@ class DengineStorage(Backend, BaseStorage):
         """
         lease, attempt = self._consumer.lease_id(), os.urandom(8)
         claimed = b"%b%b/" % (self._claimed, lease)
-        outcome = self.store.txn([{"key": self._consumers + lease, "exists": True}], [
-            {"txn": {"compare": [{"start": self._queue, "end": key, "exists": False},
-                                 {"key": key, "exists": True}],
-                     "then": [{"get": {"key": self._tasks + key[-ID_BYTES:]}},
-                              {"delete": {"key": key}},
-                              {"put": {"key": claimed + key[-ID_BYTES:], "value": attempt}}]}}
-            for key in keys])
+        outcome = self.store.txn(
+            [{"key": self._consumers + lease, "exists": True}],
+            [
+                {
+                    "txn": {
+                        "compare": [
+                            {"start": self._queue, "end": key, "exists": False},
+                            {"key": key, "exists": True},
+                        ],
+                        "then": [
+                            {"get": {"key": self._tasks + key[-ID_BYTES:]}},
+                            {"delete": {"key": key}},
+                            {"put": {"key": claimed + key[-ID_BYTES:], "value": attempt}},
+                        ],
+                    }
+                }
+                for key in keys
+            ],
+        )
         if not outcome.succeeded:
             self._consumer.release()  # the lease has ended, or its key was deleted
             return None
         if outcome.results is None:  # of a deduplicated retry
-            won = [(key, self.store.get(self._tasks + key[-ID_BYTES:]))
-                   for key, value in self.store.items(claimed) if value == attempt]
+            won = [
+                (key, self.store.get(self._tasks + key[-ID_BYTES:]))
+                for key, value in self.store.items(claimed)
+                if value == attempt
+            ]
         else:
             won, taken = [], len(keys)
             for position, branch in enumerate(outcome.results):
                 if branch.succeeded:
                     won, taken = [(keys[position], branch.results[0])], position
                     break
-            self._candidates = min(max(2 * taken, self._candidates - 1, MIN_CANDIDATES),
-                                   MAX_CANDIDATES)
+            self._candidates = min(
+                max(2 * taken, self._candidates - 1, MIN_CANDIDATES), MAX_CANDIDATES
+            )
         for key, data in won:
             if data is not None:
                 return data, claimed + key[-ID_BYTES:]
@@ -211,26 +245,34 @@ class DengineStorage(Backend, BaseStorage):
     def _recover(self) -> None:
         """Move the tasks of dead consumers back to their place in the queue."""
         for key in list(self.store.keys(self._claimed)):
-            consumer = self._consumers + key[len(self._claimed):-ID_BYTES - 1]
+            consumer = self._consumers + key[len(self._claimed) : -ID_BYTES - 1]
             if self.store.get(consumer) is None:
-                self.store.txn([{"key": key, "exists": True}, {"key": consumer, "exists": False}], [
-                    {"delete": {"key": key}},
-                    {"put": {"key": self._queue + key[-ID_BYTES:], "value": b""}}])
+                self.store.txn(
+                    [{"key": key, "exists": True}, {"key": consumer, "exists": False}],
+                    [
+                        {"delete": {"key": key}},
+                        {"put": {"key": self._queue + key[-ID_BYTES:], "value": b""}},
+                    ],
+                )
 
     def _sweep(self) -> None:
         """Move the tasks that were claimed in a full store, and not finished, back to the queue."""
         if time.monotonic() < self._sweep_at:
             return
         self._sweep_at = time.monotonic() + SWEEP_INTERVAL_S
-        counts = self.store.txn((), [{"count": {"prefix": prefix}} for prefix in (
-            self._tasks, self._queue, self._claimed)]).results
+        counts = self.store.txn(
+            (),
+            [{"count": {"prefix": prefix}} for prefix in (self._tasks, self._queue, self._claimed)],
+        ).results
         if counts and counts[0] > counts[1] + counts[2]:
             ids = {key[-ID_BYTES:] for key in self.store.keys(self._tasks)}
             for prefix in (self._queue, self._claimed):  # in the order in which tasks move
                 ids.difference_update(key[-ID_BYTES:] for key in self.store.keys(prefix))
             for id in ids:
-                self.store.txn([{"key": self._tasks + id, "exists": True}],
-                               [{"put": {"key": self._queue + id, "value": b""}}])
+                self.store.txn(
+                    [{"key": self._tasks + id, "exists": True}],
+                    [{"put": {"key": self._queue + id, "value": b""}}],
+                )
 
     def queue_size(self) -> int:
         return int(self.store.count(self._queue))
@@ -257,8 +299,10 @@ class DengineStorage(Backend, BaseStorage):
         end = self._schedule + due(ts) + b"~"
         try:
             while items := self.store.scan(self._schedule, end=end, limit=SCHEDULE_BATCH).items:
-                if self.store.txn([{"key": key, "exists": True} for key, _ in items],
-                                  [{"delete": {"key": key}} for key, _ in items]).succeeded:
+                if self.store.txn(
+                    [{"key": key, "exists": True} for key, _ in items],
+                    [{"delete": {"key": key}} for key, _ in items],
+                ).succeeded:
                     tasks += [data for _, data in items]
         except Error:
             if not tasks:  # otherwise return them, as they are no longer in the store
@@ -283,8 +327,12 @@ class DengineStorage(Backend, BaseStorage):
         while (entry := self.store.entry(name)) is None or unpack(entry.value) is EmptyData:
             deadline = FOREVER if ttl is None else DEADLINE.pack(time.time() + ttl)
             with suppress(ConflictError):
-                self.store.put(name, deadline + as_bytes(value), ttl=ttl,
-                               if_revision=0 if entry is None else entry.mod_revision)
+                self.store.put(
+                    name,
+                    deadline + as_bytes(value),
+                    ttl=ttl,
+                    if_revision=0 if entry is None else entry.mod_revision,
+                )
                 return True
         return False
 
@@ -295,13 +343,20 @@ class DengineStorage(Backend, BaseStorage):
         names, values = list(keys), []
         if len(names) <= FEW_KEYS:
             get = self.store.get
-            return {key: value for key in names
-                    if (value := unpack(get(self._data + as_bytes(key)))) is not EmptyData}
+            return {
+                key: value
+                for key in names
+                if (value := unpack(get(self._data + as_bytes(key)))) is not EmptyData
+            }
         for start in range(0, len(names), MAX_KEYS):
-            values += self.store.get_many([self._data + as_bytes(key)
-                                           for key in names[start:start + MAX_KEYS]])
-        return {key: value for key, value in zip(names, map(unpack, values), strict=True)
-                if value is not EmptyData}
+            values += self.store.get_many(
+                [self._data + as_bytes(key) for key in names[start : start + MAX_KEYS]]
+            )
+        return {
+            key: value
+            for key, value in zip(names, map(unpack, values), strict=True)
+            if value is not EmptyData
+        }
 
     def pop_data(self, key: Key) -> Any:
         name = self._data + as_bytes(key)
@@ -314,14 +369,17 @@ class DengineStorage(Backend, BaseStorage):
     def has_data_for_key(self, key: Key) -> bool:
         return self.peek_data(key) is not EmptyData
 
-    def wait_result(self, key: Key, timeout: float | None = None, backoff: float = 1.15,
-                    max_delay: float = 1.0) -> bool:
+    def wait_result(
+        self, key: Key, timeout: float | None = None, backoff: float = 1.15, max_delay: float = 1.0
+    ) -> bool:
         end = time.monotonic() + (inf if timeout is None else timeout)
         while not self.has_data_for_key(key):
             if (left := end - time.monotonic()) <= 0:
                 return False
-            with suppress(TimeoutError, CompactedError), self.store.watch(
-                    self._data + as_bytes(key), timeout=min(left, 60)) as watch:
+            with (
+                suppress(TimeoutError, CompactedError),
+                self.store.watch(self._data + as_bytes(key), timeout=min(left, 60)) as watch,
+            ):
                 if not self.has_data_for_key(key):  # it may have arrived before the watch began
                     next(watch, None)
         return True
@@ -330,9 +388,11 @@ class DengineStorage(Backend, BaseStorage):
         return int(self.store.count(self._data))
 
     def result_items(self) -> dict[str, bytes]:
-        return {key[len(self._data):].decode(errors="backslashreplace"): value
-                for key, data in self.store.items(self._data)
-                if (value := unpack(data)) is not EmptyData}
+        return {
+            key[len(self._data) :].decode(errors="backslashreplace"): value
+            for key, data in self.store.items(self._data)
+            if (value := unpack(data)) is not EmptyData
+        }
 
     def flush_results(self) -> None:
         self.store.delete_range(self._data)
@@ -348,8 +408,9 @@ class DengineStorage(Backend, BaseStorage):
         self.store.delete_range(self._counters)
 
     # ------------------------------------------------------------------------------------ chords
-    def join_chord(self, id: str, size: int, index: int,
-                   result: bytes) -> tuple[list[bytes], Move] | None:
+    def join_chord(
+        self, id: str, size: int, index: int, result: bytes
+    ) -> tuple[list[bytes], Move] | None:
         """Record a task's result once. For the last task, return all, and what ends the chord.
 
         The keys are huey's own, which consumers of 0.3 use. The last task does not count itself, so
@@ -367,13 +428,24 @@ class DengineStorage(Backend, BaseStorage):
                 results.append(found)
             else:
                 deletes = [{"delete_range": {"prefix": prefix}}] if size <= MAX_CHORD else []
-                return results[::-1], ([{"key": ended, "exists": False}], [
-                    *deletes, {"delete": {"key": counter}},
-                    {"put": {"key": ended, "value": b"1", "ttl": CHORD_TTL_S}}])
-            if self.store.get(own) is not None or self.store.txn(
+                return results[::-1], (
+                    [{"key": ended, "exists": False}],
+                    [
+                        *deletes,
+                        {"delete": {"key": counter}},
+                        {"put": {"key": ended, "value": b"1", "ttl": CHORD_TTL_S}},
+                    ],
+                )
+            if (
+                self.store.get(own) is not None
+                or self.store.txn(
                     [{"key": each, "exists": False} for each in (own, key, ended)],
-                    [{"put": {"key": own, "value": FOREVER + result}},
-                     {"add": {"key": counter, "n": 1}}]).succeeded:
+                    [
+                        {"put": {"key": own, "value": FOREVER + result}},
+                        {"add": {"key": counter, "n": 1}},
+                    ],
+                ).succeeded
+            ):
                 break
         return None
 
@@ -432,8 +504,9 @@ class DengineHuey(Huey):
         """Huey counts finished runs, so a task that runs twice would end its chord early."""
         if self.immediate:
             super()._check_chord(cc, value)
-        elif end := self.storage.join_chord(cc.cid, cc.size, cc.idx,
-                                            self.serializer.serialize(value)):
+        elif end := self.storage.join_chord(
+            cc.cid, cc.size, cc.idx, self.serializer.serialize(value)
+        ):
             results, cc.callback.dengine_move = end
             cc.callback.extend_data(([*map(self.serializer.deserialize, results)],))
             self.enqueue(cc.callback)
@@ -494,4 +567,4 @@ def due(ts: datetime) -> bytes:
 def unpack(data: bytes | None) -> Any:
     if data is None or DEADLINE.unpack_from(data)[0] <= time.time():
         return EmptyData
-    return data[DEADLINE.size:]
+    return data[DEADLINE.size :]

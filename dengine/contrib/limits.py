@@ -11,6 +11,7 @@ Windows follow the wall clock. TTLs only remove keys that no longer matter.
     limits/hits/KEY/TIME/TOTAL   one hit, with the total before it
     limits/sliding/KEY/WINDOW    the count
 """
+
 from __future__ import annotations
 
 from math import floor
@@ -29,14 +30,16 @@ SCHEMES = ["dengine+file", "dengine+http", "dengine+https", "dengine+unix"]
 SPARE_S = 1  # keys outlive their window by this much
 
 
-class DengineStorage(Backend, Storage, MovingWindowSupport, SlidingWindowCounterSupport,
-                     TimestampedSlidingWindow):
+class DengineStorage(
+    Backend, Storage, MovingWindowSupport, SlidingWindowCounterSupport, TimestampedSlidingWindow
+):
     """Rate limits that are exact across processes. Each `key_prefix` has separate limits."""
 
     STORAGE_SCHEME = SCHEMES
 
-    def __init__(self, uri: str, wrap_exceptions: bool = False, key_prefix: str = "",
-                 **others: Any) -> None:
+    def __init__(
+        self, uri: str, wrap_exceptions: bool = False, key_prefix: str = "", **others: Any
+    ) -> None:
         for name in others:
             warn_once(f"the storage option {name} has no effect; use key_prefix or wrap_exceptions")
         Storage.__init__(self, uri, wrap_exceptions)
@@ -63,14 +66,17 @@ class DengineStorage(Backend, Storage, MovingWindowSupport, SlidingWindowCounter
         return True
 
     def reset(self) -> int:
-        count = sum(self.store.delete_range(f"{self.prefix}{kind}/")
-                    for kind in ("fixed", "moving", "sliding"))
+        count = sum(
+            self.store.delete_range(f"{self.prefix}{kind}/")
+            for kind in ("fixed", "moving", "sliding")
+        )
         self.store.delete_range(self.prefix)
         return int(count)
 
     def clear(self, key: str) -> None:
-        self.store.txn((), [{"delete": {"key": self._key(kind, key)}}
-                            for kind in ("fixed", "until", "moving")])
+        self.store.txn(
+            (), [{"delete": {"key": self._key(kind, key)}} for kind in ("fixed", "until", "moving")]
+        )
         self.store.delete_range(self._key("hits", key))
 
     # ------------------------------------------------------------------------------ fixed window
@@ -80,8 +86,11 @@ class DengineStorage(Backend, Storage, MovingWindowSupport, SlidingWindowCounter
         outcome = self.store.txn(
             [{"key": until, "value": {">": stamp(now)}}],
             [{"add": {"key": count, "n": amount, "ttl": ttl}}],
-            [{"put": {"key": count, "value": str(amount), "ttl": ttl}},
-             {"put": {"key": until, "value": stamp(now + expiry), "ttl": ttl}}])
+            [
+                {"put": {"key": count, "value": str(amount), "ttl": ttl}},
+                {"put": {"key": until, "value": stamp(now + expiry), "ttl": ttl}},
+            ],
+        )
         if not outcome.succeeded:
             return amount
         # A deduplicated retry has no results. The current count is at least as high.
@@ -113,9 +122,13 @@ class DengineStorage(Backend, Storage, MovingWindowSupport, SlidingWindowCounter
             last, total = (head or b"0 0").split()
             at = stamp(max(time(), float(last)))  # keeps the hits in order if clocks differ
             hit = f"{self._key('hits', key)}/{at}/{int(total):020}"
-            if self.store.txn([unchanged(name, head)], [
+            if self.store.txn(
+                [unchanged(name, head)],
+                [
                     {"put": {"key": name, "value": f"{at} {int(total) + amount}", "ttl": ttl}},
-                    {"put": {"key": hit, "value": "", "ttl": ttl}}]).succeeded:
+                    {"put": {"key": hit, "value": "", "ttl": ttl}},
+                ],
+            ).succeeded:
                 return True
 
     def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
@@ -129,8 +142,9 @@ class DengineStorage(Backend, Storage, MovingWindowSupport, SlidingWindowCounter
         value, count = self.store.get(current), int(self.store.get(previous) or 0)
         return current, value, count, max(0.0, now + expiry - now % expiry - time())
 
-    def acquire_sliding_window_entry(self, key: str, limit: int, expiry: int,
-                                     amount: int = 1) -> bool:
+    def acquire_sliding_window_entry(
+        self, key: str, limit: int, expiry: int, amount: int = 1
+    ) -> bool:
         while True:
             name, value, previous, left = self._sliding(key, expiry)
             count = int(value or 0) + amount

@@ -1,4 +1,5 @@
 """The deployment plan: the options of `dengine init`, their validation, and the node addresses."""
+
 from __future__ import annotations
 
 import os
@@ -51,9 +52,12 @@ class Node:
 
     def ports(self) -> dict[str, int]:
         """Return the node's ports, keyed by the option that sets each one."""
-        return {"--port": self.http_port, "--health-port": self.health_port,
-                "--raft-port": self.raft_port,
-                **({"--etcd-port": self.etcd_port} if self.etcd_port else {})}
+        return {
+            "--port": self.http_port,
+            "--health-port": self.health_port,
+            "--raft-port": self.raft_port,
+            **({"--etcd-port": self.etcd_port} if self.etcd_port else {}),
+        }
 
 
 @dataclass(frozen=True)
@@ -88,9 +92,17 @@ class Plan:
             name, port = self._split(host)
             earlier = sum(node.host == name for node in found)
             raft = port or self.raft_port + (0 if self.hosts else earlier)
-            found.append(Node(i + 1, name, raft, self.http_port + earlier,
-                              self.health_port + earlier, self.secure,
-                              self.etcd_port and self.etcd_port + earlier))
+            found.append(
+                Node(
+                    i + 1,
+                    name,
+                    raft,
+                    self.http_port + earlier,
+                    self.health_port + earlier,
+                    self.secure,
+                    self.etcd_port and self.etcd_port + earlier,
+                )
+            )
         return found
 
     def proxy_ports(self, proxy: str) -> tuple[int, int]:
@@ -141,40 +153,69 @@ class Plan:
 
     def _check_targets(self) -> None:
         if LOCAL in self.targets and SYSTEMD in self.targets:
-            raise invalid("--for", "local, systemd", "both generate the same file names; choose "
-                          "one, or use two directories")
+            raise invalid(
+                "--for",
+                "local, systemd",
+                "both generate the same file names; choose one, or use two directories",
+            )
         for target in CONTAINERS:
             if target in self.targets and (self.hosts or self.data):
-                flag, value = ("--hosts", ",".join(self.hosts)) if self.hosts else (
-                    "--data", self.data)
-                raise invalid(flag, value, f"with --for {target}, the containers have their own "
-                              f"names and volumes; omit {flag}")
+                flag, value = (
+                    ("--hosts", ",".join(self.hosts)) if self.hosts else ("--data", self.data)
+                )
+                raise invalid(
+                    flag,
+                    value,
+                    f"with --for {target}, the containers have their own "
+                    f"names and volumes; omit {flag}",
+                )
         if self.etcd_port and {*self.targets} & {*CONTAINERS}:
-            raise invalid("--etcd-port", self.etcd_port, "this port is not published for "
-                          "containers; omit it, and see docs/etcd.md")
+            raise invalid(
+                "--etcd-port",
+                self.etcd_port,
+                "this port is not published for containers; omit it, and see docs/etcd.md",
+            )
         if self.proxies and self.targets == (KUBERNETES,):
-            raise invalid("--proxy", ", ".join(self.proxies), "Kubernetes uses a Service instead "
-                          "of a proxy; omit --proxy")
+            raise invalid(
+                "--proxy",
+                ", ".join(self.proxies),
+                "Kubernetes uses a Service instead of a proxy; omit --proxy",
+            )
 
     def _check_names_and_paths(self) -> None:
         name = FIELDS["cluster.name"]
         if not re.fullmatch(pattern := name.meta.pattern or "", self.name):
-            raise invalid("--name", self.name, f"{explain_text(self.name, pattern)}; use "
-                          f"{name.range}")
+            raise invalid(
+                "--name", self.name, f"{explain_text(self.name, pattern)}; use {name.range}"
+            )
         if {*self.targets} & {*CONTAINERS} and not DNS_LABEL.fullmatch(self.name):
-            raise invalid("--name", self.name, "containers are named after it; use up to 40 "
-                          "lowercase letters, digits and -")
+            raise invalid(
+                "--name",
+                self.name,
+                "containers are named after it; use up to 40 lowercase letters, digits and -",
+            )
         for flag, path in (("--data", self.data), ("--program", self.program)):
             if SYSTEMD in self.targets and path and not PLAIN_PATH.fullmatch(path):
-                raise invalid(flag, path, "a service needs an absolute path of letters, digits, "
-                              ". _ + -, such as /srv/dengine")
+                raise invalid(
+                    flag,
+                    path,
+                    "a service needs an absolute path of letters, digits, "
+                    ". _ + -, such as /srv/dengine",
+                )
         if SYSTEMD in self.targets and self.program and is_hidden(self.program):
-            raise invalid("--program", self.program, "the service cannot access home or temporary "
-                          "directories; install dengine elsewhere, such as in /opt/dengine")
+            raise invalid(
+                "--program",
+                self.program,
+                "the service cannot access home or temporary "
+                "directories; install dengine elsewhere, such as in /opt/dengine",
+            )
         for other in self.names:
             if not is_host(other):
-                raise invalid("--names", repr(other), "use a comma-separated list of host names or "
-                              "IP addresses, without ports")
+                raise invalid(
+                    "--names",
+                    repr(other),
+                    "use a comma-separated list of host names or IP addresses, without ports",
+                )
         if not re.fullmatch(r"[\w./:@-]+", self.image):
             raise invalid("--image", self.image, "use an image name such as dengine:0.3.0")
         for flag, path in (("--data", self.data), ("DIR", os.path.abspath(self.directory))):
@@ -186,8 +227,12 @@ class Plan:
             name, port = self._split(host)
             address = f"{name}:{port or self.raft_port}"
             if not re.fullmatch(ADDRESS, address):
-                raise invalid("--hosts", host, f"{explain_address(address)}; use a comma-separated "
-                              "list of host names or IP addresses")
+                raise invalid(
+                    "--hosts",
+                    host,
+                    f"{explain_address(address)}; use a comma-separated "
+                    "list of host names or IP addresses",
+                )
             if not is_host(name.strip("[]")) or (name.startswith("[") and ":" not in name):
                 raise invalid("--hosts", host, "is neither a host name nor an IP address")
             if name.lower() == "unix" and "nginx" in self.proxies:
@@ -196,24 +241,38 @@ class Plan:
         for address in addresses:
             if addresses.count(address) > 1:
                 host = address.rpartition(":")[0]
-                raise invalid("--hosts", ",".join(self.hosts), f"{address} is listed twice; list "
-                              "each host once, or give each of its nodes a separate port: "
-                              f"{host}:{self.raft_port},{host}:{self.raft_port + 1}")
-        if not self.is_local and (loopback := [
-                host for host in self.hosts if LOOPBACK.fullmatch(self._split(host)[0])]):
-            raise invalid("--hosts", ",".join(self.hosts), f"{loopback[0]} is a loopback address; "
-                          "use an address that the other hosts can reach")
+                raise invalid(
+                    "--hosts",
+                    ",".join(self.hosts),
+                    f"{address} is listed twice; list "
+                    "each host once, or give each of its nodes a separate port: "
+                    f"{host}:{self.raft_port},{host}:{self.raft_port + 1}",
+                )
+        if not self.is_local and (
+            loopback := [host for host in self.hosts if LOOPBACK.fullmatch(self._split(host)[0])]
+        ):
+            raise invalid(
+                "--hosts",
+                ",".join(self.hosts),
+                f"{loopback[0]} is a loopback address; "
+                "use an address that the other hosts can reach",
+            )
 
     def _check_ports(self) -> None:
         owners: dict[tuple[str, int], str] = {}
-        for node in self.nodes()[:1 if self.targets == (KUBERNETES,) else None]:  # pods share ports
+        for node in self.nodes()[
+            : 1 if self.targets == (KUBERNETES,) else None
+        ]:  # pods share ports
             for flag, port in node.ports().items():
                 if not 0 < port < 65536:
                     raise invalid(flag, port, "use a port from 1 to 65535 for each node")
                 other = owners.setdefault((node.host, port), f"{flag} of node {node.id}")
                 if other != f"{flag} of node {node.id}":
-                    raise invalid(flag, port, f"it is also {other}; choose ports that are "
-                                  f"{self.count} apart or more")
+                    raise invalid(
+                        flag,
+                        port,
+                        f"it is also {other}; choose ports that are {self.count} apart or more",
+                    )
 
     def _check_ports_available(self) -> None:
         used = self._first_unavailable_port(0)
@@ -226,7 +285,8 @@ class Plan:
             f"port {used} of this machine is in use, possibly by another dengine; nothing was "
             "written; stop that process (see `ss -ltnp`), use --force, or choose other ports: "
             f"--port {self.http_port + shift} --health-port {self.health_port + shift} --raft-port "
-            f"{self.raft_port + shift}{etcd}")
+            f"{self.raft_port + shift}{etcd}"
+        )
 
     def _first_unavailable_port(self, shift: int) -> int:
         """Return the first port that cannot be bound after adding `shift` to all ports, or 0."""

@@ -1,4 +1,5 @@
 """Works out how the user and a systemd service can invoke this installation of dengine."""
+
 from __future__ import annotations
 
 import json
@@ -78,7 +79,10 @@ def install_commands(package: str, *, is_local: bool) -> list[str]:
     if not package:
         return []
     if not is_local and os.path.exists(package):
-        package = (f"./{os.path.basename(package)}" if files_to_copy(package)
-                   else f"dengine=={VERSION}")
-    return [f"sudo python3 -m venv {SYSTEM_PREFIX}",
-            f"sudo {SYSTEM_PREFIX}/bin/pip install {shlex.quote(package)}"]
+        package = (
+            f"./{os.path.basename(package)}" if files_to_copy(package) else f"dengine=={VERSION}"
+        )
+    return [
+        f"sudo python3 -m venv {SYSTEM_PREFIX}",
+        f"sudo {SYSTEM_PREFIX}/bin/pip install {shlex.quote(package)}",
+    ]

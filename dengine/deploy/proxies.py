@@ -5,6 +5,7 @@ line that mentions node 1 is repeated for every node, and the lines of nodes 2 a
 TLS and the etcd port are added on request. Host names are substituted last, so that no other
 replacement can alter them.
 """
+
 from __future__ import annotations
 
 import re
@@ -21,7 +22,9 @@ NODE_1 = re.compile(r"127\.0\.0\.1:8081\b|\bn1\b|\bany1\b|port 10001|ETCD_NODE")
 OTHER_NODES = re.compile(r"127\.0\.0\.1:808[23]\b|\bn[23]\b")
 # For TLS: the suffix of each listener, and the lines to insert before a given template line.
 LISTEN_TLS = {"nginx": " ssl", "haproxy": " ssl crt proxy.crt alpn http/1.1"}
-TLS = {"nginx": {"    upstream nodes ": """\
+TLS = {
+    "nginx": {
+        "    upstream nodes ": """\
     ssl_certificate     proxy.crt;      # next to this file; reload Nginx after renewing it
     ssl_certificate_key proxy.key;
     ssl_protocols TLSv1.2 TLSv1.3;
@@ -31,22 +34,31 @@ TLS = {"nginx": {"    upstream nodes ": """\
     proxy_ssl_verify_depth 4;           # public CAs use several intermediates
     proxy_ssl_name localhost;           # every node certificate includes this name
 
-"""}, "haproxy": {"    maxconn ": """\
+"""
+    },
+    "haproxy": {
+        "    maxconn ": """\
     default-path config                 # certificates are next to this file; reload after renewal
     ssl-load-extra-del-ext              # the key of proxy.crt is proxy.key
     ssl-default-bind-options ssl-min-ver TLSv1.2
-""", "    # 150 ms between": """\
+""",
+        "    # 150 ms between": """\
     # Every node certificate includes the name localhost.
     default-server ssl check-ssl verify required ca-file ca.crt verifyhost localhost
-"""}}
+""",
+    },
+}
 
 
 def proxy(kind: str, plan: Plan) -> str:
     """Return the configuration file of the proxy `kind`."""
     port, etcd = plan.proxy_ports(kind)
     listen = f"{'127.0.0.1' if plan.is_local else '0.0.0.0'}:{{}}{LISTEN_TLS[kind] * plan.secure}"
-    text = render(PROXY_FILES[kind]).replace("config/", "").replace(
-        f"127.0.0.1:{PROXY_PORTS[kind]}", "LISTEN")
+    text = (
+        render(PROXY_FILES[kind])
+        .replace("config/", "")
+        .replace(f"127.0.0.1:{PROXY_PORTS[kind]}", "LISTEN")
+    )
     if etcd:  # for Nginx, this goes inside the http block
         text = text.removesuffix("}\n") + render(f"etcd-{PROXY_FILES[kind]}")
     if plan.secure:
@@ -60,13 +72,20 @@ def proxy(kind: str, plan: Plan) -> str:
         if NODE_1.search(line):
             lines += [line_for_node(line, node) for node in plan.nodes()]
         elif not OTHER_NODES.search(line):
-            lines.append(line.replace("LISTEN", listen.format(port)).replace(
-                "ETCD_FRONT", listen.format(etcd)))
+            lines.append(
+                line.replace("LISTEN", listen.format(port)).replace(
+                    "ETCD_FRONT", listen.format(etcd)
+                )
+            )
     return "\n".join(lines) + "\n"
 
 
 def line_for_node(line: str, node: Node) -> str:
-    values = {"127.0.0.1:8081": f"{node.host}:{node.http_port}", "n1": f"n{node.id}",
-              "any1": f"any{node.id}", "port 10001": f"port {node.health_port}",
-              "ETCD_NODE": f"{node.host}:{node.etcd_port}"}
+    values = {
+        "127.0.0.1:8081": f"{node.host}:{node.http_port}",
+        "n1": f"n{node.id}",
+        "any1": f"any{node.id}",
+        "port 10001": f"port {node.health_port}",
+        "ETCD_NODE": f"{node.host}:{node.etcd_port}",
+    }
     return NODE_1.sub(lambda found: values[found[0]], line)

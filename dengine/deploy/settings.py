@@ -1,4 +1,5 @@
 """Generates a node's TOML configuration file, which all deployment targets use."""
+
 from __future__ import annotations
 
 import json
@@ -13,23 +14,36 @@ WORDS = {1: "one", 3: "three", 5: "five"}
 STRATEGY_COMMENTS = {
     "DiskFirst": "# A write is acknowledged when a majority has it on disk.",
     "MemFirst": "# A write is acknowledged when a majority has it in the page cache. It survives "
-                "kill -9\n# of all nodes, and power loss on a minority of them.",
+    "kill -9\n# of all nodes, and power loss on a minority of them.",
 }
 FLUSH = "flush_policy = { Batch = { threshold = 100, interval_ms = 20 } }\n"
 
 
-def settings(plan: Plan, nodes: Sequence[Node], data: str, me: Node | None = None, *,
-             external: bool = True, certs: str = "") -> str:
+def settings(
+    plan: Plan,
+    nodes: Sequence[Node],
+    data: str,
+    me: Node | None = None,
+    *,
+    external: bool = True,
+    certs: str = "",
+) -> str:
     """Return the configuration of node `me`, or a shared one for use with --node-id if it is None.
 
     `external` binds all interfaces instead of loopback. `certs` is the certificate directory of a
     secure plan.
     """
     own = f"n{me.id}" if me else "node"
-    return "\n".join([title(nodes, me), cluster(plan, nodes, data, me, external=external),
-                      http(plan, me or nodes[0], external=external), persistence(plan),
-                      *([etcd(nodes, me)] if me and me.etcd_port else []),
-                      *([security(f"{certs}/{own}", certs)] if plan.secure else [])])
+    return "\n".join(
+        [
+            title(nodes, me),
+            cluster(plan, nodes, data, me, external=external),
+            http(plan, me or nodes[0], external=external),
+            persistence(plan),
+            *([etcd(nodes, me)] if me and me.etcd_port else []),
+            *([security(f"{certs}/{own}", certs)] if plan.secure else []),
+        ]
+    )
 
 
 def title(nodes: Sequence[Node], me: Node | None) -> str:
@@ -39,19 +53,26 @@ def title(nodes: Sequence[Node], me: Node | None) -> str:
     return f"# {which}. Run `dengine config keys` for all settings.\n"
 
 
-def cluster(plan: Plan, nodes: Sequence[Node], data: str, me: Node | None, *,
-            external: bool) -> str:
+def cluster(
+    plan: Plan, nodes: Sequence[Node], data: str, me: Node | None, *, external: bool
+) -> str:
     lines = ["[cluster]", f"name = {quoted(plan.name)}"]
     if me:
         lines.append(f"node_id = {me.id}")
     if external and len(nodes) > 1:
         lines.append(f'listen_address = "[::]:{(me or nodes[0]).raft_port}"')
     if len(nodes) > 1:
-        lines += ["# Must be the same on all nodes. The cluster forms once all of them are up;",
-                  "# after that, a majority is enough."]
-    lines += ["initial_cluster = [",
-              *(f"  {{ id = {n.id}, address = {quoted(n.address)} }}," for n in nodes), "]",
-              f"db_root_dir = {quoted(data)}", ""]
+        lines += [
+            "# Must be the same on all nodes. The cluster forms once all of them are up;",
+            "# after that, a majority is enough.",
+        ]
+    lines += [
+        "initial_cluster = [",
+        *(f"  {{ id = {n.id}, address = {quoted(n.address)} }}," for n in nodes),
+        "]",
+        f"db_root_dir = {quoted(data)}",
+        "",
+    ]
     return "\n".join(lines)
 
 
@@ -73,16 +94,20 @@ def etcd(nodes: Sequence[Node], me: Node) -> str:
 
 def persistence(plan: Plan) -> str:
     flush = FLUSH if plan.strategy == "MemFirst" else ""
-    return (f"[raft.persistence]\n{STRATEGY_COMMENTS[plan.strategy]}\n"
-            f"strategy = {quoted(plan.strategy)}\n{flush}")
+    return (
+        f"[raft.persistence]\n{STRATEGY_COMMENTS[plan.strategy]}\n"
+        f"strategy = {quoted(plan.strategy)}\n{flush}"
+    )
 
 
 def security(own: str, certs: str) -> str:
-    return ("# TLS on all ports. The files are reloaded when they change.\n[tls]\n"
-            f"certificate = {quoted(f'{own}.crt')}\nkey = {quoted(f'{own}.key')}\n"
-            f"authority = {quoted(f'{certs}/ca.crt')}\n\n"
-            "# Create tokens with `dengine token`, using admin.token from the data directory.\n"
-            "[access]\nrequired = true\n")
+    return (
+        "# TLS on all ports. The files are reloaded when they change.\n[tls]\n"
+        f"certificate = {quoted(f'{own}.crt')}\nkey = {quoted(f'{own}.key')}\n"
+        f"authority = {quoted(f'{certs}/ca.crt')}\n\n"
+        "# Create tokens with `dengine token`, using admin.token from the data directory.\n"
+        "[access]\nrequired = true\n"
+    )
 
 
 def quoted(text: str) -> str:

@@ -1,4 +1,5 @@
 """Deployment targets: the files that each one needs and the commands that start it."""
+
 from __future__ import annotations
 
 import os
@@ -31,37 +32,60 @@ class Target(NamedTuple):
 
 def targets(plan: Plan) -> list[Target]:
     """Generate the output for each of the plan's targets and proxies."""
-    return [*(GENERATORS[target](plan) for target in plan.targets),
-            *(proxy_target(plan, kind) for kind in plan.proxies)]
+    return [
+        *(GENERATORS[target](plan) for target in plan.targets),
+        *(proxy_target(plan, kind) for kind in plan.proxies),
+    ]
 
 
 def local(plan: Plan) -> Target:
     if plan.is_local:  # use absolute paths, so that the working directory does not matter
-        texts = node_configs(plan, os.path.abspath(plan.data or os.path.join(plan.directory, "db")),
-                             os.path.abspath(plan.directory))
+        texts = node_configs(
+            plan,
+            os.path.abspath(plan.data or os.path.join(plan.directory, "db")),
+            os.path.abspath(plan.directory),
+        )
         command = "serve --config-path" if len(texts) == 1 else "cluster"
-        return Target(texts, {"Start in the foreground (Ctrl-C to stop)": [
-            f"{program.shell_command()} {command} {' '.join(texts)}"]},
-            certificate_hosts(plan.nodes()))
+        return Target(
+            texts,
+            {
+                "Start in the foreground (Ctrl-C to stop)": [
+                    f"{program.shell_command()} {command} {' '.join(texts)}"
+                ]
+            },
+            certificate_hosts(plan.nodes()),
+        )
     texts = node_configs(plan, plan.data or "./db", ".")
-    return Target(texts, copy_step(plan, texts) | {
-        "Install dengine on each machine and start it there (Ctrl-C to stop)": [
-            "dengine serve --config-path n[1-5].toml"]}, certificate_hosts(plan.nodes()))
+    return Target(
+        texts,
+        copy_step(plan, texts)
+        | {
+            "Install dengine on each machine and start it there (Ctrl-C to stop)": [
+                "dengine serve --config-path n[1-5].toml"
+            ]
+        },
+        certificate_hosts(plan.nodes()),
+    )
 
 
 def systemd(plan: Plan) -> Target:
     data_dir = os.path.normpath(plan.data or DATA_DIR)
     real = os.path.realpath(data_dir)
-    if (plan.data and plan.is_local and program.is_hidden(real)
-            and program.PLAIN_PATH.fullmatch(real)):
+    if (
+        plan.data
+        and plan.is_local
+        and program.is_hidden(real)
+        and program.PLAIN_PATH.fullmatch(real)
+    ):
         data_dir = real  # the sandboxed service could not follow the symlink
     texts = node_configs(plan, data_dir, "/etc/dengine")
     binary = plan.program or (program.for_service() if plan.is_local else program.INSTALLED)
     directory: list[str] = []
     data = "StateDirectory=dengine/%i\nStateDirectoryMode=0700"
     if plan.data:
-        data = (f"ReadWritePaths={data_dir}"
-                + f"\nBindPaths={data_dir}" * program.is_hidden(data_dir))
+        data = f"ReadWritePaths={data_dir}" + f"\nBindPaths={data_dir}" * program.is_hidden(
+            data_dir
+        )
         directory = [f"sudo install -d -m 700 -o dengine -g dengine {data_dir}"]
     package = program.to_install(binary, is_local=plan.is_local)
     commands = [
@@ -69,28 +93,44 @@ def systemd(plan: Plan) -> Target:
         "echo 'u dengine -' | sudo systemd-sysusers -",
         *directory,
         "sudo install -D -m 644 -t /etc/dengine n[1-5].toml",
-        *(["sudo install -m 640 -g dengine -t /etc/dengine n[1-5].key n[1-5].crt ca.crt"]
-          if plan.secure else []),
+        *(
+            ["sudo install -m 640 -g dengine -t /etc/dengine n[1-5].key n[1-5].crt ca.crt"]
+            if plan.secure
+            else []
+        ),
         "sudo install -m 644 dengine@.service /etc/systemd/system",
         "sudo systemctl daemon-reload",
         'for file in n[1-5].toml; do sudo systemctl enable --now "dengine@${file%.toml}"; done',
     ]
-    written = {**texts, UNIT: render(
-        UNIT, program=binary, data=data, mounted=data_dir,
-        home="tmpfs" if program.is_hidden(data_dir, program.HOMES) else "yes",
-        capabilities="CAP_NET_BIND_SERVICE" * plan.privileged)}
+    written = {
+        **texts,
+        UNIT: render(
+            UNIT,
+            program=binary,
+            data=data,
+            mounted=data_dir,
+            home="tmpfs" if program.is_hidden(data_dir, program.HOMES) else "yes",
+            capabilities="CAP_NET_BIND_SERVICE" * plan.privileged,
+        ),
+    }
     if plan.is_local:
         return Target(written, {"Install and start": commands}, certificate_hosts(plan.nodes()))
-    return Target(written, copy_step(plan, texts, UNIT, *program.files_to_copy(package)) | {
-        "Install and start on each machine, in the directory with these files": commands},
-        certificate_hosts(plan.nodes()))
+    return Target(
+        written,
+        copy_step(plan, texts, UNIT, *program.files_to_copy(package))
+        | {"Install and start on each machine, in the directory with these files": commands},
+        certificate_hosts(plan.nodes()),
+    )
 
 
 def copy_step(plan: Plan, texts: Iterable[str], *more: str) -> dict[str, list[str]]:
     """Return the step that copies each node's files to its machine."""
-    return {"Copy to the machines": [
-        shlex.join(["scp", name, *more, *certificates(plan, node), f"{node.host}:"])
-        for name, node in zip(texts, plan.nodes(), strict=True)]}
+    return {
+        "Copy to the machines": [
+            shlex.join(["scp", name, *more, *certificates(plan, node), f"{node.host}:"])
+            for name, node in zip(texts, plan.nodes(), strict=True)
+        ]
+    }
 
 
 def certificates(plan: Plan, node: Node) -> list[str]:
@@ -105,8 +145,12 @@ def certificate_hosts(nodes: Iterable[Node]) -> dict[str, tuple[str, ...]]:
 def node_configs(plan: Plan, data: str, certs: str) -> dict[str, str]:
     """Return each node's configuration by file name. `certs` is the certificate directory."""
     nodes = plan.nodes()
-    return {f"n{node.id}.toml": settings(plan, nodes, f"{data}/n{node.id}", node,
-                                         external=not plan.is_local, certs=certs) for node in nodes}
+    return {
+        f"n{node.id}.toml": settings(
+            plan, nodes, f"{data}/n{node.id}", node, external=not plan.is_local, certs=certs
+        )
+        for node in nodes
+    }
 
 
 def compose(plan: Plan) -> Target:
@@ -115,68 +159,120 @@ def compose(plan: Plan) -> Target:
     services, volumes = [certificate_service(plan)] * plan.secure, []
     for n, own in zip(external, inside, strict=True):
         named = {f"n{n.id}": DATA_DIR} | ({f"n{n.id}-tls": f"{TLS}:ro"} if plan.secure else {})
-        mounts = ", ".join(f'"{source}:{target}"' for source, target in (
-            {f"./{SHARED}": f"/etc/dengine/{SHARED}:ro"} | named).items())
+        mounts = ", ".join(
+            f'"{source}:{target}"'
+            for source, target in ({f"./{SHARED}": f"/etc/dengine/{SHARED}:ro"} | named).items()
+        )
         services.append(
             f"  n{n.id}:\n    <<: *node\n    hostname: n{n.id}\n"
             f'    ports: ["127.0.0.1:{n.http_port}:{own.http_port}", '
             f'"127.0.0.1:{n.health_port}:{own.health_port}"]\n'
-            f"    volumes: [{mounts}]")
+            f"    volumes: [{mounts}]"
+        )
         volumes += [f"  {name}:" for name in named]
-    text = render("compose.yaml", **container_values(plan), services="\n".join(services),
-                  volumes="\n".join(volumes), urls=", ".join(n.url for n in external),
-                  inner=", ".join(n.url for n in inside))
-    return Target({"compose.yaml": text, SHARED: settings(plan, inside, DATA_DIR, certs=TLS)}, {
-        f"Start (the image {plan.image} must be available locally)": ["docker compose up --wait"]},
-        certificate_hosts(inside))
+    text = render(
+        "compose.yaml",
+        **container_values(plan),
+        services="\n".join(services),
+        volumes="\n".join(volumes),
+        urls=", ".join(n.url for n in external),
+        inner=", ".join(n.url for n in inside),
+    )
+    return Target(
+        {"compose.yaml": text, SHARED: settings(plan, inside, DATA_DIR, certs=TLS)},
+        {f"Start (the image {plan.image} must be available locally)": ["docker compose up --wait"]},
+        certificate_hosts(inside),
+    )
 
 
 def certificate_service(plan: Plan) -> str:
     """Return the Compose service that copies the certificates into each node's volume."""
     copies, mounts = [], []
     for n in (f"n{node.id}" for node in plan.nodes()):
-        copies += [f"        install -o 10001 -g 10001 -m 400 /from/{source} /to/{n}/{target}"
-                   for source, target in ((f"{n}.key", "node.key"), (f"{n}.crt", "node.crt"),
-                                          ("ca.crt", "ca.crt"))]
+        copies += [
+            f"        install -o 10001 -g 10001 -m 400 /from/{source} /to/{n}/{target}"
+            for source, target in (
+                (f"{n}.key", "node.key"),
+                (f"{n}.crt", "node.crt"),
+                ("ca.crt", "ca.crt"),
+            )
+        ]
         mounts += [f"      - ./{n}.{kind}:/from/{n}.{kind}:ro" for kind in ("crt", "key")]
         mounts.append(f"      - {n}-tls:/to/{n}")
-    return render("compose-certificates.yaml", image=plan.image, copies="\n".join(copies),
-                  mounts="\n".join(mounts)).rstrip()
+    return render(
+        "compose-certificates.yaml",
+        image=plan.image,
+        copies="\n".join(copies),
+        mounts="\n".join(mounts),
+    ).rstrip()
 
 
 def kubernetes(plan: Plan) -> Target:
     """Generate the manifest. All pods share one certificate, valid for the largest cluster size."""
     pods = [f"{plan.name}-{i}.{plan.name}-nodes" for i in range(1, max(NODE_COUNTS) + 1)]
-    nodes = [Node(i, pod, plan.raft_port, plan.http_port, plan.health_port)
-             for i, pod in enumerate(pods[:plan.count], 1)]
+    nodes = [
+        Node(i, pod, plan.raft_port, plan.http_port, plan.health_port)
+        for i, pod in enumerate(pods[: plan.count], 1)
+    ]
     indented = re.sub("(?m)^(?=.)", "    ", settings(plan, nodes, DATA_DIR, certs=TLS))
-    secret = (f"kubectl create secret generic {plan.name}-tls --from-file=ca.crt "
-              "--from-file=node.crt --from-file=node.key --dry-run=client -o yaml "
-              "| kubectl apply --server-side -f -")
-    text = render("kubernetes.yaml", **container_values(plan), count=plan.count,
-                  settings=indented.rstrip(), secret=secret,
-                  http=plan.http_port, health=plan.health_port, raft=plan.raft_port,
-                  privileged=plan.privileged, SCHEME="HTTPS" if plan.secure else "HTTP")
-    return Target({"kubernetes.yaml": text}, {
-        f"Start (the cluster must be able to pull the image {plan.image})": [
-            *[secret] * plan.secure, "kubectl apply -f kubernetes.yaml",
-            f"kubectl rollout status statefulset/{plan.name}"]}, {"node": (plan.name, *pods)})
+    secret = (
+        f"kubectl create secret generic {plan.name}-tls --from-file=ca.crt "
+        "--from-file=node.crt --from-file=node.key --dry-run=client -o yaml "
+        "| kubectl apply --server-side -f -"
+    )
+    text = render(
+        "kubernetes.yaml",
+        **container_values(plan),
+        count=plan.count,
+        settings=indented.rstrip(),
+        secret=secret,
+        http=plan.http_port,
+        health=plan.health_port,
+        raft=plan.raft_port,
+        privileged=plan.privileged,
+        SCHEME="HTTPS" if plan.secure else "HTTP",
+    )
+    return Target(
+        {"kubernetes.yaml": text},
+        {
+            f"Start (the cluster must be able to pull the image {plan.image})": [
+                *[secret] * plan.secure,
+                "kubectl apply -f kubernetes.yaml",
+                f"kubectl rollout status statefulset/{plan.name}",
+            ]
+        },
+        {"node": (plan.name, *pods)},
+    )
 
 
 def container_values(plan: Plan) -> dict[str, object]:
     """Return the template values common to Compose and Kubernetes."""
-    return {"name": plan.name, "image": plan.image, "secure": plan.secure, "open": not plan.secure,
-            "scheme": "https" if plan.secure else "http"}
+    return {
+        "name": plan.name,
+        "image": plan.image,
+        "secure": plan.secure,
+        "open": not plan.secure,
+        "scheme": "https" if plan.secure else "http",
+    }
 
 
 def proxy_target(plan: Plan, kind: str) -> Target:
-    command = {"nginx": "mkdir -p logs && nginx -p . -c nginx.conf -e stderr",
-               "haproxy": "haproxy -f haproxy.cfg"}[kind]
+    command = {
+        "nginx": "mkdir -p logs && nginx -p . -c nginx.conf -e stderr",
+        "haproxy": "haproxy -f haproxy.cfg",
+    }[kind]
     port, etcd = plan.proxy_ports(kind)
     also = f" and etcd port {etcd}" if etcd else ""
-    return Target({PROXY_FILES[kind]: proxy(kind, plan)},
-                  {f"Start {kind} on port {port}{also} (Ctrl-C to stop)": [command]}, {})
+    return Target(
+        {PROXY_FILES[kind]: proxy(kind, plan)},
+        {f"Start {kind} on port {port}{also} (Ctrl-C to stop)": [command]},
+        {},
+    )
 
 
 GENERATORS: dict[str, Callable[[Plan], Target]] = {
-    LOCAL: local, SYSTEMD: systemd, COMPOSE: compose, KUBERNETES: kubernetes}
+    LOCAL: local,
+    SYSTEMD: systemd,
+    COMPOSE: compose,
+    KUBERNETES: kubernetes,
+}

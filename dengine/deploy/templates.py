@@ -1,4 +1,5 @@
 """Renders templates, and writes a set of files all or nothing."""
+
 from __future__ import annotations
 
 import os
@@ -31,12 +32,16 @@ def write(directory: str, texts: Mapping[str, str], *, force: bool) -> None:
     """Write the files, overwriting existing ones only with `force`. May raise ConfigError."""
     existing = [name for name in texts if os.path.lexists(os.path.join(directory, name))]
     if directories := [name for name in existing if os.path.isdir(os.path.join(directory, name))]:
-        raise ConfigError(f"{', '.join(directories)}: is a directory in {directory}; nothing was "
-                          "written; choose another output directory")
+        raise ConfigError(
+            f"{', '.join(directories)}: is a directory in {directory}; nothing was "
+            "written; choose another output directory"
+        )
     if existing and not force:
-        raise ConfigError(f"{', '.join(existing)}: already in {os.path.abspath(directory)}; "
-                          "nothing was written; choose another directory, or overwrite with "
-                          "--force")
+        raise ConfigError(
+            f"{', '.join(existing)}: already in {os.path.abspath(directory)}; "
+            "nothing was written; choose another directory, or overwrite with "
+            "--force"
+        )
     ready: dict[str, str] = {}
     done: list[str] = []
     try:
@@ -51,8 +56,10 @@ def write(directory: str, texts: Mapping[str, str], *, force: bool) -> None:
         for name in done:
             if name not in existing:
                 os.unlink(os.path.join(directory, name))
-        raise ConfigError(f"{os.path.abspath(directory)}: {error.strerror}; nothing was written; "
-                          "choose a writable directory: dengine init DIR") from None
+        raise ConfigError(
+            f"{os.path.abspath(directory)}: {error.strerror}; nothing was written; "
+            "choose a writable directory: dengine init DIR"
+        ) from None
     finally:
         for path in ready.values():
             with suppress(FileNotFoundError):

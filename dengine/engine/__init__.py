@@ -10,6 +10,7 @@ application cannot delay heartbeats. Single-key calls are compiled; see _core/ca
 _base.py has the methods that are built on them. With `shared=True`, the node runs in another
 process instead; see _shared.py.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -77,22 +78,28 @@ M = TypeVar("M", bound="Machine")
 AsyncBatch.register(CompiledBatch)
 
 
-def _settings(where: str | bytes | os.PathLike[str] | os.PathLike[bytes] | configuration.Config,
-              overrides: dict[str, object]) -> tuple[configuration.Config, bool]:
+def _settings(
+    where: str | bytes | os.PathLike[str] | os.PathLike[bytes] | configuration.Config,
+    overrides: dict[str, object],
+) -> tuple[configuration.Config, bool]:
     """Return the configuration, and whether `where` is the directory of a single-node cluster."""
     if isinstance(where, configuration.Config):
         if overrides:
-            raise ConfigError("overrides cannot be combined with a Config; set the values in the "
-                              "Config instead")
+            raise ConfigError(
+                "overrides cannot be combined with a Config; set the values in the Config instead"
+            )
         return configuration.checked(where), False
     path = Path(user_path(where, "configuration or directory"))
-    if path.is_file() or (not path.is_dir() and (
-            path.suffix == ".toml" or Path(f"{path}.toml").is_file())):
+    if path.is_file() or (
+        not path.is_dir() and (path.suffix == ".toml" or Path(f"{path}.toml").is_file())
+    ):
         return configuration.load(path, overrides), False
     if not path.is_dir() and (path.name[-1:].isdigit() or not path.parent.is_dir()):  # like n1
-        log.warning("%s is neither a configuration nor a directory yet, so a new single-node "
-                    "cluster is created there; for a cluster member, pass its .toml file",
-                    printable(str(path)))
+        log.warning(
+            "%s is neither a configuration nor a directory yet, so a new single-node "
+            "cluster is created there; for a cluster member, pass its .toml file",
+            printable(str(path)),
+        )
     return configuration.single(path, overrides=overrides), True
 
 
@@ -105,10 +112,15 @@ class Engine(EngineBase, BaseEngine):
     seconds and defaults to http.request_timeout_ms.
     """
 
-    def __init__(self, settings: configuration.Config, loop: Literal["own", "current"] = "own",
-                 from_directory: bool = False, lock_timeout: float | None = None,
-                 machines: Mapping[str, Machine] | None = None,
-                 health_port: ports.Port | None = None) -> None:
+    def __init__(
+        self,
+        settings: configuration.Config,
+        loop: Literal["own", "current"] = "own",
+        from_directory: bool = False,
+        lock_timeout: float | None = None,
+        machines: Mapping[str, Machine] | None = None,
+        health_port: ports.Port | None = None,
+    ) -> None:
         if not isinstance(settings, configuration.Config):
             raise TypeError("use Engine.open(directory or configuration) to create an Engine")
         if loop not in ("own", "current"):
@@ -122,18 +134,31 @@ class Engine(EngineBase, BaseEngine):
         self._machines = machines
         self._runner: AsyncRunner | None = None
         self._engine_thread = EngineThread(
-            settings, from_directory=from_directory, health_port=health_port,
-            opened=self._opened, changed=self._role_changed, ended=self._ended,
-            lock_timeout=LockTimeout(settings.cluster.lock_timeout_ms / 1000 if lock_timeout is None
-                                     else lock_timeout))
+            settings,
+            from_directory=from_directory,
+            health_port=health_port,
+            opened=self._opened,
+            changed=self._role_changed,
+            ended=self._ended,
+            lock_timeout=LockTimeout(
+                settings.cluster.lock_timeout_ms / 1000 if lock_timeout is None else lock_timeout
+            ),
+        )
 
     @classmethod
-    def open(cls, where: str | bytes | os.PathLike[str] | os.PathLike[bytes] | configuration.Config,
-             *, loop: Literal["own", "current"] = "own",
-             overrides: dict[str, object] | None = None, lock_timeout: float | None = None,
-             machines: Mapping[str, Machine | type[Machine] | str] | None = None,
-             health_port: int | None = None, health_host: str = "127.0.0.1", shared: bool = False,
-             cache_bytes: int | None = None) -> Self:
+    def open(
+        cls,
+        where: str | bytes | os.PathLike[str] | os.PathLike[bytes] | configuration.Config,
+        *,
+        loop: Literal["own", "current"] = "own",
+        overrides: dict[str, object] | None = None,
+        lock_timeout: float | None = None,
+        machines: Mapping[str, Machine | type[Machine] | str] | None = None,
+        health_port: int | None = None,
+        health_host: str = "127.0.0.1",
+        shared: bool = False,
+        cache_bytes: int | None = None,
+    ) -> Self:
         """Return an engine, to be started with `async with`.
 
         `where` is a .toml file, a Config, or the data directory of a single-node cluster.
@@ -158,24 +183,47 @@ class Engine(EngineBase, BaseEngine):
         Raises ConfigError. Starting the engine may raise LockedError, FormatError or StorageError.
         """
         settings, from_directory = _settings(where, overrides or {})
-        port = None if health_port is None else ports.engine_port(settings, health_host,
-                                                                  health_port)
+        port = (
+            None if health_port is None else ports.engine_port(settings, health_host, health_port)
+        )
         if shared:
-            options = options_of(settings, from_directory, machines,
-                                 None if port is None else [port.host, port.number])
-            return cast(Self, SharedEngine(Attachment(
-                settings.cluster.db_root_dir, options, required(options, tuple(overrides or ())),
-                settings.cluster.lock_timeout_ms / 1000 if lock_timeout is None else lock_timeout,
-                cache_bytes, NOT_STARTED)))
-        return cls(settings, loop, from_directory, lock_timeout,
-                   cast("Mapping[str, Machine] | None", machines), port)
+            options = options_of(
+                settings,
+                from_directory,
+                machines,
+                None if port is None else [port.host, port.number],
+            )
+            return cast(
+                Self,
+                SharedEngine(
+                    Attachment(
+                        settings.cluster.db_root_dir,
+                        options,
+                        required(options, tuple(overrides or ())),
+                        settings.cluster.lock_timeout_ms / 1000
+                        if lock_timeout is None
+                        else lock_timeout,
+                        cache_bytes,
+                        NOT_STARTED,
+                    )
+                ),
+            )
+        return cls(
+            settings,
+            loop,
+            from_directory,
+            lock_timeout,
+            cast("Mapping[str, Machine] | None", machines),
+            port,
+        )
 
     # ------------------------------------------------------------------------------- life cycle
     async def start(self) -> None:
         """Open the data directory and start the node. `async with` calls this."""
         if self._started or self._engine_thread.closed:
-            raise ClosedError("an engine can be started only once; create a new one with "
-                              "Engine.open")
+            raise ClosedError(
+                "an engine can be started only once; create a new one with Engine.open"
+            )
         self._started = True
         try:
             if self._machines is not None:
@@ -260,13 +308,19 @@ class Engine(EngineBase, BaseEngine):
         return ClosedError(CLOSED)
 
     if TYPE_CHECKING:  # compiled; declared here to give it the exported return type
+
         def batch(  # type: ignore[override]
-                self, *, if_revisions: Mapping[Bytes, int] | None = None, fence: Any = None,
-                timeout: float | None = None) -> AsyncBatch: ...
+            self,
+            *,
+            if_revisions: Mapping[Bytes, int] | None = None,
+            fence: Any = None,
+            timeout: float | None = None,
+        ) -> AsyncBatch: ...
 
     # ------------------------------------------------------------------------------------ leases
-    def item(self, key: Bytes, *, consistency: Consistency | None = None,
-             timeout: float | None = None) -> Awaitable[Item | None]:
+    def item(
+        self, key: Bytes, *, consistency: Consistency | None = None, timeout: float | None = None
+    ) -> Awaitable[Item | None]:
         """Return the key's value and metadata, or None if it does not exist."""
         return awaited_item(leases.item(self, key, consistency=consistency, timeout=timeout))
 
@@ -283,9 +337,17 @@ class Engine(EngineBase, BaseEngine):
         return leases.keys(self, id, timeout=timeout)
 
     # ---------------------------------------------------------------------------------- watches
-    def watch(self, key: Bytes | None = None, *, prefix: Bytes | None = None,
-              start: Bytes | None = None, end: Bytes | None = None, since: int | None = None,
-              previous: bool = False, timeout: float | None = None) -> AsyncWatch:
+    def watch(
+        self,
+        key: Bytes | None = None,
+        *,
+        prefix: Bytes | None = None,
+        start: Bytes | None = None,
+        end: Bytes | None = None,
+        since: int | None = None,
+        previous: bool = False,
+        timeout: float | None = None,
+    ) -> AsyncWatch:
         """Watch a key or a range with `async for`. See `Store.watch`.
 
         If this node has not reached `since`, the watch waits as a linearizable read does, and
@@ -295,8 +357,9 @@ class Engine(EngineBase, BaseEngine):
         check_watch(key, prefix, start, end, since, timeout)
         return EngineWatch(self, key, prefix, start, end, since, previous, timeout)
 
-    async def _lock_position(self, prefix: bytes, key: bytes, token: int,
-                             timeout: float) -> QueuePosition:  # noqa: ASYNC109
+    async def _lock_position(
+        self, prefix: bytes, key: bytes, token: int, timeout: float
+    ) -> QueuePosition:  # noqa: ASYNC109
         pin = await self.pin(consistency="linearizable", timeout=min(timeout, RECHECK_S))
         return QueuePosition(*leases.predecessor(self.driver, pin, prefix, key, token))
 
@@ -336,8 +399,10 @@ class Engine(EngineBase, BaseEngine):
             task = asyncio.current_task()
             if not done.cancelled() or (task is not None and task.cancelling()):
                 raise  # the caller was cancelled
-            raise OutcomeUnknownError("the engine was closed while the request was in flight, so "
-                                      "it may still be applied; check on another node") from None
+            raise OutcomeUnknownError(
+                "the engine was closed while the request was in flight, so "
+                "it may still be applied; check on another node"
+            ) from None
 
     async def _overview(self, what: str) -> Any:
         return self._node.overview()[what] if self._node is not None else None
@@ -351,7 +416,11 @@ class Engine(EngineBase, BaseEngine):
         return members
 
     async def change_members(
-        self, what: Literal["add", "promote", "remove", "replace"], node: int, address: str = "", *,
+        self,
+        what: Literal["add", "promote", "remove", "replace"],
+        node: int,
+        address: str = "",
+        *,
         promote: bool = False,
     ) -> None:
         """Add, promote, remove or replace the member `node`, and wait until that is committed.

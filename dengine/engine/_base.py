@@ -1,4 +1,5 @@
 """The methods of an Engine that do not depend on which process runs its node."""
+
 from __future__ import annotations
 
 import asyncio
@@ -76,90 +77,161 @@ class BaseEngine(AsyncValueMethods, ABC):
         pin: Any
         start: Any
 
-        def commit(self, write: writes.Write[T], *,
-                   timeout: float | None = None) -> Awaitable[T]: ...
+        def commit(
+            self, write: writes.Write[T], *, timeout: float | None = None
+        ) -> Awaitable[T]: ...
         def leadership(self) -> AsyncIterator[Leadership]: ...
-        def watch(self, key: Bytes | None = None, *, prefix: Bytes | None = None,
-                  since: int | None = None, timeout: float | None = None) -> AsyncWatch: ...
+        def watch(
+            self,
+            key: Bytes | None = None,
+            *,
+            prefix: Bytes | None = None,
+            since: int | None = None,
+            timeout: float | None = None,
+        ) -> AsyncWatch: ...
 
     async def __aenter__(self) -> Self:
         await self.start()
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None,
-                        trace: TracebackType | None) -> None:
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
         await self.close()
 
     # ----------------------------------------------------------------------------------- ranges
-    def items(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
-              limit: int | None = None, reverse: bool = False,
-              consistency: Consistency | None = None,
-              timeout: float | None = None) -> AsyncRangeIterator[tuple[bytes, bytes]]:
+    def items(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> AsyncRangeIterator[tuple[bytes, bytes]]:
         """Return the (key, value) pairs of a range in key order, for `async for` or `await`.
 
         The range has the keys that begin with `prefix` and satisfy `start <= key < end`, up to
         `limit` of them. `reverse` begins with the last key. All pairs are read at one revision.
         """
-        return EngineRangeIterator(range_of(prefix, start, end, limit, reverse), Part.PAIRS,
-                                   self.pin(consistency=consistency, timeout=timeout))
+        return EngineRangeIterator(
+            range_of(prefix, start, end, limit, reverse),
+            Part.PAIRS,
+            self.pin(consistency=consistency, timeout=timeout),
+        )
 
-    def keys(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
-             limit: int | None = None, reverse: bool = False,
-             consistency: Consistency | None = None,
-             timeout: float | None = None) -> AsyncRangeIterator[bytes]:
+    def keys(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> AsyncRangeIterator[bytes]:
         """Return the keys of a range in order. See `items`."""
-        return EngineRangeIterator(range_of(prefix, start, end, limit, reverse), Part.KEYS,
-                                   self.pin(consistency=consistency, timeout=timeout))
+        return EngineRangeIterator(
+            range_of(prefix, start, end, limit, reverse),
+            Part.KEYS,
+            self.pin(consistency=consistency, timeout=timeout),
+        )
 
-    def values(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
-               limit: int | None = None, reverse: bool = False,
-               consistency: Consistency | None = None,
-               timeout: float | None = None) -> AsyncRangeIterator[bytes]:
+    def values(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> AsyncRangeIterator[bytes]:
         """Return the values of a range in key order. See `items`."""
-        return EngineRangeIterator(range_of(prefix, start, end, limit, reverse), Part.VALUES,
-                                   self.pin(consistency=consistency, timeout=timeout))
+        return EngineRangeIterator(
+            range_of(prefix, start, end, limit, reverse),
+            Part.VALUES,
+            self.pin(consistency=consistency, timeout=timeout),
+        )
 
-    def count(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
-              limit: int | None = None, reverse: bool = False,
-              consistency: Consistency | None = None,
-              timeout: float | None = None) -> Awaitable[int]:
+    def count(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[int]:
         """Return the number of keys in a range. See `items`."""
-        return _read_pinned(range_of(prefix, start, end, limit, reverse).count,
-                            self.pin(consistency=consistency, timeout=timeout))
+        return _read_pinned(
+            range_of(prefix, start, end, limit, reverse).count,
+            self.pin(consistency=consistency, timeout=timeout),
+        )
 
-    def scan(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
-             limit: int | None = None, reverse: bool = False,
-             consistency: Consistency | None = None,
-             timeout: float | None = None) -> Awaitable[Page]:
+    def scan(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[Page]:
         """Return one page of a range. See `Store.scan`."""
-        return _read_pinned(range_of(prefix, start, end, limit, reverse, MAX_PAGE_ITEMS).page,
-                            self.pin(consistency=consistency, timeout=timeout))
+        return _read_pinned(
+            range_of(prefix, start, end, limit, reverse, MAX_PAGE_ITEMS).page,
+            self.pin(consistency=consistency, timeout=timeout),
+        )
 
     # ------------------------------------------------------------------------------ transactions
-    def add(self, key: Bytes, n: int = 1, *, ttl: Duration | None = None,
-            timeout: float | None = None) -> Awaitable[int]:
+    def add(
+        self, key: Bytes, n: int = 1, *, ttl: Duration | None = None, timeout: float | None = None
+    ) -> Awaitable[int]:
         """Atomically add `n` to a counter and return its new value. See `Store.add`."""
         return self.commit(writes.add(key, n, ttl), timeout=timeout)
 
-    async def get_many(self, keys: Iterable[Bytes], *,
-                       timeout: float | None = None) -> list[bytes | None]:  # noqa: ASYNC109
+    async def get_many(
+        self, keys: Iterable[Bytes], *, timeout: float | None = None
+    ) -> list[bytes | None]:  # noqa: ASYNC109
         """Return the values of several keys at one revision. See `Store.get_many`."""
         return many.from_pin(await self.pin(timeout=timeout), keys)
 
-    def touch(self, key: Bytes, ttl: Duration | None, *,
-              timeout: float | None = None) -> Awaitable[bool]:
+    def touch(
+        self, key: Bytes, ttl: Duration | None, *, timeout: float | None = None
+    ) -> Awaitable[bool]:
         """Replace the key's TTL, and return whether the key exists. See `Store.touch`."""
         return many.touch(partial(self.txn, timeout=timeout), key, ttl)
 
-    async def delete_range(self, prefix: Bytes | None = None, start: Bytes | None = None,
-                           end: Bytes | None = None, limit: int | None = None, *,
-                           timeout: float | None = None) -> int:  # noqa: ASYNC109
+    async def delete_range(
+        self,
+        prefix: Bytes | None = None,
+        start: Bytes | None = None,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        *,
+        timeout: float | None = None,
+    ) -> int:  # noqa: ASYNC109
         """Delete a range and return the number of keys deleted. See `Store.delete_range`."""
         deleted = 0
         try:
             for part in writes.chunk_limits(limit):
-                deleted += (count := await self.commit(writes.clear(prefix, start, end, part),
-                                                       timeout=timeout))
+                deleted += (
+                    count := await self.commit(
+                        writes.clear(prefix, start, end, part), timeout=timeout
+                    )
+                )
                 if count < part:
                     break
         except Error as error:
@@ -168,20 +240,33 @@ class BaseEngine(AsyncValueMethods, ABC):
             raise
         return deleted
 
-    def txn(self, compare: Operations = (), then: Operations = (), otherwise: Operations = (), *,
-            fence: Any = None, timeout: float | None = None) -> Awaitable[Outcome]:
+    def txn(
+        self,
+        compare: Operations = (),
+        then: Operations = (),
+        otherwise: Operations = (),
+        *,
+        fence: Any = None,
+        timeout: float | None = None,
+    ) -> Awaitable[Outcome]:
         """Atomically run `then` if all comparisons hold, else `otherwise`. See `Store.txn`."""
         if fence is None:
             return self.commit(writes.txn(compare, then, otherwise), timeout=timeout)
         return self.commit(fenced(writes.txn, compare, then, otherwise, fence), timeout=timeout)
 
-    async def transact(self, function: Callable[[AsyncTransaction], Awaitable[T]], *,
-                       fence: Any = None, timeout: float | None = None) -> T:  # noqa: ASYNC109
+    async def transact(
+        self,
+        function: Callable[[AsyncTransaction], Awaitable[T]],
+        *,
+        fence: Any = None,
+        timeout: float | None = None,
+    ) -> T:  # noqa: ASYNC109
         """Await `function(t)` as a transaction and return its result. See `Store.transact`.
 
         `t` is an `AsyncTransaction`. `timeout` applies to each request and to all retries together,
         which by default raise ConflictError after 60 s.
         """
+
         async def begin() -> tuple[AsyncPinReader, bool]:
             return AsyncPinReader(await self.pin(timeout=timeout)), True
 
@@ -195,12 +280,14 @@ class BaseEngine(AsyncValueMethods, ABC):
         """Return a self-renewing lease of `ttl` seconds, for `async with`. See `AsyncLease`."""
         return AsyncLease(cast(Any, self), ttl, timeout)
 
-    def mirror(self, prefix: Bytes = b"", *,
-               on_change: Callable[[Event], object] | None = None) -> AsyncMirror:
+    def mirror(
+        self, prefix: Bytes = b"", *, on_change: Callable[[Event], object] | None = None
+    ) -> AsyncMirror:
         """Return a live, read-only dict of a prefix, for `async with`. See `Store.mirror`.
 
         `on_change` may be a coroutine function.
         """
+
         async def read() -> State:
             pin = await self.pin()
             scan, items = pin.scan(as_bytes(prefix)), dict[bytes, bytes]()
@@ -209,15 +296,19 @@ class BaseEngine(AsyncValueMethods, ABC):
                 await asyncio.sleep(0)
             return State(items, pin.revision)
 
-        return AsyncMirror(read, lambda since: self.watch(prefix=prefix, since=since,
-                                                          timeout=IDLE_CHECK_S), on_change)
+        return AsyncMirror(
+            read,
+            lambda since: self.watch(prefix=prefix, since=since, timeout=IDLE_CHECK_S),
+            on_change,
+        )
 
     def lock(self, name: Bytes, ttl: Duration = 10, timeout: float | None = None) -> AsyncLock:
         """Return a distributed lock, for `async with`. See `Store.lock` and `AsyncLock`."""
         return AsyncLock(cast(Any, self), name, ttl, timeout)
 
-    async def lead(self, name: Bytes, main: Callable[..., Awaitable[T]], *,
-                   ttl: Duration = 10) -> T:
+    async def lead(
+        self, name: Bytes, main: Callable[..., Awaitable[T]], *, ttl: Duration = 10
+    ) -> T:
         """Win the leader election `name`, then await `main(lock)` or `main()` for its result.
 
         If leadership is lost, `main` is cancelled, and this campaigns again and reruns it. If the

@@ -1,4 +1,5 @@
 """SharedEngine: an Engine whose node runs in another process. See dengine/_shared/."""
+
 from __future__ import annotations
 
 import math
@@ -30,8 +31,12 @@ class SharedEngine(NodeCalls, calls.EngineCalls, BaseEngine):
 
     def _bind(self, attachment: Attachment) -> None:
         self.config = configuration.from_table(attachment.options.settings)
-        self._attach(attachment, False, self.config.http.request_timeout_ms / 1000,
-                     self.config.raft.read_consistency.default_consistency)
+        self._attach(
+            attachment,
+            False,
+            self.config.http.request_timeout_ms / 1000,
+            self.config.raft.read_consistency.default_consistency,
+        )
         self._renewers = {}
 
     async def start(self) -> None:
@@ -54,10 +59,17 @@ class SharedEngine(NodeCalls, calls.EngineCalls, BaseEngine):
         await to_thread(self._attachment.close)
 
     def __repr__(self) -> str:
-        state = ("shared" if self.is_open else
-                 "not started" if self._attachment.closed == NOT_STARTED else "closed")
-        return (f"<dengine.Engine {self._attachment.directory!r}: node "
-                f"{self.config.cluster.node_id}, {state}>")
+        state = (
+            "shared"
+            if self.is_open
+            else "not started"
+            if self._attachment.closed == NOT_STARTED
+            else "closed"
+        )
+        return (
+            f"<dengine.Engine {self._attachment.directory!r}: node "
+            f"{self.config.cluster.node_id}, {state}>"
+        )
 
     @property
     def is_open(self) -> bool:
@@ -66,9 +78,17 @@ class SharedEngine(NodeCalls, calls.EngineCalls, BaseEngine):
     def closed_error(self) -> Exception:
         return self._attachment.closed_error()
 
-    def watch(self, key: Bytes | None = None, *, prefix: Bytes | None = None,
-              start: Bytes | None = None, end: Bytes | None = None, since: int | None = None,
-              previous: bool = False, timeout: float | None = None) -> AsyncWatch:
+    def watch(
+        self,
+        key: Bytes | None = None,
+        *,
+        prefix: Bytes | None = None,
+        start: Bytes | None = None,
+        end: Bytes | None = None,
+        since: int | None = None,
+        previous: bool = False,
+        timeout: float | None = None,
+    ) -> AsyncWatch:
         check_watch(key, prefix, start, end, since, timeout)
         return AsyncSharedWatch(self, (key, prefix, start, end), since, previous, timeout)
 
@@ -102,10 +122,12 @@ class SharedEngine(NodeCalls, calls.EngineCalls, BaseEngine):
     async def transfer(self, to: int | None = None) -> int:
         return int(await self._call("transfer", to or 0, retry="never", timeout=ADMIN_S))
 
-    async def change_members(self, what: str, node: int, address: str = "", *,
-                             promote: bool = False) -> None:
-        await self._call("change_members", what, node, address, promote, retry="never",
-                         timeout=ADMIN_S)
+    async def change_members(
+        self, what: str, node: int, address: str = "", *, promote: bool = False
+    ) -> None:
+        await self._call(
+            "change_members", what, node, address, promote, retry="never", timeout=ADMIN_S
+        )
 
     async def leadership(self) -> AsyncIterator[Leadership]:
         self._attachment.check()

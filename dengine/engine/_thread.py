@@ -3,6 +3,7 @@
 Nothing here holds a strong reference to the Engine. An abandoned Engine is therefore garbage
 collected, which closes its node and unlocks the data directory.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -50,10 +51,17 @@ class EngineThread:
     serving, `changed` when its role, term or leader changes, and `ended` when it stops serving.
     """
 
-    def __init__(self, config: Config, *, from_directory: bool, lock_timeout: LockTimeout,
-                 health_port: Port | None,
-                 opened: Callable[[Node], None], changed: Callable[[], None],
-                 ended: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        config: Config,
+        *,
+        from_directory: bool,
+        lock_timeout: LockTimeout,
+        health_port: Port | None,
+        opened: Callable[[Node], None],
+        changed: Callable[[], None],
+        ended: Callable[[], None],
+    ) -> None:
         self.node: Node | None = None
         self.closed = False  # a stop was requested, or the process forked
         self.forked = False
@@ -76,14 +84,17 @@ class EngineThread:
         """Return once the node is serving, or raise the error that prevented it."""
         gevent = sys.modules.get("gevent.monkey")
         if own_thread and gevent is not None and gevent.is_module_patched("threading"):
-            raise ConfigError("an Engine needs a real thread, but gevent has patched threading; "
-                              "use dengine.open or a Client")
+            raise ConfigError(
+                "an Engine needs a real thread, but gevent has patched threading; "
+                "use dengine.open or a Client"
+            )
         hold()
         self._started = True
         _running.add(self)
         if own_thread:
-            thread = threading.Thread(target=self._run, daemon=True,
-                                      name=f"dengine-n{self._config.cluster.node_id}")
+            thread = threading.Thread(
+                target=self._run, daemon=True, name=f"dengine-n{self._config.cluster.node_id}"
+            )
             try:
                 thread.start()
             except RuntimeError as error:  # out of threads
@@ -162,8 +173,13 @@ class EngineThread:
         to_join = await self._unless_closed(cluster_to_join(self._config))
         while True:
             try:
-                return Node(self._config, self._loop, from_directory=self._from_directory,
-                            to_join=to_join, machines=self.machines)
+                return Node(
+                    self._config,
+                    self._loop,
+                    from_directory=self._from_directory,
+                    to_join=to_join,
+                    machines=self.machines,
+                )
             except LockedError as error:
                 wait = self._lock_timeout.next_delay(error)
             await self._unless_closed(asyncio.sleep(wait))

@@ -8,6 +8,7 @@ Single-key calls are compiled; see _core/calls/store.pyx. _base.py has the metho
 them, and this module the life cycle: open, close, fork and interpreter exit. With `shared=True`,
 the node runs in another process instead; see _shared.py.
 """
+
 from __future__ import annotations
 
 import contextlib
@@ -82,8 +83,12 @@ class Store(LocalStore, BaseStore):
     _ticker: Ticker | None  # the most recently started ticker
     _runner: ThreadRunner | None  # runs the state machines
 
-    def __new__(cls, directory: Directory, settings: configuration.Config | None = None,
-                machines: Mapping[str, Machine] | None = None) -> Self:
+    def __new__(
+        cls,
+        directory: Directory,
+        settings: configuration.Config | None = None,
+        machines: Mapping[str, Machine] | None = None,
+    ) -> Self:
         """Open the store here, because using an instance without a core would crash Python."""
         if settings is None:
             raise TypeError("use dengine.open(directory) to create a Store")
@@ -129,8 +134,12 @@ class Store(LocalStore, BaseStore):
             self._warned = True
             log.warning("%s", note)
 
-    def __init__(self, directory: Directory, settings: configuration.Config,
-                 machines: Mapping[str, Machine] | None = None) -> None:
+    def __init__(
+        self,
+        directory: Directory,
+        settings: configuration.Config,
+        machines: Mapping[str, Machine] | None = None,
+    ) -> None:
         """Do nothing: `__new__` has opened the store."""
 
     def __repr__(self) -> str:
@@ -141,9 +150,10 @@ class Store(LocalStore, BaseStore):
         return f"<dengine.Store {self._directory.path!r}: {state}>"
 
     if TYPE_CHECKING:  # compiled; declared here to give it the exported return type
+
         def batch(  # type: ignore[override]
-                self, *, if_revisions: Mapping[Bytes, int] | None = None,
-                fence: Any = None) -> Batch: ...
+            self, *, if_revisions: Mapping[Bytes, int] | None = None, fence: Any = None
+        ) -> Batch: ...
 
     # ------------------------------------------------------------------------------------ leases
     def item(self, key: Bytes) -> Item | None:
@@ -170,9 +180,17 @@ class Store(LocalStore, BaseStore):
         self.ticking = self._ticker is not None
 
     # ----------------------------------------------------------------------------------- watches
-    def watch(self, key: Bytes | None = None, *, prefix: Bytes | None = None,
-              start: Bytes | None = None, end: Bytes | None = None, since: int | None = None,
-              previous: bool = False, timeout: float | None = None) -> Watch:
+    def watch(
+        self,
+        key: Bytes | None = None,
+        *,
+        prefix: Bytes | None = None,
+        start: Bytes | None = None,
+        end: Bytes | None = None,
+        since: int | None = None,
+        previous: bool = False,
+        timeout: float | None = None,
+    ) -> Watch:
         """Return an iterator over the changes to a key or a range, one Event per revision.
 
         It starts now, or after the revision `since`. With `previous`, changes include the old
@@ -182,8 +200,9 @@ class Store(LocalStore, BaseStore):
         check_watch(key, prefix, start, end, since, timeout)
         return StoreWatch(self, key, prefix, start, end, since, previous, timeout)
 
-    def _lock_position(self, prefix: bytes, key: bytes, token: int,
-                       timeout: float) -> QueuePosition:
+    def _lock_position(
+        self, prefix: bytes, key: bytes, token: int, timeout: float
+    ) -> QueuePosition:
         self._warn_of_level()
         return QueuePosition(*leases.predecessor(self.driver, self.pin(), prefix, key, token))
 
@@ -257,13 +276,21 @@ class Store(LocalStore, BaseStore):
 Store.register(SharedStore)
 
 
-def open_store(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *,
-               strategy: configuration.Strategy | None = None, flush_policy: object = None,
-               lock_timeout: float | None = None, mmap: configuration.Mmap = "Auto",
-               machines: Mapping[str, Machine | type[Machine] | str] | None = None,
-               shared: bool = False, cache_bytes: int | None = None,
-               count_downtime: bool | None = None, health_port: int | None = None,
-               health_host: str = "127.0.0.1", memory_bytes: int | None = None) -> Store:
+def open_store(
+    directory: str | bytes | os.PathLike[str] | os.PathLike[bytes],
+    *,
+    strategy: configuration.Strategy | None = None,
+    flush_policy: object = None,
+    lock_timeout: float | None = None,
+    mmap: configuration.Mmap = "Auto",
+    machines: Mapping[str, Machine | type[Machine] | str] | None = None,
+    shared: bool = False,
+    cache_bytes: int | None = None,
+    count_downtime: bool | None = None,
+    health_port: int | None = None,
+    health_host: str = "127.0.0.1",
+    memory_bytes: int | None = None,
+) -> Store:
     """Open the single-node store in `directory`, creating it if necessary.
 
     With `strategy="DiskFirst"`, the default, a write returns once it is on disk. With "MemFirst" it
@@ -288,13 +315,20 @@ def open_store(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *
     """
     path = user_path(directory, "store")
     is_member = shared and path.endswith(".toml") and not os.path.isdir(path)
-    given = {"log.mmap": None if mmap == "Auto" else mmap, "limits.memory_bytes": memory_bytes,
-             "cluster.count_downtime": None if count_downtime is None else bool(count_downtime)}
+    given = {
+        "log.mmap": None if mmap == "Auto" else mmap,
+        "limits.memory_bytes": memory_bytes,
+        "cluster.count_downtime": None if count_downtime is None else bool(count_downtime),
+    }
     if is_member:
         settings = configuration.load(path, {STRATEGY: strategy, FLUSH: flush_policy, **given})
     else:
-        settings = configuration.single(path, flush_policy=flush_policy, overrides=given,
-                                        strategy="DiskFirst" if strategy is None else strategy)
+        settings = configuration.single(
+            path,
+            flush_policy=flush_policy,
+            overrides=given,
+            strategy="DiskFirst" if strategy is None else strategy,
+        )
     if lock_timeout is None:
         lock_timeout = settings.cluster.lock_timeout_ms / 1000
     health = None
@@ -307,10 +341,19 @@ def open_store(directory: str | bytes | os.PathLike[str] | os.PathLike[bytes], *
         health = [port.host, port.number]
     if shared:
         options = options_of(settings, not is_member, machines, health)
-        return cast(Store, SharedStore(Attachment(
-            settings.cluster.db_root_dir, options,
-            required(options, (STRATEGY,) if strategy else ()), lock_timeout, cache_bytes,
-            "the store is closed")))
+        return cast(
+            Store,
+            SharedStore(
+                Attachment(
+                    settings.cluster.db_root_dir,
+                    options,
+                    required(options, (STRATEGY,) if strategy else ()),
+                    lock_timeout,
+                    cache_bytes,
+                    "the store is closed",
+                )
+            ),
+        )
     lock_wait = LockTimeout(lock_timeout)
     while True:
         try:

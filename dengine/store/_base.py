@@ -1,4 +1,5 @@
 """The methods of a Store that do not depend on which process runs its node."""
+
 from __future__ import annotations
 
 import contextlib
@@ -67,12 +68,25 @@ class BaseStore(ValueMethods, MutableMapping[Any, bytes]):
         put: Any
 
         def commit(self, write: writes.Write[T]) -> T: ...
-        def watch(self, key: Bytes | None = None, *, prefix: Bytes | None = None,
-                  since: int | None = None, timeout: float | None = None) -> Watch: ...
+        def watch(
+            self,
+            key: Bytes | None = None,
+            *,
+            prefix: Bytes | None = None,
+            since: int | None = None,
+            timeout: float | None = None,
+        ) -> Watch: ...
 
     # ------------------------------------------------------------------------------------ ranges
-    def items(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
-              limit: int | None = None, reverse: bool = False) -> Items:
+    def items(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+    ) -> Items:
         """Return an iterator over the (key, value) pairs of a range, in key order.
 
         The range has the keys that begin with `prefix` and satisfy `start <= key < end`, up to
@@ -81,30 +95,59 @@ class BaseStore(ValueMethods, MutableMapping[Any, bytes]):
         """
         return Items(PinnedRange(self.pin(), range_of(prefix, start, end, limit, reverse)))
 
-    def keys(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
-             limit: int | None = None, reverse: bool = False) -> Keys:
+    def keys(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+    ) -> Keys:
         """Return an iterator over the keys of a range, in order. See `items`."""
         return Keys(PinnedRange(self.pin(), range_of(prefix, start, end, limit, reverse)))
 
-    def values(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
-               limit: int | None = None, reverse: bool = False) -> Values:
+    def values(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+    ) -> Values:
         """Return an iterator over the values of a range, in key order. See `items`."""
         return Values(PinnedRange(self.pin(), range_of(prefix, start, end, limit, reverse)))
 
-    def count(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
-              limit: int | None = None, reverse: bool = False) -> int:
+    def count(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+    ) -> int:
         """Return the number of keys in a range. See `items`."""
         return range_of(prefix, start, end, limit, reverse).count(self.pin())
 
-    def scan(self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None,
-             limit: int | None = None, reverse: bool = False) -> Page:
+    def scan(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+    ) -> Page:
         """Return one page of a range. See `items` for the arguments, and `Page` for continuing.
 
         A page has up to `limit` items (1,000 by default, 10,000 at most), and ends early once it
         reaches 1 MiB.
         """
-        return run_blocking(range_of(prefix, start, end, limit, reverse, MAX_PAGE_ITEMS).page(
-            self.pin()))
+        return run_blocking(
+            range_of(prefix, start, end, limit, reverse, MAX_PAGE_ITEMS).page(self.pin())
+        )
 
     # ------------------------------------------------------------------------------ transactions
     def add(self, key: Bytes, n: int = 1, *, ttl: Duration | None = None) -> int:
@@ -129,8 +172,13 @@ class BaseStore(ValueMethods, MutableMapping[Any, bytes]):
         """
         return run_blocking(many.touch(self.txn, key, ttl))
 
-    def delete_range(self, prefix: Bytes | None = None, start: Bytes | None = None,
-                     end: Bytes | None = None, limit: int | None = None) -> int:
+    def delete_range(
+        self,
+        prefix: Bytes | None = None,
+        start: Bytes | None = None,
+        end: Bytes | None = None,
+        limit: int | None = None,
+    ) -> int:
         """Delete the keys of a range, or only the first `limit`, and return their number.
 
         At least one bound is required. Keys are deleted in atomic groups of up to 10,000. If a
@@ -148,8 +196,14 @@ class BaseStore(ValueMethods, MutableMapping[Any, bytes]):
             raise
         return deleted
 
-    def txn(self, compare: Operations = (), then: Operations = (), otherwise: Operations = (), *,
-            fence: Any = None) -> Outcome:
+    def txn(
+        self,
+        compare: Operations = (),
+        then: Operations = (),
+        otherwise: Operations = (),
+        *,
+        fence: Any = None,
+    ) -> Outcome:
         """Atomically run `then` if all comparisons hold, else `otherwise`, and return the Outcome.
 
         Comparisons and operations are dicts, as in the JSON of POST /txn:
@@ -164,8 +218,13 @@ class BaseStore(ValueMethods, MutableMapping[Any, bytes]):
             return self.commit(writes.txn(compare, then, otherwise))
         return self.commit(fenced(writes.txn, compare, then, otherwise, fence))
 
-    def transact(self, function: Callable[[Transaction], T], *, fence: Any = None,
-                 timeout: float | None = None) -> T:
+    def transact(
+        self,
+        function: Callable[[Transaction], T],
+        *,
+        fence: Any = None,
+        timeout: float | None = None,
+    ) -> T:
         """Run `function(t)` as a transaction and return its result.
 
         The function uses `t` like a dict; see `Transaction`. Its writes are committed atomically if
@@ -173,17 +232,21 @@ class BaseStore(ValueMethods, MutableMapping[Any, bytes]):
         effects. Raises ConflictError after retrying for `timeout` seconds (60 by default). `fence`
         is as in `put`.
         """
-        return transact.run(function, lambda: (PinReader(self.pin()), True),
-                            lambda *parts: self.txn(*parts, fence=fence).succeeded,
-                            transact.Retries(self, timeout))
+        return transact.run(
+            function,
+            lambda: (PinReader(self.pin()), True),
+            lambda *parts: self.txn(*parts, fence=fence).succeeded,
+            transact.Retries(self, timeout),
+        )
 
     # ------------------------------------------------------------------ leases, mirrors and locks
     def lease(self, ttl: Duration = 10) -> Lease:
         """Return a self-renewing lease of `ttl` seconds, for a `with` block. See `Lease`."""
         return Lease(cast(Any, self), ttl, None)
 
-    def mirror(self, prefix: Bytes = b"", *,
-               on_change: Callable[[Event], object] | None = None) -> Mirror:
+    def mirror(
+        self, prefix: Bytes = b"", *, on_change: Callable[[Event], object] | None = None
+    ) -> Mirror:
         """Return a live, read-only dict of the keys that begin with `prefix`.
 
             with store.mirror("users/") as users:
@@ -192,6 +255,7 @@ class BaseStore(ValueMethods, MutableMapping[Any, bytes]):
         `on_change` is called in the mirror's thread with each Event, after the dict is updated. If
         it falls so far behind that the history is compacted, it gets the difference as one event.
         """
+
         def read() -> State:
             pin = self.pin()
             scan, items = pin.scan(as_bytes(prefix)), dict[bytes, bytes]()
@@ -199,8 +263,11 @@ class BaseStore(ValueMethods, MutableMapping[Any, bytes]):
                 items.update(page)
             return State(items, pin.revision)
 
-        return Mirror(read, lambda since: self.watch(prefix=prefix, since=since,
-                                                     timeout=IDLE_CHECK_S), on_change)
+        return Mirror(
+            read,
+            lambda since: self.watch(prefix=prefix, since=since, timeout=IDLE_CHECK_S),
+            on_change,
+        )
 
     def lock(self, name: Bytes, ttl: Duration = 10, timeout: float | None = None) -> Lock:
         """Return a fair lock with a fencing token, for a `with` block. See `Lock`.
@@ -273,12 +340,19 @@ class BaseStore(ValueMethods, MutableMapping[Any, bytes]):
         return value
 
     def update(
-            self, other: SupportsKeysAndGetItem[Any, Bytes] | Iterable[tuple[Bytes, Bytes]] = (), /,
-            **more: Bytes) -> None:
+        self,
+        other: SupportsKeysAndGetItem[Any, Bytes] | Iterable[tuple[Bytes, Bytes]] = (),
+        /,
+        **more: Bytes,
+    ) -> None:
         """Set keys as `dict.update` does, in as few batches as possible. Each batch is atomic."""
         # Copy each pair before the next is read, because a generator may reuse its buffer.
-        self._write([(as_bytes(key), as_bytes(value))
-                     for key, value in chain(pairs_of(other), more.items())])
+        self._write(
+            [
+                (as_bytes(key), as_bytes(value))
+                for key, value in chain(pairs_of(other), more.items())
+            ]
+        )
 
     def clear(self) -> None:
         """Delete all keys except those of locks, in batches that need little memory."""
@@ -313,6 +387,10 @@ class BaseStore(ValueMethods, MutableMapping[Any, bytes]):
         self.check()
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None,
-                 trace: TracebackType | None) -> None:
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
         self.close()

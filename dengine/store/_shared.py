@@ -1,4 +1,5 @@
 """SharedStore: a Store whose node runs in another process. See dengine/_shared/."""
+
 from __future__ import annotations
 
 import os
@@ -29,8 +30,14 @@ class SharedStore(NodeCalls, calls.StoreCalls, BaseStore):
 
     def _bind(self, attachment: Attachment) -> None:
         options = attachment.options
-        self._attach(attachment, True, TIMEOUT_S if options.from_directory else
-                     options.settings["http"]["request_timeout_ms"] / 1000, "linearizable")
+        self._attach(
+            attachment,
+            True,
+            TIMEOUT_S
+            if options.from_directory
+            else options.settings["http"]["request_timeout_ms"] / 1000,
+            "linearizable",
+        )
         self._renewer = Renewer()
 
     def __repr__(self) -> str:
@@ -47,9 +54,17 @@ class SharedStore(NodeCalls, calls.StoreCalls, BaseStore):
     def revision(self) -> int:
         return int(self._call("state")[0])
 
-    def watch(self, key: Bytes | None = None, *, prefix: Bytes | None = None,
-              start: Bytes | None = None, end: Bytes | None = None, since: int | None = None,
-              previous: bool = False, timeout: float | None = None) -> Watch:
+    def watch(
+        self,
+        key: Bytes | None = None,
+        *,
+        prefix: Bytes | None = None,
+        start: Bytes | None = None,
+        end: Bytes | None = None,
+        since: int | None = None,
+        previous: bool = False,
+        timeout: float | None = None,
+    ) -> Watch:
         check_watch(key, prefix, start, end, since, timeout)
         return SharedWatch(self, (key, prefix, start, end), since, previous, timeout)
 

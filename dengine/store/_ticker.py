@@ -1,4 +1,5 @@
 """A thread that steps an idle store while a key or lease has a deadline or the disk is full."""
+
 from __future__ import annotations
 
 import logging
@@ -23,8 +24,12 @@ class Ticker:
     def __init__(self, store: LocalStore, downtime: Downtime) -> None:
         """Raise RuntimeError if the thread cannot be started."""
         self._stop = threading.Event()
-        self._thread = threading.Thread(target=_run, name="dengine-time", daemon=True,
-                                        args=(weakref.ref(store), downtime, self._stop))
+        self._thread = threading.Thread(
+            target=_run,
+            name="dengine-time",
+            daemon=True,
+            args=(weakref.ref(store), downtime, self._stop),
+        )
         self._thread.start()
 
     def end(self) -> None:

@@ -3,6 +3,7 @@
 Each is both an iterator and a view of one revision. `next()` and `for` consume it; `in` and `len()`
 cover the whole range and consume nothing.
 """
+
 from __future__ import annotations
 
 from collections.abc import ItemsView, Iterator, KeysView, ValuesView

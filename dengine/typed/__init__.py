@@ -1,4 +1,5 @@
 """Python values on top of any store or client: the methods `typed` and `once`."""
+
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
@@ -22,11 +23,11 @@ class ValueMethods:
     @overload
     def typed(self, prefix: str, kind: type[T], *, codec: CodecName = "json") -> Typed[T]: ...
     @overload
-    def typed(self, prefix: str, kind: TypeForm[T], *,
-              codec: CodecName = "json") -> Typed[T]: ...
+    def typed(self, prefix: str, kind: TypeForm[T], *, codec: CodecName = "json") -> Typed[T]: ...
     @overload
-    def typed(self, prefix: str = "", kind: Any = Any, *,
-              codec: CodecName = "json") -> Typed[Any]: ...
+    def typed(
+        self, prefix: str = "", kind: Any = Any, *, codec: CodecName = "json"
+    ) -> Typed[Any]: ...
     def typed(self, prefix: str = "", kind: Any = Any, *, codec: CodecName = "json") -> Typed[Any]:
         """Return a dict-like view of the keys under `prefix`, with values of the type `kind`.
 
@@ -36,13 +37,34 @@ class ValueMethods:
         return Typed(self, prefix, kind, codec)
 
     @overload
-    def once(self, name: str, function: Callable[[], T], kind: type[T], *,
-             codec: CodecName = "json", ttl: Duration = 10) -> T: ...
+    def once(
+        self,
+        name: str,
+        function: Callable[[], T],
+        kind: type[T],
+        *,
+        codec: CodecName = "json",
+        ttl: Duration = 10,
+    ) -> T: ...
     @overload
-    def once(self, name: str, function: Callable[[], object], kind: Any = Any, *,
-             codec: CodecName = "json", ttl: Duration = 10) -> Any: ...
-    def once(self, name: str, function: Callable[[], object], kind: Any = Any, *,
-             codec: CodecName = "json", ttl: Duration = 10) -> Any:
+    def once(
+        self,
+        name: str,
+        function: Callable[[], object],
+        kind: Any = Any,
+        *,
+        codec: CodecName = "json",
+        ttl: Duration = 10,
+    ) -> Any: ...
+    def once(
+        self,
+        name: str,
+        function: Callable[[], object],
+        kind: Any = Any,
+        *,
+        codec: CodecName = "json",
+        ttl: Duration = 10,
+    ) -> Any:
         """Run `function()` in only one process, and return its result to every caller.
 
         The result stays at the key `name` until you delete it; `kind` and `codec` are as in
@@ -58,23 +80,47 @@ class AsyncValueMethods:
     @overload
     def typed(self, prefix: str, kind: type[T], *, codec: CodecName = "json") -> AsyncTyped[T]: ...
     @overload
-    def typed(self, prefix: str, kind: TypeForm[T], *,
-              codec: CodecName = "json") -> AsyncTyped[T]: ...
+    def typed(
+        self, prefix: str, kind: TypeForm[T], *, codec: CodecName = "json"
+    ) -> AsyncTyped[T]: ...
     @overload
-    def typed(self, prefix: str = "", kind: Any = Any, *,
-              codec: CodecName = "json") -> AsyncTyped[Any]: ...
-    def typed(self, prefix: str = "", kind: Any = Any, *,
-              codec: CodecName = "json") -> AsyncTyped[Any]:
+    def typed(
+        self, prefix: str = "", kind: Any = Any, *, codec: CodecName = "json"
+    ) -> AsyncTyped[Any]: ...
+    def typed(
+        self, prefix: str = "", kind: Any = Any, *, codec: CodecName = "json"
+    ) -> AsyncTyped[Any]:
         """Return a view of the keys under `prefix`, with typed values. See `Store.typed`."""
         return AsyncTyped(self, prefix, kind, codec)
 
     @overload
-    async def once(self, name: str, function: Callable[[], Awaitable[T]], kind: type[T], *,
-                   codec: CodecName = "json", ttl: Duration = 10) -> T: ...
+    async def once(
+        self,
+        name: str,
+        function: Callable[[], Awaitable[T]],
+        kind: type[T],
+        *,
+        codec: CodecName = "json",
+        ttl: Duration = 10,
+    ) -> T: ...
     @overload
-    async def once(self, name: str, function: Callable[[], Awaitable[object]], kind: Any = Any, *,
-                   codec: CodecName = "json", ttl: Duration = 10) -> Any: ...
-    async def once(self, name: str, function: Callable[[], Awaitable[object]], kind: Any = Any, *,
-                   codec: CodecName = "json", ttl: Duration = 10) -> Any:
+    async def once(
+        self,
+        name: str,
+        function: Callable[[], Awaitable[object]],
+        kind: Any = Any,
+        *,
+        codec: CodecName = "json",
+        ttl: Duration = 10,
+    ) -> Any: ...
+    async def once(
+        self,
+        name: str,
+        function: Callable[[], Awaitable[object]],
+        kind: Any = Any,
+        *,
+        codec: CodecName = "json",
+        ttl: Duration = 10,
+    ) -> Any:
         """Await `function()` in only one process, and return its result. See `Store.once`."""
         return await once_async(self, name, function, checked_codec(codec, kind), ttl)

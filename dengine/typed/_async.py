@@ -1,4 +1,5 @@
 """AsyncTyped, the view of an Engine or AsyncClient."""
+
 # ruff: noqa: ASYNC109 - `timeout` is passed on to the store
 from __future__ import annotations
 
@@ -32,11 +33,19 @@ class AsyncTyped(View[T]):
         names = self._keys(keys)
         return list(map(self._decode, names, await self._store.get_many(names)))
 
-    async def put(self, key: str, value: T, *, ttl: Duration | None = None, lease: Any = None,
-                  fence: Any = None) -> int:
+    async def put(
+        self,
+        key: str,
+        value: T,
+        *,
+        ttl: Duration | None = None,
+        lease: Any = None,
+        fence: Any = None,
+    ) -> int:
         """Set a key and return the revision of the write."""
-        return int(await self._store.put(*self._encode(key, value), ttl=ttl, lease=lease,
-                                         fence=fence))
+        return int(
+            await self._store.put(*self._encode(key, value), ttl=ttl, lease=lease, fence=fence)
+        )
 
     async def delete(self, key: str, *, fence: Any = None) -> bool:
         """Delete a key and return whether it existed."""
@@ -46,9 +55,16 @@ class AsyncTyped(View[T]):
         """Replace the key's TTL, and return whether the key exists."""
         return bool(await self._store.touch(self._key(key), ttl))
 
-    async def modify(self, key: str, function: Callable[[T], T], *, default: T = NO_DEFAULT,
-                     ttl: Duration | None = None) -> T:
+    async def modify(
+        self,
+        key: str,
+        function: Callable[[T], T],
+        *,
+        default: T = NO_DEFAULT,
+        ttl: Duration | None = None,
+    ) -> T:
         """Atomically replace the key's value with `function(value)`. See `Typed.modify`."""
+
         async def change(t: AsyncTypedTransaction[T]) -> T:
             old: T = await t.get(key, NO_DEFAULT)
             if old is NO_DEFAULT:
@@ -60,40 +76,80 @@ class AsyncTyped(View[T]):
 
         return await self.transact(change)
 
-    async def transact(self, function: Callable[[AsyncTypedTransaction[T]], Awaitable[R]], *,
-                       fence: Any = None, timeout: float | None = None) -> R:
+    async def transact(
+        self,
+        function: Callable[[AsyncTypedTransaction[T]], Awaitable[R]],
+        *,
+        fence: Any = None,
+        timeout: float | None = None,
+    ) -> R:
         """Await `function(t)` as a transaction on this view. See `Engine.transact`."""
-        result: R = await self._store.transact(lambda t: function(AsyncTypedTransaction(self, t)),
-                                               fence=fence, timeout=timeout)
+        result: R = await self._store.transact(
+            lambda t: function(AsyncTypedTransaction(self, t)), fence=fence, timeout=timeout
+        )
         return result
 
-    def items(self, prefix: str = "", start: str = "", *, end: str | None = None,
-              limit: int | None = None, reverse: bool = False) -> AsyncRangeIterator[tuple[str, T]]:
+    def items(
+        self,
+        prefix: str = "",
+        start: str = "",
+        *,
+        end: str | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+    ) -> AsyncRangeIterator[tuple[str, T]]:
         """Return the (key, value) pairs of a range, for `async for` or `await`."""
-        return Converted(self._item, self._store.items(**self._range(prefix, start, end),
-                                                       limit=limit, reverse=reverse))
+        return Converted(
+            self._item,
+            self._store.items(**self._range(prefix, start, end), limit=limit, reverse=reverse),
+        )
 
-    def keys(self, prefix: str = "", start: str = "", *, end: str | None = None,
-             limit: int | None = None, reverse: bool = False) -> AsyncRangeIterator[str]:
+    def keys(
+        self,
+        prefix: str = "",
+        start: str = "",
+        *,
+        end: str | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+    ) -> AsyncRangeIterator[str]:
         """Return the keys of a range, in order."""
-        return Converted(self._name, self._store.keys(**self._range(prefix, start, end),
-                                                      limit=limit, reverse=reverse))
+        return Converted(
+            self._name,
+            self._store.keys(**self._range(prefix, start, end), limit=limit, reverse=reverse),
+        )
 
-    def values(self, prefix: str = "", start: str = "", *, end: str | None = None,
-               limit: int | None = None, reverse: bool = False) -> AsyncRangeIterator[T]:
+    def values(
+        self,
+        prefix: str = "",
+        start: str = "",
+        *,
+        end: str | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+    ) -> AsyncRangeIterator[T]:
         """Return the values of a range, in key order."""
-        return Converted(lambda item: self._item(item)[1], self._store.items(
-            **self._range(prefix, start, end), limit=limit, reverse=reverse))
+        return Converted(
+            lambda item: self._item(item)[1],
+            self._store.items(**self._range(prefix, start, end), limit=limit, reverse=reverse),
+        )
 
     async def count(self, prefix: str = "", start: str = "", *, end: str | None = None) -> int:
         """Return the number of keys in a range, including any keys of locks."""
         return int(await self._store.count(**self._range(prefix, start, end)))
 
-    def watch(self, key: str | None = None, *, prefix: str | None = None, since: int | None = None,
-              timeout: float | None = None) -> AsyncTypedWatch[T]:
+    def watch(
+        self,
+        key: str | None = None,
+        *,
+        prefix: str | None = None,
+        since: int | None = None,
+        timeout: float | None = None,
+    ) -> AsyncTypedWatch[T]:
         """Watch a key, a prefix or the whole view. See `Engine.watch`."""
-        return AsyncTypedWatch(self, self._store.watch(**self._watched(key, prefix), since=since,
-                                                       timeout=timeout))
+        return AsyncTypedWatch(
+            self, self._store.watch(**self._watched(key, prefix), since=since, timeout=timeout)
+        )
 
     async def clear(self) -> None:
         """Delete all keys under the prefix, except those of locks."""
@@ -113,8 +169,9 @@ class AsyncTypedTransaction(TransactionView[T]):
         key = self._view._key(key)
         return self._view._decode(key, await self._transaction.get(key), default)
 
-    async def items(self, prefix: str = "", start: str = "", *,
-                    end: str | None = None) -> list[tuple[str, T]]:
+    async def items(
+        self, prefix: str = "", start: str = "", *, end: str | None = None
+    ) -> list[tuple[str, T]]:
         """Return the (key, value) pairs of a range in key order."""
         found = await self._transaction.items(**self._view._range(prefix, start, end))
         return [self._view._item(item) for item in found if not is_lock(item[0])]

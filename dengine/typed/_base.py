@@ -1,4 +1,5 @@
 """What the blocking and the async views share: keys, values and events in both directions."""
+
 from __future__ import annotations
 
 import re
@@ -57,8 +58,11 @@ class View(Generic[T]):
         return default if data is None else self._codec.decode(key, data)
 
     def _range(self, prefix: str, start: str, end: str | None) -> dict[str, Any]:
-        return {"prefix": self._key(prefix), "start": self._key(start) if start else b"",
-                "end": self._key(end) if end else None}
+        return {
+            "prefix": self._key(prefix),
+            "start": self._key(start) if start else b"",
+            "end": self._key(end) if end else None,
+        }
 
     def _watched(self, key: str | None, prefix: str | None) -> dict[str, Any]:
         if key is None:
@@ -66,7 +70,7 @@ class View(Generic[T]):
         return {"key": self._key(key), "prefix": prefix}  # the store rejects both together
 
     def _name(self, key: bytes) -> str:
-        return key[self._skip:].decode(errors="backslashreplace")
+        return key[self._skip :].decode(errors="backslashreplace")
 
     def _item(self, item: tuple[bytes, bytes]) -> tuple[str, T]:
         name = self._name(item[0])
@@ -75,10 +79,17 @@ class View(Generic[T]):
     def _event(self, event: Event) -> TypedEvent[T] | None:
         """Convert an event. Return None if it is only about locks."""
         changes = [change for change in event.changes if not is_lock(change.key)]
-        return TypedEvent(
-            event.revision,
-            dict(self._item((each.key, each.value)) for each in changes if each.value is not None),
-            [self._name(each.key) for each in changes if each.value is None]) if changes else None
+        return (
+            TypedEvent(
+                event.revision,
+                dict(
+                    self._item((each.key, each.value)) for each in changes if each.value is not None
+                ),
+                [self._name(each.key) for each in changes if each.value is None],
+            )
+            if changes
+            else None
+        )
 
 
 class TransactionView(Generic[T]):

@@ -1,4 +1,5 @@
 """Typed, the view of a blocking store or client."""
+
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, MutableMapping
@@ -48,8 +49,15 @@ class Typed(View[T], MutableMapping[str, T]):
         names = self._keys(keys)
         return list(map(self._decode, names, self._store.get_many(names)))
 
-    def put(self, key: str, value: T, *, ttl: Duration | None = None, lease: Any = None,
-            fence: Any = None) -> int:
+    def put(
+        self,
+        key: str,
+        value: T,
+        *,
+        ttl: Duration | None = None,
+        lease: Any = None,
+        fence: Any = None,
+    ) -> int:
         """Set a key and return the revision of the write. See `Store.put`."""
         return int(self._store.put(*self._encode(key, value), ttl=ttl, lease=lease, fence=fence))
 
@@ -61,31 +69,53 @@ class Typed(View[T], MutableMapping[str, T]):
         """Replace the key's TTL, and return whether the key exists. See `Store.touch`."""
         return bool(self._store.touch(self._key(key), ttl))
 
-    def modify(self, key: str, function: Callable[[T], T], *, default: T = NO_DEFAULT,
-               ttl: Duration | None = None) -> T:
+    def modify(
+        self,
+        key: str,
+        function: Callable[[T], T],
+        *,
+        default: T = NO_DEFAULT,
+        ttl: Duration | None = None,
+    ) -> T:
         """Atomically replace the key's value with `function(value)`, and return the new value.
 
         The function runs again after a conflict. For a missing key it gets a copy of `default`;
         without one, KeyError is raised. Like every write, this replaces the key's TTL.
         """
+
         def change(t: TypedTransaction[T]) -> T:
-            old = t[key] if key in t or default is NO_DEFAULT else self._decode(
-                *self._encode(key, default))
+            old = (
+                t[key]
+                if key in t or default is NO_DEFAULT
+                else self._decode(*self._encode(key, default))
+            )
             t.put(key, new := function(old), ttl=ttl)
             return new
 
         return self.transact(change)
 
-    def transact(self, function: Callable[[TypedTransaction[T]], R], *, fence: Any = None,
-                 timeout: float | None = None) -> R:
+    def transact(
+        self,
+        function: Callable[[TypedTransaction[T]], R],
+        *,
+        fence: Any = None,
+        timeout: float | None = None,
+    ) -> R:
         """Run `function(t)` as a transaction on this view. See `Store.transact`."""
-        result: R = self._store.transact(lambda t: function(TypedTransaction(self, t)),
-                                         fence=fence, timeout=timeout)
+        result: R = self._store.transact(
+            lambda t: function(TypedTransaction(self, t)), fence=fence, timeout=timeout
+        )
         return result
 
     def items(  # type: ignore[override]
-            self, prefix: str = "", start: str = "", *, end: str | None = None,
-            limit: int | None = None, reverse: bool = False) -> Iterator[tuple[str, T]]:
+        self,
+        prefix: str = "",
+        start: str = "",
+        *,
+        end: str | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+    ) -> Iterator[tuple[str, T]]:
         """Return the (key, value) pairs of a range. See `Store.items`.
 
         After a DecodeError, the iterator continues with the next key.
@@ -94,15 +124,27 @@ class Typed(View[T], MutableMapping[str, T]):
         return map(self._item, (item for item in found if not is_lock(item[0])))
 
     def keys(  # type: ignore[override]
-            self, prefix: str = "", start: str = "", *, end: str | None = None,
-            limit: int | None = None, reverse: bool = False) -> Iterator[str]:
+        self,
+        prefix: str = "",
+        start: str = "",
+        *,
+        end: str | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+    ) -> Iterator[str]:
         """Return the keys of a range, in order."""
         found = self._store.keys(**self._range(prefix, start, end), limit=limit, reverse=reverse)
         return map(self._name, filterfalse(is_lock, found))
 
     def values(  # type: ignore[override]
-            self, prefix: str = "", start: str = "", *, end: str | None = None,
-            limit: int | None = None, reverse: bool = False) -> Iterator[T]:
+        self,
+        prefix: str = "",
+        start: str = "",
+        *,
+        end: str | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+    ) -> Iterator[T]:
         """Return the values of a range, in key order."""
         return map(itemgetter(1), self.items(prefix, start, end=end, limit=limit, reverse=reverse))
 
@@ -110,11 +152,18 @@ class Typed(View[T], MutableMapping[str, T]):
         """Return the number of keys in a range, including any keys of locks, as `len` does."""
         return int(self._store.count(**self._range(prefix, start, end)))
 
-    def watch(self, key: str | None = None, *, prefix: str | None = None, since: int | None = None,
-              timeout: float | None = None) -> TypedWatch[T]:
+    def watch(
+        self,
+        key: str | None = None,
+        *,
+        prefix: str | None = None,
+        since: int | None = None,
+        timeout: float | None = None,
+    ) -> TypedWatch[T]:
         """Watch a key, a prefix or the whole view. See `Store.watch`."""
-        return TypedWatch(self, self._store.watch(**self._watched(key, prefix), since=since,
-                                                  timeout=timeout))
+        return TypedWatch(
+            self, self._store.watch(**self._watched(key, prefix), since=since, timeout=timeout)
+        )
 
     @overload
     def pop(self, key: str, /) -> T: ...
@@ -124,6 +173,7 @@ class Typed(View[T], MutableMapping[str, T]):
     def pop(self, key: str, default: R, /) -> T | R: ...
     def pop(self, key: str, default: Any = NO_DEFAULT) -> Any:
         """Delete a key and return its value. Only one of several concurrent callers gets it."""
+
         def take(t: TypedTransaction[T]) -> Any:
             if key not in t and default is not NO_DEFAULT:
                 return default
@@ -144,6 +194,7 @@ class Typed(View[T], MutableMapping[str, T]):
 
     def setdefault(self, key: str, default: T) -> T:
         """Return the key's value, after atomically setting it to `default` if it has none."""
+
         def fill(t: TypedTransaction[T]) -> T:
             if key not in t:
                 t[key] = default
@@ -191,8 +242,9 @@ class TypedTransaction(TransactionView[T]):
         key = self._view._key(key)
         return self._view._decode(key, self._transaction.get(key), default)
 
-    def items(self, prefix: str = "", start: str = "", *,
-              end: str | None = None) -> Iterator[tuple[str, T]]:
+    def items(
+        self, prefix: str = "", start: str = "", *, end: str | None = None
+    ) -> Iterator[tuple[str, T]]:
         """Return the (key, value) pairs of a range in key order."""
         found = self._transaction.items(**self._view._range(prefix, start, end))
         return map(self._view._item, (item for item in found if not is_lock(item[0])))

@@ -28,21 +28,28 @@ from tests.chaos.run import MIN_OPERATIONS, Run, Verdict
 from tests.support.cluster import ROOT
 
 PREFIX = "dengine-chaos-"
-SECONDS = 24.0              # duration of the faults in a run
-RUN_TIMEOUT_S = 240.0             # timeout of a run, excluding its faults
+SECONDS = 24.0  # duration of the faults in a run
+RUN_TIMEOUT_S = 240.0  # timeout of a run, excluding its faults
 KEPT = ROOT / "logs" / "chaos"
 
 
 def arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="python -m tests.chaos", description=__doc__,
-                                     formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.chaos",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument("--minutes", type=float, help="start no new run after this time")
     parser.add_argument("--runs", type=int, help="maximum number of runs")
     parser.add_argument("--seed", type=int, help="run only this seed")
     parser.add_argument("--from", type=int, default=1, dest="first", help="the first seed")
     parser.add_argument("--seconds", type=float, default=SECONDS, help="duration of a run's faults")
-    parser.add_argument("--operations", type=int, default=MIN_OPERATIONS,
-                        help="a run with fewer completed operations is void")
+    parser.add_argument(
+        "--operations",
+        type=int,
+        default=MIN_OPERATIONS,
+        help="a run with fewer completed operations is void",
+    )
     parser.add_argument("--evidence", type=Path, help="add the totals to this file")
     parser.add_argument("--results", type=Path, help="write the verdicts to this JSON file")
     parser.add_argument("--loopback", action="store_true", help="use only faults that need no root")
@@ -87,8 +94,9 @@ def keep(root: Path, verdict: Verdict) -> Path:
     """Copy a run's directory, including disk images, to logs/chaos."""
     target = KEPT / f"seed-{verdict.seed}-{time.strftime('%Y%m%d-%H%M%S')}"
     target.parent.mkdir(parents=True, exist_ok=True)
-    subprocess.run(["cp", "-r", "--sparse=always", str(root), str(target)], check=True,
-                   timeout=120.0)
+    subprocess.run(
+        ["cp", "-r", "--sparse=always", str(root), str(target)], check=True, timeout=120.0
+    )
     (target / "verdict.json").write_text(json.dumps(asdict(verdict), indent=1))
     return target
 

@@ -3,6 +3,7 @@
 The checks are independent of nodes and faults. A watch that fell behind compaction and reread its
 keys must report that with `WatchLog.resync`.
 """
+
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
@@ -12,7 +13,7 @@ from typing import Any
 from dengine import Event
 from tests.check.history import Operation
 
-MAX_REPORTED = 5                   # maximum number of violations reported per watch
+MAX_REPORTED = 5  # maximum number of violations reported per watch
 Changes = dict[bytes, bytes | None]
 
 
@@ -26,14 +27,15 @@ class WatchLog:
         self.prefix, self.start, self.end = prefix, start, end
         self.revision = 0
         self.state: dict[bytes, bytes] = {}
-        self.changes: dict[int, Changes] = {}           # by revision
-        self.gaps: list[range] = []                     # revisions skipped by a resync
+        self.changes: dict[int, Changes] = {}  # by revision
+        self.gaps: list[range] = []  # revisions skipped by a resync
         self.violations: list[str] = []
 
     def covers(self, key: bytes) -> bool:
         """Return whether `key` is in the watched range."""
-        return key.startswith(self.prefix) and self.start <= key and (
-            not self.end or key < self.end)
+        return (
+            key.startswith(self.prefix) and self.start <= key and (not self.end or key < self.end)
+        )
 
     def take(self, event: Event) -> None:
         revision, changes = event
@@ -73,15 +75,24 @@ class WatchLog:
 
     def expected_for(self, other: WatchLog) -> dict[int, Changes]:
         """Return the changes that `other` should have seen. This watch must cover all keys."""
-        return {revision: {key: value for key, value in self.changes.get(revision, {}).items()
-                           if other.covers(key)}
-                for revision in sorted({*self.changes, *other.changes}) if self.knows(revision)}
+        return {
+            revision: {
+                key: value
+                for key, value in self.changes.get(revision, {}).items()
+                if other.covers(key)
+            }
+            for revision in sorted({*self.changes, *other.changes})
+            if self.knows(revision)
+        }
 
 
 def early_expiries(gone: Mapping[bytes, float], due: Mapping[bytes, float]) -> list[str]:
     """Report keys that were deleted before their TTL had passed."""
-    return [f"{key!r} expired {due[key] - at:.3f} s early"
-            for key, at in gone.items() if at < due.get(key, at)]
+    return [
+        f"{key!r} expired {due[key] - at:.3f} s early"
+        for key, at in gone.items()
+        if at < due.get(key, at)
+    ]
 
 
 def overlaps(notes: Iterable[tuple[int, float]]) -> list[str]:
@@ -91,8 +102,11 @@ def overlaps(notes: Iterable[tuple[int, float]]) -> list[str]:
     for token, at in notes:
         first[token] = min(at, first.get(token, at))
         last[token] = max(at, last.get(token, at))
-    return [f"token {a} overlapped token {b} for {last[a] - first[b]:.3f} s"
-            for a, b in pairwise(sorted(first)) if last[a] >= first[b]]
+    return [
+        f"token {a} overlapped token {b} for {last[a] - first[b]:.3f} s"
+        for a, b in pairwise(sorted(first))
+        if last[a] >= first[b]
+    ]
 
 
 def decreasing_tokens(tokens: Iterable[int]) -> list[str]:
@@ -105,9 +119,19 @@ def foreign_writes(revisions: Iterable[int], process: int) -> list[Operation]:
 
     Each writes a key that is never read, and may have happened at any time.
     """
-    return [Operation(process=process + revision, kind="put", key=f"foreign {revision}",
-                      value=f"foreign {revision}", outcome="ok", revision=revision,
-                      start=1, end=2**62) for revision in revisions]
+    return [
+        Operation(
+            process=process + revision,
+            kind="put",
+            key=f"foreign {revision}",
+            value=f"foreign {revision}",
+            outcome="ok",
+            revision=revision,
+            start=1,
+            end=2**62,
+        )
+        for revision in revisions
+    ]
 
 
 def undelivered(history: Iterable[Operation], known: Mapping[str, Any]) -> list[str]:

@@ -15,10 +15,10 @@ from pathlib import Path
 
 from tests.chaos.net import Network, sh
 
-IMAGE_BYTES = 256 << 20     # sparse; a run writes a few megabytes
-SHUTDOWN = 0x8004587D       # FS_IOC_SHUTDOWN
-NO_LOG_FLUSH = 2            # FSOP_GOING_FLAGS_NOLOGFLUSH
-FREEZE_S = 10.0             # timeout for all threads of a process to stop
+IMAGE_BYTES = 256 << 20  # sparse; a run writes a few megabytes
+SHUTDOWN = 0x8004587D  # FS_IOC_SHUTDOWN
+NO_LOG_FLUSH = 2  # FSOP_GOING_FLAGS_NOLOGFLUSH
+FREEZE_S = 10.0  # timeout for all threads of a process to stop
 UNMOUNT_S = 10.0
 POLL_S = 0.002
 

@@ -20,14 +20,14 @@ from tests.chaos.nodes import Node
 from tests.chaos.plan import Fault, Plan
 from tests.check.history import Operation
 
-WALL_US = (-3_600_000_000, -1_000_000, 1_000_000, 86_400_000_000)   # -1 h, -1 s, +1 s, +1 day
+WALL_US = (-3_600_000_000, -1_000_000, 1_000_000, 86_400_000_000)  # -1 h, -1 s, +1 s, +1 day
 WALL_STEP_S = 0.3
-RESPOND_S = 15.0             # how long to wait for restarted nodes before the next storm
+RESPOND_S = 15.0  # how long to wait for restarted nodes before the next storm
 LOSS_PERCENT = (3, 40)
-QUEUED = 6                  # reads queued in a paused node's sockets when it resumes
-QUEUED_S = 0.04             # sent this long before it resumes, so they follow the others' writes
-READ_TIMEOUT_S = 2.0            # timeout of a queued read
-OURS = 2_000_000            # first process number of the queued reads
+QUEUED = 6  # reads queued in a paused node's sockets when it resumes
+QUEUED_S = 0.04  # sent this long before it resumes, so they follow the others' writes
+READ_TIMEOUT_S = 2.0  # timeout of a queued read
+OURS = 2_000_000  # first process number of the queued reads
 Requester = Callable[[Node, str], Awaitable[tuple[int, dict]]]
 
 
@@ -49,12 +49,12 @@ class Faults:
     network: Network | None
     request: Requester
     done: list[FaultRecord] = field(default_factory=list)
-    trouble: list[str] = field(default_factory=list)    # runner errors, which void the run
-    forgetful: set[int] = field(default_factory=set)    # MemFirst: possibly still recovering
+    trouble: list[str] = field(default_factory=list)  # runner errors, which void the run
+    forgetful: set[int] = field(default_factory=set)  # MemFirst: possibly still recovering
     members: Members = field(init=False)
-    late: list[str] = field(default_factory=list)       # missed recovery deadlines
-    struck: int | None = None       # the node that a fault of the current storm targets
-    queued: list[Operation] = field(default_factory=list)       # part of the history
+    late: list[str] = field(default_factory=list)  # missed recovery deadlines
+    struck: int | None = None  # the node that a fault of the current storm targets
+    queued: list[Operation] = field(default_factory=list)  # part of the history
 
     def __post_init__(self) -> None:
         self.members = Members(self.nodes, self.leader)
@@ -149,7 +149,7 @@ class Faults:
         chosen = await self.limit_data_loss([rng.choice(up)]) if up else []
         done.on = " ".join(map(str, chosen))
         act = {"replace": self.members.replace, "move": self.members.move}[done.fault.kind]
-        for i in [i for i in chosen if self.can_strike(i, False)]:         # recheck after the await
+        for i in [i for i in chosen if self.can_strike(i, False)]:  # recheck after the await
             self.nodes[i].busy = True
             try:
                 done.triggered = await act(i, until)
@@ -159,7 +159,7 @@ class Faults:
     async def strike(self, done: FaultRecord, leader: int | None, rng: Random, until: int) -> None:
         """Pause, kill or cut the power of nodes, skipping those that another fault took down."""
         kind = done.fault.kind
-        every = kind.endswith("-all")           # includes paused nodes
+        every = kind.endswith("-all")  # includes paused nodes
         up = [i for i in sorted(self.nodes) if self.can_strike(i, every)]
         chosen = plans.victims(kind, up, len(self.nodes), leader, self.struck, rng)
         what = kind.partition("-")[0]
@@ -170,7 +170,7 @@ class Faults:
         if what == "pause":
             for i in chosen:
                 waiting += await self.connect(self.nodes[i])
-            chosen = [i for i in chosen if self.can_strike(i, every)]      # recheck after the await
+            chosen = [i for i in chosen if self.can_strike(i, every)]  # recheck after the await
         done.on = " ".join(map(str, chosen))
         held = [act(self.nodes[i]) for i in chosen]
         await self.until(until - int(QUEUED_S * 1e9))
@@ -178,7 +178,7 @@ class Faults:
         await self.until(until)
         for i, process in zip(chosen, held, strict=True):
             node = self.nodes[i]
-            if what == "pause":     # the node may have been killed in the meantime
+            if what == "pause":  # the node may have been killed in the meantime
                 same = node.process is process and node.paused
                 done.triggered |= not same or node.resume()
             else:
@@ -198,8 +198,13 @@ class Faults:
             connection = Connection(node.host, node.http)
             warm = new(0, "get", "k0", node.id, policy="eventual")
             await perform(connection, warm, READ_TIMEOUT_S)
-            read = new(OURS + len(self.queued) + n, "get", f"k{n % HOT_KEYS}", node.id,
-                       policy=("lease", "lease", "linearizable")[n % 3])
+            read = new(
+                OURS + len(self.queued) + n,
+                "get",
+                f"k{n % HOT_KEYS}",
+                node.id,
+                policy=("lease", "lease", "linearizable")[n % 3],
+            )
             found.append((connection, read))
         self.queued += [op for _, op in found]
         return found
@@ -233,7 +238,7 @@ class Faults:
             if state.get("recovering") is False:
                 self.forgetful.discard(i)
         room = (len(self.nodes) - 1) // 2 - len((self.forgetful | self.members.away) - set(chosen))
-        chosen = chosen[:max(0, room)]
+        chosen = chosen[: max(0, room)]
         if self.plan.strategy == "MemFirst":
             self.forgetful |= set(chosen)
         return chosen

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 TOOLS = ("ip", "nft", "unshare", "nsenter", "setpriv", "mount", "umount", "losetup", "mkfs.ext4")
-INSIDE = "DENGINE_CHAOS_INSIDE"         # environment variable, set inside our namespaces
+INSIDE = "DENGINE_CHAOS_INSIDE"  # environment variable, set inside our namespaces
 
 
 def missing() -> str:
@@ -28,7 +28,10 @@ def missing() -> str:
         return f"not installed: {', '.join(lacking)}"
     tried = subprocess.run(
         ["unshare", "--net", "--mount", "--time", "--boottime", "1", "true"],
-        capture_output=True, text=True, timeout=10.0)
+        capture_output=True,
+        text=True,
+        timeout=10.0,
+    )
     if tried.returncode:
         return tried.stderr.strip()
     if not Path("/dev/loop-control").exists():
@@ -57,8 +60,20 @@ def enter_namespaces(module: str) -> None:
     """Re-execute this process as `module` in private namespaces, unless it is already inside."""
     if not os.environ.get(INSIDE):
         os.environ[INSIDE] = "1"
-        os.execvp("unshare", ["unshare", "--net", "--mount", "--propagation", "private",
-                              sys.executable, "-m", module, *sys.argv[1:]])
+        os.execvp(
+            "unshare",
+            [
+                "unshare",
+                "--net",
+                "--mount",
+                "--propagation",
+                "private",
+                sys.executable,
+                "-m",
+                module,
+                *sys.argv[1:],
+            ],
+        )
 
 
 def obey_signals() -> None:

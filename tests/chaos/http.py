@@ -18,7 +18,7 @@ class NotSent(OSError):
 @dataclass(frozen=True)
 class Response:
     status: int
-    headers: dict[str, str]         # names in lower case
+    headers: dict[str, str]  # names in lower case
     body: bytes
 
 
@@ -30,12 +30,21 @@ class Connection:
         self.reader: asyncio.StreamReader | None = None
         self.writer: asyncio.StreamWriter | None = None
 
-    async def request(self, method: str, path: str, body: bytes = b"",
-                      headers: dict[str, str] | None = None, *, within_s: float) -> Response:
+    async def request(
+        self,
+        method: str,
+        path: str,
+        body: bytes = b"",
+        headers: dict[str, str] | None = None,
+        *,
+        within_s: float,
+    ) -> Response:
         """Return the response, or close the connection and raise NotSent or another OSError."""
         lines = "".join(f"{k}: {v}\r\n" for k, v in (headers or {}).items())
-        head = (f"{method} {path} HTTP/1.1\r\nHost: {self.host}\r\n{lines}"
-                f"Content-Length: {len(body)}\r\n\r\n")
+        head = (
+            f"{method} {path} HTTP/1.1\r\nHost: {self.host}\r\n{lines}"
+            f"Content-Length: {len(body)}\r\n\r\n"
+        )
         sent = False
         try:
             async with asyncio.timeout(within_s):

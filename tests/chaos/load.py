@@ -21,11 +21,11 @@ from tests.chaos.http import Connection, NotSent, Response
 from tests.check.history import Operation, Writer
 
 GIVE_UP_S = (0.1, 0.2)
-THINK_S = (0.0, 0.03)       # between two operations of a client
-BACK_OFF_S = (0.02, 0.08)   # after a failure
-AWAY = 0.25                 # fraction of operations sent to a random node, not the client's own
+THINK_S = (0.0, 0.03)  # between two operations of a client
+BACK_OFF_S = (0.02, 0.08)  # after a failure
+AWAY = 0.25  # fraction of operations sent to a random node, not the client's own
 HOT_KEYS = 8
-ONCE = 0.15                 # fraction of puts whose key is never written again
+ONCE = 0.15  # fraction of puts whose key is never written again
 KINDS = {"put": 34, "cas": 12, "delete": 5, "get": 49}
 POLICIES = ("linearizable", "lease", "eventual")
 
@@ -41,7 +41,7 @@ class Client:
         self.numbers, self.out = numbers, out
         self.process = next(numbers)
         self.name, self.written = f"c{number}", 0
-        self.revisions: dict[str, int] = {}     # last seen, for compare-and-swap
+        self.revisions: dict[str, int] = {}  # last seen, for compare-and-swap
         self.give_up_s = self.rng.uniform(*GIVE_UP_S)
 
     async def run(self, end: asyncio.Event) -> None:
@@ -81,8 +81,9 @@ class Client:
 
 def new(process: int, kind: str, key: str, node: int, **more: object) -> Operation:
     """Return an operation that has not been sent yet."""
-    return Operation(process=process, kind=kind, key=key, node=node, start=0, end=0,
-                     outcome="unknown", **more)
+    return Operation(
+        process=process, kind=kind, key=key, node=node, start=0, end=0, outcome="unknown", **more
+    )
 
 
 async def perform(connection: Connection, op: Operation, within_s: float) -> None:
@@ -94,8 +95,9 @@ async def perform(connection: Connection, op: Operation, within_s: float) -> Non
         headers = {"If-Match": f'"{op.expect}"'} if op.expect else {"If-None-Match": "*"}
     op.start = time.monotonic_ns()
     try:
-        response = await connection.request(method, path, (op.value or "").encode(), headers,
-                                            within_s=within_s)
+        response = await connection.request(
+            method, path, (op.value or "").encode(), headers, within_s=within_s
+        )
     except NotSent:
         op.outcome = "refused"
     except (OSError, TimeoutError):
@@ -122,7 +124,10 @@ def record_outcome(op: Operation, response: Response) -> None:
         op.outcome = "ok" if body.get("deleted", 1) else "missing"
         op.revision = body["revision"]
     elif response.status < 500 or json.loads(response.body)["code"] in (
-            "not_proposed", "overloaded", "no_space"):
+        "not_proposed",
+        "overloaded",
+        "no_space",
+    ):
         op.outcome = "refused"
 
 

@@ -3,6 +3,7 @@
 A node that lost its directory counts towards the limit on nodes that may have lost data. Every
 interrupted change is completed after the faults have healed.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -14,18 +15,19 @@ from urllib.parse import urlencode
 from tests.chaos.http import Connection
 from tests.chaos.nodes import Node
 
-REQUEST_S = 2.0             # timeout of an admin request
+REQUEST_S = 2.0  # timeout of an admin request
 RETRY_S = 0.1
-RESTORE_S = 20.0        # timeout for all nodes to be voters again after the faults have healed
-LEAVES_S = 1.0          # how long to wait for a removed node to exit
+RESTORE_S = 20.0  # timeout for all nodes to be voters again after the faults have healed
+LEAVES_S = 1.0  # how long to wait for a removed node to exit
 
 
 class Members:
-    def __init__(self, nodes: dict[int, Node],
-                 find_leader: Callable[[], Awaitable[int | None]]) -> None:
+    def __init__(
+        self, nodes: dict[int, Node], find_leader: Callable[[], Awaitable[int | None]]
+    ) -> None:
         self.nodes = nodes
-        self.find_leader = find_leader      # returns the node that reports being primary
-        self.away: set[int] = set()         # wiped, and not yet a voter again
+        self.find_leader = find_leader  # returns the node that reports being primary
+        self.away: set[int] = set()  # wiped, and not yet a voter again
 
     # ------------------------------------------------------------------------- requests
     async def request(self, node: Node, method: str, path: str) -> tuple[int, object]:
@@ -108,7 +110,7 @@ class Members:
             node.kill()
         node.wipe()
         node.start()
-        node.note("wait")                   # it does not respond until it has been added
+        node.note("wait")  # it does not respond until it has been added
 
     async def restore_voter(self, i: int, until_ns: int) -> bool:
         node = self.nodes[i]
@@ -122,7 +124,7 @@ class Members:
                 return True
             if now is not None and now[0] == "":
                 if i not in self.away or not node.runs:
-                    self.restart_empty(i)               # it has been or will be told to leave
+                    self.restart_empty(i)  # it has been or will be told to leave
                 await self.change("add", id=i, address=f"{node.host}:{node.raft}", promote=1)
             elif now is not None and now[0] == "voter" and i in self.away:
                 await self.change("replace", id=i)

@@ -10,16 +10,17 @@ import re
 import subprocess
 from collections.abc import Iterable
 
-HOLD_S = 7200               # maximum lifetime of a keeper
+HOLD_S = 7200  # maximum lifetime of a keeper
 COMMAND_S = 20.0
-HOST = 254                  # last byte of the bridge's address
+HOST = 254  # last byte of the bridge's address
 
 
 def sh(*command: str, stdin: str | None = None) -> str:
     """Run a command and return its output. Raise OSError if it fails or times out."""
     try:
-        done = subprocess.run(command, input=stdin, text=True, capture_output=True,
-                              timeout=COMMAND_S)
+        done = subprocess.run(
+            command, input=stdin, text=True, capture_output=True, timeout=COMMAND_S
+        )
     except subprocess.TimeoutExpired:
         raise TimeoutError(f"{' '.join(command)}: not within {COMMAND_S:g} s") from None
     if done.returncode:
@@ -33,7 +34,7 @@ class Network:
     def __init__(self, run: int, nodes: int) -> None:
         self.prefix = f"10.{run // 250 % 250 + 1}.{run % 250 + 1}"
         self.bridge = f"br{run % 1_000_000}"
-        self.veth = f"v{run % 1_000_000}-"      # per run, as the kernel removes old ones lazily
+        self.veth = f"v{run % 1_000_000}-"  # per run, as the kernel removes old ones lazily
         self.keepers: dict[int, subprocess.Popen[bytes]] = {}
         self.rules: dict[int, tuple[frozenset[tuple[int, int]], str]] = {}
         try:
@@ -56,14 +57,39 @@ class Network:
     def join(self, i: int) -> None:
         """Create the namespaces of node i and attach them to the bridge."""
         keeper = self.keepers[i] = subprocess.Popen(
-            ["setpriv", "--pdeathsig", "KILL", "unshare", "--net", "--mount", "--propagation",
-             "private", "sh", "-c", f"echo held; exec sleep {HOLD_S}"],
-            stdout=subprocess.PIPE, stdin=subprocess.DEVNULL, process_group=0)
+            [
+                "setpriv",
+                "--pdeathsig",
+                "KILL",
+                "unshare",
+                "--net",
+                "--mount",
+                "--propagation",
+                "private",
+                "sh",
+                "-c",
+                f"echo held; exec sleep {HOLD_S}",
+            ],
+            stdout=subprocess.PIPE,
+            stdin=subprocess.DEVNULL,
+            process_group=0,
+        )
         assert keeper.stdout is not None
         if keeper.stdout.readline() != b"held\n":
             raise OSError(f"cannot create namespaces for node {i}")
-        sh("ip", "link", "add", f"{self.veth}{i}", "type", "veth",
-           "peer", "name", "eth0", "netns", str(keeper.pid))
+        sh(
+            "ip",
+            "link",
+            "add",
+            f"{self.veth}{i}",
+            "type",
+            "veth",
+            "peer",
+            "name",
+            "eth0",
+            "netns",
+            str(keeper.pid),
+        )
         sh("ip", "link", "set", f"{self.veth}{i}", "master", self.bridge, "up")
         self.inside(i, "ip", "addr", "add", f"{self.address(i)}/24", "dev", "eth0")
         self.inside(i, "ip", "link", "set", "eth0", "up")
@@ -109,8 +135,13 @@ class Network:
             chain = "chain in { type filter hook input priority 0; policy accept; }"
             body = "\n".join([*counters, chain])
             rules = "\n".join(f"add rule ip chaos in {r}" for r in [*counts, *acts])
-            self.inside(i, "nft", "-f", "-", stdin=(
-                f"table ip chaos {{\n{body}\n}}\nflush chain ip chaos in\n{rules}\n"))
+            self.inside(
+                i,
+                "nft",
+                "-f",
+                "-",
+                stdin=(f"table ip chaos {{\n{body}\n}}\nflush chain ip chaos in\n{rules}\n"),
+            )
 
     def close(self) -> None:
         for link in [self.bridge, *(f"{self.veth}{i}" for i in self.keepers)]:

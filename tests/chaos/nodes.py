@@ -21,10 +21,10 @@ from tests.chaos.net import Network, sh
 from tests.chaos.plan import Plan
 from tests.support.cluster import ROOT, free_ports, shipped_with
 
-HTTP, HEALTH, RAFT = 8081, 10001, 9081      # in every namespace
+HTTP, HEALTH, RAFT = 8081, 10001, 9081  # in every namespace
 BOOT_ID = "/proc/sys/kernel/random/boot_id"
-BOOT_OFFSET_S = 10_000_000                  # maximum simulated uptime
-END_S = 15.0                                # SIGTERM to exit: HTTP drain, flush
+BOOT_OFFSET_S = 10_000_000  # maximum simulated uptime
+END_S = 15.0  # SIGTERM to exit: HTTP drain, flush
 KILL_S = 5.0
 LOG_LINES = 15
 
@@ -49,11 +49,11 @@ class Node:
     paused: bool = False
     boots: int = 0
     boot_offset_s: int = 0
-    tree: Path = ROOT               # the source tree that it runs from
+    tree: Path = ROOT  # the source tree that it runs from
     environment: dict[str, str] = field(default_factory=dict)
-    joining: str = ""               # the configuration for rejoining with an empty directory
-    may_leave: bool = False         # its removal was requested, so it may exit
-    busy: bool = False              # a membership change is in progress, so other faults skip it
+    joining: str = ""  # the configuration for rejoining with an empty directory
+    may_leave: bool = False  # its removal was requested, so it may exit
+    busy: bool = False  # a membership change is in progress, so other faults skip it
     journal: list[tuple[int, str]] = field(default_factory=list)
 
     @property
@@ -72,7 +72,7 @@ class Node:
     def was_paused(self) -> bool:
         """Whether the current process has ever been paused."""
         events = [what for _, what in self.journal]
-        return "pause" in events[len(events) - events[::-1].index("start"):]
+        return "pause" in events[len(events) - events[::-1].index("start") :]
 
     def life(self, begin_ns: int, end_ns: int) -> int:
         """Return the number, from 1, of the process that ran throughout the interval, or 0."""
@@ -97,23 +97,49 @@ class Node:
     def start(self, **more: str) -> None:
         """Start a new process with the additional environment variables `more`."""
         assert self.process is None, f"node {self.id} is already running"
-        environment = {k: v for k, v in os.environ.items()
-                       if not k.startswith("DENGINE__") or k == "DENGINE__LOG__MMAP"}
+        environment = {
+            k: v
+            for k, v in os.environ.items()
+            if not k.startswith("DENGINE__") or k == "DENGINE__LOG__MMAP"
+        }
         environment |= {"PYTHONPATH": str(self.tree), **self.environment, **more}
         if self.wall_library:
-            environment |= {"LD_PRELOAD": str(self.wall_library),
-                            "CHAOS_WALL": str(self.directory / "wall")}
-        command = [sys.executable, "-m", "dengine", "serve", "--config-path",
-                   str(self.directory / "node.toml")]
+            environment |= {
+                "LD_PRELOAD": str(self.wall_library),
+                "CHAOS_WALL": str(self.directory / "wall"),
+            }
+        command = [
+            sys.executable,
+            "-m",
+            "dengine",
+            "serve",
+            "--config-path",
+            str(self.directory / "node.toml"),
+        ]
         if self.network:
-            command = ["setpriv", "--pdeathsig", "KILL", *self.network.enter(self.id),
-                       "unshare", "--time", "--boottime", str(self.boot_offset_s), *command]
+            command = [
+                "setpriv",
+                "--pdeathsig",
+                "KILL",
+                *self.network.enter(self.id),
+                "unshare",
+                "--time",
+                "--boottime",
+                str(self.boot_offset_s),
+                *command,
+            ]
         with self.log.open("ab") as log:
             log.write(f"---- start {len(self.journal)}\n".encode())
             log.flush()
             self.process = subprocess.Popen(
-                command, cwd=self.directory, env=environment, stdout=log, stderr=log,
-                stdin=subprocess.DEVNULL, process_group=0)
+                command,
+                cwd=self.directory,
+                env=environment,
+                stdout=log,
+                stderr=log,
+                stdin=subprocess.DEVNULL,
+                process_group=0,
+            )
         self.note("start")
 
     def ended(self) -> int | None:
@@ -205,16 +231,19 @@ def build(plan: Plan, root: Path, network: Network | None) -> dict[int, Node]:
         directory = root / f"n{i}"
         directory.mkdir(parents=True)
         if network is None:
-            nodes[i] = Node(i, "127.0.0.1", *ports[3 * i - 3:3 * i], directory)
+            nodes[i] = Node(i, "127.0.0.1", *ports[3 * i - 3 : 3 * i], directory)
             continue
-        node = nodes[i] = Node(i, network.address(i), HTTP, HEALTH, RAFT, directory, network,
-                               wall_library=library)
+        node = nodes[i] = Node(
+            i, network.address(i), HTTP, HEALTH, RAFT, directory, network, wall_library=library
+        )
         node.disk = Disk(network, i, root / f"n{i}.img", directory / "disk")
         (directory / "wall").write_bytes(bytes(8))
         node.simulate_reboot(rng)
         network.inside(i, "mount", "--bind", str(directory / "boot_id"), BOOT_ID)
-    members = [{"id": n.id, "address": f"{n.host}:{n.raft}", "role": 1, "status": 3}
-               for n in nodes.values()]
+    members = [
+        {"id": n.id, "address": f"{n.host}:{n.raft}", "role": 1, "status": 3}
+        for n in nodes.values()
+    ]
     for node in nodes.values():
         own: dict[str, object] = {
             "cluster.name": f"chaos-{plan.seed}",
@@ -228,10 +257,11 @@ def build(plan: Plan, root: Path, network: Network | None) -> dict[int, Node]:
         }
         if plan.strategy != "MemFirst":
             own["raft.persistence"] = {"strategy": plan.strategy}
-        own["log.mmap"] = "Auto" if (plan.seed + node.id) % 3 else "Never"      # both write paths
+        own["log.mmap"] = "Auto" if (plan.seed + node.id) % 3 else "Never"  # both write paths
         (node.directory / "node.toml").write_text(shipped_with(own | plan.settings))
-        own["cluster.initial_cluster"] = [m | {"role": 4} if m["id"] == node.id else m
-                                          for m in members]
+        own["cluster.initial_cluster"] = [
+            m | {"role": 4} if m["id"] == node.id else m for m in members
+        ]
         node.joining = shipped_with(own | plan.settings)
     return nodes
 
@@ -242,6 +272,13 @@ def wall_library(root: Path) -> Path | None:
     if compiler is None:
         return None
     target = root / "wall.so"
-    sh(compiler, "-shared", "-fPIC", "-O1", "-o", str(target),
-       str(Path(__file__).with_name("wall.c")))
+    sh(
+        compiler,
+        "-shared",
+        "-fPIC",
+        "-O1",
+        "-o",
+        str(target),
+        str(Path(__file__).with_name("wall.c")),
+    )
     return target

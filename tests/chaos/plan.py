@@ -8,41 +8,41 @@ nodes when it is injected.
 from dataclasses import dataclass, field
 from random import Random
 
-CALM_S = (0.8, 2.0)         # between storms, so that clients make progress
-SPREAD_S = (0.3, 2.4)       # delay of the other faults after a storm's first fault
-LASTS_S = (1.0, 4.0)        # duration of a fault
-OVERLAP_S = 0.4             # minimum overlap of a storm's first fault with each other fault
+CALM_S = (0.8, 2.0)  # between storms, so that clients make progress
+SPREAD_S = (0.3, 2.4)  # delay of the other faults after a storm's first fault
+LASTS_S = (1.0, 4.0)  # duration of a fault
+OVERLAP_S = 0.4  # minimum overlap of a storm's first fault with each other fault
 FIRST = ("isolate-leader", "isolate-leader", "pause-leader", "partition", "one-way")
 FIRST_OF_THESE = 0.6  # fraction of storms that start with one of FIRST, leaving a stale leader
-FOCUS = 0.5                 # fraction of node faults that hit the node already targeted
-FIRST_S = 0.7               # duration of load before the first storm
-EASY_KINDS = ("pause", "kill")          # need neither namespaces nor mounts
+FOCUS = 0.5  # fraction of node faults that hit the node already targeted
+FIRST_S = 0.7  # duration of load before the first storm
+EASY_KINDS = ("pause", "kill")  # need neither namespaces nor mounts
 
 # Relative weights of the kinds of fault, network faults first.
 LINK_KINDS = {
-    "partition": 4,         # two groups cannot reach each other
-    "partial": 3,           # some pairs cannot reach each other
-    "one-way": 3,           # one node cannot receive from some others, or cannot send to them
-    "ring": 2,              # each node reaches only its two neighbours; with three, one pair is cut
+    "partition": 4,  # two groups cannot reach each other
+    "partial": 3,  # some pairs cannot reach each other
+    "one-way": 3,  # one node cannot receive from some others, or cannot send to them
+    "ring": 2,  # each node reaches only its two neighbours; with three, one pair is cut
     "isolate-leader": 4,
-    "loss": 3,              # random packet loss on some links
-    "reset": 2,             # connections between some pairs are reset
+    "loss": 3,  # random packet loss on some links
+    "reset": 2,  # connections between some pairs are reset
 }
 NODE_KINDS = {
-    "pause-leader": 4,      # SIGSTOP, then SIGCONT; its sockets fill in between
+    "pause-leader": 4,  # SIGSTOP, then SIGCONT; its sockets fill in between
     "pause": 3,
-    "kill-leader": 3,       # kill -9, then a restart when the fault ends
+    "kill-leader": 3,  # kill -9, then a restart when the fault ends
     "kill": 3,
     "kill-all": 1,
-    "cut": 3,               # power cut of one node
+    "cut": 3,  # power cut of one node
     "cut-minority": 2,
-    "cut-all": 2,           # DiskFirst only, because MemFirst may lose data
-    "wall": 2,              # jumps of the wall clock, also backwards
+    "cut-all": 2,  # DiskFirst only, because MemFirst may lose data
+    "wall": 2,  # jumps of the wall clock, also backwards
 }
 MEMBER_KINDS = {
-    "replace": 3,           # a node loses its directory and returns with an empty one
-    "move": 2,              # a node is removed, and added again with an empty directory
-    "transfer": 2,          # leadership transfer
+    "replace": 3,  # a node loses its directory and returns with an empty one
+    "move": 2,  # a node is removed, and added again with an empty directory
+    "transfer": 2,  # leadership transfer
 }
 SINGLE_OUT = ("isolate-leader", "pause-leader", "kill-leader")
 
@@ -51,9 +51,9 @@ SINGLE_OUT = ("isolate-leader", "pause-leader", "kill-leader")
 class Fault:
     number: int
     kind: str
-    at_s: float             # since the start of the load
+    at_s: float  # since the start of the load
     lasts_s: float
-    seed: int               # for choosing its victims
+    seed: int  # for choosing its victims
 
 
 @dataclass
@@ -64,16 +64,17 @@ class Plan:
     clients: int
     settings: dict[str, object]
     faults: list[Fault] = field(default_factory=list)
-    storms: list[list[int]] = field(default_factory=list)      # numbers of overlapping faults
-    seconds: float = 0.0                                       # until the last fault ended
+    storms: list[list[int]] = field(default_factory=list)  # numbers of overlapping faults
+    seconds: float = 0.0  # until the last fault ended
 
 
 def make(seed: int, seconds: float, easy: bool = False) -> Plan:
     """Return the plan for `seed`, about `seconds` long. With `easy`, no fault needs root."""
     rng = Random(f"chaos {seed}")
     nodes = rng.choice((3, 3, 3, 4, 5, 5))
-    plan = Plan(seed, nodes, rng.choice(("MemFirst", "DiskFirst")), rng.randint(10, 16),
-                settings(rng))
+    plan = Plan(
+        seed, nodes, rng.choice(("MemFirst", "DiskFirst")), rng.randint(10, 16), settings(rng)
+    )
     at = FIRST_S
     while at < seconds:
         storm = kinds_of(plan, rng, easy)
@@ -82,7 +83,7 @@ def make(seed: int, seconds: float, easy: bool = False) -> Plan:
             begin, lasts = at, rng.uniform(*LASTS_S)
             if n == 0:
                 lasts = max(lasts, SPREAD_S[1] + OVERLAP_S)
-            elif kind.endswith("-all"):     # goes last, as it leaves no victims for the others
+            elif kind.endswith("-all"):  # goes last, as it leaves no victims for the others
                 begin += SPREAD_S[1]
             else:
                 begin += rng.uniform(*SPREAD_S)
@@ -95,15 +96,17 @@ def make(seed: int, seconds: float, easy: bool = False) -> Plan:
 
 def settings(rng: Random) -> dict[str, object]:
     """Draw timeouts (default or shorter), segment and snapshot sizes, and a default read policy."""
-    low, high, lease, beat = rng.choice(((600, 1200, 500, 100), (400, 800, 350, 80),
-                                         (300, 600, 250, 50)))
+    low, high, lease, beat = rng.choice(
+        ((600, 1200, 500, 100), (400, 800, 350, 80), (300, 600, 250, 50))
+    )
     return {
         "raft.election.election_timeout_min_ms": low,
         "raft.election.election_timeout_max_ms": high,
         "raft.read_consistency.lease_duration_ms": lease,
         "raft.replication.heartbeat_ms": beat,
-        "raft.read_consistency.default_policy":
-            rng.choice(("LeaseRead", "LinearizableRead", "EventualRead")),
+        "raft.read_consistency.default_policy": rng.choice(
+            ("LeaseRead", "LinearizableRead", "EventualRead")
+        ),
         "http.request_timeout_ms": rng.choice((100, 1000, 5000)),
         "log.segment_bytes": rng.choice((1 << 20, 1 << 22)),
         "raft.snapshot.entries": rng.choice((100, 1000, 1_000_000)),
@@ -133,7 +136,7 @@ def kinds_of(plan: Plan, rng: Random, easy: bool) -> list[str]:
 def links(kind: str, ids: list[int], leader: int | None, rng: Random) -> set[tuple[int, int]]:
     """Return the directed links (from, to) that a fault of this kind affects. Never empty."""
     order = rng.sample(ids, len(ids))
-    pairs = [(a, b) for n, a in enumerate(order) for b in order[n + 1:]]
+    pairs = [(a, b) for n, a in enumerate(order) for b in order[n + 1 :]]
     both: list[tuple[int, int]] = []
     if kind == "partition":
         some = rng.randint(1, len(order) - 1)
@@ -152,13 +155,14 @@ def links(kind: str, ids: list[int], leader: int | None, rng: Random) -> set[tup
     elif kind == "loss":
         every = [(a, b) for a in ids for b in ids if a != b]
         return set(rng.sample(every, rng.randint(2, len(every))))
-    else:                       # partial, reset
+    else:  # partial, reset
         both = rng.sample(pairs, rng.randint(1, max(1, len(pairs) // 2)))
     return set(both) | {(b, a) for a, b in both}
 
 
-def victims(kind: str, up: list[int], nodes: int, leader: int | None, struck: int | None,
-            rng: Random) -> list[int]:
+def victims(
+    kind: str, up: list[int], nodes: int, leader: int | None, struck: int | None, rng: Random
+) -> list[int]:
     """Choose the victims of a fault among the running nodes `up`, if there are any.
 
     `struck` is the node that another fault of the storm already targets.

@@ -16,11 +16,13 @@ def line(verdict: Verdict) -> str:
     """Return a one-line summary of a run."""
     state = "FAILED" if verdict.violations else "void" if verdict.void else "passed"
     unknown = 100 * verdict.unknown / max(1, verdict.writes)
-    return (f"seed {verdict.seed:6d}  {state:6s}  {verdict.nodes} nodes {verdict.strategy:9s}  "
-            f"{verdict.operations:5d} ops  {unknown:4.1f} % unknown  "
-            f"{sum(verdict.faults.values()):2d} faults, {verdict.overlapping} at once  "
-            f"down {verdict.unavailable_ms / 1000:4.1f} s, back in {verdict.serve_ms / 1000:4.1f} s"
-            f"  {verdict.leader_changes:2d} leaders  {verdict.seconds:4.0f} s")
+    return (
+        f"seed {verdict.seed:6d}  {state:6s}  {verdict.nodes} nodes {verdict.strategy:9s}  "
+        f"{verdict.operations:5d} ops  {unknown:4.1f} % unknown  "
+        f"{sum(verdict.faults.values()):2d} faults, {verdict.overlapping} at once  "
+        f"down {verdict.unavailable_ms / 1000:4.1f} s, back in {verdict.serve_ms / 1000:4.1f} s"
+        f"  {verdict.leader_changes:2d} leaders  {verdict.seconds:4.0f} s"
+    )
 
 
 def total(verdicts: list[Verdict]) -> dict[str, Any]:
@@ -45,8 +47,10 @@ def total(verdicts: list[Verdict]) -> dict[str, Any]:
         "longest_recovery_ms": max((v.serve_ms for v in counted), default=0),
         "longest_turn_us": max((v.longest_turn_us for v in counted), default=0),
         "longest_sync_us": max((v.longest_sync_us for v in counted), default=0),
-        **{name: sum(getattr(v, name) for v in counted)
-           for name in ("syncs", "sync_bytes", "log_stalls", "log_stall_us")},
+        **{
+            name: sum(getattr(v, name) for v in counted)
+            for name in ("syncs", "sync_bytes", "log_stalls", "log_stall_us")
+        },
         "faults": dict(sorted(faults.items())),
         "used": dict(sorted(used.items())),
         "runs_by": dict(sorted(Counter(f"{v.nodes} {v.strategy}" for v in counted).items())),
@@ -64,8 +68,10 @@ def table(verdicts: list[Verdict]) -> str:
         ("leader changes", f"{sums['leader_changes']}"),
         ("longest without a write", f"{sums['longest_unavailable_ms'] / 1000:.1f} s"),
         ("longest recovery", f"{sums['longest_recovery_ms'] / 1000:.1f} s"),
-        ("longest step, sync", f"{sums['longest_turn_us'] / 1000:.1f}, "
-                               f"{sums['longest_sync_us'] / 1000:.1f} ms"),
+        (
+            "longest step, sync",
+            f"{sums['longest_turn_us'] / 1000:.1f}, {sums['longest_sync_us'] / 1000:.1f} ms",
+        ),
         ("device bytes per sync", f"{sums['sync_bytes'] / max(1, sums['syncs']):,.0f}"),
         ("stalls for space", f"{sums['log_stalls']}, {sums['log_stall_us'] / 1000:.1f} ms"),
         *((f"fault {kind}", str(n)) for kind, n in sums["faults"].items()),

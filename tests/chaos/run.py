@@ -31,22 +31,22 @@ from tests.check.witness import check
 from tests.support.cluster import ROOT
 
 WRITES = ("put", "cas", "delete")
-OURS = 1_000_000            # first process number of the runner's own operations
-MIN_OPERATIONS = 1500       # with a definite outcome
-MIN_TRIGGERED = 0.75        # fraction of the faults that must take effect
+OURS = 1_000_000  # first process number of the runner's own operations
+MIN_OPERATIONS = 1500  # with a definite outcome
+MIN_TRIGGERED = 0.75  # fraction of the faults that must take effect
 FORM_S = 30.0
-START_S = 15.0              # from the start of a process until its health port responds
+START_S = 15.0  # from the start of a process until its health port responds
 SERVE_S = 15.0
 CONVERGE_S = 15.0
 SILENCE_S = 3.0
 AGREED = ("revision", "keys", "term")
 SETTLED_S = 0.5
-CALM_S = 1.5                # duration of load after the cluster has recovered
+CALM_S = 1.5  # duration of load after the cluster has recovered
 CHILD_S = 15.0
-USERS_S = 45.0              # for all TTLs to expire and all watches to see the last change
+USERS_S = 45.0  # for all TTLs to expire and all watches to see the last change
 LOOK_S = 0.1
-RESTARTS = 1                # of a node that exited unexpectedly
-STALL_S = 1.0               # a longer stall of the monitor makes deadlines meaningless
+RESTARTS = 1  # of a node that exited unexpectedly
+STALL_S = 1.0  # a longer stall of the monitor makes deadlines meaningless
 
 
 @dataclass
@@ -57,37 +57,38 @@ class Verdict:
     directory: str
     violations: list[str] = field(default_factory=list)
     void: list[str] = field(default_factory=list)
-    late: list[str] = field(default_factory=list)       # missed deadlines; see `settle`
-    operations: int = 0             # with a definite outcome
+    late: list[str] = field(default_factory=list)  # missed deadlines; see `settle`
+    operations: int = 0  # with a definite outcome
     writes: int = 0
-    unknown: int = 0                # writes
-    faults: dict[str, int] = field(default_factory=dict)        # triggered, by kind
+    unknown: int = 0  # writes
+    faults: dict[str, int] = field(default_factory=dict)  # triggered, by kind
     missed: int = 0
-    overlapping: int = 0            # maximum number of simultaneous faults
-    unavailable_ms: int = 0         # longest time without an acknowledged write
-    serve_ms: int = 0               # after the faults had healed
+    overlapping: int = 0  # maximum number of simultaneous faults
+    unavailable_ms: int = 0  # longest time without an acknowledged write
+    serve_ms: int = 0  # after the faults had healed
     leader_changes: int = 0
     samples: int = 0
-    longest_turn_us: int = 0        # this and the next five come from /metrics at the end
+    longest_turn_us: int = 0  # this and the next five come from /metrics at the end
     longest_sync_us: int = 0
     syncs: int = 0
-    sync_bytes: int = 0             # to the device
-    log_stalls: int = 0             # waits for preallocation
+    sync_bytes: int = 0  # to the device
+    log_stalls: int = 0  # waits for preallocation
     log_stall_us: int = 0
     used: dict[str, int] = field(default_factory=dict)  # counters from users.py
     seconds: float = 0.0
 
 
 class Run:
-    def __init__(self, plan: Plan, root: Path, network: Network | None,
-                 min_operations: int = MIN_OPERATIONS) -> None:
+    def __init__(
+        self, plan: Plan, root: Path, network: Network | None, min_operations: int = MIN_OPERATIONS
+    ) -> None:
         self.plan, self.root, self.network = plan, root, network
         self.min_operations = min_operations
         self.nodes = build(plan, root, network)
         self.verdict = Verdict(plan.seed, plan.nodes, plan.strategy, str(root))
         self.faults = Faults(plan, self.nodes, network, self.request)
         self.connections = {i: Connection(n.host, n.http) for i, n in self.nodes.items()}
-        self.own: list[Operation] = []          # our operations, part of the history
+        self.own: list[Operation] = []  # our operations, part of the history
         # The last state that all nodes shared, the highest log index at that time, and the time.
         self.agreed: tuple[tuple | None, int, float] = None, 0, 0.0
         self.children: list[subprocess.Popen[bytes]] = []
@@ -95,7 +96,7 @@ class Run:
     async def go(self) -> Verdict:
         """Execute and evaluate the run. Raise OSError if the test environment fails."""
         begun = time.monotonic()
-        watch = self.child("watch")             # started first, to detect stalls of the machine
+        watch = self.child("watch")  # started first, to detect stalls of the machine
         for node in self.nodes.values():
             node.start()
         await self.until("the cluster forms", FORM_S, self.has_leader)
@@ -124,20 +125,33 @@ class Run:
     def child(self, module: str) -> "subprocess.Popen[bytes]":
         """Start a helper process and wait until it is ready. The kernel kills it when we exit."""
         spec = {
-            "seed": self.plan.seed, "clients": self.plan.clients,
+            "seed": self.plan.seed,
+            "clients": self.plan.clients,
             "nodes": {i: (n.host, n.http) for i, n in self.nodes.items()},
             "health": {i: (n.host, n.health) for i, n in self.nodes.items()},
             "history": str(self.root / "load.ndjson"),
-            "watched": str(self.root / "watched.json"), "used": str(self.root / "used.json"),
+            "watched": str(self.root / "watched.json"),
+            "used": str(self.root / "used.json"),
         }
         path = self.root / f"{module}.spec.json"
         path.write_text(json.dumps(spec))
         with (self.root / f"{module}.log").open("wb") as log:
             child = subprocess.Popen(
-                ["setpriv", "--pdeathsig", "KILL", sys.executable, "-m", f"tests.chaos.{module}",
-                 str(path)],
-                cwd=ROOT, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log,
-                process_group=0)
+                [
+                    "setpriv",
+                    "--pdeathsig",
+                    "KILL",
+                    sys.executable,
+                    "-m",
+                    f"tests.chaos.{module}",
+                    str(path),
+                ],
+                cwd=ROOT,
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=log,
+                process_group=0,
+            )
         self.children.append(child)
         assert child.stdout is not None
         if child.stdout.readline() != b"ready\n":
@@ -161,7 +175,8 @@ class Run:
                     node.process = None
                 elif status is not None:
                     self.verdict.violations.append(
-                        f"node {node.id} exited unexpectedly with status {status}:\n{node.tail()}")
+                        f"node {node.id} exited unexpectedly with status {status}:\n{node.tail()}"
+                    )
                     node.note("stop")
                     node.process, node.paused = None, False
                     ends[node.id] += 1
@@ -197,8 +212,7 @@ class Run:
         while not await probe():
             if time.monotonic() > deadline:
                 states = [(await self.request(n, "/health"))[1] for n in self.nodes.values()]
-                self.verdict.late.append(
-                    f"{what}: not within {seconds:g} s: {json.dumps(states)}")
+                self.verdict.late.append(f"{what}: not within {seconds:g} s: {json.dumps(states)}")
                 return False
             await asyncio.sleep(0.02)
         return True
@@ -209,8 +223,9 @@ class Run:
     async def accepts_writes(self) -> bool:
         """Return whether every node accepts a write."""
         for i in self.nodes:
-            op = new(OURS + len(self.own), "put", f"healed-{i}", i,
-                     value=f"healed-{i}-{len(self.own)}")
+            op = new(
+                OURS + len(self.own), "put", f"healed-{i}", i, value=f"healed-{i}-{len(self.own)}"
+            )
             await perform(self.connections[i], op, 1.0)
             self.own.append(op)
             if op.outcome != "ok":
@@ -234,8 +249,11 @@ class Run:
             return False
         if equal and view == seen and all(state["applied"] >= last for state in states):
             return True
-        self.agreed = (view if equal else None, max(state.get("last", 0) for state in states),
-                       time.monotonic())
+        self.agreed = (
+            view if equal else None,
+            max(state.get("last", 0) for state in states),
+            time.monotonic(),
+        )
         return False
 
     # ----------------------------------------------------------------------------- evaluation
@@ -278,23 +296,29 @@ class Run:
         watched = json.loads((self.root / "watched.json").read_text())
         used = json.loads((self.root / "used.json").read_text())
         whole = [*history, *foreign_writes(used["own"], 2 * OURS)]
-        base = 0 if used["whole"] else None     # after a gap, some revisions have no known writer
+        base = 0 if used["whole"] else None  # after a gap, some revisions have no known writer
         histories.write(self.root / "history.ndjson", whole, base=base)
         if violation := check(whole, base=base):
             verdict.violations.append(str(violation))
-        verdict.violations += [*undelivered(history, used), *used["violations"],
-                               *watched["violations"]]
         verdict.violations += [
-            f"the term of node {i} fell from {high} to {low}" for i, high, low, a, b
-            in watched["falls"] if not self.nodes[i].was_wiped(a, b)]
+            *undelivered(history, used),
+            *used["violations"],
+            *watched["violations"],
+        ]
+        verdict.violations += [
+            f"the term of node {i} fell from {high} to {low}"
+            for i, high, low, a, b in watched["falls"]
+            if not self.nodes[i].was_wiped(a, b)
+        ]
         verdict.late += [*self.faults.late, *used["late"]]
         verdict.used = used["count"]
         for node in self.nodes.values():
             verdict.late += silences(node, watched["silences"])
         settle(verdict, watched["stall_s"])
         writes = [op for op in history if op.kind in WRITES]
-        verdict.operations = sum(op.outcome in ("ok", "conflict", "missing") for op in history
-                                 if op.process < OURS)
+        verdict.operations = sum(
+            op.outcome in ("ok", "conflict", "missing") for op in history if op.process < OURS
+        )
         verdict.writes = len(writes)
         verdict.unknown = sum(op.outcome == "unknown" for op in writes)
         verdict.samples = watched["samples"]
@@ -333,8 +357,14 @@ def settle(verdict: Verdict, stall_s: float) -> None:
 
 def take_metrics(verdict: Verdict, text: str) -> None:
     """Merge one node's metrics into the verdict: the maximum of `longest*`, otherwise the sum."""
-    for name in ("longest_turn_us", "longest_sync_us", "syncs", "sync_bytes", "log_stalls",
-                 "log_stall_us"):
+    for name in (
+        "longest_turn_us",
+        "longest_sync_us",
+        "syncs",
+        "sync_bytes",
+        "log_stalls",
+        "log_stall_us",
+    ):
         found = re.search(rf"^dengine_{name}(?:_total)? ([\d.e+]+)$", text, re.M)
         if found is None:
             raise OSError(f"/metrics has no {name}")

@@ -18,12 +18,13 @@ from tests.chaos.ground import missing
 from tests.support.cluster import ROOT, eventually
 
 SKIP_REASON = missing()
-needs_root = pytest.mark.skipif(bool(SKIP_REASON) and not os.environ.get("DENGINE_CI"),
-                                reason=SKIP_REASON)
-SHORT = ("--seconds", "7", "--operations", "400")       # low enough for a busy machine
+needs_root = pytest.mark.skipif(
+    bool(SKIP_REASON) and not os.environ.get("DENGINE_CI"), reason=SKIP_REASON
+)
+SHORT = ("--seconds", "7", "--operations", "400")  # low enough for a busy machine
 SEEDS = {"DiskFirst, power of all": 20, "MemFirst, power of one": 33}
 RUN_S = 240.0
-TRIES = 3                       # a run is void if the machine stalls
+TRIES = 3  # a run is void if the machine stalls
 VOID = 2
 
 
@@ -33,7 +34,12 @@ def chaos(tmp_path: Path, *arguments: str) -> tuple[int, str, list[dict]]:
     environment = {k: v for k, v in os.environ.items() if k != "DENGINE_CHAOS_INSIDE"}
     done = subprocess.run(
         [sys.executable, "-m", "tests.chaos", *arguments, "--results", str(results)],
-        cwd=ROOT, env=environment, text=True, capture_output=True, timeout=RUN_S)
+        cwd=ROOT,
+        env=environment,
+        text=True,
+        capture_output=True,
+        timeout=RUN_S,
+    )
     output = done.stdout + done.stderr
     return done.returncode, output, json.loads(results.read_text()) if results.exists() else []
 
@@ -60,8 +66,13 @@ def test_short_run(name, tmp_path):
 @pytest.mark.long
 def test_short_run_without_root(tmp_path):
     verdicts = passed(tmp_path, "--loopback", "--seed", "3", *SHORT)
-    assert set(verdicts[0]["faults"]) <= {"pause", "pause-leader", "kill", "kill-leader",
-                                          "kill-all"}
+    assert set(verdicts[0]["faults"]) <= {
+        "pause",
+        "pause-leader",
+        "kill",
+        "kill-leader",
+        "kill-all",
+    }
 
 
 CUT = """
@@ -110,10 +121,23 @@ finally:
 @needs_root
 def test_power_cut_drops_unsynced_data_and_rules_count_packets(tmp_path):
     done = subprocess.run(
-        ["unshare", "--net", "--mount", "--propagation", "private", sys.executable, "-c", CUT,
-         str(tmp_path)],
-        cwd=ROOT, env={**os.environ, "PYTHONPATH": str(ROOT)}, text=True, capture_output=True,
-        timeout=60.0)
+        [
+            "unshare",
+            "--net",
+            "--mount",
+            "--propagation",
+            "private",
+            sys.executable,
+            "-c",
+            CUT,
+            str(tmp_path),
+        ],
+        cwd=ROOT,
+        env={**os.environ, "PYTHONPATH": str(ROOT)},
+        text=True,
+        capture_output=True,
+        timeout=60.0,
+    )
     assert done.returncode == 0, done.stderr
 
 
@@ -137,8 +161,12 @@ def users_of(directory: Path) -> list[str]:
 def test_nothing_outlives_the_runner(number, tmp_path):
     environment = {**os.environ, "TMPDIR": str(tmp_path)}
     environment.pop("DENGINE_CHAOS_INSIDE", None)
-    with subprocess.Popen([sys.executable, "-m", "tests.chaos", "--seed", "20"], cwd=ROOT,
-                          env=environment, stdout=subprocess.DEVNULL) as runner:
+    with subprocess.Popen(
+        [sys.executable, "-m", "tests.chaos", "--seed", "20"],
+        cwd=ROOT,
+        env=environment,
+        stdout=subprocess.DEVNULL,
+    ) as runner:
         try:
             eventually("faults", lambda: list(tmp_path.glob(f"{PREFIX}*/*/load.spec.json")), 40.0)
             (directory,) = tmp_path.glob(f"{PREFIX}*")
@@ -151,8 +179,11 @@ def test_nothing_outlives_the_runner(number, tmp_path):
     if number == signal.SIGINT:
         assert not directory.exists()
         return
-    assert directory.exists()                   # the next runner removes it
-    chaos_once = [sys.executable, "-c", "from tests.chaos.ground import scratch\n"
-                                        f"with scratch({PREFIX!r}): pass"]
+    assert directory.exists()  # the next runner removes it
+    chaos_once = [
+        sys.executable,
+        "-c",
+        f"from tests.chaos.ground import scratch\nwith scratch({PREFIX!r}): pass",
+    ]
     subprocess.run(chaos_once, cwd=ROOT, env=environment, check=True, timeout=30.0)
     assert not directory.exists()

@@ -38,7 +38,8 @@ def test_plans_have_every_fault_and_overlap():
     seen = {f.kind for p in plans for f in p.faults}
     assert seen == {*plan.LINK_KINDS, *plan.NODE_KINDS, *plan.MEMBER_KINDS}
     assert {(p.nodes, p.strategy) for p in plans} == {
-        (n, s) for n in (3, 4, 5) for s in ("MemFirst", "DiskFirst")}
+        (n, s) for n in (3, 4, 5) for s in ("MemFirst", "DiskFirst")
+    }
     for p in plans:
         for storm in p.storms:
             faults = [p.faults[n] for n in storm]
@@ -80,8 +81,8 @@ def watched(*samples: tuple[int, int, int, int]) -> list[str]:
 def test_conflicting_primaries_are_detected():
     assert watched((1, 3, 10, 11), (2, 4, 12, 13), (2, 4, 20, 21)) == []
     assert watched((2, 4, 10, 20), (1, 3, 11, 30)) == []  # concurrent, so their order is unknown
-    assert watched((2, 4, 10, 20), (1, 3, 21, 22)) != []        # an old leader after a new one
-    assert watched((1, 3, 10, 11), (2, 3, 12, 13)) != []        # two in one term
+    assert watched((2, 4, 10, 20), (1, 3, 21, 22)) != []  # an old leader after a new one
+    assert watched((1, 3, 10, 11), (2, 3, 12, 13)) != []  # two in one term
 
 
 def test_decreasing_terms_and_failed_health_checks_are_detected():
@@ -105,8 +106,13 @@ def test_health_outage_is_excused_by_pause_kill_or_start():
     start, long = int(START_S * second), int((SILENCE_S + 1) * second)
 
     node = Node(1, "", 0, 0, 0, Path())
-    node.journal = [(0, "start"), (start + long, "pause"), (start + 2 * long, "go"),
-                    (start + 3 * long, "stop"), (start + 4 * long, "start")]
+    node.journal = [
+        (0, "start"),
+        (start + long, "pause"),
+        (start + 2 * long, "go"),
+        (start + 3 * long, "stop"),
+        (start + 4 * long, "start"),
+    ]
     assert silences(node, [[1, 0, start]]) == []
     assert silences(node, [[1, start + long, start + 2 * long]]) == []
     assert silences(node, [[2, start, start + long]]) == []
@@ -121,17 +127,20 @@ def test_response_belongs_to_the_process_that_ran_throughout():
     assert [node.life(*at) for at in ((5, 15), (35, 41), (42, 48), (45, 55))] == [0, 0, 0, 0]
 
 
-@pytest.mark.parametrize(("kind", "status", "body", "outcome"), [
-    ("put", 200, '{"revision":7}', "ok"),
-    ("delete", 200, '{"revision":7,"deleted":0}', "missing"),
-    ("delete", 200, '{"revision":7,"deleted":1}', "ok"),
-    ("cas", 412, '{"revision":3}', "conflict"),
-    ("put", 503, '{"code":"not_proposed"}', "refused"),
-    ("put", 503, '{"code":"stopped"}', "unknown"),
-    ("put", 504, '{"code":"outcome_unknown"}', "unknown"),
-    ("get", 503, '{"code":"unavailable"}', "refused"),
-    ("get", 404, '{"code":"key_not_found"}', "missing"),
-])
+@pytest.mark.parametrize(
+    ("kind", "status", "body", "outcome"),
+    [
+        ("put", 200, '{"revision":7}', "ok"),
+        ("delete", 200, '{"revision":7,"deleted":0}', "missing"),
+        ("delete", 200, '{"revision":7,"deleted":1}', "ok"),
+        ("cas", 412, '{"revision":3}', "conflict"),
+        ("put", 503, '{"code":"not_proposed"}', "refused"),
+        ("put", 503, '{"code":"stopped"}', "unknown"),
+        ("put", 504, '{"code":"outcome_unknown"}', "unknown"),
+        ("get", 503, '{"code":"unavailable"}', "refused"),
+        ("get", 404, '{"code":"key_not_found"}', "missing"),
+    ],
+)
 def test_only_conclusive_responses_set_an_outcome(kind, status, body, outcome):
     op = new(1, kind, "k", 1)
     record_outcome(op, Response(status, {"dengine-revision": "7"}, body.encode()))
@@ -152,14 +161,19 @@ def log_of(*events: Event, **limits: bytes) -> WatchLog:
 
 
 def test_missing_duplicated_and_reordered_events_are_detected():
-    events = [event(1, b"a", None), event(3, b"b", b"a"), event(4, None, b"b"),
-              event(6, b"c", None), event(7, b"d", b"c")]
+    events = [
+        event(1, b"a", None),
+        event(3, b"b", b"a"),
+        event(4, None, b"b"),
+        event(6, b"c", None),
+        event(7, b"d", b"c"),
+    ]
     assert log_of(*events).violations == []
     assert log_of(*events).state == {b"k": b"d"}
     for n in range(len(events) - 1):
-        assert log_of(*events[:n], *events[n + 1:]).violations
-        assert log_of(*events[:n + 1], *events[n:]).violations
-        assert log_of(*events[:n], events[n + 1], events[n], *events[n + 2:]).violations
+        assert log_of(*events[:n], *events[n + 1 :]).violations
+        assert log_of(*events[: n + 1], *events[n:]).violations
+        assert log_of(*events[:n], events[n + 1], events[n], *events[n + 2 :]).violations
     assert log_of(event(1, b"a", None, b"other"), prefix=b"k").violations
 
 
@@ -182,7 +196,7 @@ def test_incomplete_revision_in_a_watch_is_detected():
 
     def contradictions(*events: Event) -> int:
         narrow = log_of(*events, prefix=b"a")
-        narrow.revision = 3                     # as after a progress notification
+        narrow.revision = 3  # as after a progress notification
         narrow.compare(wide.expected_for(narrow))
         return len(narrow.violations)
 
@@ -194,7 +208,8 @@ def test_incomplete_revision_in_a_watch_is_detected():
 
 def test_early_expiry_and_overlapping_lock_holders_are_detected():
     assert changes.early_expiries({b"a": 2.0, b"b": 2.0}, {b"a": 1.5, b"b": 2.5}) == [
-        "b'b' expired 0.500 s early"]
+        "b'b' expired 0.500 s early"
+    ]
     assert changes.decreasing_tokens([3, 3, 7, 7, 9]) == []
     assert changes.decreasing_tokens([3, 7, 3, 9]) == ["token 3 was written after 7"]
     notes = [(1, 10.0), (1, 10.5), (5, 10.7), (7, 11.0), (5, 11.2)]
@@ -203,20 +218,35 @@ def test_early_expiry_and_overlapping_lock_holders_are_detected():
 
 def test_acknowledged_writes_must_reach_the_watches():
     def done(kind: str, revision: int, value: str | None = None) -> Operation:
-        return Operation(process=1, kind=kind, key="k", value=value, outcome="ok", start=1, end=2,
-                         revision=revision)
+        return Operation(
+            process=1,
+            kind=kind,
+            key="k",
+            value=value,
+            outcome="ok",
+            start=1,
+            end=2,
+            revision=revision,
+        )
 
-    known = {"changes": {"1": {"k": "a"}, "2": {"other": "x"}, "3": {"k": None}}, "last": 3,
-             "whole": True}
-    assert changes.undelivered([done("put", 1, "a"), done("delete", 3), done("put", 4, "b")],
-                               known) == []
+    known = {
+        "changes": {"1": {"k": "a"}, "2": {"other": "x"}, "3": {"k": None}},
+        "last": 3,
+        "whole": True,
+    }
+    assert (
+        changes.undelivered([done("put", 1, "a"), done("delete", 3), done("put", 4, "b")], known)
+        == []
+    )
     assert len(changes.undelivered([done("put", 1, "b")], known)) == 1
     known["changes"].pop("3")
     assert len(changes.undelivered([done("delete", 3)], known)) == 1
     assert changes.undelivered([done("delete", 3)], {**known, "whole": False}) == []
     assert check([done("put", 1, "a"), done("put", 3, "b")], base=0) is not None
-    assert check([done("put", 1, "a"), done("put", 3, "b"), *changes.foreign_writes([2], 100)],
-                 base=0) is None
+    assert (
+        check([done("put", 1, "a"), done("put", 3, "b"), *changes.foreign_writes([2], 100)], base=0)
+        is None
+    )
 
 
 # ------------------------------------------------------------------------------------- void
@@ -234,7 +264,7 @@ def test_missed_deadline_voids_the_run_if_the_machine_stalled():
     assert "stalled" in stalled.void[0]
     assert stalled.void[1] == "too slow"
     assert "void" in report.line(stalled)
-    stale = settled(STALL_S * 2, "a stale read")        # a stall does not excuse this
+    stale = settled(STALL_S * 2, "a stale read")  # a stall does not excuse this
     assert stale.violations == ["a stale read"]
     assert "FAILED" in report.line(stale)
 
@@ -244,7 +274,7 @@ def test_machine_stall_is_detected():
         seen, end = Watch(), asyncio.Event()
         task = asyncio.create_task(pulse(seen, end))
         await asyncio.sleep(0)
-        time.sleep(0.3)                         # noqa: ASYNC251 - simulates the stall
+        time.sleep(0.3)  # noqa: ASYNC251 - simulates the stall
         end.set()
         await task
         return seen.stall_s
@@ -255,6 +285,7 @@ def test_machine_stall_is_detected():
 @pytest.mark.parametrize("kept", [[], ["all nodes agree: not within 15 s"]])
 def test_command_timeout_voids_the_run(kept, tmp_path, monkeypatch):
     """On a stalled machine, the C compiler, mkfs or nft may time out."""
+
     def build(*_: object) -> dict[int, Node]:
         sh("sleep", "10")
         return {}

@@ -6,6 +6,7 @@ It uses the library as an application would, retrying after failures, and is una
 keys start with OWN, so they do not collide with those of the load. The checks of events and tokens
 are in `changes.py`. This module tracks the time until which each key must exist.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -24,19 +25,25 @@ from tests.chaos.changes import WatchLog, decreasing_tokens, early_expiries, ove
 
 OWN = b"user/"
 BATON, HELD = OWN + b"baton", OWN + b"held"
-END = b"k~", OWN + b"~"     # written last; every watch covers one of them
+END = b"k~", OWN + b"~"  # written last; every watch covers one of them
 RANGES: list[dict[str, bytes]] = [
-    {}, {}, {"prefix": b"k"}, {"start": b"k3", "end": b"l"}, {"prefix": OWN}, {"prefix": OWN}]
-WIDE = 2                    # the first two ranges cover all keys
-LEAVES = 0.002              # probability, per event, of resuming the watch on a random node
+    {},
+    {},
+    {"prefix": b"k"},
+    {"start": b"k3", "end": b"l"},
+    {"prefix": OWN},
+    {"prefix": OWN},
+]
+WIDE = 2  # the first two ranges cover all keys
+LEAVES = 0.002  # probability, per event, of resuming the watch on a random node
 TTL_S = 2
-KEPT_S = (1.0, 8.0)         # how long a lease is held
-LOOK_S = 0.2                # interval between reads of a leased key
+KEPT_S = (1.0, 8.0)  # how long a lease is held
+LOOK_S = 0.2  # interval between reads of a leased key
 PAUSE_S = (0.05, 0.4)
 CALL_S = 3.0
-SILENCE_S = 4.0             # a node sends progress on a watch every 3 s
-GONE_S = 10.0               # for all keys to expire after SIGTERM; the longest TTL is 3 s
-SEEN_S = 15.0               # for all watches to see the last change
+SILENCE_S = 4.0  # a node sends progress on a watch every 3 s
+GONE_S = 10.0  # for all keys to expire after SIGTERM; the longest TTL is 3 s
+SEEN_S = 15.0  # for all watches to see the last change
 
 
 class Watcher:
@@ -46,7 +53,7 @@ class Watcher:
         self.clients, self.limits, self.rng = clients, limits, rng
         self.log = WatchLog(**limits)
         self.count: Counter[str] = Counter()
-        self.gone: dict[bytes, float] = {}      # when a key was first seen to be deleted
+        self.gone: dict[bytes, float] = {}  # when a key was first seen to be deleted
         self.ended = self.behind = False
 
     async def run(self) -> None:
@@ -93,10 +100,10 @@ class Holders:
         self.rng, self.end = rng, asyncio.Event()
         self.count: Counter[str] = Counter()
         self.violations: list[str] = []
-        self.due: dict[bytes, float] = {}       # earliest time at which each key may expire
-        self.ending: set[bytes] = set()         # must be gone at the end
-        self.staying: set[bytes] = set()        # must exist at the end
-        self.held: list[tuple[int, float]] = []     # (token, time at which it was surely held)
+        self.due: dict[bytes, float] = {}  # earliest time at which each key may expire
+        self.ending: set[bytes] = set()  # must be gone at the end
+        self.staying: set[bytes] = set()  # must exist at the end
+        self.held: list[tuple[int, float]] = []  # (token, time at which it was surely held)
 
     def name(self, kind: str) -> bytes:
         """Return a new key that is expected to expire."""
@@ -105,8 +112,9 @@ class Holders:
         self.ending.add(key)
         return key
 
-    async def repeat(self, use: Callable[[AsyncClient], Awaitable[None]],
-                     client: AsyncClient) -> None:
+    async def repeat(
+        self, use: Callable[[AsyncClient], Awaitable[None]], client: AsyncClient
+    ) -> None:
         while not self.end.is_set():
             try:
                 await use(client)
@@ -206,27 +214,39 @@ def check(watchers: list[Watcher], holders: Holders) -> list[str]:
             one.compare(wide.expected_for(one))
         violations += [f"a watch of {watcher.limits}: {what}" for what in one.violations]
         violations += early_expiries(watcher.gone, holders.due)
-    tokens = [int(value) for _, changes in sorted(log[0].changes.items())
-              if (value := changes.get(HELD))]
+    tokens = [
+        int(value) for _, changes in sorted(log[0].changes.items()) if (value := changes.get(HELD))
+    ]
     holders.count["lock holders"] = len({*tokens})
     return violations + decreasing_tokens(tokens)
 
 
 def summarize(wide: list[WatchLog]) -> dict[str, Any]:
     """Summarize all changes by revision, which are ours, and whether the record has no gaps."""
-    changes = {revision: {key.decode(): None if value is None else value.decode()
-                          for key, value in each.items()}
-               for log in wide for revision, each in log.changes.items()}
+    changes = {
+        revision: {
+            key.decode(): None if value is None else value.decode() for key, value in each.items()
+        }
+        for log in wide
+        for revision, each in log.changes.items()
+    }
     last = max(log.revision for log in wide)
-    own = [revision for revision, each in changes.items()
-           if any(key.startswith(OWN.decode()) for key in each)]
-    return {"changes": changes, "own": own, "last": last,
-            "whole": all(any(log.knows(revision) for log in wide)
-                         for revision in range(1, last + 1))}
+    own = [
+        revision
+        for revision, each in changes.items()
+        if any(key.startswith(OWN.decode()) for key in each)
+    ]
+    return {
+        "changes": changes,
+        "own": own,
+        "last": last,
+        "whole": all(any(log.knows(revision) for log in wide) for revision in range(1, last + 1)),
+    }
 
 
-async def finish(client: AsyncClient, watchers: list[Watcher],
-                 watching: list[asyncio.Task[None]]) -> list[str]:
+async def finish(
+    client: AsyncClient, watchers: list[Watcher], watching: list[asyncio.Task[None]]
+) -> list[str]:
     """Write the last change and wait for all watches to see it. Return missed deadlines."""
     async with client.batch() as batch:
         for key in END:
@@ -247,26 +267,39 @@ async def finish(client: AsyncClient, watchers: list[Watcher],
 
 async def main(spec: dict[str, Any]) -> dict[str, Any]:
     urls = [f"http://{host}:{port}" for host, port in spec["nodes"].values()]
-    clients = [AsyncClient([*urls[n:], *urls[:n]], CALL_S, silence=SILENCE_S)
-               for n in range(len(urls))]
-    watchers = [Watcher(clients, limits, Random(f"watcher {spec['seed']} {n}"))
-                for n, limits in enumerate(RANGES)]
+    clients = [
+        AsyncClient([*urls[n:], *urls[:n]], CALL_S, silence=SILENCE_S) for n in range(len(urls))
+    ]
+    watchers = [
+        Watcher(clients, limits, Random(f"watcher {spec['seed']} {n}"))
+        for n, limits in enumerate(RANGES)
+    ]
     holders = Holders(Random(f"holders {spec['seed']}"))
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, holders.end.set)
     print("ready", flush=True)
     watching = [asyncio.create_task(watcher.run()) for watcher in watchers]
-    uses = [holders.expire, holders.hold_lease, holders.hold_lease, holders.abandon_lease,
-            *[holders.contend] * 4]
-    await asyncio.gather(*(holders.repeat(use, clients[n % len(clients)])
-                           for n, use in enumerate(uses)))
+    uses = [
+        holders.expire,
+        holders.hold_lease,
+        holders.hold_lease,
+        holders.abandon_lease,
+        *[holders.contend] * 4,
+    ]
+    await asyncio.gather(
+        *(holders.repeat(use, clients[n % len(clients)]) for n, use in enumerate(uses))
+    )
     late = await holders.until_gone(clients[0])
     late += await finish(clients[0], watchers, watching)
     for client in clients:
         await client.close()
     violations = check(watchers, holders)
     count = sum((watcher.count for watcher in watchers), holders.count)
-    return {"violations": violations, "late": late, "count": count,
-            **summarize([watcher.log for watcher in watchers[:WIDE]])}
+    return {
+        "violations": violations,
+        "late": late,
+        "count": count,
+        **summarize([watcher.log for watcher in watchers[:WIDE]]),
+    }
 
 
 if __name__ == "__main__":

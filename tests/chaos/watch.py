@@ -20,9 +20,9 @@ import uvloop
 
 EVERY_S = 0.005
 GIVE_UP_S = 0.5
-HEALTH_EVERY = 10           # every nth request goes to /health, the rest to /primary
-SILENCE_S = 0.5             # longer outages are listed
-PULSE_S = 0.05              # timer interval for detecting stalls of the machine
+HEALTH_EVERY = 10  # every nth request goes to /health, the rest to /primary
+SILENCE_S = 0.5  # longer outages are listed
+PULSE_S = 0.05  # timer interval for detecting stalls of the machine
 
 
 class Exchange(asyncio.Protocol):
@@ -34,7 +34,8 @@ class Exchange(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         transport.write(  # type: ignore[attr-defined]
-            f"GET {self.path} HTTP/1.1\r\nHost: n\r\nConnection: close\r\n\r\n".encode())
+            f"GET {self.path} HTTP/1.1\r\nHost: n\r\nConnection: close\r\n\r\n".encode()
+        )
 
     def data_received(self, data: bytes) -> None:
         self.received += data
@@ -50,7 +51,8 @@ async def request(host: str, port: int, path: str, within_s: float = GIVE_UP_S) 
     try:
         async with asyncio.timeout(within_s):
             transport, exchange = await asyncio.get_running_loop().create_connection(
-                lambda: Exchange(path), host, port)
+                lambda: Exchange(path), host, port
+            )
             response = await exchange.done
         head, _, body = response.partition(b"\r\n\r\n")
         return int(head.split()[1]), json.loads(body)
@@ -66,15 +68,15 @@ class Watch:
 
     def __init__(self) -> None:
         self.samples = 0
-        self.stall_s = 0.0                      # longest time that this process did not run
+        self.stall_s = 0.0  # longest time that this process did not run
         self.violations: list[str] = []
-        self.falls: list[tuple[int, int, int, int, int]] = []   # node, old, new term, from, to ns
-        self.silences: list[tuple[int, int, int]] = []      # node, from, to in ns
-        self.heard: dict[int, int] = {}         # node -> time of its last response
-        self.terms: dict[int, int] = {}         # node -> its last term
-        self.owners: dict[int, int] = {}        # term -> the node that was primary in it
+        self.falls: list[tuple[int, int, int, int, int]] = []  # node, old, new term, from, to ns
+        self.silences: list[tuple[int, int, int]] = []  # node, from, to in ns
+        self.heard: dict[int, int] = {}  # node -> time of its last response
+        self.terms: dict[int, int] = {}  # node -> its last term
+        self.owners: dict[int, int] = {}  # term -> the node that was primary in it
         self.ends: list[int] = []  # arrival times of the first primary of each new term
-        self.highest: list[int] = []            # the corresponding terms
+        self.highest: list[int] = []  # the corresponding terms
 
     def take(self, node: int, path: str, status: int, state: dict, sent: int, got: int) -> None:
         self.samples += 1
@@ -92,12 +94,14 @@ class Watch:
     def primary(self, node: int, term: int, sent: int, got: int) -> None:
         if self.owners.setdefault(term, node) != node:
             self.violations.append(
-                f"nodes {self.owners[term]} and {node} were both primary in term {term}")
+                f"nodes {self.owners[term]} and {node} were both primary in term {term}"
+            )
         before = bisect.bisect_left(self.ends, sent) - 1
         if before >= 0 and self.highest[before] > term:
             self.violations.append(
                 f"node {node} was primary in term {term} after "
-                f"node {self.owners[self.highest[before]]} in term {self.highest[before]}")
+                f"node {self.owners[self.highest[before]]} in term {self.highest[before]}"
+            )
         if not self.highest or term > self.highest[-1]:
             self.ends.append(got)
             self.highest.append(term)
@@ -112,10 +116,15 @@ class Watch:
         now = time.monotonic_ns()
         for node in self.heard:
             self.listen(node, now)
-        return {"samples": self.samples, "violations": self.violations[:50],
-                "falls": self.falls,
-                "silences": self.silences, "terms": len(self.owners),
-                "owners": self.owners, "stall_s": self.stall_s}
+        return {
+            "samples": self.samples,
+            "violations": self.violations[:50],
+            "falls": self.falls,
+            "silences": self.silences,
+            "terms": len(self.owners),
+            "owners": self.owners,
+            "stall_s": self.stall_s,
+        }
 
 
 async def follow(watch: Watch, node: int, host: str, port: int, end: asyncio.Event) -> None:
@@ -142,8 +151,10 @@ async def main(spec: dict) -> dict:
     end, watch = asyncio.Event(), Watch()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, end.set)
     print("ready", flush=True)
-    await asyncio.gather(pulse(watch, end), *(follow(watch, int(i), host, port, end)
-                                              for i, (host, port) in spec["health"].items()))
+    await asyncio.gather(
+        pulse(watch, end),
+        *(follow(watch, int(i), host, port, end) for i, (host, port) in spec["health"].items()),
+    )
     return watch.report()
 
 

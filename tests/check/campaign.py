@@ -37,7 +37,7 @@ CLIENTS, KEYS = 20, 8
 SEARCHED = 5000  # keys searched per history; each has at most 1,000 operations
 CALM_S, DOWN_S = (1.0, 5.0), (0.1, 1.5)
 VICTIMS, WEIGHTS = ("any", "leader", "two", "all"), (45, 35, 10, 10)
-ENOUGH = 0.9                            # fraction of the requested operations that a run needs
+ENOUGH = 0.9  # fraction of the requested operations that a run needs
 ENDINGS = (signal.SIGINT, signal.SIGTERM)
 EVIDENCE = ROOT / "tests" / "evidence" / "histories.json"
 KEPT = ROOT / "logs" / "histories"
@@ -54,7 +54,7 @@ class Run:
     unknown: int = 0
     refused: int = 0
     kills: dict[str, int] = field(default_factory=dict)
-    searched: int = 0                   # keys
+    searched: int = 0  # keys
     seconds: float = 0.0
     checked_seconds: float = 0.0
     violations: list[str] = field(default_factory=list)
@@ -75,8 +75,9 @@ class Run:
 
 
 # ---------------------------------------------------------------- one run
-def kill_and_restart(cluster: Cluster, lives: dict[int, int], rng: random.Random,
-                     end: Event) -> Counter[str]:
+def kill_and_restart(
+    cluster: Cluster, lives: dict[int, int], rng: random.Random, end: Event
+) -> Counter[str]:
     """Kill and restart nodes until `end` is set. All nodes are running on return."""
     kills: Counter[str] = Counter()
     while not end.wait(rng.uniform(*CALM_S)):
@@ -89,7 +90,7 @@ def kill_and_restart(cluster: Cluster, lives: dict[int, int], rng: random.Random
         cluster.kill(*victims)
         kills[kind] += 1
         for i in victims:
-            lives[i] += 1               # before the node's next process starts
+            lives[i] += 1  # before the node's next process starts
         end.wait(rng.uniform(*DOWN_S))
         cluster.restart(*victims)
         cluster.wait_leader()
@@ -98,6 +99,7 @@ def kill_and_restart(cluster: Cluster, lives: dict[int, int], rng: random.Random
 
 def interrupt_on_signals() -> None:
     """Raise KeyboardInterrupt on SIGINT and SIGTERM. Background jobs ignore SIGINT by default."""
+
     def interrupt(number: int, frame: object) -> None:
         raise KeyboardInterrupt
 
@@ -105,20 +107,30 @@ def interrupt_on_signals() -> None:
         signal.signal(number, interrupt)
 
 
-async def drive(cluster: Cluster, path: Path, operations: int, seed: int
-                ) -> tuple[Totals, Counter[str]]:
+async def drive(
+    cluster: Cluster, path: Path, operations: int, seed: int
+) -> tuple[Totals, Counter[str]]:
     task = asyncio.current_task()
     assert task is not None
-    for number in ENDINGS:              # raising in a callback would only close a connection
+    for number in ENDINGS:  # raising in a callback would only close a connection
         asyncio.get_running_loop().add_signal_handler(number, task.cancel)
     lives = dict.fromkeys(cluster.nodes, 1)
     end = Event()
     endpoints = {i: ("127.0.0.1", node.http) for i, node in cluster.nodes.items()}
-    faults = asyncio.create_task(asyncio.to_thread(
-        kill_and_restart, cluster, lives, random.Random(f"faults {seed}"), end))
+    faults = asyncio.create_task(
+        asyncio.to_thread(kill_and_restart, cluster, lives, random.Random(f"faults {seed}"), end)
+    )
     try:
-        totals = await record(endpoints, path, operations=operations, clients=CLIENTS, keys=KEYS,
-                              seed=seed, lives=lives, alone=True)
+        totals = await record(
+            endpoints,
+            path,
+            operations=operations,
+            clients=CLIENTS,
+            keys=KEYS,
+            seed=seed,
+            lives=lives,
+            alone=True,
+        )
     finally:
         end.set()
         kills = await faults
@@ -138,7 +150,7 @@ def run(seed: int, operations: int, directory: Path) -> Run:
                 interrupt_on_signals()
     except asyncio.CancelledError:
         raise KeyboardInterrupt from None
-    except Exception as error:          # a node that fails to restart is a violation too
+    except Exception as error:  # a node that fails to restart is a violation too
         verdict.violations.append(f"the run ended early: {error!r}")
         return verdict
     verdict.seconds = round(time.monotonic() - began, 1)
@@ -196,12 +208,15 @@ class Evidence:
             self.data["campaigns"].append(self.campaign)
 
     def has(self, seed: int, operations: int) -> bool:
-        return any((r["seed"], r["wanted"]) == (seed, operations) and not r["void"]
-                   for r in self.campaign["runs"])
+        return any(
+            (r["seed"], r["wanted"]) == (seed, operations) and not r["void"]
+            for r in self.campaign["runs"]
+        )
 
     def add(self, verdict: Run) -> None:
         self.campaign["runs"].append(
-            {**asdict(verdict), "void": verdict.void, "commit": commit(".")})
+            {**asdict(verdict), "void": verdict.void, "commit": commit(".")}
+        )
         self.campaign["totals"] = summed(self.campaign["runs"])
         save(self.file, self.data)
 
@@ -234,7 +249,8 @@ def main() -> None:
             print(f"seed {seed} is already in the evidence", flush=True)
             continue
         with tempfile.TemporaryDirectory(
-                prefix="dengine-histories-", dir=options.dir, ignore_cleanup_errors=True) as parent:
+            prefix="dengine-histories-", dir=options.dir, ignore_cleanup_errors=True
+        ) as parent:
             directory = Path(parent) / "run"
             directory.mkdir()
             verdict = run(seed, options.operations, directory)

@@ -33,8 +33,8 @@ from typing import IO, Any, Literal, Self
 import msgspec
 
 FORMAT = 1
-ANY = -1                # as `expect`: the key must exist
-BUFFER = 1 << 20        # file buffer size in bytes
+ANY = -1  # as `expect`: the key must exist
+BUFFER = 1 << 20  # file buffer size in bytes
 Kind = Literal["get", "put", "delete", "cas"]
 Policy = Literal["", "linearizable", "lease", "eventual"]
 Outcome = Literal["ok", "conflict", "missing", "refused", "unknown"]
@@ -62,7 +62,8 @@ class Operation(msgspec.Struct, omit_defaults=True, kw_only=True, gc=False):
             request += f" = {self.value}"
         if self.expect is not None:
             request += {0: " if missing", ANY: " if present"}.get(
-                self.expect, f" if at revision {self.expect}")
+                self.expect, f" if at revision {self.expect}"
+            )
         result: str = self.outcome
         if self.kind == "get" and self.outcome == "ok":
             result = f"{self.value} of revision {self.mod}"

@@ -27,19 +27,19 @@ import uvloop
 from tests.check.history import ANY, Operation, Writer
 
 TIMEOUT_NS = (100_000_000, 200_000_000)
-ABANDON_SHARE = 0.02    # of operations are abandoned early, so that some outcomes are unknown
+ABANDON_SHARE = 0.02  # of operations are abandoned early, so that some outcomes are unknown
 ABANDON_S = 0.002
-SWEEP_S = 0.005         # how often timeouts are checked
+SWEEP_S = 0.005  # how often timeouts are checked
 PAUSE_S = (0.02, 0.05)  # after a refused connection
 CONNECT_S = 1.0
-STALL_S = 60.0          # the recording ends after this long without a response
-PROBE_S = 10.0          # timeout for reading the initial revision
-KEY_OPERATIONS = 1000   # per key, which is as many as the linearizability search can handle
-KEY_CLIENTS = 10        # sessions that share a key
+STALL_S = 60.0  # the recording ends after this long without a response
+PROBE_S = 10.0  # timeout for reading the initial revision
+KEY_OPERATIONS = 1000  # per key, which is as many as the linearizability search can handle
+KEY_CLIENTS = 10  # sessions that share a key
 RETRIES = 3
 POLICIES = ("linearizable", "lease", "eventual")
 KINDS, WEIGHTS = ("get", "put", "cas", "delete"), (55, 25, 14, 6)
-Endpoints = Mapping[int, tuple[str, int]]       # node -> host, port
+Endpoints = Mapping[int, tuple[str, int]]  # node -> host, port
 
 
 @dataclass
@@ -48,7 +48,7 @@ class Totals:
 
     operations: int = 0
     seconds: float = 0.0
-    outcomes: Counter[str] = field(default_factory=Counter)     # "put unknown" -> count
+    outcomes: Counter[str] = field(default_factory=Counter)  # "put unknown" -> count
     unexpected: list[str] = field(default_factory=list)
     stalled: bool = False
 
@@ -75,7 +75,7 @@ class Key:
     group: str
     generation: int = 0
     used: int = 0
-    mod: int = 0            # the last mod_revision seen
+    mod: int = 0  # the last mod_revision seen
 
     @property
     def name(self) -> str:
@@ -100,8 +100,10 @@ def encode_request(op: Operation) -> bytes:
     if op.expect is not None:
         condition = CONDITIONS.get(op.expect) or f'If-Match: "{op.expect}"\r\n'
     method, body = ("DELETE", "") if op.kind == "delete" else ("PUT", op.value or "")
-    return (f"{method} /kv/{op.key} HTTP/1.1\r\nHost: h\r\n{condition}"
-            f"Content-Length: {len(body)}\r\n\r\n{body}").encode()
+    return (
+        f"{method} /kv/{op.key} HTTP/1.1\r\nHost: h\r\n{condition}"
+        f"Content-Length: {len(body)}\r\n\r\n{body}"
+    ).encode()
 
 
 def number(data: bytes, before: bytes) -> int:
@@ -110,7 +112,7 @@ def number(data: bytes, before: bytes) -> int:
     if at < 0:
         return 0
     end = at = at + len(before)
-    while data[end:end + 1].isdigit():
+    while data[end : end + 1].isdigit():
         end += 1
     return int(data[at:end] or 0)
 
@@ -130,7 +132,7 @@ def parse_response(op: Operation, data: bytes) -> bool:
         if op.kind == "get":
             op.mod = number(data, b'ETag: "')
             at = data.find(b'{"value":"')
-            op.value = data[at + 10:-2].decode()
+            op.value = data[at + 10 : -2].decode()
             return at > 0 and op.mod > 0
         if op.kind == "delete" and data.endswith(b'"deleted":0}'):
             op.outcome = "missing"
@@ -144,8 +146,8 @@ def parse_response(op: Operation, data: bytes) -> bool:
     if status == b"503":
         if op.kind == "get" or b'"not_proposed"' in data or b'"too_many_connections"' in data:
             op.outcome = "refused"
-        return True                             # a stopping node may have proposed the write
-    if status == b"507":                        # disk full: the write was not proposed
+        return True  # a stopping node may have proposed the write
+    if status == b"507":  # disk full: the write was not proposed
         op.outcome = "refused"
         return True
     return status == b"504"
@@ -174,7 +176,7 @@ class Link(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         now = time.monotonic_ns()
         if self.op is None:
-            return                              # the operation was abandoned
+            return  # the operation was abandoned
         if self.pending:
             data = self.pending + data
         if not is_complete(data):
@@ -201,7 +203,7 @@ class Session:
         self.recorder, self.process, self.keys = recorder, process, keys
         self.rng = random.Random(f"{recorder.seed}-{process}")
         self.links: dict[int, Link] = {}
-        self.link: Link | None = None           # the connection with an operation in flight
+        self.link: Link | None = None  # the connection with an operation in flight
         self.deadline = 0
         self.key = keys[0]
         self.to_retry: Operation | None = None
@@ -234,7 +236,7 @@ class Session:
         try:
             async with asyncio.timeout(CONNECT_S):
                 _, link = await loop.create_connection(lambda: Link(self, node), host, port)
-        except OSError:                         # includes TimeoutError
+        except OSError:  # includes TimeoutError
             loop.call_later(self.rng.uniform(*PAUSE_S), self.start_next)
             return
         self.links[node] = link
@@ -247,7 +249,7 @@ class Session:
         op = self.next_operation()
         op.node = link.node
         self.link = link
-        if link.transport.is_closing():         # connection_lost has not been called yet
+        if link.transport.is_closing():  # connection_lost has not been called yet
             self.drop(link)
             self.to_retry = op
             asyncio.get_running_loop().call_soon(self.start_next)
@@ -255,8 +257,7 @@ class Session:
         link.send(op)
         self.deadline = op.start + self.rng.randint(*TIMEOUT_NS)
         if self.rng.random() < ABANDON_SHARE:
-            asyncio.get_running_loop().call_later(
-                self.rng.uniform(0, ABANDON_S), self.abandon, op)
+            asyncio.get_running_loop().call_later(self.rng.uniform(0, ABANDON_S), self.abandon, op)
 
     def next_operation(self) -> Operation:
         rng, previous = self.rng, self.to_retry
@@ -264,7 +265,11 @@ class Session:
         op = Operation(process=self.process, kind="get", key="", start=0, end=0, outcome="unknown")
         if previous is not None:
             op.kind, op.key, op.policy, op.expect = (
-                previous.kind, previous.key, previous.policy, previous.expect)
+                previous.kind,
+                previous.key,
+                previous.policy,
+                previous.expect,
+            )
         else:
             self.key = rng.choice(self.keys)
             op.key = self.key.take()
@@ -313,7 +318,7 @@ class Session:
             self.key.used += 1
             self.to_retry = op
         self.recorder.add(op)
-        if op.outcome == "refused":             # no leader: back off
+        if op.outcome == "refused":  # no leader: back off
             asyncio.get_running_loop().call_later(self.rng.uniform(*PAUSE_S), self.start_next)
         else:
             self.start_next()
@@ -326,8 +331,14 @@ class Session:
 class Recorder:
     """The state that all sessions share: keys, process IDs, the output and the stop condition."""
 
-    def __init__(self, endpoints: Endpoints, writer: Writer, seed: int,
-                 policies: Sequence[str], lives: Mapping[int, int] | None) -> None:
+    def __init__(
+        self,
+        endpoints: Endpoints,
+        writer: Writer,
+        seed: int,
+        policies: Sequence[str],
+        lives: Mapping[int, int] | None,
+    ) -> None:
         self.endpoints, self.writer, self.seed, self.lives = endpoints, writer, seed, lives
         self.nodes = sorted(endpoints)
         self.policies = cast(Any, list(policies))
@@ -337,8 +348,9 @@ class Recorder:
         self.operations: int | None = None
         self.last_response = time.monotonic()
 
-    async def run(self, clients: int, keys: int, seconds: float | None,
-                  operations: int | None) -> Totals:
+    async def run(
+        self, clients: int, keys: int, seconds: float | None, operations: int | None
+    ) -> Totals:
         groups = -(-clients // KEY_CLIENTS)
         each = max(1, keys // groups)
         shared = [[Key(f"h{self.seed}-{g}-{k}") for k in range(each)] for g in range(groups)]
@@ -356,8 +368,9 @@ class Recorder:
         self.totals.seconds = time.monotonic() - started
         return self.totals
 
-    async def until_end(self, sessions: Sequence[Session], started: float,
-                        seconds: float | None) -> None:
+    async def until_end(
+        self, sessions: Sequence[Session], started: float, seconds: float | None
+    ) -> None:
         while not self.end.done():
             await asyncio.wait([self.end], timeout=SWEEP_S)
             now = time.monotonic()
@@ -400,8 +413,15 @@ class Recorder:
 
 async def current_revision(endpoints: Endpoints) -> int | None:
     """Return the store's revision from a linearizable read of a missing key, or None on timeout."""
-    op = Operation(process=0, kind="get", key="no-such-key", policy="linearizable",
-                   start=0, end=0, outcome="unknown")
+    op = Operation(
+        process=0,
+        kind="get",
+        key="no-such-key",
+        policy="linearizable",
+        start=0,
+        end=0,
+        outcome="unknown",
+    )
     deadline = time.monotonic() + PROBE_S
     while time.monotonic() < deadline:
         for host, port in endpoints.values():
@@ -422,9 +442,16 @@ async def current_revision(endpoints: Endpoints) -> int | None:
 
 
 async def record(
-    endpoints: Endpoints, path: Path, *, seconds: float | None = None,
-    operations: int | None = None, clients: int = 20, seed: int = 1, keys: int = 8,
-    policies: Sequence[str] = POLICIES, lives: Mapping[int, int] | None = None,
+    endpoints: Endpoints,
+    path: Path,
+    *,
+    seconds: float | None = None,
+    operations: int | None = None,
+    clients: int = 20,
+    seed: int = 1,
+    keys: int = 8,
+    policies: Sequence[str] = POLICIES,
+    lives: Mapping[int, int] | None = None,
     alone: bool = False,
 ) -> Totals:
     """Record a history until `seconds` have passed or `operations` are recorded.
@@ -460,10 +487,17 @@ def main() -> None:
         name, _, address = node.partition("=")
         host, _, port = address.rpartition(":")
         endpoints[int(name)] = host, int(port)
-    totals = uvloop.run(record(
-        endpoints, options.out, seconds=options.seconds, operations=options.operations,
-        clients=options.clients, seed=options.seed, keys=options.keys,
-    ))
+    totals = uvloop.run(
+        record(
+            endpoints,
+            options.out,
+            seconds=options.seconds,
+            operations=options.operations,
+            clients=options.clients,
+            seed=options.seed,
+            keys=options.keys,
+        )
+    )
     print(totals)
     for text in totals.unexpected[:5]:
         print("unexpected:", text)

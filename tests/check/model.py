@@ -14,7 +14,7 @@ from typing import cast
 from tests.check.history import ANY, Kind, Operation, Outcome, Policy
 
 POLICIES: tuple[Policy, ...] = ("linearizable", "lease", "eventual")
-STEP_NS = 1000          # mean duration of each phase of an operation
+STEP_NS = 1000  # mean duration of each phase of an operation
 GIVE_UP_NS = 4 * STEP_NS
 
 
@@ -58,8 +58,16 @@ class Store:
 class Run:
     """Simulates one history. `make` returns its operations ordered by end time."""
 
-    def __init__(self, seed: int, operations: int, clients: int = 4, keys: int = 2,
-                 unknown: float = 0.04, refused: float = 0.02, nodes: int = 3) -> None:
+    def __init__(
+        self,
+        seed: int,
+        operations: int,
+        clients: int = 4,
+        keys: int = 2,
+        unknown: float = 0.04,
+        refused: float = 0.02,
+        nodes: int = 3,
+    ) -> None:
         self.rng = random.Random(seed)
         self.left = operations
         self.keys = [f"k{i}" for i in range(keys)]
@@ -70,7 +78,7 @@ class Run:
         self.done: list[Operation] = []
         self.applied = [0] * nodes
         self.lives = [1] * nodes
-        self.known: dict[str, int] = {}         # mod_revisions that clients have seen
+        self.known: dict[str, int] = {}  # mod_revisions that clients have seen
         self.processes = clients
         for process in range(clients):
             self.later(0, "begin", process)
@@ -112,8 +120,9 @@ class Run:
     def new(self, now: int, process: int) -> Operation:
         rng, key = self.rng, self.rng.choice(self.keys)
         kind = rng.choices(("get", "put", "delete", "cas"), (50, 25, 8, 17))[0]
-        op = Operation(process=process, kind=cast(Kind, kind), key=key, start=now, end=0,
-                       outcome="ok")
+        op = Operation(
+            process=process, kind=cast(Kind, kind), key=key, start=now, end=0, outcome="ok"
+        )
         if kind == "get":
             op.policy = rng.choice(POLICIES)
         if kind in ("put", "cas"):
@@ -133,7 +142,7 @@ class Run:
         if op.outcome == "unknown":
             self.store.apply(op)
             return
-        if op.life != self.lives[op.node]:      # the process exited before receiving the request
+        if op.life != self.lives[op.node]:  # the process exited before receiving the request
             op.outcome = "refused"
         elif op.policy == "eventual":
             applied = self.rng.randint(self.applied[op.node], self.store.revision)

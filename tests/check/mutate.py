@@ -60,11 +60,18 @@ def _insert(ops: History, revision: int) -> None:
 
 def _apply_late(ops: History, read: Operation, writer: Operation) -> None:
     """Make the write take effect directly before the read, at a new revision."""
-    end = min((op.revision for op in ops if op.key == read.key and _changed(op)
-               and op.revision > read.revision), default=1 << 60)
+    end = min(
+        (
+            op.revision
+            for op in ops
+            if op.key == read.key and _changed(op) and op.revision > read.revision
+        ),
+        default=1 << 60,
+    )
     at = read.revision + 1
-    later = [op for op in ops if op.kind == "get" and op.key == read.key
-             and at <= op.revision < end]
+    later = [
+        op for op in ops if op.kind == "get" and op.key == read.key and at <= op.revision < end
+    ]
     _insert(ops, at)
     read.revision = at
     for op in [read, *later]:
@@ -75,17 +82,23 @@ def _apply_late(ops: History, read: Operation, writer: Operation) -> None:
 def _stale(policy: str) -> Mutation:
     def mutate(ops: Sequence[Operation], rng: random.Random) -> History | None:
         mutated = [copy(op) for op in ops]
-        site = _pick(rng, (
-            (p, c, g) for p, c in _replaced(mutated) for g in mutated
-            if _fresh(g, [policy]) and g.key == c.key and g.start > c.end
-        ))
+        site = _pick(
+            rng,
+            (
+                (p, c, g)
+                for p, c in _replaced(mutated)
+                for g in mutated
+                if _fresh(g, [policy]) and g.key == c.key and g.start > c.end
+            ),
+        )
         if not site:
             return None
         p, c, g = site
         _show(g, p.value, p.revision)
-        if rng.random() < 0.5:          # also report the old store revision
+        if rng.random() < 0.5:  # also report the old store revision
             g.revision = c.revision - 1
         return mutated
+
     return mutate
 
 
@@ -98,31 +111,54 @@ def _lost(kind: Callable[[Operation], bool]) -> Mutation:
         def readers(p: Operation, c: Operation) -> History:
             if _writes(c):
                 return [g for g in mutated if g.kind == "get" and g.value == c.value]
-            until = min((op.revision for op in mutated if op.key == c.key and (
-                _changed(op) or op.mod > 0) and max(op.revision, op.mod) > c.revision
-            ), default=1 << 60)
-            return [g for g in mutated if g.kind == "get" and g.key == c.key
-                    and g.outcome == "missing" and c.revision <= g.revision < until]
+            until = min(
+                (
+                    op.revision
+                    for op in mutated
+                    if op.key == c.key
+                    and (_changed(op) or op.mod > 0)
+                    and max(op.revision, op.mod) > c.revision
+                ),
+                default=1 << 60,
+            )
+            return [
+                g
+                for g in mutated
+                if g.kind == "get"
+                and g.key == c.key
+                and g.outcome == "missing"
+                and c.revision <= g.revision < until
+            ]
 
-        site = _pick(rng, (
-            (p, c) for p, c in _replaced(mutated) if kind(c)
-            and any(_fresh(g) and g.start > c.end for g in readers(p, c))
-        ))
+        site = _pick(
+            rng,
+            (
+                (p, c)
+                for p, c in _replaced(mutated)
+                if kind(c) and any(_fresh(g) and g.start > c.end for g in readers(p, c))
+            ),
+        )
         if not site:
             return None
         p, c = site
         for g in readers(p, c):
             _show(g, p.value, p.revision)
         return mutated
+
     return mutate
 
 
 def double_application(ops: Sequence[Operation], rng: random.Random) -> History | None:
     mutated = [copy(op) for op in ops]
-    site = _pick(rng, (
-        (p, g) for p, c in _replaced(mutated) for g in mutated
-        if _fresh(g) and g.key == p.key and g.start > c.end and g.revision >= c.revision
-    ))
+    site = _pick(
+        rng,
+        (
+            (p, g)
+            for p, c in _replaced(mutated)
+            for g in mutated
+            if _fresh(g) and g.key == p.key and g.start > c.end and g.revision >= c.revision
+        ),
+    )
     if not site:
         return None
     p, g = site
@@ -133,11 +169,20 @@ def double_application(ops: Sequence[Operation], rng: random.Random) -> History 
 def both_swapped(ops: Sequence[Operation], rng: random.Random) -> History | None:
     mutated = [copy(op) for op in ops]
     known = {op.mod or op.revision for op in mutated if op.outcome == "ok" and op.value}
-    site = _pick(rng, (
-        (x, y) for x in mutated for y in mutated
-        if x.kind == "cas" and x.outcome == "conflict" and x.key == y.key
-        and _changed(y) and x.expect == y.expect and x.expect in known
-    ))
+    site = _pick(
+        rng,
+        (
+            (x, y)
+            for x in mutated
+            for y in mutated
+            if x.kind == "cas"
+            and x.outcome == "conflict"
+            and x.key == y.key
+            and _changed(y)
+            and x.expect == y.expect
+            and x.expect in known
+        ),
+    )
     if not site:
         return None
     x, y = site
@@ -149,10 +194,15 @@ def both_swapped(ops: Sequence[Operation], rng: random.Random) -> History | None
 
 def future(ops: Sequence[Operation], rng: random.Random) -> History | None:
     mutated = [copy(op) for op in ops]
-    site = _pick(rng, (
-        (g, c) for g in mutated for c in mutated
-        if _fresh(g) and _writes(c) and _changed(c) and c.key == g.key and c.start > g.end
-    ))
+    site = _pick(
+        rng,
+        (
+            (g, c)
+            for g in mutated
+            for c in mutated
+            if _fresh(g) and _writes(c) and _changed(c) and c.key == g.key and c.start > g.end
+        ),
+    )
     if not site:
         return None
     g, c = site
@@ -163,11 +213,19 @@ def future(ops: Sequence[Operation], rng: random.Random) -> History | None:
 
 def refused_applied(ops: Sequence[Operation], rng: random.Random) -> History | None:
     mutated = [copy(op) for op in ops]
-    site = _pick(rng, (
-        (w, g) for w in mutated for g in mutated
-        if _writes(w) and w.outcome == "refused" and _fresh(g) and g.key == w.key
-        and g.start > w.end
-    ))
+    site = _pick(
+        rng,
+        (
+            (w, g)
+            for w in mutated
+            for g in mutated
+            if _writes(w)
+            and w.outcome == "refused"
+            and _fresh(g)
+            and g.key == w.key
+            and g.start > w.end
+        ),
+    )
     if not site:
         return None
     w, g = site
@@ -178,17 +236,25 @@ def refused_applied(ops: Sequence[Operation], rng: random.Random) -> History | N
 def inverted(ops: Sequence[Operation], rng: random.Random) -> History | None:
     """Swap the order of two puts to one key, so that the first one wins."""
     mutated = [copy(op) for op in ops]
-    named = {op.expect for op in mutated} | {
-        op.mod for op in mutated if op.outcome == "conflict"}
+    named = {op.expect for op in mutated} | {op.mod for op in mutated if op.outcome == "conflict"}
     seen = {op.value for op in mutated if op.kind == "get"}
-    site = _pick(rng, (
-        (a, b) for a, b in _replaced(mutated)
-        if a.kind == "put" and b.kind == "put" and a.value not in seen
-        and a.revision not in named and b.revision not in named
-        and not any(_changed(op) and op.key == a.key and a.revision < op.revision < b.revision
-                    for op in mutated)
-        and any(_fresh(g) and g.value == b.value and g.start > b.end for g in mutated)
-    ))
+    site = _pick(
+        rng,
+        (
+            (a, b)
+            for a, b in _replaced(mutated)
+            if a.kind == "put"
+            and b.kind == "put"
+            and a.value not in seen
+            and a.revision not in named
+            and b.revision not in named
+            and not any(
+                _changed(op) and op.key == a.key and a.revision < op.revision < b.revision
+                for op in mutated
+            )
+            and any(_fresh(g) and g.value == b.value and g.start > b.end for g in mutated)
+        ),
+    )
     if not site:
         return None
     a, b = site
@@ -203,10 +269,17 @@ def inverted_across_keys(ops: Sequence[Operation], rng: random.Random) -> Histor
     mutated = [copy(op) for op in ops]
     changes = {op.revision: op for op in mutated if _changed(op)}
     read_at = {op.revision for op in mutated if op.kind == "get" or op.outcome == "missing"}
-    site = _pick(rng, (
-        (a, changes[r + 1]) for r, a in changes.items() if r not in read_at
-        and r + 1 in changes and a.key != changes[r + 1].key and a.end < changes[r + 1].start
-    ))
+    site = _pick(
+        rng,
+        (
+            (a, changes[r + 1])
+            for r, a in changes.items()
+            if r not in read_at
+            and r + 1 in changes
+            and a.key != changes[r + 1].key
+            and a.end < changes[r + 1].start
+        ),
+    )
     if not site:
         return None
     first = site[0].revision
@@ -232,13 +305,22 @@ def one_revision_twice(ops: Sequence[Operation], rng: random.Random) -> History 
 
 def node_went_back(ops: Sequence[Operation], rng: random.Random) -> History | None:
     mutated = [copy(op) for op in ops]
-    site = _pick(rng, (
-        (a, b, p, c) for a in mutated for b in mutated
-        if a.outcome in ("ok", "missing") and a.revision and a.kind == "get"
-        and _fresh(b, ["eventual"]) and (a.node, a.life) == (b.node, b.life) and a.end < b.start
-        for p, c in _replaced(mutated)
-        if p.key == b.key and c.revision <= a.revision
-    ))
+    site = _pick(
+        rng,
+        (
+            (a, b, p, c)
+            for a in mutated
+            for b in mutated
+            if a.outcome in ("ok", "missing")
+            and a.revision
+            and a.kind == "get"
+            and _fresh(b, ["eventual"])
+            and (a.node, a.life) == (b.node, b.life)
+            and a.end < b.start
+            for p, c in _replaced(mutated)
+            if p.key == b.key and c.revision <= a.revision
+        ),
+    )
     if not site:
         return None
     _, b, p, c = site
@@ -250,10 +332,15 @@ def node_went_back(ops: Sequence[Operation], rng: random.Random) -> History | No
 def no_prefix(ops: Sequence[Operation], rng: random.Random) -> History | None:
     """Make an eventual read miss a change although it reports a later revision."""
     mutated = [copy(op) for op in ops]
-    site = _pick(rng, (
-        (p, g) for p, c in _replaced(mutated) for g in mutated
-        if _fresh(g, ["eventual"]) and g.key == c.key and g.revision >= c.revision
-    ))
+    site = _pick(
+        rng,
+        (
+            (p, g)
+            for p, c in _replaced(mutated)
+            for g in mutated
+            if _fresh(g, ["eventual"]) and g.key == c.key and g.revision >= c.revision
+        ),
+    )
     if not site:
         return None
     p, g = site

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from tests.check.history import ANY, Operation
 
-State = Mapping[str, tuple[str, int]]       # key -> value, mod_revision
+State = Mapping[str, tuple[str, int]]  # key -> value, mod_revision
 
 
 def store_explains(operations: Sequence[Operation]) -> bool:
@@ -17,8 +17,11 @@ def store_explains(operations: Sequence[Operation]) -> bool:
 
 
 def _executed(operations: Sequence[Operation]) -> list[Operation]:
-    return [op for op in operations if op.outcome != "refused"
-            and not (op.kind == "get" and op.outcome == "unknown")]
+    return [
+        op
+        for op in operations
+        if op.outcome != "refused" and not (op.kind == "get" and op.outcome == "unknown")
+    ]
 
 
 def _before(a: Operation, b: Operation) -> bool:
@@ -31,7 +34,7 @@ def _before(a: Operation, b: Operation) -> bool:
 def _next(left: Sequence[Operation]) -> Iterator[tuple[Operation, list[Operation]]]:
     for i, op in enumerate(left):
         if not any(_before(other, op) for other in left if other is not op):
-            yield op, [*left[:i], *left[i + 1:]]
+            yield op, [*left[:i], *left[i + 1 :]]
 
 
 def _store_order(left: Sequence[Operation], state: State, revision: int) -> bool:
@@ -60,7 +63,7 @@ def _store_step(op: Operation, state: State, revision: int) -> tuple[State, int]
         outcome, result, right = "ok", op.revision, revision + 1
     if op.outcome == "unknown":
         if outcome != "ok":
-            return None                 # without an effect, it is as if it never ran
+            return None  # without an effect, it is as if it never ran
     elif (op.outcome, result) != (outcome, right):
         return None
     if outcome != "ok":
@@ -117,7 +120,7 @@ def _register_answers(op: Operation, state: str | None, values: Mapping[int, str
     elif op.expect in values:
         held = state == values[op.expect]
     elif op.outcome == "conflict":
-        return True                     # the expected value is unknown
+        return True  # the expected value is unknown
     else:
         held = state is not None
     return held != (op.outcome == "conflict")

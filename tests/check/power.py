@@ -17,10 +17,10 @@ from tests.check.mutate import MUTATIONS, SEARCHABLE
 from tests.check.search import search_all
 from tests.check.witness import check
 
-OPERATIONS = 70         # per history; few, so that an anomaly cannot hide among them
+OPERATIONS = 70  # per history; few, so that an anomaly cannot hide among them
 CLIENTS = 6
 KEYS = 2
-TRIES = 50              # maximum histories generated per history with a usable site
+TRIES = 50  # maximum histories generated per history with a usable site
 
 
 @dataclass
@@ -47,8 +47,10 @@ def good(seed: int) -> Iterator[tuple[int, list]]:
     """Yield valid histories for consecutive seeds, endlessly."""
     while True:
         unknown = (seed % 4) * 0.04
-        yield seed, generate(seed, OPERATIONS, clients=CLIENTS, keys=KEYS, unknown=unknown,
-                             refused=0.04)
+        yield (
+            seed,
+            generate(seed, OPERATIONS, clients=CLIENTS, keys=KEYS, unknown=unknown, refused=0.04),
+        )
         seed += 1
 
 
@@ -90,8 +92,10 @@ def main() -> None:
         rows.append(measure(kind, options.histories, options.seed))
         print(rows[-1], flush=True)
     flagged = false_alarms(10 * options.histories, options.seed)
-    print(f"good histories flagged: {len(flagged)} of {10 * options.histories} {flagged[:5]}; "
-          f"{time.monotonic() - began:.0f} s")
+    print(
+        f"good histories flagged: {len(flagged)} of {10 * options.histories} {flagged[:5]}; "
+        f"{time.monotonic() - began:.0f} s"
+    )
     if flagged or not all(row.complete and row.histories == options.histories for row in rows):
         sys.exit("a checker missed an anomaly or flagged a valid history")
 

@@ -16,14 +16,15 @@ from tests.check.history import ANY, Operation
 
 try:
     from tests.check._search import Search
-except ImportError as error:        # pragma: no cover
-    raise ImportError("build it first: DENGINE_TESTS=1 python setup.py build_ext --inplace"
-                      ) from error
+except ImportError as error:  # pragma: no cover
+    raise ImportError(
+        "build it first: DENGINE_TESTS=1 python setup.py build_ext --inplace"
+    ) from error
 
-BUDGET = 5_000_000      # configurations; about a second
+BUDGET = 5_000_000  # configurations; about a second
 ALWAYS, IS, NOT = 0, 1, 2
 KEEP = 0xFFFFFFFF
-MISSING, UNSEEN, FIRST = 0, 1, 2        # states; those from FIRST on are values
+MISSING, UNSEEN, FIRST = 0, 1, 2  # states; those from FIRST on are values
 REFUTED = {IS: NOT, NOT: IS, ALWAYS: ALWAYS}
 
 
@@ -72,8 +73,9 @@ def search(operations: Sequence[Operation], budget: int = BUDGET) -> Verdict:
                 return Verdict("unknown", engine.steps, "steps exceed the budget", op)
             if not found:
                 states = ", ".join(map(key.name, engine.states()))
-                return Verdict("violation", engine.steps, f"no order explains this, from {states}",
-                               op)
+                return Verdict(
+                    "violation", engine.steps, f"no order explains this, from {states}", op
+                )
         elif i in key.optional:
             if key.is_idle(op):
                 continue
@@ -90,18 +92,22 @@ class Key:
     """The operations of one key as calls and returns, conditions and effects."""
 
     def __init__(self, operations: Sequence[Operation]) -> None:
-        read = [(i, op) for i, op in enumerate(operations)
-                if op.outcome != "refused" and not (op.kind == "get" and op.outcome == "unknown")]
+        read = [
+            (i, op)
+            for i, op in enumerate(operations)
+            if op.outcome != "refused" and not (op.kind == "get" and op.outcome == "unknown")
+        ]
         sent = [(i, op) for i, op in read if op.policy != "eventual"]
-        self.values: dict[int, str] = {}        # by the revision that conditions name
+        self.values: dict[int, str] = {}  # by the revision that conditions name
         for _, op in read:
             if op.value is not None and op.outcome == "ok":
                 self.values.setdefault(op.mod or op.revision, op.value)
         self.shown = self.when_shown([op for _, op in read])
         named = [self.values.get(op.expect or 0) for _, op in sent]
         named += [op.value for _, op in sent if op.kind == "get"]
-        self.states = {v: i for i, v in enumerate(
-            dict.fromkeys(v for v in named if v is not None), FIRST)}
+        self.states = {
+            v: i for i, v in enumerate(dict.fromkeys(v for v in named if v is not None), FIRST)
+        }
         self.optional: set[int] = set()
         self.events: list[tuple[int, bool, int]] = []
         for i, op in sent:

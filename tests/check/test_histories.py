@@ -28,8 +28,8 @@ from tests.check.search import Key, by_key, search, search_all
 from tests.check.witness import check, check_file
 from tests.support.cluster import Cluster
 
-BAD = 30                # histories of each kind of fault
-TINY = 1500             # histories that are compared with the oracles
+BAD = 30  # histories of each kind of fault
+TINY = 1500  # histories that are compared with the oracles
 
 
 class Builder:
@@ -39,15 +39,28 @@ class Builder:
         self.operations: list[Operation] = []
         self.now = 0
 
-    def add(self, kind: str, outcome: str = "ok", start: int | None = None,
-            end: int | None = None, **more: Any) -> Operation:
+    def add(
+        self,
+        kind: str,
+        outcome: str = "ok",
+        start: int | None = None,
+        end: int | None = None,
+        **more: Any,
+    ) -> Operation:
         if start is None:
             start, self.now = self.now, self.now + 20
         process = len(self.operations)
         if kind == "get":
             more.setdefault("policy", "linearizable")
-        op = Operation(process=process, kind=kind, key=more.pop("key", "k"), outcome=outcome,
-                       start=start, end=start + 10 if end is None else end, **more)
+        op = Operation(
+            process=process,
+            kind=kind,
+            key=more.pop("key", "k"),
+            outcome=outcome,
+            start=start,
+            end=start + 10 if end is None else end,
+            **more,
+        )
         self.operations.append(op)
         return op
 
@@ -71,23 +84,30 @@ def test_history_round_trips_through_a_file(tmp_path: Path) -> None:
     assert read(path) == operations
     assert read_header(path).base == 7
     with path.open("ab") as file:
-        file.write(b'{"process":1,"kind":"put')             # the recorder was killed
+        file.write(b'{"process":1,"kind":"put')  # the recorder was killed
     assert read(path) == operations
 
 
 def test_good_histories_are_accepted() -> None:
     assert power.false_alarms(500, seed=1_000_000) == []
     for seed in range(1000):
-        history = generate(seed, 3 + seed % 30, clients=1 + seed % 8, keys=1 + seed % 3,
-                           unknown=seed % 5 * 0.1)
+        history = generate(
+            seed, 3 + seed % 30, clients=1 + seed % 8, keys=1 + seed % 3, unknown=seed % 5 * 0.1
+        )
         assert check(history, 0) is None, seed
         assert check(history) is None, seed
         assert search_all(history).good, seed
 
 
 @settings(max_examples=100, deadline=None, derandomize=True)
-@given(seed=st.integers(0, 2**63), operations=st.integers(1, 60), clients=st.integers(1, 10),
-       keys=st.integers(1, 4), unknown=st.floats(0, 0.5), refused=st.floats(0, 0.3))
+@given(
+    seed=st.integers(0, 2**63),
+    operations=st.integers(1, 60),
+    clients=st.integers(1, 10),
+    keys=st.integers(1, 4),
+    unknown=st.floats(0, 0.5),
+    refused=st.floats(0, 0.3),
+)
 def test_good_histories_of_any_shape(seed: int, operations: int, **shape: Any) -> None:
     history = generate(seed, operations, **shape)
     assert check(history, 0) is None
@@ -139,9 +159,17 @@ def test_checkers_agree_with_the_brute_force_oracles() -> None:
     compared: Counter[tuple[bool, bool]] = Counter()
     for seed in range(TINY):
         rng = random.Random(seed)
-        history = perturbed(generate(
-            seed, rng.randint(2, 6), clients=rng.randint(1, 4), keys=rng.randint(1, 2),
-            unknown=rng.choice((0, 0.2, 0.4)), refused=0.05), rng)
+        history = perturbed(
+            generate(
+                seed,
+                rng.randint(2, 6),
+                clients=rng.randint(1, 4),
+                keys=rng.randint(1, 2),
+                unknown=rng.choice((0, 0.2, 0.4)),
+                refused=0.05,
+            ),
+            rng,
+        )
         good, accepted = store_explains(history), check(history, 0) is None
         compared[good, accepted] += 1
         assert accepted or not good, seed
@@ -260,18 +288,19 @@ def test_duplicate_values_are_rejected() -> None:
 
 
 # ---------------------------------------------------------------- the recorder
-@pytest.mark.parametrize(("kind", "status", "body", "outcome"), [
-    ("put", "200 OK", '{"revision":7}', "ok"),
-    ("delete", "200 OK", '{"revision":7,"deleted":0}', "missing"),
-    ("cas", "412 Precondition Failed", '{"code":"conflict","revision":6}', "conflict"),
-    ("put", "503 Service Unavailable", '{"code":"not_proposed"}', "refused"),
-    ("put", "503 Service Unavailable", '{"code":"stopped"}', "unknown"),
-    ("get", "503 Service Unavailable", '{"code":"unavailable"}', "refused"),
-    ("put", "504 Gateway Timeout", '{"code":"outcome_unknown"}', "unknown"),
-])
-def test_responses_map_to_outcomes(
-    kind: str, status: str, body: str, outcome: str
-) -> None:
+@pytest.mark.parametrize(
+    ("kind", "status", "body", "outcome"),
+    [
+        ("put", "200 OK", '{"revision":7}', "ok"),
+        ("delete", "200 OK", '{"revision":7,"deleted":0}', "missing"),
+        ("cas", "412 Precondition Failed", '{"code":"conflict","revision":6}', "conflict"),
+        ("put", "503 Service Unavailable", '{"code":"not_proposed"}', "refused"),
+        ("put", "503 Service Unavailable", '{"code":"stopped"}', "unknown"),
+        ("get", "503 Service Unavailable", '{"code":"unavailable"}', "refused"),
+        ("put", "504 Gateway Timeout", '{"code":"outcome_unknown"}', "unknown"),
+    ],
+)
+def test_responses_map_to_outcomes(kind: str, status: str, body: str, outcome: str) -> None:
     op = Builder().add(kind, "unknown", expect=5 if kind == "cas" else None)
     answer = f"HTTP/1.1 {status}\r\nDengine-Revision: 7\r\n\r\n{body}".encode()
     assert parse_response(op, answer)
@@ -300,7 +329,8 @@ def test_missing_response_is_recorded_as_unknown(closes: bool, tmp_path: Path) -
     assert {op.outcome for op in sent} == {"unknown"}
     assert len({op.process for op in sent}) == len(sent)
     assert len({op.value for op in sent if op.value}) == sum(
-        op.kind in ("put", "cas") for op in sent)
+        op.kind in ("put", "cas") for op in sent
+    )
 
 
 @pytest.mark.long
@@ -310,8 +340,11 @@ def test_real_history_across_a_leader_crash(tmp_path: Path) -> None:
     async def main(cluster: Cluster) -> None:
         lives = dict.fromkeys(cluster.nodes, 1)
         endpoints = {i: ("127.0.0.1", node.http) for i, node in cluster.nodes.items()}
-        recording = asyncio.create_task(record(
-            endpoints, path, seconds=3.0, clients=12, seed=1, keys=4, lives=lives, alone=True))
+        recording = asyncio.create_task(
+            record(
+                endpoints, path, seconds=3.0, clients=12, seed=1, keys=4, lives=lives, alone=True
+            )
+        )
         await asyncio.wait([recording], timeout=1.0)
         leader = await asyncio.to_thread(cluster.wait_leader)
         await asyncio.to_thread(cluster.kill, leader)
@@ -343,6 +376,11 @@ def test_void_runs_are_counted_separately_and_repeated(tmp_path: Path) -> None:
     again = campaign.Evidence(file)
     assert [again.has(seed, 1000) for seed in (1, 2, 3)] == [True, False, False]
     assert again.campaign["totals"] == {
-        "histories": 1, "void": 2, "operations": 1000, "unknown_fraction": 0.02, "kills": 2,
-        "keys_searched": 3, "violations": 0,
+        "histories": 1,
+        "void": 2,
+        "operations": 1000,
+        "unknown_fraction": 0.02,
+        "kills": 2,
+        "keys_searched": 3,
+        "violations": 0,
     }

@@ -22,9 +22,10 @@ from tests.check.history import Operation, read_at, read_header, read_with_offse
 
 try:
     from tests.check._witness import Found, Replay
-except ImportError as error:        # pragma: no cover
-    raise ImportError("build it first: DENGINE_TESTS=1 python setup.py build_ext --inplace"
-                      ) from error
+except ImportError as error:  # pragma: no cover
+    raise ImportError(
+        "build it first: DENGINE_TESTS=1 python setup.py build_ext --inplace"
+    ) from error
 
 
 @dataclass(frozen=True)

@@ -1,4 +1,5 @@
 """Runs the command line in the test's own process."""
+
 from typing import Any
 
 from click.testing import CliRunner, Result

@@ -1,4 +1,5 @@
 """`dengine backup`, `dengine restore` and `dengine snapshot`."""
+
 from __future__ import annotations
 
 import asyncio
@@ -75,8 +76,9 @@ def test_backup_and_restore_round_trip(directory: Path, tmp_path: Path) -> None:
         assert (store.revision, store["k1"]) == (501, b"v1")
 
 
-def test_open_store_can_be_snapshotted_but_not_backed_up_by_path(directory: Path,
-                                                                 tmp_path: Path) -> None:
+def test_open_store_can_be_snapshotted_but_not_backed_up_by_path(
+    directory: Path, tmp_path: Path
+) -> None:
     with dengine.open(directory) as store:
         first = store.snapshot()
         assert store.snapshot() == first
@@ -126,7 +128,7 @@ def test_backup_avoids_unusable_nodes_and_warns_if_it_may_be_stale(tmp_path: Pat
         assert f"skipping http://{one}" in output
         assert ("2 keys" in output, "stale" in output) == (True, False)
         cluster.terminate(3)
-        for source in (f"{one},{two},{three}", cluster.nodes[2].data):      # without a quorum
+        for source in (f"{one},{two},{three}", cluster.nodes[2].data):  # without a quorum
             output = back_up(source)
             assert ("2 keys" in output, "may be stale" in output) == (True, True)
     assert run("backup", f"{one},{two}", tmp_path / "none").exit_code == 3
@@ -148,12 +150,14 @@ def test_invalid_sources_and_targets_are_refused(directory: Path, tmp_path: Path
     assert "checksum" in refused.output
     assert not (tmp_path / "new" / "meta").exists()
     assert run("restore", tmp_path / "file", tmp_path / "new").exit_code == 0
-    for message, *words in (("exists; choose another", "backup", directory, tmp_path / "file"),
-                            ("does not exist", "backup", tmp_path / "no", "x"),
-                            ("is not a data directory", "backup", tmp_path, tmp_path / "y"),
-                            ("does not exist", "restore", tmp_path / "no", tmp_path / "z"),
-                            ("is not empty", "restore", tmp_path / "file", directory),
-                            ("no response from", "snapshot", "--health", ":1")):
+    for message, *words in (
+        ("exists; choose another", "backup", directory, tmp_path / "file"),
+        ("does not exist", "backup", tmp_path / "no", "x"),
+        ("is not a data directory", "backup", tmp_path, tmp_path / "y"),
+        ("does not exist", "restore", tmp_path / "no", tmp_path / "z"),
+        ("is not empty", "restore", tmp_path / "file", directory),
+        ("no response from", "snapshot", "--health", ":1"),
+    ):
         refused = run(*words)
         assert refused.exit_code in (1, 3), words
         assert message in refused.output, words
@@ -161,8 +165,12 @@ def test_invalid_sources_and_targets_are_refused(directory: Path, tmp_path: Path
 
 
 def run_process(*words: object, **streams: Any) -> subprocess.CompletedProcess[bytes]:
-    return subprocess.run([sys.executable, "-m", "dengine", *map(str, words)], cwd=ROOT, timeout=60,
-                          **{"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **streams})
+    return subprocess.run(
+        [sys.executable, "-m", "dengine", *map(str, words)],
+        cwd=ROOT,
+        timeout=60,
+        **{"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **streams},
+    )
 
 
 @pytest.mark.long
@@ -183,12 +191,12 @@ def test_backup_and_restore_through_a_pipe(directory: Path, tmp_path: Path) -> N
 
 
 def test_store_opens_while_its_backup_is_being_copied(directory: Path) -> None:
-    with dengine.open(directory) as store:      # so that most of it is read after its removal
+    with dengine.open(directory) as store:  # so that most of it is read after its removal
         store["k1"] = os.urandom(12 << 20)
     chunks = backup.chunks_of(str(directory), 60)
     first = next(chunks)
     with dengine.open(directory, lock_timeout=0) as store:
-        for _ in range(3):              # removes the snapshot that is being copied
+        for _ in range(3):  # removes the snapshot that is being copied
             store["k"] = "v"
             store.snapshot()
     (directory.parent / "saved").write_bytes(first + b"".join(chunks))
@@ -197,6 +205,7 @@ def test_store_opens_while_its_backup_is_being_copied(directory: Path) -> None:
 
 def serve_snapshot(peer: Peer, snapshot: bytes, size: int) -> str:
     """Make `peer` serve `snapshot` with a Content-Length of `size`, and return its URL."""
+
     def respond(handler: Handler) -> bool:
         if handler.command == "POST":
             handler.answer(200, b'{"node_id": 1, "snapshot": 2, "revision": 3}')
@@ -222,9 +231,12 @@ def test_backup_of_a_node_to_stdout_detects_truncation(peer: Peer) -> None:
 def test_mistyped_paths_are_explained(directory: Path, tmp_path: Path) -> None:
     """A bare name is treated as a missing directory, not as a host name."""
     (tmp_path / "a file").touch()
-    for source, message in ((tmp_path / "dtaa", "does not exist"),
-                            ("localhost", "does not exist"),
-                            (tmp_path / "a file", "is a file"), (tmp_path, "specify one of")):
+    for source, message in (
+        (tmp_path / "dtaa", "does not exist"),
+        ("localhost", "does not exist"),
+        (tmp_path / "a file", "is a file"),
+        (tmp_path, "specify one of"),
+    ):
         refused = run("backup", source, tmp_path / "b")
         assert (refused.exit_code, message in refused.output) == (1, True), refused.output
         assert not (tmp_path / "b").exists()
@@ -240,7 +252,8 @@ def test_mistyped_paths_are_explained(directory: Path, tmp_path: Path) -> None:
 
 
 def test_backup_keeps_a_target_created_meanwhile_and_cleans_up_on_sigterm(
-        directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def write_and_save(source: str, new: str) -> None:
         (tmp_path / "file").write_text("precious")
         from_directory(source, new)
@@ -254,8 +267,9 @@ def test_backup_keeps_a_target_created_meanwhile_and_cleans_up_on_sigterm(
     assert sorted(p.name for p in tmp_path.iterdir()) == ["data", "file"]
 
 
-def test_backup_and_restore_work_without_hard_links(directory: Path, tmp_path: Path,
-                                                    monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backup_and_restore_work_without_hard_links(
+    directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def refuse(*_: object) -> None:
         raise PermissionError(errno.EPERM, os.strerror(errno.EPERM))
 
@@ -274,14 +288,20 @@ def test_restore_follows_symlinks(directory: Path, tmp_path: Path) -> None:
     assert "is not empty" in run("restore", tmp_path / "file", tmp_path / "linked").output
 
 
-def test_restore_and_recover_set_the_minimum_election_timeout(directory: Path,
-                                                              tmp_path: Path) -> None:
+def test_restore_and_recover_set_the_minimum_election_timeout(
+    directory: Path, tmp_path: Path
+) -> None:
     assert run("backup", directory, tmp_path / "file").exit_code == 0
-    restored = run("restore", tmp_path / "file", tmp_path / "new", "--election-timeout-min-ms",
-                   "2000")
+    restored = run(
+        "restore", tmp_path / "file", tmp_path / "new", "--election-timeout-min-ms", "2000"
+    )
     assert restored.exit_code == 0, restored.output
-    assert run("recover", directory, tmp_path / "second", "--yes", "--election-timeout-min-ms",
-               "2000").exit_code == 0
+    assert (
+        run(
+            "recover", directory, tmp_path / "second", "--yes", "--election-timeout-min-ms", "2000"
+        ).exit_code
+        == 0
+    )
     for name in ("new", "second"):
         (tmp_path / "node.toml").write_text(f"""
             [cluster]
@@ -300,8 +320,9 @@ async def value(config: Path, key: str) -> bytes | None:
         return await engine.get(key)
 
 
-def test_restored_directory_without_its_snapshot_is_refused(directory: Path,
-                                                            tmp_path: Path) -> None:
+def test_restored_directory_without_its_snapshot_is_refused(
+    directory: Path, tmp_path: Path
+) -> None:
     assert run("backup", directory, tmp_path / "file").exit_code == 0
     assert run("restore", tmp_path / "file", tmp_path / "new").exit_code == 0
     for file in (tmp_path / "new" / "snapshot").iterdir():
@@ -311,7 +332,8 @@ def test_restored_directory_without_its_snapshot_is_refused(directory: Path,
 
 
 def test_snapshot_needs_less_free_space_than_the_directory_uses(
-        directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Otherwise the log would never be compacted again and would fill the disk."""
     with dengine.open(directory) as store:
         free = store._directory._total_bytes() // 2
@@ -320,9 +342,11 @@ def test_snapshot_needs_less_free_space_than_the_directory_uses(
         assert store.snapshot()
 
 
-def test_snapshot_leaves_free_space_for_the_log(directory: Path,
-                                                monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snapshot_leaves_free_space_for_the_log(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Writes continue, and a snapshot that was already received is still loaded."""
+
     class Received(Work):
         def step(self) -> bool:
             stepped.append(self)
@@ -357,16 +381,27 @@ def test_backup_and_restore_keep_state_machines(tmp_path: Path) -> None:
             assert [*map(store.machine("ledger").balance, (*names, "ann"))] == [2] * 7 + [4]
 
 
-def test_refused_commands_leave_no_files_behind(directory: Path, tmp_path: Path,
-                                                monkeypatch: pytest.MonkeyPatch) -> None:
+def test_refused_commands_leave_no_files_behind(
+    directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     assert run("backup", directory, tmp_path / "file").exit_code == 0
     (tmp_path / "cut").write_bytes((tmp_path / "file").read_bytes()[:-9])
     (here := tmp_path / "here").mkdir()
     monkeypatch.chdir(here)
-    for words in (("restore", "../file", ""), ("restore", "../file", " "), ("restore", "-", "a"),
-                  ("restore", "../cut", "a/b"), ("restore", "../cut", "."), ("repair", ""),
-                  ("recover", directory, "", "--yes"), ("recover", directory, "a"), ("upgrade", ""),
-                  ("backup", directory, ""), ("backup", "", "a"), ("backup", ".", "a")):
+    for words in (
+        ("restore", "../file", ""),
+        ("restore", "../file", " "),
+        ("restore", "-", "a"),
+        ("restore", "../cut", "a/b"),
+        ("restore", "../cut", "."),
+        ("repair", ""),
+        ("recover", directory, "", "--yes"),
+        ("recover", directory, "a"),
+        ("upgrade", ""),
+        ("backup", directory, ""),
+        ("backup", "", "a"),
+        ("backup", ".", "a"),
+    ):
         assert run(*words).exit_code != 0, words
         assert not [*here.iterdir()], words
     assert sorted(path.name for path in tmp_path.iterdir()) == ["cut", "data", "file", "here"]
@@ -376,7 +411,7 @@ def test_restore_from_stdin_writes_only_inside_the_target(directory: Path, tmp_p
     assert run("backup", directory, tmp_path / "file").exit_code == 0
     (volume := tmp_path / "root" / "volume").mkdir(parents=True)
     (volume / backup.COPY).write_text("left by a killed restore")
-    assert "is not empty" in run("restore", "-", volume).output     # that also leaves its lock
+    assert "is not empty" in run("restore", "-", volume).output  # that also leaves its lock
     (volume / "lock").touch()
     os.utime(volume.parent, (0, 0))
     done = CliRunner().invoke(root, ["restore", "-", str(volume)], (tmp_path / "file").read_bytes())
@@ -385,8 +420,9 @@ def test_restore_from_stdin_writes_only_inside_the_target(directory: Path, tmp_p
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="chown requires root")
-def test_files_written_by_root_get_the_owner_of_the_directory(directory: Path,
-                                                              tmp_path: Path) -> None:
+def test_files_written_by_root_get_the_owner_of_the_directory(
+    directory: Path, tmp_path: Path
+) -> None:
     def owners(top: Path) -> set[tuple[int, int]]:
         return {(path.lstat().st_uid, path.lstat().st_gid) for path in (top, *top.rglob("*"))}
 
@@ -394,10 +430,13 @@ def test_files_written_by_root_get_the_owner_of_the_directory(directory: Path,
     (state := tmp_path / "state").mkdir()
     for path in (state, directory, *directory.rglob("*")):
         os.chown(path, 10001, 10002)
-    for words in (("recover", directory), ("upgrade", directory),
-                  ("backup", directory, tmp_path / "file"),
-                  ("restore", tmp_path / "file", state / "db" / "n1"),
-                  ("recover", directory, tmp_path / "recovered", "--yes")):
+    for words in (
+        ("recover", directory),
+        ("upgrade", directory),
+        ("backup", directory, tmp_path / "file"),
+        ("restore", tmp_path / "file", state / "db" / "n1"),
+        ("recover", directory, tmp_path / "recovered", "--yes"),
+    ):
         assert run(*words).exit_code == 0, words
         assert owners(directory) == {(10001, 10002)}, words
     (directory / "meta").unlink()

@@ -2,6 +2,7 @@
 
 The verdict of `check` is compared with a real startup on a copy of the directory.
 """
+
 import json
 import os
 import pty
@@ -66,9 +67,11 @@ def change(file: Path, offset: int, to: bytes) -> None:
 
 def file_states(directory: Path) -> dict[str, tuple[int, int, int, bytes]]:
     """Return the mode, timestamps and contents of every file."""
-    return {str(p): (s.st_mode, s.st_mtime_ns, s.st_ctime_ns,
-                     p.read_bytes() if p.is_file() else b"")
-            for p in (directory, *directory.rglob("*")) if (s := p.lstat())}
+    return {
+        str(p): (s.st_mode, s.st_mtime_ns, s.st_ctime_ns, p.read_bytes() if p.is_file() else b"")
+        for p in (directory, *directory.rglob("*"))
+        if (s := p.lstat())
+    }
 
 
 def checked(directory: Path) -> Result:
@@ -107,8 +110,14 @@ def test_json_has_one_object_per_line(directory: Path) -> None:
     *findings, summary = objects("check", directory)
     assert {f["type"] for f in findings} == {"finding"}
     assert findings[0] == {
-        "type": "finding", "severity": "fine", "file": "meta", "offset": 0, "index": None,
-        "means": findings[0]["means"], "do": ""}
+        "type": "finding",
+        "severity": "fine",
+        "file": "meta",
+        "offset": 0,
+        "index": None,
+        "means": findings[0]["means"],
+        "do": "",
+    }
     assert summary["type"] == "summary"
     assert (summary["verdict"], summary["last"], summary["term"]) == ("fine", KEYS + 4, 1)
 
@@ -118,7 +127,7 @@ def test_check_reports_a_running_node_without_disturbing_it(tmp_path: Path) -> N
         for i in range(KEYS):
             store[b"%d" % i] = b"v"
             result = run("check", tmp_path / "d")
-            assert result.exit_code <= 1, result.stdout     # a watermark may be half written
+            assert result.exit_code <= 1, result.stdout  # a watermark may be half written
             assert f"in use by a node (pid {os.getpid()})" in result.stdout
         dump = run("log", "dump", tmp_path / "d").stdout
         assert f"in use by a node (pid {os.getpid()})" in dump.splitlines()[0]
@@ -135,10 +144,11 @@ def test_check_and_dump_of_cluster_nodes(tmp_path: Path) -> None:
             assert node.process
             assert f"in use by a node (pid {node.process.pid})" in result.stdout
     for node in cluster.nodes.values():
-        assert run("check", node.data).exit_code <= 1       # killed or shut down cleanly
+        assert run("check", node.data).exit_code <= 1  # killed or shut down cleanly
         text = run("log", "dump", node.data).stdout
-        assert all(f'{n.id} "127.0.0.1:{n.raft}" incarnation ' in text
-                   for n in cluster.nodes.values())
+        assert all(
+            f'{n.id} "127.0.0.1:{n.raft}" incarnation ' in text for n in cluster.nodes.values()
+        )
         assert "register session 0 sequence 0 floor 0 node 2 incarnation " in text
         assert 'key "k" value 1 bytes' in text
 
@@ -211,16 +221,22 @@ def header_blank(directory: Path) -> None:
     (directory / "log" / f"{9:016x}.seg").write_bytes(bytes(3 * PAGE) + b"x" * PAGE)
 
 
-@pytest.mark.parametrize(("damage", "message"), [
-    (torn, "offset {end} entry 25: a torn tail: it does not match its checksum"),
-    (meta_slot, "meta offset 0: slot 0 is damaged; will be restored"),
-    (old_slot, "meta offset 4096: slot 1 is one save behind"),
-    (stray_bytes, "stray bytes after the last record"),
-    (watermark_damaged, "offset 4096: a sync watermark is damaged"),
-    (header_blank, "0009.seg offset 0: its header is blank but its contents are not"),
-    (header_damaged, "0001.seg offset 0: its header is damaged, but its records continue the log"),
-    (truncated_after_records, "0001.seg: was truncated to 20480 of 65536 bytes"),
-])
+@pytest.mark.parametrize(
+    ("damage", "message"),
+    [
+        (torn, "offset {end} entry 25: a torn tail: it does not match its checksum"),
+        (meta_slot, "meta offset 0: slot 0 is damaged; will be restored"),
+        (old_slot, "meta offset 4096: slot 1 is one save behind"),
+        (stray_bytes, "stray bytes after the last record"),
+        (watermark_damaged, "offset 4096: a sync watermark is damaged"),
+        (header_blank, "0009.seg offset 0: its header is blank but its contents are not"),
+        (
+            header_damaged,
+            "0001.seg offset 0: its header is damaged, but its records continue the log",
+        ),
+        (truncated_after_records, "0001.seg: was truncated to 20480 of 65536 bytes"),
+    ],
+)
 def test_damage_that_startup_repairs(directory: Path, damage: Damage, message: str) -> None:
     end = end_of(directory)[1]
     damage(directory)
@@ -295,15 +311,21 @@ def truncated_in_record(directory: Path) -> None:
     os.truncate(file, file.read_bytes().index(b"key 01") + 3)
 
 
-@pytest.mark.parametrize(("damage", "message"), [
-    (record_damaged, "entry 11: does not match its checksum, but entries up to "),
-    (meta_lost, "meta: is missing although a log"),
-    (both_slots, "meta: both copies of the hard state are damaged"),
-    (old_meta, "meta: the log has term 1, but `meta` only term 0"),
-    (foreign, "0002.seg offset 0: belongs to another node, cluster or log position"),
-    (beginning_damaged, "0001.seg offset 0: its header and first record are damaged, but entries"),
-    (truncated_in_record, "entry 5: is missing: the file was truncated to "),
-])
+@pytest.mark.parametrize(
+    ("damage", "message"),
+    [
+        (record_damaged, "entry 11: does not match its checksum, but entries up to "),
+        (meta_lost, "meta: is missing although a log"),
+        (both_slots, "meta: both copies of the hard state are damaged"),
+        (old_meta, "meta: the log has term 1, but `meta` only term 0"),
+        (foreign, "0002.seg offset 0: belongs to another node, cluster or log position"),
+        (
+            beginning_damaged,
+            "0001.seg offset 0: its header and first record are damaged, but entries",
+        ),
+        (truncated_in_record, "entry 5: is missing: the file was truncated to "),
+    ],
+)
 def test_damage_that_startup_refuses(directory: Path, damage: Damage, message: str) -> None:
     damage(directory)
     result = checked(directory)
@@ -316,7 +338,7 @@ def test_damage_that_startup_refuses(directory: Path, damage: Damage, message: s
 def test_check_and_startup_report_the_same_corrupt_record(directory: Path) -> None:
     record_damaged(directory)
     findings = scan_directory(str(directory)).findings
-    finding, = (f for f in findings if f.severity == Severity.CORRUPT)
+    (finding,) = (f for f in findings if f.severity == Severity.CORRUPT)
     with pytest.raises(CorruptionError, match=rf"offset {finding.offset}: entry {finding.index} "):
         dengine.open(directory)
 
@@ -345,13 +367,16 @@ def pipe(directory: Path) -> None:
     os.mkfifo(directory / "log" / f"{9:016x}.seg")
 
 
-@pytest.mark.parametrize(("damage", "message"), [
-    (newer_meta, "meta: has a newer format"),
-    (newer_segment, "0001.seg offset 0: has a newer format"),
-    (linked, "0001.seg: is a symbolic link and was not opened"),
-    (linked_meta, "meta: is a symbolic link and was not opened"),
-    (pipe, "0009.seg: is the wrong type of file and was not opened"),
-])
+@pytest.mark.parametrize(
+    ("damage", "message"),
+    [
+        (newer_meta, "meta: has a newer format"),
+        (newer_segment, "0001.seg offset 0: has a newer format"),
+        (linked, "0001.seg: is a symbolic link and was not opened"),
+        (linked_meta, "meta: is a symbolic link and was not opened"),
+        (pipe, "0009.seg: is the wrong type of file and was not opened"),
+    ],
+)
 def test_files_that_cannot_be_checked(directory: Path, damage: Damage, message: str) -> None:
     damage(directory)
     before = sorted(directory.rglob("*"))
@@ -359,7 +384,7 @@ def test_files_that_cannot_be_checked(directory: Path, damage: Damage, message: 
     assert (result.exit_code, run("log", "dump", directory).exit_code) == (3, 3)
     assert message in result.stdout
     assert sorted(directory.rglob("*")) == before
-    if damage is not pipe:              # copying a FIFO would block
+    if damage is not pipe:  # copying a FIFO would block
         assert not can_start(directory)
 
 
@@ -416,12 +441,18 @@ def test_dump_shows_each_change_of_a_batch(tmp_path: Path) -> None:
         batch["k"] = "four"
         del batch["old"]
     assert checked(tmp_path / "d").exit_code == 0
-    assert ': put key "k" value 4 bytes, delete key "old"\n' in run(
-        "log", "dump", tmp_path / "d").stdout
-    rows = [json.loads(line) for line in
-            run("log", "dump", tmp_path / "d", "--json").stdout.splitlines()]
+    assert (
+        ': put key "k" value 4 bytes, delete key "old"\n'
+        in run("log", "dump", tmp_path / "d").stdout
+    )
+    rows = [
+        json.loads(line)
+        for line in run("log", "dump", tmp_path / "d", "--json").stdout.splitlines()
+    ]
     assert next(r["changes"] for r in rows if r.get("op") == "batch") == [
-        {"op": "put", "key": "k", "value_size": 4}, {"op": "delete", "key": "old"}]
+        {"op": "put", "key": "k", "value_size": 4},
+        {"op": "delete", "key": "old"},
+    ]
 
 
 def test_dump_prints_meta_segments_and_records(directory: Path) -> None:
@@ -444,11 +475,24 @@ def test_dump_of_a_range(directory: Path) -> None:
     rows = objects("log", "dump", directory, "--from", 5, "--to", 7)
     records = [s for s in rows if s["type"] == "record"]
     assert [r["index"] for r in records] == [5, 6, 7]
-    assert records[0].items() >= {"kind": "command", "op": "put", "key": "key 01", "term": 1,
-                                  "value_size": 5, "flags": 0, "dead": False}.items()
+    assert (
+        records[0].items()
+        >= {
+            "kind": "command",
+            "op": "put",
+            "key": "key 01",
+            "term": 1,
+            "value_size": 5,
+            "flags": 0,
+            "dead": False,
+        }.items()
+    )
     assert "end" not in [s["type"] for s in rows]
-    assert not [s for s in objects("log", "dump", directory, "--from", 99)
-                if s["type"] == "record" or s.get("state") == "live"]
+    assert not [
+        s
+        for s in objects("log", "dump", directory, "--from", 99)
+        if s["type"] == "record" or s.get("state") == "live"
+    ]
 
 
 def test_dump_escapes_binary_keys(tmp_path: Path) -> None:
@@ -475,9 +519,15 @@ def test_dump_and_check_of_truncated_entries(tmp_path: Path) -> None:
     log.close()
     rows = objects("log", "dump", tmp_path / "d")
     assert [(s["index"], s["term"], s["dead"]) for s in rows if s["type"] == "record"] == [
-        (1, 1, False), (2, 1, False), (3, 1, False), (4, 1, True), (5, 1, True), (6, 1, True),
-        (4, 2, False)]
-    result = run("check", tmp_path / "d")       # the missing `meta` is irrelevant here
+        (1, 1, False),
+        (2, 1, False),
+        (3, 1, False),
+        (4, 1, True),
+        (5, 1, True),
+        (6, 1, True),
+        (4, 2, False),
+    ]
+    result = run("check", tmp_path / "d")  # the missing `meta` is irrelevant here
     assert "entries 1 to 3, then 3 dead ones" in result.stdout
     assert "entries 4 to 4" in result.stdout
 
@@ -510,13 +560,20 @@ def test_dump_stops_where_the_checksum_chain_breaks(directory: Path) -> None:
 # ------------------------------------------------------------------------------------- progress bar
 def test_progress_bar_is_shown_only_on_a_terminal(tmp_path: Path) -> None:
     dengine.open(tmp_path).close()
-    code = ("import sys; from dengine.cli import progress, root; progress.AFTER_S = -1.0; "
-            "root(['check', sys.argv[1]])")
+    code = (
+        "import sys; from dengine.cli import progress, root; progress.AFTER_S = -1.0; "
+        "root(['check', sys.argv[1]])"
+    )
     assert finish(child(code, tmp_path))[2] == ""
     reader, writer = pty.openpty()
-    done = subprocess.run([sys.executable, "-c", code, tmp_path], stderr=writer, check=True,
-                          env={**os.environ, "PYTHONPATH": str(ROOT), "TERM": "xterm"},
-                          stdout=subprocess.PIPE, timeout=WAIT_S)
+    done = subprocess.run(
+        [sys.executable, "-c", code, tmp_path],
+        stderr=writer,
+        check=True,
+        env={**os.environ, "PYTHONPATH": str(ROOT), "TERM": "xterm"},
+        stdout=subprocess.PIPE,
+        timeout=WAIT_S,
+    )
     os.close(writer)
     output = os.read(reader, 1 << 16)
     os.close(reader)

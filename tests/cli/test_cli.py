@@ -56,8 +56,9 @@ def test_exit_statuses(peer, closed):
     assert all(f"  {n}  " in dengine("--help").output for n in range(6))
 
 
-@pytest.mark.parametrize("text", ["-5", "-0.5e3", "-hello world", "-----BEGIN KEY-----\nMII", "-=",
-                                  "--5"])
+@pytest.mark.parametrize(
+    "text", ["-5", "-0.5e3", "-hello world", "-----BEGIN KEY-----\nMII", "-=", "--5"]
+)
 def test_keys_and_values_may_begin_with_a_dash(peer, text):
     at = ("--endpoint", peer.url)
     assert dengine("put", text, text, *at).exit_code == 0
@@ -77,9 +78,18 @@ def test_unknown_option_is_not_taken_for_a_value(peer):
     assert not peer.requests
 
 
-@pytest.mark.parametrize("command", [
-    ("get", "k"), ("put", "k", "v"), ("snapshot",), ("backup", "a:1", "b"), ("transfer",),
-    ("member", "list")], ids=" ".join)
+@pytest.mark.parametrize(
+    "command",
+    [
+        ("get", "k"),
+        ("put", "k", "v"),
+        ("snapshot",),
+        ("backup", "a:1", "b"),
+        ("transfer",),
+        ("member", "list"),
+    ],
+    ids=" ".join,
+)
 def test_timeout_must_be_a_positive_number(command):
     for wrong in ("nan", "0", "-1", "5s"):
         refused = dengine(*command, "--timeout", wrong)
@@ -87,10 +97,17 @@ def test_timeout_must_be_a_positive_number(command):
         assert "--timeout" in refused.stderr
 
 
-@pytest.mark.parametrize(("words", "suggestion"), [
-    (("set", "k", "v"), "put"), (("rm", "k"), "delete"), (("start",), "serve"),
-    (("gte", "k"), "get"), (("member", "rm", "4"), "remove"), (("member", "lst"), "list"),
-])
+@pytest.mark.parametrize(
+    ("words", "suggestion"),
+    [
+        (("set", "k", "v"), "put"),
+        (("rm", "k"), "delete"),
+        (("start",), "serve"),
+        (("gte", "k"), "get"),
+        (("member", "rm", "4"), "remove"),
+        (("member", "lst"), "list"),
+    ],
+)
 def test_unknown_command_gets_a_suggestion(words, suggestion):
     refused = dengine(*words)
     assert (refused.exit_code, f"Did you mean '{suggestion}'?" in refused.stderr) == (2, True)
@@ -116,8 +133,12 @@ def test_slow_request_prints_a_notice_on_a_terminal(closed, capsys, monkeypatch)
 
 # -------------------------------------------------------------------------------- unwritable output
 def run(*arguments: str, **streams: object) -> "subprocess.CompletedProcess[bytes]":
-    return subprocess.run([sys.executable, "-m", "dengine", *arguments], cwd=ROOT, timeout=20,
-                          **{"stderr": subprocess.PIPE, **streams})
+    return subprocess.run(
+        [sys.executable, "-m", "dengine", *arguments],
+        cwd=ROOT,
+        timeout=20,
+        **{"stderr": subprocess.PIPE, **streams},
+    )
 
 
 @pytest.mark.long
@@ -179,15 +200,23 @@ def test_transfer_queries_every_node_for_the_leader(peer, closed):
     assert f"({peer.url}: follower, no response from {closed}: Connection refused)" in result.stderr
 
 
-@pytest.mark.parametrize("address", [
-    "10.0.0.1:9081", "n1.dengine.production.svc.cluster.local:9081"])
+@pytest.mark.parametrize(
+    "address", ["10.0.0.1:9081", "n1.dengine.production.svc.cluster.local:9081"]
+)
 def test_member_list_does_not_truncate_addresses(peer, address):
     """The table fits in 80 columns unless the addresses are too long."""
-    row = {"id": 1, "address": address, "role": "learner", "promoting": True, "connected": True,
-           "match": 10**9}
+    row = {
+        "id": 1,
+        "address": address,
+        "role": "learner",
+        "promoting": True,
+        "connected": True,
+        "match": 10**9,
+    }
     peer.health = {"role": "leader", "node_id": 1}
-    peer.fail = lambda h: h.path == "/admin/members" and (
-        h.answer(200, json.dumps([row] * 3).encode()) or True)
+    peer.fail = lambda h: (
+        h.path == "/admin/members" and (h.answer(200, json.dumps([row] * 3).encode()) or True)
+    )
     head, *rows = dengine("member", "list", "--health", peer.url).output.splitlines()
     assert len(rows) == 3
     assert all(address in line and "learner, being promoted" in line for line in rows)
@@ -209,10 +238,20 @@ def test_status(peer, closed):
 
 def test_status_watch(peer, closed, monkeypatch):
     """The table is redrawn on every poll, with rates and the latest events, until Ctrl-C."""
-    state = {"node_id": 2, "role": "leader", "term": 3, "commit": 10, "applied": 10,
-             "ready": True, "lease_ms": 412, "counters": {"writes_waiting": 6}}
-    events = [{"at": 1.0, "what": "follower in term 3, node 1 leads"},
-              {"at": 2.0, "what": "leader in term 3, node 2 leads"}]
+    state = {
+        "node_id": 2,
+        "role": "leader",
+        "term": 3,
+        "commit": 10,
+        "applied": 10,
+        "ready": True,
+        "lease_ms": 412,
+        "counters": {"writes_waiting": 6},
+    }
+    events = [
+        {"at": 1.0, "what": "follower in term 3, node 1 leads"},
+        {"at": 2.0, "what": "leader in term 3, node 2 leads"},
+    ]
     peer.overview = {**state, "members": [], "events": events}
     sleeps = []
 
@@ -225,8 +264,9 @@ def test_status_watch(peer, closed, monkeypatch):
 
     monkeypatch.setattr(time, "sleep", sleep)
     health = f"{peer.url},{closed}"
-    watched = dengine("status", "--watch", "--interval", "0.5", "--health", health,
-                      env={"COLUMNS": "200"})
+    watched = dengine(
+        "status", "--watch", "--interval", "0.5", "--health", health, env={"COLUMNS": "200"}
+    )
     assert watched.exit_code == 0
     assert sleeps == [0.5, 0.5]
     for word in ("412", "leader in term 3", "node 2: not ready", "down: Connection refused"):
@@ -278,7 +318,7 @@ def test_serve_passes_on_configuration_and_log_level(server):
         "--listen-address", f"127.0.0.2:{raft}", "--db-root-dir", "elsewhere",
         "--log-level", "debug")  # fmt: skip
     assert result.exit_code == 7, result.output
-    (config, level), = server.calls
+    ((config, level),) = server.calls
     assert level == "debug"
     assert (config.http.port, config.http.health_port) == (http, health)
     assert config.cluster.listen_address == f"127.0.0.2:{raft}"
@@ -341,12 +381,16 @@ def start_cluster(tmp_path: Path, failing: int) -> subprocess.Popen[str]:
         file = tmp_path / f"n{n}.toml"
         file.write_text(
             f'[cluster]\nnode_id = {n}\ndb_root_dir = "db"\ninitial_cluster = [{members}]\n'
-            f"[http]\nport = {ports[n + 3]}\nhealth_port = {ports[(n + 6) % 9]}\n")
+            f"[http]\nport = {ports[n + 3]}\nhealth_port = {ports[(n + 6) % 9]}\n"
+        )
         files += ["--config", str(file)]
     return subprocess.Popen(
-        [sys.executable, "-m", "dengine", "cluster", *files], text=True,
-        stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-        env={"PYTHONPATH": f"{tmp_path}:{ROOT}", "PATH": "/usr/bin:/bin"})
+        [sys.executable, "-m", "dengine", "cluster", *files],
+        text=True,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        env={"PYTHONPATH": f"{tmp_path}:{ROOT}", "PATH": "/usr/bin:/bin"},
+    )
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])

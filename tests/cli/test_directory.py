@@ -1,4 +1,5 @@
 """Commands that work on a data directory with --dir."""
+
 import json
 import os
 import signal
@@ -23,7 +24,7 @@ def closed(tmp_path):
 
 @pytest.fixture(params=["closed", "shared", "served"])
 def directory(request, closed, tmp_path, monkeypatch):
-    monkeypatch.setattr(os, "environ", dict(os.environ))    # the command exports the token's file
+    monkeypatch.setattr(os, "environ", dict(os.environ))  # the command exports the token's file
     if request.param == "closed":
         yield closed
     elif request.param == "shared":
@@ -43,7 +44,8 @@ def test_commands_on_a_directory(directory, tmp_path):
     assert dengine("delete", "b", "--dir", directory).exit_code == 0
     assert dengine("list", "--dir", directory).stdout == "a\t1\nc\t3\n"
     assert dengine("watch", "--since", 1, "--limit", 2, "--dir", directory).stdout == (
-        "2\tput\tc\t3\n3\tdelete\tb\n")
+        "2\tput\tc\t3\n3\tdelete\tb\n"
+    )
     [node] = json.loads(dengine("status", "--json", "--dir", directory).stdout)
     assert (node["health"], node["keys"], node["revision"]) == ("ready", 2, 3)
     assert "leader" in dengine("status", "--dir", directory).stdout
@@ -54,8 +56,18 @@ def test_commands_on_a_directory(directory, tmp_path):
 
 
 def test_watch_restarts_a_killed_helper(closed):
-    command = [sys.executable, "-m", "dengine", "watch", "--since", "0", "--limit", "2", "--dir",
-               closed]
+    command = [
+        sys.executable,
+        "-m",
+        "dengine",
+        "watch",
+        "--since",
+        "0",
+        "--limit",
+        "2",
+        "--dir",
+        closed,
+    ]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as watch:
         assert watch.stdout.readline() == b"1\tput\ta\t1\n"
         os.kill(lock_holder(str(closed)), signal.SIGKILL)
@@ -78,9 +90,14 @@ def test_unshared_store_is_refused_with_advice(closed):
     assert (done.exit_code, "shared=True" in done.stderr) == (1, True)
 
 
-@pytest.mark.parametrize("words", [("get", "a", "--endpoint", "127.0.0.1:1"),
-                                   ("status", "--health", "127.0.0.1:1"),
-                                   ("backup", "source", "file")])
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("get", "a", "--endpoint", "127.0.0.1:1"),
+        ("status", "--health", "127.0.0.1:1"),
+        ("backup", "source", "file"),
+    ],
+)
 def test_directory_excludes_an_address(closed, words):
     done = dengine(*words, "--dir", closed)
     assert (done.exit_code, "--dir cannot be combined" in done.stderr) == (2, True)

@@ -1,4 +1,5 @@
 """Common mistakes of new users and operators get an error that explains what to do."""
+
 from __future__ import annotations
 
 import gzip
@@ -22,8 +23,9 @@ def output(*arguments: object, status: int = 0) -> str:
     return " ".join(result.output.split())
 
 
-def test_using_the_wrong_class_suggests_the_right_one(tmp_path: Path,
-                                                      monkeypatch: pytest.MonkeyPatch) -> None:
+def test_using_the_wrong_class_suggests_the_right_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(tmp_path)
     for opens in (dengine.open, dengine.Engine.open):
         with pytest.raises(ConfigError, match=r"use dengine\.Client"):

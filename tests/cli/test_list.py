@@ -1,4 +1,5 @@
 """`dengine list`: output format, requests, and truncated responses."""
+
 import ast
 import json
 import subprocess
@@ -27,7 +28,12 @@ def at(peer: Peer) -> tuple[str, str]:
 
 def test_output_format(at: tuple[str, str]) -> None:
     assert dengine("list", *at).stdout_bytes.splitlines() == [
-        b"a\tone", b"b/1\t", b"b/2\tb'two\\n'", b"b'b/\\xff'\tb'\\x1b[2J'", b"c\tb\"b'x'\""]
+        b"a\tone",
+        b"b/1\t",
+        b"b/2\tb'two\\n'",
+        b"b'b/\\xff'\tb'\\x1b[2J'",
+        b"c\tb\"b'x'\"",
+    ]
     assert dengine("list", "b/", "--keys", *at).output == "b/1\nb/2\nb'b/\\xff'\n"
     assert dengine("list", "--count", *at).output == "5\n"
     for nothing in (("none",), ("--limit", "0")):
@@ -50,14 +56,19 @@ def test_escaping_is_reversible(data: bytes) -> None:
     assert (ast.literal_eval(text) if text.startswith(listing.LITERALS) else text.encode()) == data
 
 
-@pytest.mark.parametrize(("options", "message"), [
-    (("--keys", "--count"), "are mutually exclusive"),
-    (("b/", "--start", "c"), "The range is empty"),
-    (("--start", "b", "--end", "a", "--reverse"), "--start is the lower bound"),
-    (("--limit", "-1"), "--limit"),
-], ids=["keys and count", "prefix", "bounds", "limit"])
-def test_invalid_options_are_explained(at: tuple[str, str], peer: Peer, options: tuple[str, ...],
-                                       message: str) -> None:
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        (("--keys", "--count"), "are mutually exclusive"),
+        (("b/", "--start", "c"), "The range is empty"),
+        (("--start", "b", "--end", "a", "--reverse"), "--start is the lower bound"),
+        (("--limit", "-1"), "--limit"),
+    ],
+    ids=["keys and count", "prefix", "bounds", "limit"],
+)
+def test_invalid_options_are_explained(
+    at: tuple[str, str], peer: Peer, options: tuple[str, ...], message: str
+) -> None:
     refused = dengine("list", *options, *at)
     assert (refused.exit_code, refused.stdout) == (2, "")
     assert message in " ".join(refused.stderr.split())
@@ -75,15 +86,24 @@ def test_unreachable_node_and_rejected_request(peer: Peer, closed: str) -> None:
 LATE = {"revision": 1, "next": "k2", "code": "too_slow", "detail": "The time is over. Go on."}
 
 
-@pytest.mark.parametrize(("lines", "options", "printed", "message"), [
-    ([ITEM], (), "k\tv\n", "the last key received was k: pass it as --start to resume"),
-    ([ITEM], ("--reverse",), "k\tv\n", "the last key received was k: pass it as --end to resume"),
-    ([ITEM, LATE], ("--keys",), "k\n", "The time is over; the last key received was k"),
-    ([], (), "", "nothing was printed, retry the command"),
-], ids=["forward", "reverse", "too slow", "nothing"])
-def test_truncated_response_explains_how_to_resume(peer: Peer, lines: list[object],
-                                                   options: tuple[str, ...], printed: str,
-                                                   message: str) -> None:
+@pytest.mark.parametrize(
+    ("lines", "options", "printed", "message"),
+    [
+        ([ITEM], (), "k\tv\n", "the last key received was k: pass it as --start to resume"),
+        (
+            [ITEM],
+            ("--reverse",),
+            "k\tv\n",
+            "the last key received was k: pass it as --end to resume",
+        ),
+        ([ITEM, LATE], ("--keys",), "k\n", "The time is over; the last key received was k"),
+        ([], (), "", "nothing was printed, retry the command"),
+    ],
+    ids=["forward", "reverse", "too slow", "nothing"],
+)
+def test_truncated_response_explains_how_to_resume(
+    peer: Peer, lines: list[object], options: tuple[str, ...], printed: str, message: str
+) -> None:
     peer.fail = lambda h: stream(h, *lines)
     cut = dengine("list", *options, "--endpoint", peer.url)
     assert (cut.exit_code, cut.stdout, cut.stderr.count("\n")) == (3, printed, 1)
@@ -103,13 +123,14 @@ def test_output_is_streamed_until_the_reader_closes_the_pipe(peer: Peer) -> None
     """Lines are printed as they arrive, in bounded memory, until a reader such as `head` exits."""
     peer.fail = endless
     command = [sys.executable, "-m", "dengine", "list", "--endpoint", peer.url]
-    with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE,
-                          stderr=subprocess.PIPE) as listing:
+    with subprocess.Popen(
+        command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.PIPE
+    ) as listing:
         assert listing.stdout is not None
         assert listing.stderr is not None
         sizes = []
         for _ in range(2):
-            for _ in range(600):                    # 30 MB
+            for _ in range(600):  # 30 MB
                 assert listing.stdout.readline().startswith(b"k\tvvv")
             sizes.append(peak_memory(listing.pid))
         listing.stdout.close()

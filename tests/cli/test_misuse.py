@@ -1,4 +1,5 @@
 """Misuse of the commands gives one clear message and the right exit status, and loses no data."""
+
 from __future__ import annotations
 
 import os
@@ -43,8 +44,9 @@ def test_backup_touches_no_other_files(directory: Path, tmp_path: Path) -> None:
     assert (tmp_path / "b.new").read_text() == "precious"
 
 
-def test_recover_refuses_a_target_filled_during_the_prompt(directory: Path, tmp_path: Path,
-                                                           monkeypatch: pytest.MonkeyPatch) -> None:
+def test_recover_refuses_a_target_filled_during_the_prompt(
+    directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     new = tmp_path / "new"
     monkeypatch.setattr("click.confirm", lambda *_, **__: populate(new))
     refused = run("recover", directory, new)
@@ -93,8 +95,10 @@ def test_rejoin_keeps_a_hard_state_of_a_newer_format(directory: Path, tmp_path: 
         overwrite(directory / "meta", slot + 8, b"\x63")
     before = (directory / "meta").read_bytes()
     file = tmp_path / "n1.toml"
-    file.write_text(f'[cluster]\nnode_id = 1\ndb_root_dir = "{directory}"\n'
-                    'initial_cluster = [{ id = 1, address = "127.0.0.1:9081" }]\n')
+    file.write_text(
+        f'[cluster]\nnode_id = 1\ndb_root_dir = "{directory}"\n'
+        'initial_cluster = [{ id = 1, address = "127.0.0.1:9081" }]\n'
+    )
     refused = run("rejoin", directory, "--config-path", file, "--health", "127.0.0.1:1")
     assert (refused.exit_code, "newer format" in refused.output) == (1, True)
     assert (directory / "meta").read_bytes() == before
@@ -103,8 +107,10 @@ def test_rejoin_keeps_a_hard_state_of_a_newer_format(directory: Path, tmp_path: 
 # ----------------------------------------------------------------------------------- configuration
 def test_environment_values_may_be_quoted(tmp_path: Path) -> None:
     file = tmp_path / "n1.toml"
-    file.write_text('[cluster]\nnode_id = 1\ndb_root_dir = "here"\n'
-                    'initial_cluster = [{ id = 1, address = "127.0.0.1:9081" }]\n')
+    file.write_text(
+        '[cluster]\nnode_id = 1\ndb_root_dir = "here"\n'
+        'initial_cluster = [{ id = 1, address = "127.0.0.1:9081" }]\n'
+    )
     for value in ("/there", '"/there"', "'/there'"):
         got = config.load(file, environ={"DENGINE__CLUSTER__DB_ROOT_DIR": value})
         assert str(got.cluster.db_root_dir) == "/there"
@@ -125,8 +131,18 @@ def test_overlong_configuration_path_is_refused() -> None:
 def test_ctrl_c_during_a_write_reports_an_unknown_outcome() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         silent.settimeout(WAIT_S)
-        command = [sys.executable, "-m", "dengine", "put", "k", "v", "--timeout", "60",
-                   "--endpoint", f"http://127.0.0.1:{silent.getsockname()[1]}"]
+        command = [
+            sys.executable,
+            "-m",
+            "dengine",
+            "put",
+            "k",
+            "v",
+            "--timeout",
+            "60",
+            "--endpoint",
+            f"http://127.0.0.1:{silent.getsockname()[1]}",
+        ]
         with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as put:
             connection, _ = silent.accept()
             with connection:
@@ -138,8 +154,14 @@ def test_ctrl_c_during_a_write_reports_an_unknown_outcome() -> None:
 
 def test_status_reports_a_non_http_port_as_down() -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
-        command = [sys.executable, "-m", "dengine", "status", "--health",
-                   f"127.0.0.1:{other.getsockname()[1]}"]
+        command = [
+            sys.executable,
+            "-m",
+            "dengine",
+            "status",
+            "--health",
+            f"127.0.0.1:{other.getsockname()[1]}",
+        ]
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as status:
             other.settimeout(WAIT_S)
             connection, _ = other.accept()
@@ -163,7 +185,12 @@ def test_value_of_the_wrong_type_is_refused(value: Any) -> None:
 def test_check_with_unwritable_output_exits_with_status_5(directory: Path) -> None:
     """Status 1 would mean that the directory is repairable."""
     with open("/dev/full", "w") as full:
-        done = subprocess.run([sys.executable, "-m", "dengine", "check", str(directory)],
-                              stdout=full, stderr=subprocess.PIPE, text=True, timeout=WAIT_S)
+        done = subprocess.run(
+            [sys.executable, "-m", "dengine", "check", str(directory)],
+            stdout=full,
+            stderr=subprocess.PIPE,
+            text=True,
+            timeout=WAIT_S,
+        )
     assert (done.returncode, os.strerror(28) in done.stderr) == (5, True), done.stderr
     assert "Traceback" not in done.stderr

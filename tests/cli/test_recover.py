@@ -32,8 +32,9 @@ def survivor(tmp_path: Path) -> Path:
 
 
 def files(directory: Path) -> dict[Path, bytes]:
-    return {p: p.read_bytes() for p in sorted(directory.rglob("*"))
-            if p.is_file() and p.name != "lock"}
+    return {
+        p: p.read_bytes() for p in sorted(directory.rglob("*")) if p.is_file() and p.name != "lock"
+    }
 
 
 def test_recover_without_a_target_only_reports(survivor: Path) -> None:
@@ -53,7 +54,8 @@ def test_recover_copies_all_data_into_a_new_cluster(survivor: Path, tmp_path: Pa
     assert files(survivor) == before, "the old directory must not change"
     with dengine.open(tmp_path / "new") as store:
         assert dict(store.items()) == {
-            b"k%d" % i: b"%d" % (i + 40 if i < 10 else i) for i in range(40)}
+            b"k%d" % i: b"%d" % (i + 40 if i < 10 else i) for i in range(40)
+        }
         revision = store.revision
         assert revision >= JUMP + 50
         assert store.put("more", "1") == revision + 1
@@ -98,15 +100,17 @@ def test_documented_procedure_rebuilds_the_cluster(tmp_path: Path) -> None:
         assert run(survivor.data, tmp_path / "new", "--yes").exit_code == 0
         for node in cluster.nodes.values():
             shutil.rmtree(node.data)
-            node.config.write_text(node.config.read_text().replace(
-                "cluster = { ", "cluster = { join = true, ", 1))
+            node.config.write_text(
+                node.config.read_text().replace("cluster = { ", "cluster = { join = true, ", 1)
+            )
         (tmp_path / "new").rename(survivor.data)
         cluster.start(3)
         health = ",".join(f"127.0.0.1:{node.health}" for node in cluster.nodes.values())
         for node in (cluster.nodes[1], cluster.nodes[2]):
             node.process = cluster.spawn(node.id)
-            added = command("member", "add", node.id, f"127.0.0.1:{node.raft}", "--promote",
-                            "--health", health)
+            added = command(
+                "member", "add", node.id, f"127.0.0.1:{node.raft}", "--promote", "--health", health
+            )
             assert added.exit_code == 0, added.output
         assert f"127.0.0.1:{survivor.raft}" in command("member", "list", "--health", health).output
         cluster.kill(3)

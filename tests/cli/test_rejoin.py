@@ -12,7 +12,7 @@ from dengine.cli import root
 from tests.support.cluster import Cluster, eventually
 
 SETTLE_S = 5.0
-ELECTION_S = 3.0        # more than twice the maximum election timeout
+ELECTION_S = 3.0  # more than twice the maximum election timeout
 PAGE = 4096
 
 
@@ -39,9 +39,17 @@ def older(meta: Path, before: bytes) -> None:
 
 def rejoin(cluster: Cluster, node: int, *others: int) -> Result:
     own = cluster.nodes[node]
-    return CliRunner().invoke(root, [
-        "rejoin", str(own.data), "--config-path", str(own.config), "--health",
-        ",".join(f"127.0.0.1:{cluster.nodes[i].health}" for i in others)])
+    return CliRunner().invoke(
+        root,
+        [
+            "rejoin",
+            str(own.data),
+            "--config-path",
+            str(own.config),
+            "--health",
+            ",".join(f"127.0.0.1:{cluster.nodes[i].health}" for i in others),
+        ],
+    )
 
 
 def put(cluster: Cluster, node: int, key: str) -> None:
@@ -50,14 +58,15 @@ def put(cluster: Cluster, node: int, key: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("damage", [missing, damaged, older], ids=lambda f: f.__name__)
-def test_node_that_lost_its_hard_state_can_rejoin(cluster: Cluster,
-                                                  damage: Callable[[Path, bytes], None]) -> None:
+def test_node_that_lost_its_hard_state_can_rejoin(
+    cluster: Cluster, damage: Callable[[Path, bytes], None]
+) -> None:
     leader = cluster.wait_leader()
     victim = next(i for i in (1, 2, 3) if i != leader)
     meta = cluster.nodes[victim].data / "meta"
     before = meta.read_bytes()
     put(cluster, leader, "a")
-    cluster.kill(leader)                        # puts a later term into every log
+    cluster.kill(leader)  # puts a later term into every log
     now = cluster.wait_leader(other_than=[leader])
     put(cluster, now, "b")
     cluster.start(leader)
@@ -71,7 +80,7 @@ def test_node_that_lost_its_hard_state_can_rejoin(cluster: Cluster,
     others = [i for i in (1, 2, 3) if i != victim]
     term = cluster.health(cluster.wait_leader())["term"]  # type: ignore[index]
 
-    cluster.terminate(others[0])                # rejoin needs all other nodes
+    cluster.terminate(others[0])  # rejoin needs all other nodes
     lost = meta.read_bytes() if meta.exists() else None
     assert rejoin(cluster, victim, *others).exit_code == 3
     assert rejoin(cluster, victim, others[1]).exit_code == 3
@@ -83,12 +92,13 @@ def test_node_that_lost_its_hard_state_can_rejoin(cluster: Cluster,
     assert done.exit_code == 0, done.output
     state = scan_directory(str(cluster.nodes[victim].data)).meta
     assert state is not None
-    assert (state["vote"], state["doubt"]) == (victim, 1)     # it cannot vote again in this term
+    assert (state["vote"], state["doubt"]) == (victim, 1)  # it cannot vote again in this term
     assert state["term"] >= term
     cluster.start(victim)
     cluster.wait_caught_up(victim)
-    eventually("it recovers", lambda: (cluster.health(victim) or {}).get("recovering") is False,
-               SETTLE_S)
+    eventually(
+        "it recovers", lambda: (cluster.health(victim) or {}).get("recovering") is False, SETTLE_S
+    )
     health = cluster.health(victim)
     assert health is not None
     assert health["term"] >= term
@@ -96,15 +106,16 @@ def test_node_that_lost_its_hard_state_can_rejoin(cluster: Cluster,
         assert cluster.get(victim, key, "eventual").status == 200
     leader = cluster.wait_leader()
     gone = next(i for i in others if i != leader) if leader == victim else leader
-    cluster.kill(gone)                          # its vote counts again towards the quorum
+    cluster.kill(gone)  # its vote counts again towards the quorum
     put(cluster, cluster.wait_leader(other_than=[gone]), "c")
     again = rejoin(cluster, gone, victim, next(i for i in others if i != gone))
     assert (again.exit_code, "has a valid hard state" in again.output) == (0, True)
 
 
 @pytest.mark.long
-def test_node_restored_from_an_old_copy_stops_until_it_rejoins(cluster: Cluster,
-                                                               tmp_path: Path) -> None:
+def test_node_restored_from_an_old_copy_stops_until_it_rejoins(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     """It may have forgotten votes, so it stops when its peers know of a later start."""
     leader = cluster.wait_leader()
     victim, third = (i for i in (1, 2, 3) if i != leader)
@@ -175,9 +186,17 @@ def test_rejoin_refuses_nodes_of_another_cluster(cluster: Cluster, tmp_path: Pat
     meta.unlink()
     with Cluster(tmp_path / "other", settings={"cluster.name": "other"}) as other:
         own = cluster.nodes[victim]
-        refused = CliRunner().invoke(root, [
-            "rejoin", str(own.data), "--config-path", str(own.config), "--health",
-            ",".join(f"127.0.0.1:{n.health}" for n in other.nodes.values())])
+        refused = CliRunner().invoke(
+            root,
+            [
+                "rejoin",
+                str(own.data),
+                "--config-path",
+                str(own.config),
+                "--health",
+                ",".join(f"127.0.0.1:{n.health}" for n in other.nodes.values()),
+            ],
+        )
     assert refused.exit_code == 1
     assert "belongs to cluster" in refused.output
     assert not meta.exists()

@@ -110,7 +110,7 @@ def test_store_is_usable_after_repair(directory: Path, damage: Callable[[Path], 
 def test_repair_keeps_a_prefix_of_the_log(directory: Path) -> None:
     """Everything written before the damage is kept, and nothing written after it."""
     damaged = segments(directory)[1]
-    flip(damaged, len(damaged.read_bytes().rstrip(b"\0")) - 20)     # its last record
+    flip(damaged, len(damaged.read_bytes().rstrip(b"\0")) - 20)  # its last record
     assert run("repair", directory, "--yes").exit_code == 0
     with dengine.open(directory) as store:
         newest = max(int(value.split()[0]) for _, value in store.items())
@@ -123,7 +123,7 @@ def test_repair_keeps_a_prefix_of_the_log(directory: Path) -> None:
 
 def test_repair_of_an_outdated_meta(directory: Path, tmp_path: Path) -> None:
     old = (directory / "meta").read_bytes()
-    with small_store(directory, "DiskFirst") as store:      # another term
+    with small_store(directory, "DiskFirst") as store:  # another term
         fill(store, PUTS, 1)
         original = dict(store.items())
     (directory / "meta").write_bytes(old)

@@ -1,4 +1,5 @@
 """Putting the same old data back twice repeats neither revisions nor lease IDs."""
+
 import shutil
 from pathlib import Path
 
@@ -35,7 +36,7 @@ def use(directory: Path) -> tuple[list[int], int]:
 def test_each_attempt_continues_above_the_previous_one(tmp_path: Path, command: str) -> None:
     old = tmp_path / "0"
     revisions, lease = use(old)
-    for generation in "ab":         # the second starts from data that has just jumped
+    for generation in "ab":  # the second starts from data that has just jumped
         floor = revisions[0] + JUMP
         for attempt in "12":
             new = tmp_path / f"{generation}{attempt}"
@@ -48,8 +49,9 @@ def test_each_attempt_continues_above_the_previous_one(tmp_path: Path, command: 
 
 
 @pytest.mark.parametrize("now_ns", [0, restore.EPOCH_NS, 2**63 - 1])
-def test_wrong_clock_gives_a_full_jump_that_fits_a_double(now_ns: int,
-                                                          monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wrong_clock_gives_a_full_jump_that_fits_a_double(
+    now_ns: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(restore, "time_ns", lambda: now_ns)
     for revision in (0, 5, 10**13):
         assert JUMP <= restore.jump_from(revision) < 2**51

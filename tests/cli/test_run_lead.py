@@ -2,6 +2,7 @@
 
 The commands of two successive leaders must never run at the same time.
 """
+
 from __future__ import annotations
 
 import os
@@ -39,11 +40,18 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 def start(url: str, name: str, *command: str, **more: Any) -> subprocess.Popen[bytes]:
-    environment = {**os.environ, "PYTHONPATH": str(ROOT), "DENGINE_ENDPOINT": url,
-                   **more.pop("env", {})}
+    environment = {
+        **os.environ,
+        "PYTHONPATH": str(ROOT),
+        "DENGINE_ENDPOINT": url,
+        **more.pop("env", {}),
+    }
     more = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **more}
-    return subprocess.Popen([sys.executable, "-m", "dengine", "run", "--lead", name, "--ttl", "1",
-                             *command], env=environment, **more)
+    return subprocess.Popen(
+        [sys.executable, "-m", "dengine", "run", "--lead", name, "--ttl", "1", *command],
+        env=environment,
+        **more,
+    )
 
 
 def test_exit_status_is_that_of_the_command(url: str) -> None:
@@ -52,7 +60,8 @@ def test_exit_status_is_that_of_the_command(url: str) -> None:
         (("echo", "--All", "-x"), 0, "--All -x\n"),
         (("--", "sh", "-c", "kill -9 $$"), 137, ""),
         (("no-such-command",), 127, ""),
-        (("/etc/passwd",), 126, "")]
+        (("/etc/passwd",), 126, ""),
+    ]
     running = [start(url, f"n{n}", *command) for n, (command, _, _) in enumerate(wanted)]
     assert [finish(run)[:2] for run in running] == [(status, out) for _, status, out in wanted]
 
@@ -60,12 +69,19 @@ def test_exit_status_is_that_of_the_command(url: str) -> None:
 def test_signals_are_forwarded_to_the_command(url: str, tmp_path: Path) -> None:
     """Processes that the command leaves behind are killed when it exits."""
     left = tmp_path / "left"
-    run = start(url, "signals", "--", "sh", "-c", f"""
+    run = start(
+        url,
+        "signals",
+        "--",
+        "sh",
+        "-c",
+        f"""
         setsid sh -c 'echo $$ > {left}; exec sleep 100' &
         until [ -s {left} ]; do sleep 0.01; done
         trap 'echo usr1' USR1
         trap 'echo term; exit 4' TERM
-        while :; do echo here; sleep 0.02; done""")
+        while :; do echo here; sleep 0.02; done""",
+    )
     assert run.stdout is not None
     assert run.stdout.readline() == b"here\n"
     run.send_signal(signal.SIGUSR1)
@@ -113,8 +129,9 @@ def test_commands_of_successive_leaders_never_overlap(url: str, tmp_path: Path) 
         eventually("the first leads again", lambda: next_leads(3), SOON_S)
         client._revoke(int(next(client.keys("only/"))[-16:], 16), None)
         eventually("the first leads once more", lambda: next_leads(4), SOON_S)
-        watchdogs = subprocess.run(["pgrep", "-P", str(first.pid)], capture_output=True, text=True,
-                                   check=True).stdout.split()
+        watchdogs = subprocess.run(
+            ["pgrep", "-P", str(first.pid)], capture_output=True, text=True, check=True
+        ).stdout.split()
         assert len(watchdogs) == 1
         os.kill(int(watchdogs[0]), signal.SIGKILL)
         status, _, output = finish(first)
@@ -129,10 +146,19 @@ def test_commands_of_successive_leaders_never_overlap(url: str, tmp_path: Path) 
 def test_ctrl_c_reaches_the_command_once(url: str) -> None:
     """The terminal already signals the whole process group, so it must not be forwarded."""
     ours, child_end = pty.openpty()
-    run = start(url, "terminal", "--", "sh", "-c",
-                "trap 'echo int; exit 5' INT; echo ready; while :; do sleep 0.02; done",
-                stdin=child_end, stdout=child_end, stderr=child_end, start_new_session=True,
-                preexec_fn=lambda: os.close(os.open(os.ttyname(child_end), os.O_RDWR)))
+    run = start(
+        url,
+        "terminal",
+        "--",
+        "sh",
+        "-c",
+        "trap 'echo int; exit 5' INT; echo ready; while :; do sleep 0.02; done",
+        stdin=child_end,
+        stdout=child_end,
+        stderr=child_end,
+        start_new_session=True,
+        preexec_fn=lambda: os.close(os.open(os.ttyname(child_end), os.O_RDWR)),
+    )
     os.close(child_end)
     output = b""
     try:
@@ -140,7 +166,7 @@ def test_ctrl_c_reaches_the_command_once(url: str) -> None:
             output += os.read(ours, 1024)
         os.write(ours, b"\x03")
         assert run.wait(SOON_S) == 5
-        with suppress(OSError):                 # the other end is closed
+        with suppress(OSError):  # the other end is closed
             while more := os.read(ours, 1024):
                 output += more
         assert output.count(b"int\r\n") == 1

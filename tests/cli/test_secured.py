@@ -3,6 +3,7 @@
 The cluster uses TLS and tokens, and holds a lease, a lock and a state machine. The test follows its
 whole life cycle, and fails at the end if any command was not exercised.
 """
+
 from __future__ import annotations
 
 import json
@@ -61,7 +62,8 @@ class Secured(Cluster):
             self.environment.setenv(variable, ",".join(f"https://127.0.0.1:{p}" for p in ports))
             for each in ports:
                 self.environment.setitem(
-                    CONTEXTS, each, ssl.create_default_context(cafile=self.directory / "ca.crt"))
+                    CONTEXTS, each, ssl.create_default_context(cafile=self.directory / "ca.crt")
+                )
 
     def file(self, i: int) -> Path:
         return self.directory / f"n{i}.toml"
@@ -73,8 +75,11 @@ class Secured(Cluster):
         return f"https://127.0.0.1:{self.nodes[i].health}"
 
     def do(self, command: str, *words: object, status: int = 0, token: str = "") -> str:
-        done = CliRunner().invoke(root, [*command.split(), *map(str, words)],
-                                  env={"DENGINE_ACCESS_TOKEN": token} if token else {})
+        done = CliRunner().invoke(
+            root,
+            [*command.split(), *map(str, words)],
+            env={"DENGINE_ACCESS_TOKEN": token} if token else {},
+        )
         assert done.exit_code == status, (command, done.output, done.exception)
         if not status:
             self.used.add(command)
@@ -84,8 +89,12 @@ class Secured(Cluster):
         self.used.add(command)
         with log.open("ab") as out:
             return subprocess.Popen(
-                [sys.executable, "-m", "dengine", command, *map(str, words)], stdout=out,
-                stderr=out, stdin=subprocess.DEVNULL, env={**os.environ, "PYTHONPATH": str(ROOT)})
+                [sys.executable, "-m", "dengine", command, *map(str, words)],
+                stdout=out,
+                stderr=out,
+                stdin=subprocess.DEVNULL,
+                env={**os.environ, "PYTHONPATH": str(ROOT)},
+            )
 
     def spawn(self, i: int) -> subprocess.Popen[bytes]:
         return self.process(self.nodes[i].log, "serve", self.file(i))
@@ -114,19 +123,23 @@ def test_every_command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def create_tokens(nodes: Secured) -> None:
-    own = (nodes.data(2) / "admin.token").read_text().strip()       # not valid on node 1
+    own = (nodes.data(2) / "admin.token").read_text().strip()  # not valid on node 1
     admin = nodes.do("token new", "admin", "--admin", token=own)
     nodes.environment.setenv("DENGINE_ACCESS_TOKEN", admin)
     assert "only on its own node" in nodes.do("snapshot", token=own, status=1)
     nodes.do("token new", "old", "--read", "--write", "--prefix", "user:id:", "--prefix", "[a]")
     nodes.do("token change", "old", "--read")
     assert ["old", "read", "[a]", "user:id:"] in [
-        line.split()[:4] for line in nodes.do("token list").splitlines()]
+        line.split()[:4] for line in nodes.do("token list").splitlines()
+    ]
     nodes.do("token revoke", "old")
-    for words in (("token revoke", admin), ("status", "--token-file", admin),
-                  ("status", "--health", f"https://admin:{admin}@127.0.0.1:1"),
-                  ("transfer", "--health", f"https://admin:{admin}@127.0.0.1:1"),
-                  ("get", "k", "--endpoint", f"https://admin:{admin}@127.0.0.1:99999")):
+    for words in (
+        ("token revoke", admin),
+        ("status", "--token-file", admin),
+        ("status", "--health", f"https://admin:{admin}@127.0.0.1:1"),
+        ("transfer", "--health", f"https://admin:{admin}@127.0.0.1:1"),
+        ("get", "k", "--endpoint", f"https://admin:{admin}@127.0.0.1:99999"),
+    ):
         output = nodes.do(*words, status=1 if words[0] == "token revoke" else 2)
         assert admin.partition(".")[2] not in output
 
@@ -137,14 +150,16 @@ def use_keys(nodes: Secured) -> None:
     nodes.do("put", "app/b", "2", "--ttl", TTL_S, token=web)
     assert nodes.do("get", "app/a", token=web) == "1"
     assert "app/b\t2" in nodes.do("list", "app/", token=web)
-    assert "put\tapp/b\t2" in nodes.do("watch", "app/", "--since", revision, "--limit", 1,
-                                       token=web)
+    assert "put\tapp/b\t2" in nodes.do(
+        "watch", "app/", "--since", revision, "--limit", 1, token=web
+    )
     nodes.do("delete", "app/b", token=web)
     assert "lacks 'write' on 'b'" in nodes.do("put", "b", "1", token=web, status=1)
     assert "lacks 'admin'" in nodes.do("transfer", token=web, status=1)
     log = nodes.directory / "run.log"
-    with nodes.process(log, "run", "--lead", "app/job", "--", "sh", "-c",
-                       "echo $DENGINE_LOCK; exit 9") as job:
+    with nodes.process(
+        log, "run", "--lead", "app/job", "--", "sh", "-c", "echo $DENGINE_LOCK; exit 9"
+    ) as job:
         assert (job.wait(START_S), "app/job" in log.read_text().splitlines()) == (9, True)
 
 
@@ -163,7 +178,8 @@ def operate(nodes: Secured) -> None:
     nodes.do("config check", nodes.file(1))
     state = json.loads(nodes.do("status", "--json"))
     assert [(node["cluster_name"], node["tls"]["mixed"]) for node in state] == [
-        ("dengine", False)] * 3
+        ("dengine", False)
+    ] * 3
     assert "only its public status" in nodes.do("status", token="a.b")
     assert "has level" in nodes.do("upgrade")
     target = nodes.wait_leader() % 3 + 1
@@ -208,17 +224,25 @@ def change_members(nodes: Secured) -> None:
     lost = nodes.wait_leader() % 3 + 1
     nodes.terminate(lost)
     (nodes.data(lost) / "meta").unlink()
-    nodes.do("rejoin", nodes.data(lost), "--config-path", nodes.file(lost), "--health",
-             ",".join(nodes.url(i) for i in nodes.alive()))
+    nodes.do(
+        "rejoin",
+        nodes.data(lost),
+        "--config-path",
+        nodes.file(lost),
+        "--health",
+        ",".join(nodes.url(i) for i in nodes.alive()),
+    )
     nodes.start(lost)
     nodes.do("certificates", "--out", nodes.directory, "n4=127.0.0.1")
     first, new = nodes.nodes[1], nodes.join(4)
     text = nodes.file(1).read_text()
     for old, changed in (
-            ("/n1", "/n4"), ("node_id = 1", "node_id = 4"),
-            (f"port = {first.http}\n", f"port = {new.http}\n"),
-            (f"port = {first.health}\n", f"port = {new.health}\n"),
-            ("},\n]", f'}},\n{{ id = 4, address = "127.0.0.1:{new.raft}", role = 4 }}]')):
+        ("/n1", "/n4"),
+        ("node_id = 1", "node_id = 4"),
+        (f"port = {first.http}\n", f"port = {new.http}\n"),
+        (f"port = {first.health}\n", f"port = {new.health}\n"),
+        ("},\n]", f'}},\n{{ id = 4, address = "127.0.0.1:{new.raft}", role = 4 }}]'),
+    ):
         text = text.replace(old, changed)
     nodes.file(4).write_text(text)
     nodes.export_addresses()
@@ -246,8 +270,14 @@ def start_all_at_once(nodes: Secured) -> None:
     log = nodes.directory / "cluster.log"
     with nodes.process(log, "cluster", *map(nodes.file, (1, 2, 3))) as all_nodes:
         try:
-            eventually("the usage hint is printed", lambda: "https://" in "".join(
-                line for line in log.read_text().splitlines() if "[Node" not in line), START_S)
+            eventually(
+                "the usage hint is printed",
+                lambda: (
+                    "https://"
+                    in "".join(line for line in log.read_text().splitlines() if "[Node" not in line)
+                ),
+                START_S,
+            )
             with nodes.client() as client:
                 assert client.machine("ledger").balance("ann") == 7
         finally:

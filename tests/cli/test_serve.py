@@ -1,4 +1,5 @@
 """`dengine serve` and `dengine cluster` with unread logs, closed streams and lost terminals."""
+
 from __future__ import annotations
 
 import contextlib
@@ -27,8 +28,12 @@ def started(node: Node, *before: str, **options: Any) -> Iterator[subprocess.Pop
     """Start a single node, wait until it is ready, and kill it on exit."""
     command = [*before, sys.executable, "-m", "dengine", "serve", "--config-path", str(node.config)]
     with node.log.open("ab") as log:
-        options = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log,
-                   "start_new_session": True} | options
+        options = {
+            "stdin": subprocess.DEVNULL,
+            "stdout": log,
+            "stderr": log,
+            "start_new_session": True,
+        } | options
         process = subprocess.Popen(command, env={**os.environ, "PYTHONPATH": str(ROOT)}, **options)
     try:
         eventually("it serves", lambda: request(node.health, "GET", "/ready").status == 200, WAIT_S)
@@ -88,7 +93,7 @@ def test_blocked_log_pipe_delays_neither_requests_nor_shutdown(node: Node) -> No
                 continue
         os.set_blocking(writer, True)
         for _ in range(5):
-            process.send_signal(signal.SIGHUP)      # each one logs a line
+            process.send_signal(signal.SIGHUP)  # each one logs a line
         assert request(node.http, "PUT", "/kv/k", b"v").status == 200
         process.terminate()
         assert process.wait(WAIT_S) == 0
@@ -103,28 +108,33 @@ def test_paused_terminal_does_not_block_cluster_shutdown(tmp_path: Path) -> None
     output: list[bytes] = []
 
     def read() -> None:
-        with contextlib.suppress(OSError):          # the other side is closed
+        with contextlib.suppress(OSError):  # the other side is closed
             while data := os.read(ours, 4096):
                 output.append(data)
 
     files = [word for node in cluster.nodes.values() for word in ("--config", str(node.config))]
     reader = threading.Thread(target=read)
     reader.start()
-    with subprocess.Popen([sys.executable, "-m", "dengine", "cluster", *files], stdin=theirs,
-                          stdout=theirs, stderr=theirs, start_new_session=True,
-                          env={**os.environ, "PYTHONPATH": str(ROOT)}) as process:
+    with subprocess.Popen(
+        [sys.executable, "-m", "dengine", "cluster", *files],
+        stdin=theirs,
+        stdout=theirs,
+        stderr=theirs,
+        start_new_session=True,
+        env={**os.environ, "PYTHONPATH": str(ROOT)},
+    ) as process:
         os.close(theirs)
         try:
             eventually("it is ready", lambda: b"[cluster] ready" in b"".join(output), WAIT_S)
             hint = b"".join(output).decode().partition("another terminal: ")[2].splitlines()[0]
             tried = subprocess.run(["sh", "-c", hint], capture_output=True, text=True, timeout=30)
             assert '{"value":"world"}' in tried.stdout, tried
-            os.write(ours, b"\x13")                 # Ctrl-S
+            os.write(ours, b"\x13")  # Ctrl-S
             process.terminate()
             assert process.wait(WAIT_S) == 0
             assert not any(cluster.health(i) for i in cluster.nodes)
         finally:
-            process.terminate()                     # also stops its nodes
+            process.terminate()  # also stops its nodes
     reader.join()
     os.close(ours)
 
@@ -133,10 +143,15 @@ def test_cluster_stops_when_its_terminal_closes(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, n=1)
     node = cluster.nodes[1]
     ours, theirs = pty.openpty()
-    with subprocess.Popen([sys.executable, "-m", "dengine", "cluster", "--config",
-                           str(node.config)], stdin=theirs, stdout=theirs, stderr=theirs,
-                          start_new_session=True, preexec_fn=own_terminal,
-                          env={**os.environ, "PYTHONPATH": str(ROOT)}) as process:
+    with subprocess.Popen(
+        [sys.executable, "-m", "dengine", "cluster", "--config", str(node.config)],
+        stdin=theirs,
+        stdout=theirs,
+        stderr=theirs,
+        start_new_session=True,
+        preexec_fn=own_terminal,
+        env={**os.environ, "PYTHONPATH": str(ROOT)},
+    ) as process:
         os.close(theirs)
         try:
             eventually("it is ready", lambda: cluster.health(1), WAIT_S)
@@ -150,9 +165,22 @@ def test_cluster_stops_when_its_terminal_closes(tmp_path: Path) -> None:
 def test_port_conflict_names_both_files(tmp_path: Path) -> None:
     one, two = Cluster(tmp_path, n=2).nodes.values()
     two.config.write_text(two.config.read_text().replace(str(two.http), str(one.http)))
-    done = subprocess.run([sys.executable, "-m", "dengine", "cluster", "--config", str(one.config),
-                           "--config", str(two.config)], capture_output=True, text=True,
-                          cwd=ROOT, timeout=WAIT_S)
+    done = subprocess.run(
+        [
+            sys.executable,
+            "-m",
+            "dengine",
+            "cluster",
+            "--config",
+            str(one.config),
+            "--config",
+            str(two.config),
+        ],
+        capture_output=True,
+        text=True,
+        cwd=ROOT,
+        timeout=WAIT_S,
+    )
     assert done.returncode == 2
     assert f"port {one.http} is both http.port in {one.config} and http.port in" in done.stderr
 
@@ -160,8 +188,12 @@ def test_port_conflict_names_both_files(tmp_path: Path) -> None:
 def test_joining_nodes_cannot_share_a_port(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, n=1)
     first, second = cluster.join(2), cluster.join(3)
-    second.config.write_text(second.config.read_text().replace(
-        f'listen_address = "127.0.0.1:{second.raft}"', f'listen_address = "0.0.0.0:{first.raft}"'))
+    second.config.write_text(
+        second.config.read_text().replace(
+            f'listen_address = "127.0.0.1:{second.raft}"',
+            f'listen_address = "0.0.0.0:{first.raft}"',
+        )
+    )
     cluster.nodes[2].process, refused = cluster.spawn(2), None
     try:
         eventually("it waits", lambda: "waits to join" in first.log.read_text(), WAIT_S)

@@ -1,4 +1,5 @@
 """The table of `dengine status` fits in 80 columns, however long the host names are."""
+
 from __future__ import annotations
 
 import io
@@ -12,10 +13,21 @@ from dengine.cli.status import COLUMNS, WATCHED, History, table
 HOST = "kv-node-2.storage.internal.example-company.com"
 NODES: list[dict[str, Any]] = [
     {"url": "http://127.0.0.1:10001", "health": "down: Connection refused"},
-    {"url": f"http://{HOST}:10002", "health": "recovering", "node": 14, "role": "precandidate",
-     "term": 1234, "commit": 1234567890, "lag": 1000, "lease_ms": 1000, "entries/s": 99999,
-     "waiting": 16384, "unreached": [{"id": 1, "address": f"{HOST}:9081", "for_s": 12.3,
-                                      "why": "the name is not known here"}]},
+    {
+        "url": f"http://{HOST}:10002",
+        "health": "recovering",
+        "node": 14,
+        "role": "precandidate",
+        "term": 1234,
+        "commit": 1234567890,
+        "lag": 1000,
+        "lease_ms": 1000,
+        "entries/s": 99999,
+        "waiting": 16384,
+        "unreached": [
+            {"id": 1, "address": f"{HOST}:9081", "for_s": 12.3, "why": "the name is not known here"}
+        ],
+    },
 ]
 
 
@@ -26,9 +38,16 @@ def test_nothing_is_truncated(columns: tuple[str, ...]) -> None:
     text = console.export_text()
     assert max(len(line) for line in text.splitlines()) <= 80
     words = " ".join(text.split())
-    for word in ("14", "candidate", "1234", "1234567890", "recovering", "10001",
-                 "http://127.0.0.1:10001 is down: Connection refused",
-                 f"node 14 has not reached node 1 at {HOST}:9081 for 12 s: the name is not"):
+    for word in (
+        "14",
+        "candidate",
+        "1234",
+        "1234567890",
+        "recovering",
+        "10001",
+        "http://127.0.0.1:10001 is down: Connection refused",
+        f"node 14 has not reached node 1 at {HOST}:9081 for 12 s: the name is not",
+    ):
         assert word in words, text
 
 

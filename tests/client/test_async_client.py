@@ -2,6 +2,7 @@
 
 test_async_cluster.py tests it against real nodes.
 """
+
 import asyncio
 import threading
 
@@ -52,18 +53,19 @@ silent = test_client.silent
 @pytest.mark.parametrize("loop", RUNS)
 @pytest.mark.parametrize("name", SHARED)
 def test_behaves_like_the_blocking_client(
-        name: str, loop: str, request: pytest.FixtureRequest,
-        monkeypatch: pytest.MonkeyPatch) -> None:
+    name: str, loop: str, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(test_client, "Client", Awaited)
     monkeypatch.setattr(Awaited, "run", staticmethod(RUNS[loop]))
     test = getattr(test_client, name)
-    fixtures = test.__code__.co_varnames[:test.__code__.co_argcount]
+    fixtures = test.__code__.co_varnames[: test.__code__.co_argcount]
     test(**{fixture: request.getfixturevalue(fixture) for fixture in fixtures})
 
 
 # ------------------------------------------------------------------------------------ safe retries
 def test_no_retry_is_sent_after_the_loop_was_blocked(
-        peer: Peer, monkeypatch: pytest.MonkeyPatch) -> None:
+    peer: Peer, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A blocked loop could delay a retry until the nodes have forgotten its idempotency key."""
     monkeypatch.setattr("dengine.client._retry.RETRY_WINDOW_S", 0.3)
     received = threading.Event()
@@ -84,6 +86,7 @@ def test_no_retry_is_sent_after_the_loop_was_blocked(
 
 def test_response_that_arrived_while_the_loop_was_blocked_is_used(peer: Peer) -> None:
     """This holds even if the call's timeout has expired by then."""
+
     async def main() -> None:
         async with AsyncClient(peer.url, timeout=0.5) as client:
             writing = asyncio.create_task(client.put("k", "v"))
@@ -128,7 +131,7 @@ def test_calls_share_one_dns_lookup(peer: Peer, uv: bool, monkeypatch: pytest.Mo
 def test_idle_connections_are_closed(peer: Peer) -> None:
     async def main() -> None:
         async with AsyncClient(peer.url, timeout=60) as client:
-            address, = client._endpoints[0].addresses
+            (address,) = client._endpoints[0].addresses
             await asyncio.gather(*(client.put("k", "v") for _ in range(5)))
             assert len(address.idle) == 5
             for connection in address.idle[:3]:
@@ -189,7 +192,7 @@ def test_cancelled_call_discards_its_connection(peer: Peer, uv: bool) -> None:
 
     async def main() -> None:
         async with AsyncClient(peer.url, timeout=60) as client:
-            address, = client._endpoints[0].addresses
+            (address,) = client._endpoints[0].addresses
             await client.put("k", "v")
             slow = [asyncio.create_task(client.get("slow")) for _ in range(3)]
             await until("all requests arrive", lambda: peer.requests.count("GET /kv/slow") == 3)
@@ -205,7 +208,7 @@ def test_cancelled_call_discards_its_connection(peer: Peer, uv: bool) -> None:
             released.set()
 
     run(main(), uv)
-    peer.server_close()                                 # waits for its threads
+    peer.server_close()  # waits for its threads
     assert resets == [ConnectionResetError] * 3
 
 
@@ -214,7 +217,7 @@ def test_abandoned_range_releases_its_connection(peer: Peer) -> None:
 
     async def main() -> None:
         async with AsyncClient(peer.url, timeout=60) as client:
-            address, = client._endpoints[0].addresses
+            (address,) = client._endpoints[0].addresses
             async for _ in client.items():
                 assert len(address.busy) == 1
                 break
@@ -236,7 +239,7 @@ def test_close_lets_pending_calls_finish(peer: Peer) -> None:
 
     async def main() -> None:
         async with AsyncClient(peer.url, timeout=60) as client:
-            address, = client._endpoints[0].addresses
+            (address,) = client._endpoints[0].addresses
             writing = [asyncio.create_task(client.put(f"k{n}", "v")) for n in range(3)]
             await until("all requests arrive", lambda: len(peer.requests) == 3)
         released.set()

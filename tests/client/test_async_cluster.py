@@ -1,4 +1,5 @@
 """AsyncClient against three real nodes: a killed leader, a paused leader, and wrong ports."""
+
 import asyncio
 import os
 import signal
@@ -107,15 +108,18 @@ def test_many_calls_of_which_some_are_cancelled(cluster: Cluster, urls: list[str
             assert cluster.metrics(leader)["http_connections"] <= 20
             for n, result in enumerate(results):
                 assert result == str(n % 200).encode() or (
-                    n % 7 == 0 and isinstance(result, asyncio.CancelledError))
+                    n % 7 == 0 and isinstance(result, asyncio.CancelledError)
+                )
 
     run(main())
-    eventually("the connections are closed",
-               lambda: cluster.metrics(leader)["http_connections"] == 0, 5.0)
+    eventually(
+        "the connections are closed", lambda: cluster.metrics(leader)["http_connections"] == 0, 5.0
+    )
 
 
 def test_fork_inside_a_running_loop(cluster: Cluster, urls: list[str]) -> None:
     """The child uses its own loop and connections, and the parent's calls continue."""
+
     async def main() -> None:
         async with AsyncClient(urls, timeout=15) as client:
             await client.put("fork", "1")
@@ -146,7 +150,7 @@ def test_ranges_of_both_clients(cluster: Cluster, urls: list[str]) -> None:
             assert await client.keys("r/", limit=2, reverse=True) == [pairs[-2][0], pairs[-3][0]]
             assert await client.count("r/") == len(pairs) - 1
             page = await client.scan("r/")
-            assert page.items == pairs[:len(page.items)]
+            assert page.items == pairs[: len(page.items)]
             assert page.next == pairs[len(page.items)][0]
             assert (await client.scan("r", "s")).items == []
 

@@ -65,7 +65,7 @@ def test_legacy_condition_arguments(peer):
         with pytest.raises(errors.ConflictError, match="'k' already exists, at revision 1") as e:
             client.put("k", "2", if_none_match=True)
         with pytest.raises(errors.ConflictError):
-            client.put("k", "2", if_match=0)            # the same as if_revision=0
+            client.put("k", "2", if_match=0)  # the same as if_revision=0
         with pytest.raises(TypeError, match="bytes or str, not int"):
             client.put("k", 2)
         assert e.value.revision == first
@@ -152,8 +152,10 @@ def test_unknown_outcome_is_retried_with_the_same_idempotency_key(peer, fail):
             assert peer.keys[-1] == other.keys[-1]
         assert len(set(peer.keys)) == len(peer.keys) == 2
         other.fail = fail
-        with Client([peer.url, other.url], timeout=0.2) as client, pytest.raises(
-                errors.OutcomeUnknownError, match="may or may not be applied"):
+        with (
+            Client([peer.url, other.url], timeout=0.2) as client,
+            pytest.raises(errors.OutcomeUnknownError, match="may or may not be applied"),
+        ):
             client.put("k", "v")
 
 
@@ -202,7 +204,7 @@ def test_connection_closed_while_idle_is_not_an_unknown_outcome(peer):
         for n in range(1, 4):
             assert client.put("k", "v") == n
             for connection in client._endpoints[0].addresses[0].idle:
-                select.select([connection.sock], [], [])        # wait for EOF
+                select.select([connection.sock], [], [])  # wait for EOF
     assert len(peer.keys) == 3
 
 
@@ -216,7 +218,7 @@ def test_interrupted_response_is_not_mistaken_for_the_next(peer, monkeypatch):
             patch.setattr(Connection, "receive", interrupt)
             with pytest.raises(KeyboardInterrupt):
                 client.get("a")
-        target, = client._endpoints[0].addresses
+        (target,) = client._endpoints[0].addresses
         assert not target.idle
         assert not target.busy
         assert client.get("none") is None
@@ -286,10 +288,10 @@ def test_silent_node_does_not_use_up_the_timeout(peer, silent):
     with kept:
         request = kept.recv(4096)
         assert f"Idempotency-Key: {peer.keys[0]}".encode() in request
-        with pytest.raises(ConnectionResetError):       # reset, so nothing can arrive late
+        with pytest.raises(ConnectionResetError):  # reset, so nothing can arrive late
             kept.recv(1)
     silent.settimeout(0)
-    with pytest.raises(BlockingIOError):                # the read went to the node that responded
+    with pytest.raises(BlockingIOError):  # the read went to the node that responded
         silent.accept()
 
 
@@ -324,14 +326,17 @@ def test_write_without_a_leader_is_known_to_have_failed(peer, monkeypatch):
         nodes = [peer, second, third]
         for node in nodes:
             node.fail = no_leader
-        with Client([node.url for node in nodes], timeout=1.0) as client, pytest.raises(
-                errors.NotProposedError, match="nothing was changed"):
+        with (
+            Client([node.url for node in nodes], timeout=1.0) as client,
+            pytest.raises(errors.NotProposedError, match="nothing was changed"),
+        ):
             client.put("k", "v")
         assert sum(len(node.requests) for node in nodes) == 2
 
 
 def test_threads_do_not_wait_for_each_other(silent):
     with Client(url_of(silent), timeout=0.5) as client, ThreadPoolExecutor(8) as threads:
+
         def seconds(_: int) -> float:
             started = time.monotonic()
             with pytest.raises(errors.UnavailableError, match="no response"):
@@ -420,11 +425,12 @@ def test_trickling_response_does_not_outlast_the_timeout(peer):
 
 def test_early_rejection_is_read_while_still_sending(silent):
     """Nodes and proxies respond to an oversized request at once and close the connection."""
+
     def refuse() -> None:
         connection, _ = silent.accept()
         with connection:
             connection.recv(100)
-            connection.sendall(b'HTTP/1.1 413 Too Large\r\nContent-Length: 0\r\n\r\n')
+            connection.sendall(b"HTTP/1.1 413 Too Large\r\nContent-Length: 0\r\n\r\n")
 
     with ThreadPoolExecutor(1) as thread, Client(url_of(silent), timeout=60) as client:
         thread.submit(refuse)
@@ -442,24 +448,33 @@ def test_ipv6():
         connection, _ = listener.accept()
         with connection:
             assert b"Host: [::1]:" in connection.recv(4096)
-            connection.sendall(b"HTTP/1.1 404 Not Found\r\nDengine-Revision: 1\r\n"
-                               b"Content-Length: 0\r\n\r\n")
+            connection.sendall(
+                b"HTTP/1.1 404 Not Found\r\nDengine-Revision: 1\r\nContent-Length: 0\r\n\r\n"
+            )
 
-    with listener, ThreadPoolExecutor(1) as thread, Client(
-            f"[::1]:{listener.getsockname()[1]}", timeout=60) as client:
+    with (
+        listener,
+        ThreadPoolExecutor(1) as thread,
+        Client(f"[::1]:{listener.getsockname()[1]}", timeout=60) as client,
+    ):
         responded = thread.submit(respond)
         assert client.get("k") is None
         responded.result()
 
 
-@pytest.mark.parametrize("answer", [
-    b"HTTP/1.1 200 OK\r\n{}\r\n",                                     # the body ends at EOF
-    b"HTTP/1.1 200 OK\r\n{}Transfer-Encoding: chunked\r\n\r\n3\r\na b\r\n1\r\nc\r\n0\r\n\r\n",
-    b"HTTP/1.1 103 Early Hints\r\nLink: a\r\n\r\nHTTP/1.1 200 OK\r\n{}Content-Length: 4\r\n\r\n",
-    b"HTTP/1.0 200 OK\r\n{}content-length: 4\r\n\r\n",
-], ids=["until the end", "chunks", "hints first", "HTTP 1.0"])
+@pytest.mark.parametrize(
+    "answer",
+    [
+        b"HTTP/1.1 200 OK\r\n{}\r\n",  # the body ends at EOF
+        b"HTTP/1.1 200 OK\r\n{}Transfer-Encoding: chunked\r\n\r\n3\r\na b\r\n1\r\nc\r\n0\r\n\r\n",
+        b"HTTP/1.1 103 Early Hints\r\nLink: a\r\n\r\nHTTP/1.1 200 OK\r\n{}Content-Length: 4\r\n\r\n",
+        b"HTTP/1.0 200 OK\r\n{}content-length: 4\r\n\r\n",
+    ],
+    ids=["until the end", "chunks", "hints first", "HTTP 1.0"],
+)
 def test_response_framings(silent, answer):
     """Proxies produce all of these."""
+
     def respond() -> None:
         connection, _ = silent.accept()
         with connection:
@@ -512,8 +527,10 @@ def test_host_name_is_resolved_again_when_the_node_has_moved(peer, monkeypatch):
 def test_host_name_is_resolved_again_when_its_address_is_silent(peer, monkeypatch):
     monkeypatch.setattr("dengine.client._retry.SILENCE_S", 0.05)
     fake_dns(monkeypatch, "127.0.0.2")
-    with (serving(peer.server_port, "127.0.0.2") as old,
-          Client(f"node.example:{peer.server_port}", timeout=20) as client):
+    with (
+        serving(peer.server_port, "127.0.0.2") as old,
+        Client(f"node.example:{peer.server_port}", timeout=20) as client,
+    ):
         assert client.put("k", "old") == 1
         old.fail = hang
         fake_dns(monkeypatch, "127.0.0.1")
@@ -546,12 +563,20 @@ def hang(handler: Handler) -> bool:
     return drop(handler)
 
 
-@pytest.mark.parametrize(("header", "date", "seconds"), [
-    ("7", "", 7), ("Sun, 06 Nov 1994 08:50:07 GMT", "Sun, 06 Nov 1994 08:49:37 GMT", 30),
-    ("Sunday, 06-Nov-94 08:50:07 GMT", "Sun, 06 Nov 1994 08:49:37 GMT", 30),
-    ("Sun Nov  6 08:50:07 1994", "Sun, 06 Nov 1994 08:49:37 GMT", 30),
-    ("Sun, 06 Nov 1994 08:50:07 GMT", "", 0), ("Sun, 06 Nov 99999 08:50:07 GMT", "", 0),
-    ("soon", "", 0), ("-1", "", 0), ("", "", 0)])
+@pytest.mark.parametrize(
+    ("header", "date", "seconds"),
+    [
+        ("7", "", 7),
+        ("Sun, 06 Nov 1994 08:50:07 GMT", "Sun, 06 Nov 1994 08:49:37 GMT", 30),
+        ("Sunday, 06-Nov-94 08:50:07 GMT", "Sun, 06 Nov 1994 08:49:37 GMT", 30),
+        ("Sun Nov  6 08:50:07 1994", "Sun, 06 Nov 1994 08:49:37 GMT", 30),
+        ("Sun, 06 Nov 1994 08:50:07 GMT", "", 0),
+        ("Sun, 06 Nov 99999 08:50:07 GMT", "", 0),
+        ("soon", "", 0),
+        ("-1", "", 0),
+        ("", "", 0),
+    ],
+)
 def test_retry_after(header, date, seconds):
     assert retry_after(Response(503, {b"retry-after": header, b"date": date}, b"")) == seconds
 
@@ -566,10 +591,17 @@ def test_error_names_a_key_that_a_proxy_refuses(peer, key):
 def test_hanging_dns_lookup_does_not_outlast_the_timeout(peer, monkeypatch):
     released = threading.Event()
     lookup = socket.getaddrinfo
-    monkeypatch.setattr(socket, "getaddrinfo", lambda host, *rest, **more: lookup(
-        host, *rest, **more) if more.get("flags") else released.wait(20) and [])
-    with Client("node.example:1", timeout=0.2) as client, pytest.raises(
-            errors.NotProposedError, match=r"timed out resolving node\.example"):
+    monkeypatch.setattr(
+        socket,
+        "getaddrinfo",
+        lambda host, *rest, **more: (
+            lookup(host, *rest, **more) if more.get("flags") else released.wait(20) and []
+        ),
+    )
+    with (
+        Client("node.example:1", timeout=0.2) as client,
+        pytest.raises(errors.NotProposedError, match=r"timed out resolving node\.example"),
+    ):
         client.put("k", "v")
     with Client(["node.example:1", peer.url], timeout=60) as client:
         assert client.put("k", "v") == 1
@@ -577,8 +609,10 @@ def test_hanging_dns_lookup_does_not_outlast_the_timeout(peer, monkeypatch):
 
 
 def test_unresolvable_host_name():
-    with Client("no..name:1", timeout=0.2) as client, pytest.raises(
-            errors.UnavailableError, match=r"cannot resolve no\.\.name"):
+    with (
+        Client("no..name:1", timeout=0.2) as client,
+        pytest.raises(errors.UnavailableError, match=r"cannot resolve no\.\.name"),
+    ):
         client.get("k")
 
 

@@ -1,4 +1,5 @@
 """Idempotency-Key over HTTP, through real nodes."""
+
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
@@ -20,8 +21,9 @@ def test_retried_request_is_applied_once(tmp_path: Path) -> None:
     small = {"raft.snapshot.entries": 50, "raft.snapshot.keep_bytes": 0}
     with Cluster(tmp_path, settings=small) as cluster:
         with ThreadPoolExecutor(9) as pool:
-            responses = list(pool.map(
-                lambda i: put(cluster, i % 3 + 1, "k", "v", Idempotency_Key="a"), range(9)))
+            responses = list(
+                pool.map(lambda i: put(cluster, i % 3 + 1, "k", "v", Idempotency_Key="a"), range(9))
+            )
         assert {a.status for a in responses} == {200}
         assert {a.json["revision"] for a in responses} == {1}
         created = {"Idempotency_Key": "b", "If_None_Match": "*"}
@@ -44,7 +46,8 @@ def test_retried_request_is_applied_once(tmp_path: Path) -> None:
         cluster.wait_leader()
         for i in cluster.nodes:
             assert put(cluster, i, "k", "v", Idempotency_Key="a").json == {"revision": 1}
-            deleted = request(cluster.nodes[i].http, "DELETE", "/kv/k", None,
-                              {"Idempotency-Key": "d"})
+            deleted = request(
+                cluster.nodes[i].http, "DELETE", "/kv/k", None, {"Idempotency-Key": "d"}
+            )
             assert deleted.json["deleted"] == 1
         assert cluster.get(1, "k").status == 404

@@ -1,4 +1,5 @@
 """A pickled client keeps its settings and leaves its connections behind."""
+
 import multiprocessing
 import pickle
 from contextlib import chdir
@@ -41,14 +42,25 @@ def test_spawned_processes_with_tls_and_tokens(tmp_path):
 def test_settings_are_kept(tmp_path):
     (tmp_path / "token").write_text("from-the-file")
     with chdir(tmp_path):
-        data = pickle.dumps(AsyncClient("[::1]:1,unix:a,b", 7, max_calls=8, silence=9, ca="ca",
-                                        token=Path("token"), certificate=("crt", "key")))
+        data = pickle.dumps(
+            AsyncClient(
+                "[::1]:1,unix:a,b",
+                7,
+                max_calls=8,
+                silence=9,
+                ca="ca",
+                token=Path("token"),
+                certificate=("crt", "key"),
+            )
+        )
     assert b"from-the-file" not in data
     client = pickle.loads(data)
     assert (client._timeout, client._max_calls, client._silence) == (7, 8, 9)
     assert [each.url for each in client._endpoints] == ["http://[::1]:1", f"unix:{tmp_path}/a,b"]
     assert client._endpoints[0].credentials == (
-        "from-the-file", *(str(tmp_path / name) for name in ("token", "ca", "crt", "key")))
+        "from-the-file",
+        *(str(tmp_path / name) for name in ("token", "ca", "crt", "key")),
+    )
 
 
 def test_credentials_do_not_come_from_the_receiver(monkeypatch):

@@ -1,4 +1,5 @@
 """Range reads of both HTTP clients: bounds, pages, isolation and truncated responses."""
+
 import gc
 import json
 import threading
@@ -12,8 +13,14 @@ from tests.support.blocking_client import Awaited
 from tests.support.fake_node import Peer, drop, serving
 from tests.support.fake_streams import ITEM, stream
 
-PAIRS = [(b"a", b"0"), (b"b/1", b"1"), (b"b/2", b"2"), (b"b/3", b"\xff\n"), (b"b/\xff", b""),
-         (b"c", b"4")]
+PAIRS = [
+    (b"a", b"0"),
+    (b"b/1", b"1"),
+    (b"b/2", b"2"),
+    (b"b/3", b"\xff\n"),
+    (b"b/\xff", b""),
+    (b"c", b"4"),
+]
 INNER = PAIRS[1:5]
 
 
@@ -41,11 +48,17 @@ def test_bounds_and_limits(client: Any) -> None:
 
 def test_query_string_and_argument_validation(client: Any, peer: Peer) -> None:
     list(client.keys("ü", "ü/&", end=b"\xff=", limit=3, reverse=True, consistency="eventual"))
-    assert peer.requests == ["GET /kv?prefix=%C3%BC&start=%C3%BC%2F%26&end=%FF%3D&limit=3&reverse=1"
-                             "&consistency=eventual&keys=1"]
-    for call, wrong in ((client.count, {"prefix": 1}), (client.keys, {"start": None}),
-                        (client.items, {"limit": "a"}), (client.values, {"limit": -1}),
-                        (client.scan, {"limit": 10_001})):
+    assert peer.requests == [
+        "GET /kv?prefix=%C3%BC&start=%C3%BC%2F%26&end=%FF%3D&limit=3&reverse=1"
+        "&consistency=eventual&keys=1"
+    ]
+    for call, wrong in (
+        (client.count, {"prefix": 1}),
+        (client.keys, {"start": None}),
+        (client.items, {"limit": "a"}),
+        (client.values, {"limit": -1}),
+        (client.scan, {"limit": 10_001}),
+    ):
         with pytest.raises((TypeError, ValueError)):
             call(**wrong)
     assert len(peer.requests) == 1
@@ -53,8 +66,11 @@ def test_query_string_and_argument_validation(client: Any, peer: Peer) -> None:
 
 def test_disjoint_bounds_give_an_empty_range(client: Any, peer: Peer) -> None:
     """A node would reject such bounds. The client returns no items, as a Store does."""
-    for bounds in ({"prefix": "b", "start": "c"}, {"start": "b", "end": "a"},
-                   {"prefix": "b", "end": "a"}):
+    for bounds in (
+        {"prefix": "b", "start": "c"},
+        {"start": "b", "end": "a"},
+        {"prefix": "b", "end": "a"},
+    ):
         assert list(client.keys(**bounds)) == []
         assert client.scan(**bounds) == Page([], 20, None)
         assert peer.requests[-1] == "GET /kv?start=-&end=-"
@@ -96,8 +112,10 @@ def test_connection_is_reused_if_the_response_ends_late(peer: Peer) -> None:
         if handler.path.startswith("/kv/a"):
             return False
         body = json.dumps(ITEM).encode() + b'\n{"revision": 1}\n'
-        handler.wfile.write(b"HTTP/1.1 200 OK\r\nDengine-Revision: 1\r\nTransfer-Encoding: chunked"
-                            b"\r\n\r\n%x\r\n%b\r\n" % (len(body), body))
+        handler.wfile.write(
+            b"HTTP/1.1 200 OK\r\nDengine-Revision: 1\r\nTransfer-Encoding: chunked"
+            b"\r\n\r\n%x\r\n%b\r\n" % (len(body), body)
+        )
         received.wait(20)
         handler.wfile.write(b"0\r\n\r\n")
         return True
@@ -120,15 +138,25 @@ def test_range_read_fails_over(client: Any, peer: Peer) -> None:
         assert len(other.requests) == 2
 
 
-@pytest.mark.parametrize(("lines", "end", "message"), [
-    ([], b"", "mid-response"),
-    ([ITEM], b"", "mid-response"),
-    ([ITEM], b"0\r\n\r\n", "truncated"),
-    ([ITEM, {"revision": 1, "next": "k2", "code": "too_slow", "detail": "It is over. Go on."}],
-     b"0\r\n\r\n", r"It is over; read it faster, or in pages with scan\(\)"),
-])
+@pytest.mark.parametrize(
+    ("lines", "end", "message"),
+    [
+        ([], b"", "mid-response"),
+        ([ITEM], b"", "mid-response"),
+        ([ITEM], b"0\r\n\r\n", "truncated"),
+        (
+            [
+                ITEM,
+                {"revision": 1, "next": "k2", "code": "too_slow", "detail": "It is over. Go on."},
+            ],
+            b"0\r\n\r\n",
+            r"It is over; read it faster, or in pages with scan\(\)",
+        ),
+    ],
+)
 def test_truncated_response_raises(
-        client: Any, peer: Peer, lines: list[object], end: bytes, message: str) -> None:
+    client: Any, peer: Peer, lines: list[object], end: bytes, message: str
+) -> None:
     peer.fail = lambda h: stream(h, *lines, end=end)
     with pytest.raises(errors.UnavailableError, match=message):
         list(client.items())
@@ -160,7 +188,7 @@ def test_range_is_read_at_the_revision_of_the_call(peer: Peer) -> None:
         assert next(before) == b"a"
         assert list(before) == [b"b"]
         peer.store = {b"%05d" % n: (bytes(1000), 1) for n in range(20_000)}
-        address, = client._endpoints[0].addresses
+        (address,) = client._endpoints[0].addresses
         items = client.items()
         next(items)
         assert len(address.busy) == 1

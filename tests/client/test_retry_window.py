@@ -2,6 +2,7 @@
 
 The tests check the arithmetic of the timeouts, and then a real network partition.
 """
+
 import json
 import os
 import re
@@ -31,11 +32,12 @@ def seconds(config: str, name: str) -> float:
 def test_idempotency_results_outlive_all_retries() -> None:
     idle, late = idempotency.safe_timeouts(HTTP.idle_timeout_ms, HTTP.idempotency_retention_ms)
     sent = idempotency.CLIENT_MS + idempotency.PROXY_MS
-    assert (sent + idempotency.HANDSHAKE_MS + late + idempotency.LINK_MS
-            < HTTP.idempotency_retention_ms)
+    assert (
+        sent + idempotency.HANDSHAKE_MS + late + idempotency.LINK_MS < HTTP.idempotency_retention_ms
+    )
     assert idle == HTTP.idle_timeout_ms, "as configured"
     assert late >= idle + 2000, "a client that was idle must have time left for an election"
-    assert 1000 * sum(2 ** n for n in range(idempotency.HANDSHAKES + 1)) == idempotency.HANDSHAKE_MS
+    assert 1000 * sum(2**n for n in range(idempotency.HANDSHAKES + 1)) == idempotency.HANDSHAKE_MS
 
 
 @pytest.mark.parametrize("retention", [20_000, 30_000, 3_600_000])
@@ -46,16 +48,23 @@ def test_configured_idle_timeout_is_capped_at_a_safe_value(retention: int) -> No
 
 
 def test_nginx_retries_within_the_window() -> None:
-    last = (seconds("nginx.conf", "proxy_next_upstream_timeout")
-            + seconds("nginx.conf", "proxy_connect_timeout"))
+    last = seconds("nginx.conf", "proxy_next_upstream_timeout") + seconds(
+        "nginx.conf", "proxy_connect_timeout"
+    )
     assert last * 1000 <= idempotency.PROXY_MS
-    again = re.search(r'request_time !~ "\^\\d\\\."\).*?proxy_next_upstream_timeout (\d+)s', (
-        ROOT / "config/nginx.conf").read_text(), re.S)
+    again = re.search(
+        r'request_time !~ "\^\\d\\\."\).*?proxy_next_upstream_timeout (\d+)s',
+        (ROOT / "config/nginx.conf").read_text(),
+        re.S,
+    )
     assert again is not None, "the second round starts only while the seconds have one digit"
     assert 10 + int(again[1]) <= seconds("nginx.conf", "proxy_next_upstream_timeout")
     assert seconds("nginx.conf", "proxy_read_timeout") * 1000 > HTTP.request_timeout_ms
-    kept = re.search(r"upstream nodes \{.*?keepalive_timeout (\d+)s", (
-        ROOT / "config/nginx.conf").read_text(), re.S)
+    kept = re.search(
+        r"upstream nodes \{.*?keepalive_timeout (\d+)s",
+        (ROOT / "config/nginx.conf").read_text(),
+        re.S,
+    )
     assert kept is not None
     assert int(kept[1]) * 1000 < HTTP.idle_timeout_ms
 
@@ -84,12 +93,26 @@ def skip_reason() -> str:
 @pytest.mark.skipif(bool(why := skip_reason()) and os.environ.get("DENGINE_CI") != "1", reason=why)
 def test_retry_that_arrives_when_a_partition_heals(tmp_path: Path) -> None:
     done = subprocess.run(
-        ["unshare", "--net", "--mount", "--propagation", "private", sys.executable, "-m",
-         "tests.http.cut", str(tmp_path)],
-        cwd=ROOT, env={**os.environ, "PYTHONPATH": str(ROOT)}, text=True, capture_output=True,
-        timeout=120.0)
+        [
+            "unshare",
+            "--net",
+            "--mount",
+            "--propagation",
+            "private",
+            sys.executable,
+            "-m",
+            "tests.http.cut",
+            str(tmp_path),
+        ],
+        cwd=ROOT,
+        env={**os.environ, "PYTHONPATH": str(ROOT)},
+        text=True,
+        capture_output=True,
+        timeout=120.0,
+    )
     assert done.returncode == 0, done.stderr + "".join(
-        p.read_text()[-2000:] for p in tmp_path.glob("*log*"))
+        p.read_text()[-2000:] for p in tmp_path.glob("*log*")
+    )
     held = json.loads(done.stdout)
     assert {held[f"{way}1"] for way in ("nginx", "haproxy", "new")} == {"newer"}, "as shipped"
     assert (held["nginx2"], held["new2"]) == ("old", "old"), "unprotected, the retries are applied"

@@ -2,6 +2,7 @@
 
 Several tests replay bug reports against other clients, which their docstrings name.
 """
+
 import asyncio
 import gc
 import itertools
@@ -22,8 +23,10 @@ from tests.support.fake_node import drop, serving
 from tests.support.processes import child, finish, in_fork
 
 both = pytest.mark.parametrize("kind", [Client, Awaited])
-HEAD = (b"HTTP/1.1 200 OK\r\nDate: today\r\nDengine-Revision: 7\r\nContent-Type: a/b\r\n"
-        b"Content-Length: 5\r\n\r\n")
+HEAD = (
+    b"HTTP/1.1 200 OK\r\nDate: today\r\nDengine-Revision: 7\r\nContent-Type: a/b\r\n"
+    b"Content-Length: 5\r\n\r\n"
+)
 
 
 @pytest.fixture(autouse=True)
@@ -86,8 +89,10 @@ def test_response_in_pieces(peer, kind):
 
 
 @both
-@pytest.mark.parametrize("response", [
-    b"", HEAD + b"val", HEAD + b"{bad}", HEAD.replace(b"200 OK", b"504 Timeout") + b"later"])
+@pytest.mark.parametrize(
+    "response",
+    [b"", HEAD + b"val", HEAD + b"{bad}", HEAD.replace(b"200 OK", b"504 Timeout") + b"later"],
+)
 def test_write_that_was_sent_has_an_unknown_outcome(peer, kind, response):
     with kind(peer.url, 60) as client:
         client.get("k")
@@ -101,7 +106,7 @@ def test_write_that_was_sent_has_an_unknown_outcome(peer, kind, response):
 @both
 def test_rejection_after_a_lost_first_attempt_is_still_unknown(peer, kind):
     with serving() as other, kind([peer.url, other.url], 60) as client:
-        client._latency.seconds = 100.0         # no hedging
+        client._latency.seconds = 100.0  # no hedging
         client.get("k")
         peer.fail = drop
         other.fail = lambda h: h.problem(413, "value_too_large") or True
@@ -151,6 +156,7 @@ def test_node_that_falls_silent_is_left_for_another(peer, share, monkeypatch):
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
 def test_interrupt_at_every_line(url):
     """redis-py 2499: after a BaseException, the next call got the previous call's response."""
+
     def interrupt(frame, event, _):
         if "dengine/client" not in frame.f_code.co_filename:
             return None
@@ -174,13 +180,14 @@ def test_interrupt_at_every_line(url):
             if result is not None:
                 break
         assert (result, at > 30) == (b"a", True)
-        client._after_fork()                    # closes what a misplaced interrupt left busy
+        client._after_fork()  # closes what a misplaced interrupt left busy
     gc.collect()
 
 
 @pytest.mark.parametrize("uv", [False, True])
 def test_cancellation_at_every_step(url, uv):
     """redis-py 2624: responses were off by one. httpcore 1093: slots of the pool were lost."""
+
     async def main():
         before = open_files()
         async with AsyncClient(url, timeout=60, max_calls=4) as client:
@@ -193,8 +200,10 @@ def test_cancellation_at_every_step(url, uv):
                 for task in random.sample(tasks, 4):
                     task.cancel()
                 await asyncio.wait(tasks)
-                assert all(task.cancelled() or task.result() == key
-                           for task, key in zip(tasks, keys, strict=True))
+                assert all(
+                    task.cancelled() or task.result() == key
+                    for task, key in zip(tasks, keys, strict=True)
+                )
             assert await asyncio.gather(*map(client.get, keys)) == keys
             assert client._loop_slots()[0]._value == 4
         assert open_files() <= before
@@ -231,7 +240,9 @@ def test_gevent_timeouts(peer):
     released = threading.Event()
     peer.store = {b"slow": (b"slow", 1), b"fast": (b"fast", 1)}
     peer.fail = lambda h: h.path == "/kv/slow" and not released.wait(20)
-    status, out, err = finish(child("""if True:
+    status, out, err = finish(
+        child(
+            """if True:
         import gevent, gevent.monkey, sys, dengine
         gevent.monkey.patch_all()
         with dengine.Client(sys.argv[1], timeout=60) as client:
@@ -240,13 +251,17 @@ def test_gevent_timeouts(peer):
                 with gevent.Timeout(seconds, False):
                     print(client.get("slow").decode())
             print(client.get("fast").decode())
-        """, f"localhost:{peer.server_port}"))
+        """,
+            f"localhost:{peer.server_port}",
+        )
+    )
     released.set()
     assert (status, out.split()) == (0, ["fast"] * 4), err
 
 
 def test_importing_opentelemetry_does_not_turn_tracing_on():
-    status, out, err = finish(child("""if True:
+    status, out, err = finish(
+        child("""if True:
         from opentelemetry import baggage, context, trace
         from opentelemetry.sdk.trace import TracerProvider
         from dengine.client._tracing import is_active
@@ -256,5 +271,6 @@ def test_importing_opentelemetry_does_not_turn_tracing_on():
         context.detach(token)
         trace.set_tracer_provider(TracerProvider())
         print(is_active())
-        """))
+        """)
+    )
     assert (status, out.split()) == (0, ["False", "True", "True"]), err

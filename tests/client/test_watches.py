@@ -1,4 +1,5 @@
 """Watches and mirrors of both HTTP clients, against scripted fakes and real nodes that crash."""
+
 from __future__ import annotations
 
 import random
@@ -32,8 +33,10 @@ class WatchReader:
                 return [next(watch) for _ in range(count)], watch.revision
 
         async def main() -> tuple[list[Event], int]:
-            async with (AsyncClient(self.urls, **self.options) as client,
-                        client.watch(**query) as watch):
+            async with (
+                AsyncClient(self.urls, **self.options) as client,
+                client.watch(**query) as watch,
+            ):
                 return [await anext(watch) for _ in range(count)], watch.revision
 
         return run(main())
@@ -171,8 +174,9 @@ def test_events_arrive_once_and_in_order_while_nodes_crash(tmp_path: Path) -> No
         urls = [f"http://127.0.0.1:{node.http}" for node in cluster.nodes.values()]
         with Client(urls, 30, silence=4) as client, client.mirror() as mirror:
             found: list[list[tuple[int, bytes, Any]]] = [[] for _ in range(6)]
-            threads = [threading.Thread(target=follow, args=(client, i, last, found[i]))
-                       for i in range(6)]
+            threads = [
+                threading.Thread(target=follow, args=(client, i, last, found[i])) for i in range(6)
+            ]
             for thread in threads:
                 thread.start()
             while len(written.changes) < last:
@@ -187,5 +191,8 @@ def test_events_arrive_once_and_in_order_while_nodes_crash(tmp_path: Path) -> No
             mirror.wait(last, 10)
             assert dict(mirror) == written.state
     for i, events in enumerate(found):
-        assert events == [(revision, *change) for revision, change in written.changes.items()
-                          if not i % 2 or change[0] == b"%d" % (i % KEYS)], i
+        assert events == [
+            (revision, *change)
+            for revision, change in written.changes.items()
+            if not i % 2 or change[0] == b"%d" % (i % KEYS)
+        ], i

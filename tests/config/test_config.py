@@ -110,22 +110,32 @@ def test_status_two_is_accepted_with_one_warning(caplog):
 GOOD = FILE.replace('"./db/n1"', '"./db/n1"  # ü')
 
 
-@pytest.mark.parametrize("data", [
-    b"\xef\xbb\xbf" + GOOD.encode(), GOOD.replace("\n", "\r\n").encode(),
-    GOOD.replace("\n", "\r").encode(), GOOD.replace("[cluster]", "[CLUSTER]").encode(),
-    GOOD.replace("node_id", "Node-ID").replace("{ id", "{ ID").encode(),
-    GOOD.replace("node_id = 1", 'node_id = "1"').encode(),
-    GOOD.replace("{ id = 1, ", "{  # }\n  id = 1,\n\n  ").replace('9081" }', '9081",\n}').encode(),
-], ids=["bom", "windows", "mac", "section", "keys", "quotes", "table"])
+@pytest.mark.parametrize(
+    "data",
+    [
+        b"\xef\xbb\xbf" + GOOD.encode(),
+        GOOD.replace("\n", "\r\n").encode(),
+        GOOD.replace("\n", "\r").encode(),
+        GOOD.replace("[cluster]", "[CLUSTER]").encode(),
+        GOOD.replace("node_id", "Node-ID").replace("{ id", "{ ID").encode(),
+        GOOD.replace("node_id = 1", 'node_id = "1"').encode(),
+        GOOD.replace("{ id = 1, ", "{  # }\n  id = 1,\n\n  ")
+        .replace('9081" }', '9081",\n}')
+        .encode(),
+    ],
+    ids=["bom", "windows", "mac", "section", "keys", "quotes", "table"],
+)
 def test_variations_in_encoding_case_and_quoting_are_accepted(tmp_path, data):
     (tmp_path / "n1.toml").write_bytes(data)
     assert config.load(tmp_path / "n1", environ={}) == config.loads(FILE, "")
 
 
 def test_values_are_case_insensitive():
-    text = ("[raft.persistence]\nstrategy = 'memfirst'\n"
-            "flush_policy = { batch = { Threshold = 5, interval_ms = 9 } }\n"
-            "[raft.read_consistency]\ndefault_policy = 'leaseread'")
+    text = (
+        "[raft.persistence]\nstrategy = 'memfirst'\n"
+        "flush_policy = { batch = { Threshold = 5, interval_ms = 9 } }\n"
+        "[raft.read_consistency]\ndefault_policy = 'leaseread'"
+    )
     c = config.loads(FILE + text, "n1.toml")
     assert c.raft.persistence.strategy == "MemFirst"
     assert c.raft.persistence.batch == _schema.Batch(threshold=5, interval_ms=9)
@@ -136,11 +146,16 @@ def test_values_are_case_insensitive():
 
 def test_variations_in_environment_values_are_accepted(caplog):
     members = '[{"id": 1, "address": "127.0.0.1:9081"}, {"id": 2, "address": "127.0.0.1:9082"}]'
-    environ = {"DENGINE__CLUSTER__INITIAL_CLUSTER": f" {members}\n", "DENGINE__HTTP__HOST": "",
-               "DENGINE__HTTP__PORT": '"8085"', "DENGINE__HTTP__HEALTH_PORT": " 9001 ",
-               "DENGINE__CLUSTER__NAME": "'7'", "DENGINE__RAFT__PERSISTENCE__STRATEGY": "memfirst",
-               "DENGINE__RAFT__PERSISTENCE__FLUSH_POLICY":
-               '{"Batch": {"threshold": 5, "interval_ms": 9}}', "DENGINE_HTTP_PORT": "1"}
+    environ = {
+        "DENGINE__CLUSTER__INITIAL_CLUSTER": f" {members}\n",
+        "DENGINE__HTTP__HOST": "",
+        "DENGINE__HTTP__PORT": '"8085"',
+        "DENGINE__HTTP__HEALTH_PORT": " 9001 ",
+        "DENGINE__CLUSTER__NAME": "'7'",
+        "DENGINE__RAFT__PERSISTENCE__STRATEGY": "memfirst",
+        "DENGINE__RAFT__PERSISTENCE__FLUSH_POLICY": '{"Batch": {"threshold": 5, "interval_ms": 9}}',
+        "DENGINE_HTTP_PORT": "1",
+    }
     c = config.loads(FILE, "n1.toml", {}, environ)
     assert len(c.cluster.initial_cluster) == 2
     assert (c.http.host, c.http.port, c.http.health_port) == ("127.0.0.1", 8085, 9001)
@@ -159,26 +174,33 @@ def test_tilde_expands_to_the_home_directory(monkeypatch):
 
 def test_configuration_built_in_code_is_validated():
     members = [config.Member(id=i, address=f"127.0.0.1:908{i}") for i in (1, 2)]
-    built = config.Config(cluster=config.Cluster(node_id=1, initial_cluster=members,
-                                                 db_root_dir=Path("db/n1")))
+    built = config.Config(
+        cluster=config.Cluster(node_id=1, initial_cluster=members, db_root_dir=Path("db/n1"))
+    )
     assert config.checked(built) == config.loads(FILE.replace("./db", "db"), "")
-    for wrong, why in (({"http": config.Http(port=10001)}, "http.port = 10001"),
-                       ({"http": config.Http(port="x")},
-                        'Config: http.port = "x": expected an integer'),
-                       ({"cluster": config.Cluster(node_id=3, initial_cluster=members,
-                                                   db_root_dir="d")}, "add this node there")):
+    for wrong, why in (
+        ({"http": config.Http(port=10001)}, "http.port = 10001"),
+        ({"http": config.Http(port="x")}, 'Config: http.port = "x": expected an integer'),
+        (
+            {"cluster": config.Cluster(node_id=3, initial_cluster=members, db_root_dir="d")},
+            "add this node there",
+        ),
+    ):
         with pytest.raises(ConfigError, match=why):
             config.checked(msgspec.structs.replace(built, **wrong))
 
 
-@pytest.mark.parametrize(("old", "new", "why"), [
-    ('"./db/n1"', "\u201c./db/n1\u201d", "line 8 has curly quotation marks; use straight ones"),
-    ("node_id =", "node_id\u00a0=", "line 3 has a no-break space"),
-    ("node_id =", "node_id:", "separate keys and values with an equals sign"),
-    ("\n[cluster]", "```toml\n[cluster]", "remove the Markdown fence lines"),
-    ('"./db/n1"', "./db/n1", "strings must be quoted"),
-    ('"./db/n1"', '"C:\\data"', "in single quotes"),
-])
+@pytest.mark.parametrize(
+    ("old", "new", "why"),
+    [
+        ('"./db/n1"', "\u201c./db/n1\u201d", "line 8 has curly quotation marks; use straight ones"),
+        ("node_id =", "node_id\u00a0=", "line 3 has a no-break space"),
+        ("node_id =", "node_id:", "separate keys and values with an equals sign"),
+        ("\n[cluster]", "```toml\n[cluster]", "remove the Markdown fence lines"),
+        ('"./db/n1"', "./db/n1", "strings must be quoted"),
+        ('"./db/n1"', '"C:\\data"', "in single quotes"),
+    ],
+)
 def test_syntax_error_names_the_likely_cause(old, new, why):
     message = error_of(file=FILE.replace(old, new))
     assert "invalid TOML" in message
@@ -289,9 +311,13 @@ def test_unreadable_file(tmp_path):
     (tmp_path / "mark.toml").write_bytes(FILE.encode("utf-16-le"))
     (tmp_path / "sqlite.toml").write_bytes(b"SQLite format 3\0\x10\0")
     (tmp_path / "bytes.toml").write_bytes(b"\n\xff")
-    for path, reason in ((tmp_path / "none", "No such file"), (tmp_path / "utf16", "as UTF-16"),
-                         (tmp_path / "mark", "as UTF-16"), (tmp_path / "sqlite", "not a text file"),
-                         (tmp_path / "bytes", "invalid UTF-8 at byte 1, line 2; save it as")):
+    for path, reason in (
+        (tmp_path / "none", "No such file"),
+        (tmp_path / "utf16", "as UTF-16"),
+        (tmp_path / "mark", "as UTF-16"),
+        (tmp_path / "sqlite", "not a text file"),
+        (tmp_path / "bytes", "invalid UTF-8 at byte 1, line 2; save it as"),
+    ):
         with pytest.raises(ConfigError, match=reason) as e:
             config.load(path, environ={})
         assert f"{path}.toml" in str(e.value)
@@ -319,27 +345,37 @@ def test_split_address():
 TLS = '[tls]\ncertificate = "n.crt"\nauthority = "ca.crt"\n'
 
 
-@pytest.mark.parametrize(("text", "key"), [
-    ('[tls]\nclient_certificates = "Required"', "tls.client_certificates"),
-    ('[tls]\nclient_authority = "ca.crt"', "tls.client_authority"),
-    ('[tls]\nkey = "n.key"', "tls.key"),
-    ('[tls]\npeer_certificate = "n.crt"', "tls.peer_certificate"),
-    ("[tls]\nmixed = true", "tls.mixed"),
-    (TLS + 'peer_key = "n.key"', "tls.peer_key"),
-    (TLS + 'mixed = true\nclient_certificates = "Required"', "tls.client_certificates"),
-])
+@pytest.mark.parametrize(
+    ("text", "key"),
+    [
+        ('[tls]\nclient_certificates = "Required"', "tls.client_certificates"),
+        ('[tls]\nclient_authority = "ca.crt"', "tls.client_authority"),
+        ('[tls]\nkey = "n.key"', "tls.key"),
+        ('[tls]\npeer_certificate = "n.crt"', "tls.peer_certificate"),
+        ("[tls]\nmixed = true", "tls.mixed"),
+        (TLS + 'peer_key = "n.key"', "tls.peer_key"),
+        (TLS + 'mixed = true\nclient_certificates = "Required"', "tls.client_certificates"),
+    ],
+)
 def test_conflicting_security_settings(text, key):
     assert error_of(text).startswith(f"n1.toml: {key} = ")
 
 
 def test_variable_that_names_a_section_is_refused():
     assert "is a section; set one of its keys, such as DENGINE__HTTP__HOST" in error_of(
-        environ={"DENGINE__HTTP": "x"})
+        environ={"DENGINE__HTTP": "x"}
+    )
 
 
-@pytest.mark.parametrize("text", [
-    r'name = "a\u0000b"', r'"a\u0000b" = 1', '[tls]\nkey = "a\\u0000b"',
-    '[machines]\nm = "a\\u0000b:C"'])
+@pytest.mark.parametrize(
+    "text",
+    [
+        r'name = "a\u0000b"',
+        r'"a\u0000b" = 1',
+        '[tls]\nkey = "a\\u0000b"',
+        '[machines]\nm = "a\\u0000b:C"',
+    ],
+)
 def test_control_characters_are_escaped(text):
     message = error_of(text)
     assert message.isprintable()

@@ -1,4 +1,5 @@
 """A state machine without `save` and `load`, whose arguments and results are not JSON types."""
+
 import sys
 from dataclasses import dataclass
 from datetime import date
@@ -35,9 +36,14 @@ class Bank(dengine.Machine):
         self.payments[account] = [Payment(Decimal(1000), date.min)]
         if how == "SystemExit":
             sys.exit(3)
-        raise {"MemoryError": MemoryError, "Unprintable": Unprintable, "KeyError": KeyError,
-               "KeyboardInterrupt": KeyboardInterrupt, "GeneratorExit": GeneratorExit,
-               "StopIteration": StopIteration}[how]
+        raise {
+            "MemoryError": MemoryError,
+            "Unprintable": Unprintable,
+            "KeyError": KeyError,
+            "KeyboardInterrupt": KeyboardInterrupt,
+            "GeneratorExit": GeneratorExit,
+            "StopIteration": StopIteration,
+        }[how]
 
     @dengine.query
     def balance(self, account: str) -> Decimal:

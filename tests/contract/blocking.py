@@ -1,4 +1,5 @@
 """Wraps an Engine or an AsyncClient in a blocking interface, so that tests can be shared."""
+
 import asyncio
 import inspect
 import threading
@@ -25,6 +26,7 @@ def loop_in_thread():
 
 def run(loop, function, *args, **named):
     """Call the function on the loop, and await its result if that is awaitable."""
+
     async def call():
         result = function(*args, **named)
         return await result if inspect.isawaitable(result) else result
@@ -45,21 +47,25 @@ class Blocking:
         return Blocking(value, self._loop) if awaited else value
 
     def __getattr__(self, name):
-        found = getattr(self._inner, "aclose" if name == "close" and hasattr(
-            self._inner, "aclose") else name)
+        found = getattr(
+            self._inner, "aclose" if name == "close" and hasattr(self._inner, "aclose") else name
+        )
         if not callable(found):
             return found
-        return lambda *args, **named: self._wrap(run(
-            self._loop, found, *args, **{key: unwrapped(each) for key, each in named.items()}))
+        return lambda *args, **named: self._wrap(
+            run(self._loop, found, *args, **{key: unwrapped(each) for key, each in named.items()})
+        )
 
     def transact(self, function, **named):
         """Run the blocking function in a thread, with a wrapper around the async transaction."""
         return self.__getattr__("transact")(
-            lambda t: asyncio.to_thread(function, Blocking(t, self._loop)), **named)
+            lambda t: asyncio.to_thread(function, Blocking(t, self._loop)), **named
+        )
 
     def lead(self, name, main, **named):
-        return self.__getattr__("lead")(name, lambda lead=None: asyncio.to_thread(main, lead),
-                                        **named)
+        return self.__getattr__("lead")(
+            name, lambda lead=None: asyncio.to_thread(main, lead), **named
+        )
 
     def __enter__(self):
         """Run the `async with` in a task of its own, because it must enter and exit in one task."""
@@ -71,8 +77,9 @@ class Blocking:
                 await asyncio.wrap_future(self._leave)
 
         self._body = asyncio.run_coroutine_threadsafe(body(), self._loop)
-        self._body.add_done_callback(lambda done: entered.done() or entered.set_exception(
-            done.exception()))
+        self._body.add_done_callback(
+            lambda done: entered.done() or entered.set_exception(done.exception())
+        )
         entered.result(WAIT_S)
         return self
 

@@ -1,4 +1,5 @@
 """The `db` fixture: an empty store with the state machine "bank", for each class and transport."""
+
 from contextlib import ExitStack, contextmanager
 
 import pytest
@@ -11,9 +12,17 @@ from tests.support.cluster import Cluster, request
 from tests.support.proxies import proxy_process
 
 MACHINES = {"machines": {"bank": "tests.contract.bank:Bank"}}
-VARIANTS = ["Store", "Engine", "Store-shared", "Engine-shared",
-            *(f"{kind}-{transport}" for transport in ("plain", "secure", "nginx")
-              for kind in ("Client", "AsyncClient"))]
+VARIANTS = [
+    "Store",
+    "Engine",
+    "Store-shared",
+    "Engine-shared",
+    *(
+        f"{kind}-{transport}"
+        for transport in ("plain", "secure", "nginx")
+        for kind in ("Client", "AsyncClient")
+    ),
+]
 
 
 @pytest.fixture(scope="package")
@@ -47,10 +56,18 @@ def secure(tmp_path_factory):
     with nodes:
         node = nodes.nodes[1]
         admin = {"Authorization": f"Bearer {(node.data / 'admin.token').read_text().strip()}"}
-        created = request(node.health, "PUT", "/admin/tokens/app",
-                          b'{"rights": ["read", "write", "watch"]}', admin)
-        yield {"endpoints": f"https://127.0.0.1:{node.http}", "token": created.json["token"],
-               "ca": directory / "certs" / "ca.crt"}
+        created = request(
+            node.health,
+            "PUT",
+            "/admin/tokens/app",
+            b'{"rights": ["read", "write", "watch"]}',
+            admin,
+        )
+        yield {
+            "endpoints": f"https://127.0.0.1:{node.http}",
+            "token": created.json["token"],
+            "ca": directory / "certs" / "ca.crt",
+        }
 
 
 @contextmanager
@@ -65,8 +82,11 @@ def opened(variant, request, directory):
             yield stack.enter_context(dengine.Client(**login, timeout=20))
         else:
             loop = stack.enter_context(loop_in_thread())
-            inner = (dengine.AsyncClient(**login, timeout=20) if login else
-                     dengine.Engine.open(directory, **embedded))
+            inner = (
+                dengine.AsyncClient(**login, timeout=20)
+                if login
+                else dengine.Engine.open(directory, **embedded)
+            )
             stack.enter_context(Blocking(inner, loop))
             if not login:
                 run(loop, inner.wait_leader, 20)

@@ -1,4 +1,5 @@
 """The four classes return instances of the types that `dengine` exports."""
+
 import inspect
 import subprocess
 import sys
@@ -16,8 +17,9 @@ def test_every_returned_object_has_an_exported_type(db):
 
     def check(value, name):
         kind = getattr(dengine, f"Async{name}" if is_async and f"Async{name}" in CLASSES else name)
-        assert [each for each in CLASSES if isinstance(unwrapped(value), getattr(dengine, each))
-                ] == [kind.__name__]
+        assert [
+            each for each in CLASSES if isinstance(unwrapped(value), getattr(dengine, each))
+        ] == [kind.__name__]
 
     revision = db.put("k", "v")
     check(db.entry("k"), "Entry")
@@ -26,8 +28,12 @@ def test_every_returned_object_has_an_exported_type(db):
     check(db.txn(then=[{"get": {"key": "k"}}]), "Outcome")
     check(db.machine("bank"), "MachineProxy")
     db.transact(lambda t: check(t, "Transaction"))
-    for name, value in {"Batch": db.batch(), "Lease": db.lease(), "Lock": db.lock("exports"),
-                        "Mirror": db.mirror("k")}.items():
+    for name, value in {
+        "Batch": db.batch(),
+        "Lease": db.lease(),
+        "Lock": db.lock("exports"),
+        "Mirror": db.mirror("k"),
+    }.items():
         with value:
             check(value, name)
     with db.watch("k", since=revision - 1, timeout=20) as watch:
@@ -52,11 +58,14 @@ def test_exported_classes_are_named_after_the_package(name):
     assert repr(getattr(dengine, name)) == f"<class 'dengine.{name}'>"
 
 
-@pytest.mark.parametrize(("module", "name", "fields"), [
-    ("page", "Page", ([], 1, None)),
-    ("item", "Item", ("v", 1, 1, 1, None, None)),
-    ("outcome", "Outcome", (True, 1, None)),
-])
+@pytest.mark.parametrize(
+    ("module", "name", "fields"),
+    [
+        ("page", "Page", ([], 1, None)),
+        ("item", "Item", ("v", 1, 1, 1, None, None)),
+        ("outcome", "Outcome", (True, 1, None)),
+    ],
+)
 def test_pickles_of_version_0_2_still_load(module, name, fields):
     """Those pickles refer to the module in which 0.2 defined the class."""
     program = f"""

@@ -1,4 +1,5 @@
 """Keys, ranges, transactions and watches."""
+
 import random
 from concurrent.futures import ThreadPoolExecutor
 
@@ -17,24 +18,29 @@ def test_random_commands_match_the_model(db, request):
     generator = Generator(random.Random(1), model)
     for _ in range(200):
         command = generator.command()
-        in_paths = [command.arguments.get("key", b""),
-                    *(act[1] for act in command.arguments.get("acts", ()) if act[0] == "get")]
+        in_paths = [
+            command.arguments.get("key", b""),
+            *(act[1] for act in command.arguments.get("acts", ()) if act[0] == "get"),
+        ]
         if "nginx" in request.node.name and any(b"\0" in key for key in in_paths):
-            continue                    # see the next test
+            continue  # see the next test
         assert perform(db, command) == perform(model, command), command
 
 
 def test_key_with_a_zero_byte_works_or_the_error_blames_the_proxy(db, request):
     db.txn(then=[{"put": {"key": "a\0", "value": "v"}}])
-    if "nginx" in request.node.name:    # nginx rejects %00 in a path
+    if "nginx" in request.node.name:  # nginx rejects %00 in a path
         with pytest.raises(errors.RequestError, match="a proxy has refused the key"):
             db.get("a\0")
     else:
         assert db.get("a\0") == b"v"
 
 
-@pytest.mark.parametrize("key", ["a/b", "a//b/", "../a", "..", "a b+c%2F?x=1#y", "ü\n", "k" * 4096,
-                                 b"\xff" * 4096], ids=lambda key: ascii(key[:9]))
+@pytest.mark.parametrize(
+    "key",
+    ["a/b", "a//b/", "../a", "..", "a b+c%2F?x=1#y", "ü\n", "k" * 4096, b"\xff" * 4096],
+    ids=lambda key: ascii(key[:9]),
+)
 def test_any_key_round_trips(db, key):
     raw = key.encode() if isinstance(key, str) else key
     with db.watch(key, timeout=SOON_S) as watch:
@@ -54,8 +60,10 @@ BAD_CALLS = {
     "None in a batch": (TypeError, lambda db: write(db, "k", None)),
     "a negative revision": (errors.RevisionError, lambda db: db.put("k", "v", if_revision=-1)),
     "a huge revision": (errors.RevisionError, lambda db: db.delete("k", if_revision=2**64)),
-    "a negative revision and a ttl": (errors.RevisionError,
-                                      lambda db: db.put("k", "v", if_revision=-1, ttl=5)),
+    "a negative revision and a ttl": (
+        errors.RevisionError,
+        lambda db: db.put("k", "v", if_revision=-1, ttl=5),
+    ),
     "a wrong revision": (errors.ConflictError, lambda db: db.put("k", "v", if_revision=2**40)),
     "a ttl of 0": (errors.RequestError, lambda db: db.put("k", "v", ttl=0)),
     "a ttl that is NaN": (errors.RequestError, lambda db: db.put("k", "v", ttl=float("nan"))),
@@ -68,8 +76,10 @@ BAD_CALLS = {
     "a negative since": (errors.ArgumentError, lambda db: db.watch("k", since=-1)),
     "a key and a prefix": (errors.ArgumentError, lambda db: db.watch("k", prefix="k")),
     "a negative timeout": (errors.ArgumentError, lambda db: db.watch("k", timeout=-1)),
-    "an unknown consistency": (errors.ArgumentError,
-                               lambda db: db.machine("bank").balance("a", consistency="strong")),
+    "an unknown consistency": (
+        errors.ArgumentError,
+        lambda db: db.machine("bank").balance("a", consistency="strong"),
+    ),
 }
 
 

@@ -1,4 +1,5 @@
 """Leases, locks and leader election."""
+
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -44,8 +45,11 @@ def test_waiters_acquire_the_lock_in_fifo_order(db):
             waiters = []
             for number in range(4):
                 waiters.append(pool.submit(work, number))
-                eventually("the waiter is queued",
-                           lambda n=number: len(queue(db, "order")) == n + 2, SOON_S)
+                eventually(
+                    "the waiter is queued",
+                    lambda n=number: len(queue(db, "order")) == n + 2,
+                    SOON_S,
+                )
             assert held == []
         for waiter in waiters:
             waiter.result()
@@ -62,8 +66,11 @@ def test_waiter_that_times_out_does_not_let_the_next_one_in(db):
     with ThreadPoolExecutor(2) as pool:
         with db.lock("job"):
             impatient = pool.submit(wait, 0.5)
-            eventually("the waiter is queued",
-                       lambda: impatient.done() or len(queue(db, "job")) == 2, SOON_S)
+            eventually(
+                "the waiter is queued",
+                lambda: impatient.done() or len(queue(db, "job")) == 2,
+                SOON_S,
+            )
             patient = pool.submit(wait, None)
             with pytest.raises(TimeoutError, match="timed out waiting for the lock 'job'"):
                 impatient.result()
@@ -95,14 +102,21 @@ def test_writes_to_a_lock_key_are_rejected(db):
 
     with db.lock("users") as lock, db.lease() as lease:
         (key,) = queue(db, "users")
-        for write in (lambda: db.put(key, "v"), lambda: db.delete(key), lambda: db.add(key),
-                      lambda: db.put(key, "v", ttl=1), lambda: db.put(key, "v", lease=lease),
-                      lambda: db.put(key, "v", if_revision=lock.token),
-                      lambda: db.delete(key, if_revision=lock.token),
-                      lambda: db.delete(key, fence=lock), lambda: batch(key, "v"),
-                      lambda: batch(key, None), lambda: batch(key, None, fence=lock),
-                      lambda: db.txn(then=[{"txn": {"then": [{"delete": {"key": key}}]}}]),
-                      lambda: db.transact(lambda t: t.put(key, "v"))):
+        for write in (
+            lambda: db.put(key, "v"),
+            lambda: db.delete(key),
+            lambda: db.add(key),
+            lambda: db.put(key, "v", ttl=1),
+            lambda: db.put(key, "v", lease=lease),
+            lambda: db.put(key, "v", if_revision=lock.token),
+            lambda: db.delete(key, if_revision=lock.token),
+            lambda: db.delete(key, fence=lock),
+            lambda: batch(key, "v"),
+            lambda: batch(key, None),
+            lambda: batch(key, None, fence=lock),
+            lambda: db.txn(then=[{"txn": {"then": [{"delete": {"key": key}}]}}]),
+            lambda: db.transact(lambda t: t.put(key, "v")),
+        ):
             with pytest.raises(errors.RequestError, match="belongs to a lock"):
                 write()
         assert list(db.keys()) == [key]
@@ -120,8 +134,12 @@ def test_copy_of_a_lock_key_does_not_block_the_lock(db):
 
 def test_nested_lock_names_are_independent(db):
     db.put("a/1", "an application key")
-    with db.lock("a", timeout=0) as a, db.lock("a/b", timeout=0) as b, \
-            db.lock("a/lock", timeout=0), db.lock(b"\xff/\1", timeout=0) as odd:
+    with (
+        db.lock("a", timeout=0) as a,
+        db.lock("a/b", timeout=0) as b,
+        db.lock("a/lock", timeout=0),
+        db.lock(b"\xff/\1", timeout=0) as odd,
+    ):
         for lock in (a, b, odd):
             db.put("a/2", "1", fence=lock)
         assert (a.fence, odd.name) == ((b"a", a.token), b"\xff/\1")
@@ -143,8 +161,17 @@ def test_limits_of_lock_name_and_ttl(db):
 
 def test_invalid_fence_is_rejected(db):
     """In particular, a fencing token of 0 would match a lock that nobody holds."""
-    for fence in (("f", 0), ("f", -1), ("f", 2**64), ("f", "x"), ("f", True), ("f" * 4091, 1),
-                  ("f" * 70_000, 1), "f", 5):
+    for fence in (
+        ("f", 0),
+        ("f", -1),
+        ("f", 2**64),
+        ("f", "x"),
+        ("f", True),
+        ("f" * 4091, 1),
+        ("f" * 70_000, 1),
+        "f",
+        5,
+    ):
         with pytest.raises(errors.RequestError):
             db.put("k", "fenced", fence=fence)
         with pytest.raises(errors.RequestError), db.batch(fence=fence) as batch:

@@ -1,4 +1,5 @@
 """State machines."""
+
 import uuid
 from dataclasses import dataclass
 from datetime import date
@@ -45,8 +46,15 @@ def test_refused_command_changes_nothing(db, account):
 
 def test_no_exception_in_a_command_stops_the_node(db, account):
     bank = db.machine("bank", Bank)
-    for how in ("KeyError", "MemoryError", "SystemExit", "KeyboardInterrupt", "GeneratorExit",
-                "StopIteration", "Unprintable"):
+    for how in (
+        "KeyError",
+        "MemoryError",
+        "SystemExit",
+        "KeyboardInterrupt",
+        "GeneratorExit",
+        "StopIteration",
+        "Unprintable",
+    ):
         with pytest.raises(errors.RequestError, match=f"failed with {how}"):
             bank.misbehave(account, how)
     assert bank.pay(account, Payment(Decimal(3), DAY)) == 3

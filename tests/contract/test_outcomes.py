@@ -1,4 +1,5 @@
 """The HTTP API, Store, Engine, Client and the manual all agree with the table of outcomes."""
+
 from __future__ import annotations
 
 import asyncio
@@ -35,7 +36,7 @@ def test_every_status_and_every_problem_has_a_row() -> None:
     assert {*BY_STATUS} == {*Status.__members__} - {"OK", "STATUSES"}
     assert len(BY_STATUS) == sum(bool(row.status) for row in OUTCOMES.values())
     assert {*Problem.__members__} - {"NONE", "FIRST_UNNAMED", "PROBLEMS"} <= {*OUTCOMES}
-    others = {*OUTCOMES} - {*Problem.__members__} - {"REFUSED"}     # raised by state machines
+    others = {*OUTCOMES} - {*Problem.__members__} - {"REFUSED"}  # raised by state machines
     assert all(OUTCOMES[name].status for name in others)
 
 
@@ -107,7 +108,7 @@ def test_engine_raises_the_error_of_the_row(tmp_path: Path) -> None:
                 row = OUTCOMES[name]
                 call = outcomes.engine(e, GET if row.data is Data.READ else PUT, Status[status])
                 if row.error is None:
-                    assert await call == 1                  # the result of the follow-up request
+                    assert await call == 1  # the result of the follow-up request
                 else:
                     with pytest.raises(row.error) as raised:
                         await call
@@ -201,8 +202,10 @@ def test_transient_errors_from_a_retrying_proxy_are_unknown_outcomes(peer: Peer,
 def test_conflict_message_is_the_same_for_store_and_client(peer: Peer, tmp_path: Path) -> None:
     messages = []
     with dengine.open(tmp_path / "s") as s, Client(peer.url) as client:
-        for call in (lambda: s.put("k", "v", if_revision=3),
-                     lambda: client.put("k", "v", if_match=3)):
+        for call in (
+            lambda: s.put("k", "v", if_revision=3),
+            lambda: client.put("k", "v", if_match=3),
+        ):
             with pytest.raises(errors.ConflictError) as raised:
                 call()
             messages.append(str(raised.value))
@@ -213,6 +216,7 @@ def test_conflict_message_is_the_same_for_store_and_client(peer: Peer, tmp_path:
 def test_troubleshooting_pairs_exceptions_with_their_codes() -> None:
     pairs = re.findall(r"`(\w+Error)` \((\d+) `(\w+)`\)", page("troubleshooting"))
     assert len(pairs) >= 8
-    known = {(row.error.__name__, str(row.http), row.code)
-             for row in OUTCOMES.values() if row.error}
+    known = {
+        (row.error.__name__, str(row.http), row.code) for row in OUTCOMES.values() if row.error
+    }
     assert {*pairs} <= known

@@ -2,6 +2,7 @@
 
 Each deviation is listed with its reason. A deviation that no longer exists also fails the test.
 """
+
 import inspect
 from typing import Any
 
@@ -10,28 +11,47 @@ import pytest
 from dengine import AsyncClient, Client, Engine, Store
 
 CLASSES: dict[str, Any] = {
-    "Store": Store, "Engine": Engine, "Client": Client, "AsyncClient": AsyncClient}
+    "Store": Store,
+    "Engine": Engine,
+    "Client": Client,
+    "AsyncClient": AsyncClient,
+}
 RANGE = "prefix start *end *limit *reverse *consistency *timeout"
 # A * marks a keyword-only argument.
 SIGNATURES = {
-    "get": "key default *consistency *timeout", "entry": "key *consistency *timeout",
+    "get": "key default *consistency *timeout",
+    "entry": "key *consistency *timeout",
     "item": "key *consistency *timeout",
     "put": "key value *if_revision *ttl *lease *fence *timeout",
     "delete": "key *if_revision *fence *timeout",
-    "items": RANGE, "keys": RANGE, "values": RANGE, "count": RANGE, "scan": RANGE,
-    "batch": "*if_revisions *fence *timeout", "close": "", "add": "key n *ttl *timeout",
+    "items": RANGE,
+    "keys": RANGE,
+    "values": RANGE,
+    "count": RANGE,
+    "scan": RANGE,
+    "batch": "*if_revisions *fence *timeout",
+    "close": "",
+    "add": "key n *ttl *timeout",
     "delete_range": "prefix start end limit *timeout",
     "txn": "compare then otherwise *fence *timeout",
-    "transact": "function *fence *timeout", "lease": "ttl *timeout",
-    "machine": "name kind", "get_many": "keys *timeout", "touch": "key ttl *timeout",
-    "typed": "prefix kind *codec", "once": "name function kind *codec *ttl",
-    "lock": "name ttl timeout", "lead": "name main *ttl",
-    "watch": "key *prefix *start *end *since *previous *timeout", "mirror": "prefix *on_change",
+    "transact": "function *fence *timeout",
+    "lease": "ttl *timeout",
+    "machine": "name kind",
+    "get_many": "keys *timeout",
+    "touch": "key ttl *timeout",
+    "typed": "prefix kind *codec",
+    "once": "name function kind *codec *ttl",
+    "lock": "name ttl timeout",
+    "lead": "name main *ttl",
+    "watch": "key *prefix *start *end *since *previous *timeout",
+    "mirror": "prefix *on_change",
 }
 LOCAL = {"*consistency", "*timeout"}
 MISSING = {
-    "Store": {name: (LOCAL, "reads are local, and writes wait only for the disk")
-              for name in {*SIGNATURES} - {"watch", "transact"}},
+    "Store": {
+        name: (LOCAL, "reads are local, and writes wait only for the disk")
+        for name in {*SIGNATURES} - {"watch", "transact"}
+    },
 }
 EXTRA = {
     "Client.put": ({"*if_match", "*if_none_match"}, "the 0.1 spellings of if_revision"),

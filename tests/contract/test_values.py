@@ -1,4 +1,5 @@
 """Typed views, `get_many`, `touch`, `once` and the cache behave alike on every class."""
+
 import asyncio
 from dataclasses import dataclass, field
 from datetime import date, timedelta
@@ -42,7 +43,9 @@ def test_touch_replaces_only_the_ttl(db):
     assert db.touch("missing", 5) is False
     assert db.get("missing") is None
     assert db.txn(then=[{"touch": {"key": key}} for key in ("k", "missing")]).results == [
-        True, False]
+        True,
+        False,
+    ]
     with pytest.raises(errors.RequestError, match="ttl must be"):
         db.touch("k", 0)
     with db.watch("k", timeout=20) as watch:
@@ -52,7 +55,7 @@ def test_touch_replaces_only_the_ttl(db):
 
 def test_touch_cannot_detach_a_lock(db):
     with db.lock("touched", timedelta(seconds=30)):
-        (key, _), = db.scan("touched").items
+        ((key, _),) = db.scan("touched").items
         with pytest.raises(errors.RequestError, match="lock"):
             db.touch(key, None)
 
@@ -157,7 +160,8 @@ def test_cache(db):
     for i in range(12):
         cache.set(f"page/{i}", bytes(1000))
     assert list(cache.get_many(f"page/{i}" for i in range(12))) == [
-        f"page/{i}" for i in range(5, 12)]
+        f"page/{i}" for i in range(5, 12)
+    ]
     cache.clear()
     assert [key for key, _ in db.scan().items] == [b"c/used", b"c0"]
 

@@ -1,4 +1,5 @@
 """Helpers for driving a single Raft state machine, without a clock, sockets or files."""
+
 from __future__ import annotations
 
 from tests.sim.bare import BareRaft, Msg

@@ -1,4 +1,5 @@
 """Helpers for tests of simulated clusters."""
+
 from __future__ import annotations
 
 from tests.sim import history
@@ -16,8 +17,10 @@ def converge(cluster):
     """Assert that every node's state and results match a replay of the log. Return the replay."""
     assert cluster.run_until(cluster.settled, 10 * SECOND)
     replay = history.check(cluster.commands(), cluster.clients, cluster.configs())
-    assert all(cluster.items(i) == replay.state and cluster.same_results(i, 0)
-               for i in range(len(cluster.nodes)))
+    assert all(
+        cluster.items(i) == replay.state and cluster.same_results(i, 0)
+        for i in range(len(cluster.nodes))
+    )
     return replay
 
 

@@ -1,4 +1,5 @@
 """Fixtures that create simulated clusters."""
+
 from __future__ import annotations
 
 import pytest

@@ -3,6 +3,7 @@
 A history consists of several runs. Each run appends, truncates, writes and syncs records until it
 crashes. The next run must recover every record that was reported as durable.
 """
+
 import errno
 import random
 import struct
@@ -33,10 +34,10 @@ def crc_of(record: bytes) -> int:
 def marks(data: bytes) -> list[tuple[int, ...]]:
     """Return (sequence, epoch, offset, index, term, commit, crc) for each valid sync watermark."""
     found = []
-    for page in (data[PAGE:2 * PAGE], data[2 * PAGE:3 * PAGE]):
+    for page in (data[PAGE : 2 * PAGE], data[2 * PAGE : 3 * PAGE]):
         if len(page) == PAGE and page[:4] == b"mark":
             _, crc, *fields, record_crc, zero = MARK.unpack_from(page)
-            if crc == checksum(page[8:MARK.size]) and zero == 0:
+            if crc == checksum(page[8 : MARK.size]) and zero == 0:
                 found.append((*fields, record_crc))
     return found
 
@@ -47,7 +48,7 @@ def chain(data: bytes) -> dict[int, tuple[int, int, int]]:
     ends, at = {DATA: (index, term, crc)}, DATA
     while at + 32 <= len(data):
         length, stored, term, index = struct.unpack_from("<IIQQ", data, at)
-        if length < 32 or stored != checksum(data[at + 8:at + length], crc):
+        if length < 32 or stored != checksum(data[at + 8 : at + length], crc):
             break
         at += (length + 7) & ~7
         crc = stored
@@ -86,10 +87,14 @@ class History:
         self.recover()
 
     def recover(self) -> None:
-        self.strategy ^= self.random.random() < 0.1     # the setting may change across restarts
-        self.log = LogBench(self.disk, strategy=self.strategy, segment_bytes=self.segment_bytes,
-                            threshold=self.random.choice([1, 5, 100]),
-                            interval_us=self.random.choice([0, 20000]))
+        self.strategy ^= self.random.random() < 0.1  # the setting may change across restarts
+        self.log = LogBench(
+            self.disk,
+            strategy=self.strategy,
+            segment_bytes=self.segment_bytes,
+            threshold=self.random.choice([1, 5, 100]),
+            interval_us=self.random.choice([0, 20000]),
+        )
         self.found = self.log.records()
         self.versions = [self.found]
         self.model = list(self.found)
@@ -115,7 +120,8 @@ class History:
     def step(self) -> None:
         self.random.choices(
             [self.append, self.write, self.run_job, self.cut, self.copy, self.prepare, self.idle],
-            [30, 25, 30, 4, 4, 5, 3])[0]()
+            [30, 25, 30, 4, 4, 5, 3],
+        )[0]()
         assert self.log.last == len(self.model)
         durable = self.log.durable()
         assert durable <= self.log.written <= self.log.last
@@ -191,7 +197,7 @@ class History:
         versions = self.versions
         self.open(only_kill=how == "kill" and self.strategy == MEM_FIRST)
         assert self.model[:floor] == kept, f"{how} lost durable records"
-        assert any(v[:len(self.model)] == self.model for v in versions), f"{how}: unknown log"
+        assert any(v[: len(self.model)] == self.model for v in versions), f"{how}: unknown log"
         self.check_not_overwritten()
 
     def check_watermarks(self) -> None:
@@ -210,7 +216,7 @@ class History:
             name = f"{epoch:016x}.seg"
             if name in names:
                 data = self.disk.read(f"log/{name}")
-                assert data[offset:offset + len(record)] == record
+                assert data[offset : offset + len(record)] == record
             else:
                 del self.accepted[epoch, offset]
         for i, record in enumerate(self.model, 1):

@@ -1,4 +1,5 @@
 """Helpers for tests that drive a log on a simulated disk step by step."""
+
 import struct
 
 from dengine._core.base.crc import checksum
@@ -8,7 +9,7 @@ from tests.sim.bench_log import LogBench
 from tests.sim.disk import Disk
 
 KB, MB = 1 << 10, 1 << 20
-FIRST_CRC = checksum((7).to_bytes(8, "little"))     # CRC of the cluster id, which seeds the chain
+FIRST_CRC = checksum((7).to_bytes(8, "little"))  # CRC of the cluster id, which seeds the chain
 
 
 def of_format(segment: bytes, number: int) -> bytes:
@@ -17,8 +18,14 @@ def of_format(segment: bytes, number: int) -> bytes:
     return segment[:8] + struct.pack("<II", number, crc) + segment[16:]
 
 
-def opened(strategy: int = DISK_FIRST, *, segment: int = 16 * KB, capacity: int = 0,
-           seed: int = 3, **options: int) -> tuple[Disk, LogBench]:
+def opened(
+    strategy: int = DISK_FIRST,
+    *,
+    segment: int = 16 * KB,
+    capacity: int = 0,
+    seed: int = 3,
+    **options: int,
+) -> tuple[Disk, LogBench]:
     disk = Disk(seed, capacity or 2 * max(segment, 64 * KB))
     return disk, LogBench(disk, strategy=strategy, segment_bytes=segment, **options)
 

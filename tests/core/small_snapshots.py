@@ -1,4 +1,5 @@
 """Helpers that create stores, and snapshots of them on a simulated disk."""
+
 import random
 
 from dengine._core.store.kv import KV
@@ -8,7 +9,7 @@ from tests.sim.store import check
 
 PAGE, FRAME_HEADER = 4096, 16
 NAME = "snapshot/0000000000000005.snap"
-NEW = NAME + ".new"           # name of an incomplete snapshot
+NEW = NAME + ".new"  # name of an incomplete snapshot
 Entry = tuple[bytes, bytes, int, int, int, int]
 
 
@@ -24,8 +25,14 @@ def store_of(seed: int, keys: int, value_bytes: int) -> tuple[KV, list[Entry]]:
             del model[key]
             continue
         create, version = (model[key][2], model[key][4] + 1) if key in model else (revision, 1)
-        value = rng.choice([b"", b"v", rng.randbytes(rng.randrange(value_bytes)),
-                            b"x" * rng.randrange(value_bytes)])
+        value = rng.choice(
+            [
+                b"",
+                b"v",
+                rng.randbytes(rng.randrange(value_bytes)),
+                b"x" * rng.randrange(value_bytes),
+            ]
+        )
         put(kv, key, value, 0)
         model[key] = (key, value, create, revision, version, 0)
     return kv, [model[key] for key in sorted(model)]
@@ -43,8 +50,9 @@ def several() -> tuple[Disk, KV, bytes]:
     disk, kv = Disk(1, 128 << 10), KV()
     for n in range(40):
         kv.store(b"%d" % n, bytes(LIMITS["frame"] // 8))
-    WriterBench(disk, "snapshot", kv, b"".join(
-        bytes([n]) * LIMITS["frame"] for n in range(3))).run()
+    WriterBench(
+        disk, "snapshot", kv, b"".join(bytes([n]) * LIMITS["frame"] for n in range(3))
+    ).run()
     return disk, kv, disk.read(NAME)
 
 

@@ -1,4 +1,5 @@
 """Batched apply with key prefetching, compared with a dict and with entry-by-entry apply."""
+
 import random
 
 import pytest
@@ -47,11 +48,13 @@ def test_batched_apply_matches_single_apply(seed: int) -> None:
             if kind == 0:
                 commands.append(delete(key))
                 model.pop(key, None)
-            elif kind == 1:                             # a condition that always fails
+            elif kind == 1:  # a condition that always fails
                 commands.append(rng.choice([put_if(key, value, 1 << 60), delete_if(key, 1 << 60)]))
             elif kind == 2:
-                changes = [(number(rng.randrange(50 << seed)), rng.choice([None, value]))
-                           for _ in range(rng.choice([1, 16, 17, 100]))]
+                changes = [
+                    (number(rng.randrange(50 << seed)), rng.choice([None, value]))
+                    for _ in range(rng.choice([1, 16, 17, 100]))
+                ]
                 commands.append(encode_batch(changes))
                 for changed, new in changes:
                     model.pop(changed, None)
@@ -66,7 +69,7 @@ def test_batched_apply_matches_single_apply(seed: int) -> None:
         slices.apply(commands)
         single.apply(commands, at_once=False)
         assert contents(slices) == model
-        assert slices.kv.digest() == single.kv.digest()     # includes revisions and versions
+        assert slices.kv.digest() == single.kv.digest()  # includes revisions and versions
         if rng.randrange(4) == 0:
             pins.append((slices.kv.pin(), sorted(model.items())))
     assert all(list(pin.scan()) == expected for pin, expected in pins)
@@ -78,7 +81,7 @@ def test_hash_table_grows_between_prefetch_and_put() -> None:
     slices.apply([put(key, b"old") for key in old])
     new = [number(n) for n in range(BUCKET_KEYS, 12 * BUCKET_KEYS)]
     mixed = [put(key, b"new") for pair in zip(new, old * 11, strict=True) for key in pair]
-    slices.apply(mixed)                                 # ten keys move with each split
+    slices.apply(mixed)  # ten keys move with each split
     assert contents(slices) == dict.fromkeys(old + new, b"new")
     assert slices.kv.lookup(old[0]) == (b"new", 1, slices.kv.revision - 2 * BUCKET_KEYS + 2, 12)
 
@@ -107,8 +110,11 @@ def damaged() -> st.SearchStrategy[bytes]:
     whole = put(b"key", b"value")
     return st.one_of(
         st.binary(max_size=80),
-        st.builds(lambda op, rest: bytes([op]) + bytes(24) + rest, st.integers(0, 255),
-                  st.binary(max_size=60)),
+        st.builds(
+            lambda op, rest: bytes([op]) + bytes(24) + rest,
+            st.integers(0, 255),
+            st.binary(max_size=60),
+        ),
         st.integers(0, len(whole) - 1).map(lambda n: whole[:n]),
     )
 
@@ -119,7 +125,7 @@ def test_entries_before_a_corrupt_command_are_applied(bad: bytes, before: int, a
     single = Slices()
     try:
         single.apply([bad], at_once=False)
-        return                                          # the command happens to be valid
+        return  # the command happens to be valid
     except (FormatError, InvariantError) as error:
         expected = type(error)
     slices = Slices()

@@ -1,4 +1,5 @@
 """A node knows when it cannot serve, and then refuses the requests that can go elsewhere."""
+
 from __future__ import annotations
 
 import pytest
@@ -9,7 +10,7 @@ from tests.sim.watch_probe import WatchProbe
 
 MS, SECOND = 1000, 1_000_000
 LINEARIZABLE, LEASE, EVENTUAL = range(3)
-ELECTION = 2400 * MS        # twice the maximum election timeout
+ELECTION = 2400 * MS  # twice the maximum election timeout
 
 
 def reason(c, node):
@@ -23,10 +24,18 @@ def isolate(c, node):
 
 
 def assert_refuses_at_once(c, node):
-    requests = [c.put(node, b"refused", b"v"), c.get(node, b"k0", LINEARIZABLE),
-                c.get(node, b"k0", LEASE), c.renew(node, [1]), c.get(node, b"k0", EVENTUAL)]
+    requests = [
+        c.put(node, b"refused", b"v"),
+        c.get(node, b"k0", LINEARIZABLE),
+        c.get(node, b"k0", LEASE),
+        c.renew(node, [1]),
+        c.get(node, b"k0", EVENTUAL),
+    ]
     assert wait_for(c, *(each.fail_over() for each in requests), within_us=MS) == [
-        Status.NOT_PROPOSED, *[Status.UNAVAILABLE] * 3, Status.OK]
+        Status.NOT_PROPOSED,
+        *[Status.UNAVAILABLE] * 3,
+        Status.OK,
+    ]
 
 
 @pytest.mark.parametrize("node", [0, 1], ids=["leader", "follower"])
@@ -39,11 +48,15 @@ def test_node_that_is_cut_off(stage, node):
     sent, read = c.put(node, b"a", b"1").fail_over(), c.get(node, b"a", LINEARIZABLE).fail_over()
     c.run_for(2 * SECOND)
     held, embedded = c.put(node, b"b", b"v").fail_over(), c.put(node, b"c", b"2", 20 * SECOND)
-    assert wait_for(c, sent, read, held) == [Status.UNKNOWN, Status.UNAVAILABLE,
-                                             Status.NOT_PROPOSED]
+    assert wait_for(c, sent, read, held) == [
+        Status.UNKNOWN,
+        Status.UNAVAILABLE,
+        Status.NOT_PROPOSED,
+    ]
     assert ELECTION - 200 * MS < c.now_us - since < ELECTION + 200 * MS
     assert [reason(c, i) for i in range(3)] == [
-        "it has no leader" if i == node else None for i in range(3)]
+        "it has no leader" if i == node else None for i in range(3)
+    ]
     assert_refuses_at_once(c, node)
     c.heal()
     assert wait_for(c, embedded) == [Status.OK], "a caller without another node waits"
@@ -103,8 +116,9 @@ def test_full_majority_stays_available(stage):
         pass
     c.run_for(10 * SECOND)
     assert [reason(c, i) for i in range(3)] == [None] * 3
-    assert wait_for(c, *(c.put(i, b"k", b"v").fail_over() for i in range(3))) == [
-        Status.NO_SPACE] * 3
+    assert (
+        wait_for(c, *(c.put(i, b"k", b"v").fail_over() for i in range(3))) == [Status.NO_SPACE] * 3
+    )
     assert wait_for(c, c.delete(1, b"k").fail_over()) == [Status.OK]
 
 
@@ -136,7 +150,7 @@ def test_watched_follower_learns_of_a_commit_at_once(stage, when):
         c.run_for(137 * MS)
         assert wait_for(c, c.put(0, b"k", b"v")) == [Status.OK]
         probe = probe or WatchProbe(c.nodes[1].driver)
-        c.get(1, b"k", EVENTUAL)                # causes a step, as a new watch of an Engine does
+        c.get(1, b"k", EVENTUAL)  # causes a step, as a new watch of an Engine does
         c.run_for(5 * MS)
         assert c.states()[1]["revision"] == revision
         probe.close()

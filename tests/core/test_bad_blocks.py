@@ -1,4 +1,5 @@
 """A bad block on the leader's disk must not keep a follower from catching up."""
+
 from __future__ import annotations
 
 import errno
@@ -13,9 +14,11 @@ from tests.sim.nodes import PATH
 @pytest.fixture
 def make(make):
     """Factory for three nodes with small segments, of which one follower has been killed."""
+
     def build(**options):
-        c = make(3, segment_bytes=16 << 10, snapshot_entries=1 << 30, snapshot_keep_bytes=0,
-                 **options)
+        c = make(
+            3, segment_bytes=16 << 10, snapshot_entries=1 << 30, snapshot_keep_bytes=0, **options
+        )
         leader = c.leader()
         lagging = followers(c)[1]
         write(c, 30, node=leader)

@@ -1,4 +1,5 @@
 """Log corruption in entries that a snapshot covers must not lose the entries after the snapshot."""
+
 from __future__ import annotations
 
 import errno
@@ -34,7 +35,7 @@ def corrupt(c, what):
     elif what == "sector":
         disk.write(SEGMENT, 3 * PAGE + 1024, bytes(512))
     else:  # also corrupt the first record, from which the header could be rebuilt
-        disk.flip(SEGMENT, 8 * 20 if what == "header" else 8 * 8 + 1)       # format version
+        disk.flip(SEGMENT, 8 * 20 if what == "header" else 8 * 8 + 1)  # format version
         disk.flip(SEGMENT, 8 * (3 * PAGE + 40))
 
 
@@ -51,7 +52,7 @@ def test_entries_after_the_snapshot_survive(make, strategy, after, what):
         assert c.items(0) == before[0]
         assert "a snapshot covers entries up to" in " ".join(c.nodes[0].driver.core.notes)
         assert not c.states()[0]["recovering"]
-        write(c, 5)                             # the log stays writable and recoverable
+        write(c, 5)  # the log stays writable and recoverable
         before = c.items(0), 0
         c.kill(0)
 

@@ -1,4 +1,5 @@
 """Taking, loading, transferring and installing snapshots, including corrupt ones."""
+
 from __future__ import annotations
 
 import errno
@@ -22,9 +23,17 @@ VOTE, OFFER = 2, 13
 @pytest.fixture
 def make(make):
     """Cluster factory with small segments and frequent snapshots."""
+
     def build(nodes=3, **options):
-        return make(nodes, **{"segment_bytes": 16 << 10, "snapshot_entries": 30,
-                              "snapshot_keep_bytes": 0, **options})
+        return make(
+            nodes,
+            **{
+                "segment_bytes": 16 << 10,
+                "snapshot_entries": 30,
+                "snapshot_keep_bytes": 0,
+                **options,
+            },
+        )
 
     return build
 
@@ -69,8 +78,9 @@ def test_corrupt_entry_reaches_a_follower_by_snapshot(make):
     c.nodes[leader].disk.flip(f"{PATH}/log/{2:016x}.seg", 8 * 13000)
     c.kill(3 - leader - node)
     c.boot(node)
-    assert c.run_until(lambda: c.states()[node]["applied"] == c.states()[leader]["applied"],
-                       15 * SECOND)
+    assert c.run_until(
+        lambda: c.states()[node]["applied"] == c.states()[leader]["applied"], 15 * SECOND
+    )
     assert c.counts["snapshot installed"] == 1
     write(c, 10, node=leader)
 
@@ -79,7 +89,7 @@ def test_compaction_during_a_catch_up_read(make):
     c = make(snapshot_entries=1 << 30)
     node = lagging_follower(c)
     leader = c.leader()
-    for wait in range(0, 4 * MS, 100):          # at every point of the read
+    for wait in range(0, 4 * MS, 100):  # at every point of the read
         c.boot(node)
         c.run_for(wait)
         control.request_snapshot(c.nodes[leader].driver)
@@ -110,7 +120,7 @@ def test_restart_loads_the_newest_snapshot(make, strategy, power):
     c = make(1, strategy=strategy)
     write(c, 200)
     before, revision = c.items(0), c.states()[0]["revision"]
-    c.run_for(SECOND)                       # everything is synced
+    c.run_for(SECOND)  # everything is synced
     c.kill(0, power)
     c.boot(0)
     assert c.first(0) > 1
@@ -163,7 +173,7 @@ def test_snapshot_waits_until_its_term_is_persisted(make, strategy):
     c = make(5, strategy=strategy)
     write(c, 1)
     slow = follower(c)
-    while not c.snapshots(slow):                # the first one is taken at a random index
+    while not c.snapshots(slow):  # the first one is taken at a random index
         write(c, 1)
         c.run_for(100 * MS)
     due = int(c.snapshots(slow)[0][:16], 16) + 30
@@ -191,7 +201,7 @@ def test_unreadable_snapshot_is_skipped(make, nth):
     before = c.items(0)
     c.stop(0)
     newest = c.snapshots(0)[-1]
-    c.nodes[0].disk.fail("read", nth, errno.EIO)    # the first read is of `meta`
+    c.nodes[0].disk.fail("read", nth, errno.EIO)  # the first read is of `meta`
     c.boot(0)
     assert converge(c) == before
     assert newest not in c.snapshots(0)
@@ -208,7 +218,7 @@ def test_single_node_without_a_valid_snapshot_does_not_start(make):
     with pytest.raises(CorruptionError, match="nothing was changed"):
         c.boot(0)
     assert c.nodes[0].disk.names(SNAPSHOTS) == names
-    for name in names:                      # undo the corruption
+    for name in names:  # undo the corruption
         c.nodes[0].disk.flip(f"{SNAPSHOTS}/{name}", 8 * 4100)
     c.boot(0)
     converge(c)
@@ -236,7 +246,7 @@ def test_follower_behind_the_compacted_log_gets_a_snapshot(make, strategy):
     assert c.first(node) > 1
     write(c, 10, node=node)
     c.kill(node)
-    c.boot(node)                            # from the installed snapshot
+    c.boot(node)  # from the installed snapshot
     converge(c)
 
 
@@ -256,13 +266,12 @@ def test_log_that_conflicts_with_the_snapshot_is_discarded(make):
     c.run_for(SECOND)
     term = c.states()[leader]["term"]
     request = views.build_frame(VOTE, 0, term, struct.pack("<QQ", 0, 0))
-    assert c.receive(old, leader, request) is None      # makes it adopt the term
+    assert c.receive(old, leader, request) is None  # makes it adopt the term
     c.run_for(SECOND)
     c.kill(old)
     name = c.snapshots(leader)[-1]
     assert int(name[:16], 16) < 300
-    c.nodes[old].disk.put(f"{SNAPSHOTS}/{name}",
-                          c.nodes[leader].disk.read(f"{SNAPSHOTS}/{name}"))
+    c.nodes[old].disk.put(f"{SNAPSHOTS}/{name}", c.nodes[leader].disk.read(f"{SNAPSHOTS}/{name}"))
     c.heal()
     c.boot(old)
     assert any("does not lead to the snapshot" in note for note in c.nodes[old].driver.core.notes)
@@ -280,7 +289,7 @@ def test_snapshot_transfer_resumes_after_a_restart(make, who):
     write(c, 60, node=leader)
     c.run_for(SECOND)
     assert c.first(leader) > 10
-    c.kill(third)                           # so that no other node can become leader
+    c.kill(third)  # so that no other node can become leader
     c.boot(node)
     got = 0
     for _ in range(3):
@@ -414,8 +423,9 @@ def test_unsynced_partial_file_is_synced_before_install(make):
     write(c, 200, node=leader)
     c.run_for(SECOND)
     name = c.snapshots(leader)[-1]
-    c.nodes[node].disk.leave(f"{SNAPSHOTS}/{name}.part",
-                             c.nodes[leader].disk.read(f"{SNAPSHOTS}/{name}"))
+    c.nodes[node].disk.leave(
+        f"{SNAPSHOTS}/{name}.part", c.nodes[leader].disk.read(f"{SNAPSHOTS}/{name}")
+    )
     c.boot(node)
     assert c.run_until(lambda: c.nodes[node].driver.core.transfer.installed, 20 * SECOND)
     assert c.nodes[node].driver.core.transfer.received == 0
@@ -473,14 +483,14 @@ def test_loss_of_an_installed_snapshot_is_detected(make):
     """Nothing was written after the install, so only the file name records that it happened."""
     c = make()
     node = follower(c)
-    c.stop(node)                            # the hard state records the old log
+    c.stop(node)  # the hard state records the old log
     write(c, 200, node=c.leader())
     c.boot(node)
     assert c.run_until(lambda: c.nodes[node].driver.core.transfer.installed, 20 * SECOND)
     c.kill(node)
     for name in c.snapshots(node):
         c.damage_snapshot(node, name, 8 * 4100, True)
-    assert c.nodes[node].disk.names(f"{PATH}/log")      # the old log, with valid watermarks
+    assert c.nodes[node].disk.names(f"{PATH}/log")  # the old log, with valid watermarks
     c.boot(node)
     assert c.states()[node]["recovering"]
     converge(c)
@@ -497,4 +507,4 @@ def test_node_that_lost_its_only_snapshot_recovers_from_the_leader(make):
     c.boot(node)
     assert c.states()[node]["recovering"]
     converge(c)
-    assert c.run_until(lambda: not c.states()[node]["recovering"], 150 * MS)     # a heartbeat
+    assert c.run_until(lambda: not c.states()[node]["recovering"], 150 * MS)  # a heartbeat

@@ -2,6 +2,7 @@
 
 To trace a failing seed, run `python -m tests.sim --seed N --trace`.
 """
+
 from __future__ import annotations
 
 import errno
@@ -53,7 +54,7 @@ def test_runs_are_deterministic():
 @pytest.mark.long
 def test_excessive_clock_drift_is_detected():
     """Leases are safe only while drift is below the margin to the minimum election timeout."""
-    fast = 3_000_000                                # ppm; followers become free to vote too early
+    fast = 3_000_000  # ppm; followers become free to vote too early
     found = []
     for seed in range(40):
         if any("primary" in x or "stale" in x for x in found):
@@ -211,7 +212,7 @@ def test_pause_causes_no_election(make):
     """After a pause, buffered input is processed before timers."""
     for seed in range(10):
         c = make(seed=seed)
-        c.run_for(SECOND)                       # so that no disk job completes during the pause
+        c.run_for(SECOND)  # so that no disk job completes during the pause
         slow = followers(c)[0]
         terms = {s["term"] for s in c.states()}
         for _ in range(3):
@@ -245,7 +246,7 @@ def test_stalled_disk_does_not_crash_a_node(make):
         assert c.receive(slow, other, build_frame(VOTED, 0, term, b"")) is None
         c.run_for(1 * MS)
     assert c.nodes[slow].driver.core.raft.term == 199
-    assert c.states()[slow]["term"] < 100           # an unsaved term is not reported
+    assert c.states()[slow]["term"] < 100  # an unsaved term is not reported
 
 
 @STRATEGIES
@@ -273,7 +274,7 @@ def test_entries_are_not_written_before_their_term_is_persisted(make, strategy):
 
 def test_both_copies_of_the_hard_state_match_when_idle(make):
     c = make()
-    c.run_for(100_000)                          # the save that follows the first commit
+    c.run_for(100_000)  # the save that follows the first commit
     for node in c.nodes:
         meta = node.disk.read("/node/meta")
         assert len(meta) == 2 * PAGE
@@ -284,9 +285,9 @@ def test_failed_sync_at_startup_makes_the_next_start_recovering(make):
     """Unsynced data from the previous run may be lost, and the kernel reports that only once."""
     c = make()
     node = followers(c)[0]
-    c.run_for(100_000)                          # no save is in progress
+    c.run_for(100_000)  # no save is in progress
     c.kill(node)
-    c.nodes[node].disk.fail("sync", 2, errno.EIO)       # the first segment, after the hard state
+    c.nodes[node].disk.fail("sync", 2, errno.EIO)  # the first segment, after the hard state
     with pytest.raises(StorageError, match="the log could not be synced"):
         c.boot(node)
     c.boot(node)
@@ -299,7 +300,7 @@ def test_failed_write_makes_the_next_start_recovering(make, strategy, memo):
     """An inline write may be the first call to see a disk failure, with no sync after it."""
     c = make(strategy=strategy)
     node, other = followers(c)
-    c.run_for(200 * MS)                         # no save is in progress
+    c.run_for(200 * MS)  # no save is in progress
     if not memo:
         c.nodes[node].disk.keep_no_memo()
     c.fail(node, "write")
@@ -313,12 +314,12 @@ def test_recovering_node_is_not_reported_as_a_replica(make):
     """It follows the leader, but may lack acknowledged writes."""
     c = make()
     node, other = followers(c)
-    c.run_for(200 * MS)                         # no save is in progress
+    c.run_for(200 * MS)  # no save is in progress
     c.fail(node, "sync")
     c.put(other, b"k", b"v")
     assert c.run_until(lambda: not c.nodes[node].alive, SECOND)
     c.boot(node)
-    c.stall(node, SECOND)                       # it receives entries but cannot persist them
+    c.stall(node, SECOND)  # it receives entries but cannot persist them
     c.put(other, b"k", b"w")
     c.run_for(500 * MS)
     state = c.states()[node]

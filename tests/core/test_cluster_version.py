@@ -1,4 +1,5 @@
 """Raising the cluster version, and operations that require a higher version."""
+
 from __future__ import annotations
 
 import pytest
@@ -20,6 +21,7 @@ def restart(c, node, *, old=False):
 @pytest.fixture
 def mixed(make):
     """Factory for three nodes, of which the given ones run an older release."""
+
     def build(*old, **options):
         c = make(settle=False, **options)
         for node in old:
@@ -115,7 +117,7 @@ def test_older_nodes_are_rejected_after_the_upgrade(make):
     unchanged."""
     c = make()
     leader, node = c.leader(), followers(c)[0]
-    c.nodes[node].old = True            # the leader does not know yet
+    c.nodes[node].old = True  # the leader does not know yet
     assert wait_for(c, c.rise(leader)) == [OK]
     c.run_for(3 * SECOND)
     assert c.counts["older version refused"]

@@ -1,4 +1,5 @@
 """Both CRC-32C implementations, checked against published vectors and a bitwise reference."""
+
 import random
 
 import pytest
@@ -32,7 +33,7 @@ RFC_3720_READ_COMMAND = bytes.fromhex(
         (b"", 0),
         (b"a", 0xC1D04330),
         (b"123456789", 0xE3069283),
-        (bytes(32), 0x8A9136AA),                # RFC 3720, B.4
+        (bytes(32), 0x8A9136AA),  # RFC 3720, B.4
         (b"\xff" * 32, 0x62A8AB43),
         (bytes(range(32)), 0x46DD794E),
         (bytes(reversed(range(32))), 0x113FDB5C),
@@ -48,7 +49,7 @@ def test_implementations_agree_at_every_length_and_offset() -> None:
     view = memoryview(DATA)
     for size in range(1101):
         for offset in range(8):
-            part = view[offset:offset + size]
+            part = view[offset : offset + size]
             assert checksum(part, size) == checksum(part, size, portable=True)
 
 

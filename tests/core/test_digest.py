@@ -1,4 +1,5 @@
 """Our BLAKE2b must match hashlib's, for compatibility with older nodes and existing logs."""
+
 import hashlib
 import random
 import subprocess
@@ -41,7 +42,8 @@ import dengine._server.service
 from dengine._node.datadir import cluster_id
 print(cluster_id("dengine", [3, 1, 2]))
 """
-    proc = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True,
-                          timeout=30)
+    proc = subprocess.run(
+        [sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, timeout=30
+    )
     expected = hashlib.blake2b(b"dengine\0[1, 2, 3]", digest_size=8).digest()
     assert proc.stdout.strip() == str(int.from_bytes(expected, "little")), proc.stderr

@@ -1,4 +1,5 @@
 """The age of the oldest pending sync, which a node uses to report a slow disk."""
+
 from __future__ import annotations
 
 from dengine._core.node import status

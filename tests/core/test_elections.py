@@ -3,6 +3,7 @@
 "R" cites the Raft paper and "D" Ongaro's dissertation. For the other rules, see
 docs/internals/decisions.md.
 """
+
 from __future__ import annotations
 
 import pytest
@@ -23,9 +24,16 @@ from tests.core.bare_rafts import (
 from tests.sim.bare import BareRaft, Msg
 
 
-@pytest.mark.parametrize(("log", "index", "term", "granted"), [
-    ([1, 1], 2, 1, True), ([1, 1], 3, 1, True), ([1, 1], 1, 1, False), ([1, 2], 9, 1, False),
-    ([1, 1, 1], 1, 2, True)])
+@pytest.mark.parametrize(
+    ("log", "index", "term", "granted"),
+    [
+        ([1, 1], 2, 1, True),
+        ([1, 1], 3, 1, True),
+        ([1, 1], 1, 1, False),
+        ([1, 2], 9, 1, False),
+        ([1, 1, 1], 1, 2, True),
+    ],
+)
 def test_vote_requires_an_up_to_date_log(log, index, term, granted):
     """R 5.4.1: the election restriction, which also applies to pre-votes."""
     for pre in (0, PRE):
@@ -210,7 +218,7 @@ def test_follower_campaigns_early_after_losing_the_leader_connection():
     assert raft.election_in_ms == MIN_TIMEOUT_MS - 100 + 2 * RANK_MS
     raft.campaigns()
     assert (raft.role, raft.election_in_ms) == ("precandidate", RANK_MS)
-    raft.link_up(1)                             # a reconnect alone proves nothing, as it may flap
+    raft.link_up(1)  # a reconnect alone proves nothing, as it may flap
     assert raft.election_in_ms == RANK_MS
     raft.step(APPEND, 1, 1, index=1, index_term=1, round=2)
     assert raft.election_in_ms >= MIN_TIMEOUT_MS

@@ -1,4 +1,5 @@
 """Key expiry: the effect of log entries on leases and their keys."""
+
 import random
 
 from tests.sim.expiry import Expiry
@@ -42,8 +43,9 @@ class Model:
         self.leases.pop(lease, None)
 
     def expire(self) -> None:
-        due = sorted((deadline, id) for id, (_, deadline, _) in self.leases.items()
-                     if deadline <= self.now)
+        due = sorted(
+            (deadline, id) for id, (_, deadline, _) in self.leases.items() if deadline <= self.now
+        )
         for _, id in due:
             self.end(id)
 
@@ -93,7 +95,8 @@ def test_random_histories_match_the_model() -> None:
             assert machine.now == model.now
             assert machine.table().check() == {
                 id: (ttl, deadline, len(model.keys_of(id)))
-                for id, (ttl, deadline, _) in model.leases.items()}
+                for id, (ttl, deadline, _) in model.leases.items()
+            }
 
 
 def test_keys_expired_per_entry_are_limited() -> None:

@@ -1,4 +1,5 @@
 """The flusher: sync watermarks never overstate what is durable, and the thread loses no job."""
+
 import errno
 import os
 import select
@@ -13,7 +14,7 @@ from tests.sim.bench_log import LogBench
 from tests.sim.disk import Disk
 
 SEGMENT = 256 << 10
-FAR_US = 600_000_000            # long enough that a deferred sync never becomes due
+FAR_US = 600_000_000  # long enough that a deferred sync never becomes due
 TIMEOUT_S = 20
 
 
@@ -108,7 +109,7 @@ def test_no_watermark_is_written_after_a_failure(call: str) -> None:
     log.settle()
     before = newest_mark(disk)
     log.append(1, COMMAND, b"x" * 40_000)
-    log.append(1, COMMAND, b"x" * 40_000)       # in the next segment
+    log.append(1, COMMAND, b"x" * 40_000)  # in the next segment
     log.write()
     disk.fail(call, 1, errno.EIO)
     log.run()
@@ -129,7 +130,7 @@ def test_failed_sync_is_never_retried() -> None:
     disk.fail("write", 1, errno.EIO)
     log.run()
     syncs, writes = disk.calls("sync"), disk.calls("write")
-    assert log.refresh() == 0                   # although no watermark covers the first sync yet
+    assert log.refresh() == 0  # although no watermark covers the first sync yet
     assert (disk.calls("sync"), disk.calls("write")) == (syncs, writes)
 
 
@@ -187,9 +188,9 @@ def test_later_job_expedites_a_deferred_sync(tmp_path: Path) -> None:
     log.start()
     batch(log)
     for _ in range(6):
-        log.append(1, COMMAND, b"x" * 50_000)   # a large batch, written by the flusher
+        log.append(1, COMMAND, b"x" * 50_000)  # a large batch, written by the flusher
     log.write()
-    log.finish_jobs(but=1)                      # its own sync is deferred
+    log.finish_jobs(but=1)  # its own sync is deferred
     assert log.written == 7
     assert log.synced >= 1
     log.close()
@@ -230,7 +231,7 @@ def test_each_job_signals_the_eventfd(tmp_path: Path) -> None:
         log = in_files(tmp_path)
         log.start(event)
         batch(log)
-        jobs = 2                                # the header page, then the record
+        jobs = 2  # the header page, then the record
         while jobs:
             assert select.select([event], [], [], TIMEOUT_S)[0]
             jobs -= os.eventfd_read(event)
@@ -266,7 +267,7 @@ def test_thread_reports_a_failed_sync_and_stops_syncing() -> None:
 def test_failed_sync_of_an_idle_watermark_is_reported() -> None:
     disk, log = on_disk()
     batch(log)
-    disk.fail("sync", 2, errno.EIO)             # the first sync is for the batch
+    disk.fail("sync", 2, errno.EIO)  # the first sync is for the batch
     log.start()
     log.stop()
     with pytest.raises(StorageError, match="Input/output error"):

@@ -1,4 +1,5 @@
 """Invalid peer frames are rejected with a reason, change no state and do not stop the node."""
+
 from __future__ import annotations
 
 import random
@@ -9,8 +10,9 @@ import pytest
 from tests.sim.cluster import Cluster
 from tests.sim.views import build_frame, encode_put, encode_record
 
-(HELLO, VOTE, VOTED, APPEND, HEARD, DURABLE, FORWARD, REFUSED, READ, GRANTED, PING,
- BYE) = range(1, 13)
+(HELLO, VOTE, VOTED, APPEND, HEARD, DURABLE, FORWARD, REFUSED, READ, GRANTED, PING, BYE) = range(
+    1, 13
+)
 NAMED = 17
 FLAG_REJECTED = 8
 COMMAND, NOOP = 2, 1
@@ -59,16 +61,23 @@ def refused(c, node, peer, kind, body, *, flags=0, term=None):
 
 
 def append(prev, prev_term, crc, commit, round_, count, records=b""):
-    return struct.pack("<QQIQQQI", prev, prev_term, crc, commit, round_, prev + count,
-                       count) + records
+    return (
+        struct.pack("<QQIQQQI", prev, prev_term, crc, commit, round_, prev + count, count) + records
+    )
 
 
 BODIES = {
-    VOTE: struct.pack("<QQ", 1, 1), VOTED: b"", HEARD: struct.pack("<QQQ", 1, 1, 1),
-    DURABLE: struct.pack("<Q", 1), READ: struct.pack("<Q", 1), GRANTED: struct.pack("<QQ", 1, 1),
-    NAMED: struct.pack("<Q", 1), REFUSED: struct.pack("<IQ", 1, 1),
+    VOTE: struct.pack("<QQ", 1, 1),
+    VOTED: b"",
+    HEARD: struct.pack("<QQQ", 1, 1, 1),
+    DURABLE: struct.pack("<Q", 1),
+    READ: struct.pack("<Q", 1),
+    GRANTED: struct.pack("<QQ", 1, 1),
+    NAMED: struct.pack("<Q", 1),
+    REFUSED: struct.pack("<IQ", 1, 1),
     APPEND: append(0, 0, 0, 0, 1, 0),
-    FORWARD: struct.pack("<II", 1, 60) + encode_put(b"k" * 10, b"v" * 4).ljust(60, b"\0")}
+    FORWARD: struct.pack("<II", 1, 60) + encode_put(b"k" * 10, b"v" * 4).ljust(60, b"\0"),
+}
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
@@ -131,12 +140,13 @@ def test_appends_that_do_not_continue_the_chain(cluster):
         "more records than declared": (crc, 1, good + good),
         "half a record": (crc, 1, good[:20]),
         "none": (crc, 1, b""),
-        "huge count": (crc, 2**32 - 1, good)}
+        "huge count": (crc, 2**32 - 1, good),
+    }
     for name, (prev_crc, count, records) in bad.items():
         body = append(last, term, prev_crc, last, 10**6, count, records)
         assert refused(cluster, node, peer, APPEND, body), name
         assert cluster.run_until(cluster.settled, 5_000_000)
-        state = cluster.states()[node]      # the log has grown, so rebuild the valid record
+        state = cluster.states()[node]  # the log has grown, so rebuild the valid record
         last, crc = state["last"], cluster.crc(node, state["last"])
         good = encode_record(term, last + 1, COMMAND, encode_put(b"k", b"v"), crc)
         break_here = name == "huge count"
@@ -174,10 +184,19 @@ def test_append_with_too_many_term_changes(cluster):
     refused(cluster, node, peer, APPEND, body, term=state["term"] + 100)
 
 
-@pytest.mark.parametrize("command", [
-    b"", b"\0", bytes(25), bytes([1]) + bytes(24), bytes([77]) + struct.pack("<QQQ", 9, 1, 1),
-    encode_put(b"k", b"v"), encode_put(b"k", b"v")[:-1]],
-    ids=["empty", "one byte", "no op", "no fields", "unknown op", "no session", "cut short"])
+@pytest.mark.parametrize(
+    "command",
+    [
+        b"",
+        b"\0",
+        bytes(25),
+        bytes([1]) + bytes(24),
+        bytes([77]) + struct.pack("<QQQ", 9, 1, 1),
+        encode_put(b"k", b"v"),
+        encode_put(b"k", b"v")[:-1],
+    ],
+    ids=["empty", "one byte", "no op", "no fields", "unknown op", "no session", "cut short"],
+)
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_forwarded_garbage(cluster, role, command):
     good = struct.pack("<BQQQ", 1, 9, 1, 1) + encode_put(b"k", b"v")[25:]
@@ -219,8 +238,12 @@ def test_read_ticket_out_of_range(cluster):
 def test_unsolicited_responses_change_nothing(cluster):
     node, peer = pair(cluster, "follower")
     before = visible(cluster)
-    for kind, body in ((GRANTED, struct.pack("<QQ", 999, 1)), (REFUSED, struct.pack("<IQ", 1, 999)),
-                       (VOTED, b""), (PING, b"")):
+    for kind, body in (
+        (GRANTED, struct.pack("<QQ", 999, 1)),
+        (REFUSED, struct.pack("<IQ", 1, 999)),
+        (VOTED, b""),
+        (PING, b""),
+    ):
         term = cluster.states()[node]["term"]
         assert cluster.receive(node, peer, build_frame(kind, 0, term, body)) is None
     assert visible(cluster) == before

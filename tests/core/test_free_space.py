@@ -1,4 +1,5 @@
 """Small and full disks: old snapshots and log segments are deleted to make room for writes."""
+
 import random
 
 import pytest
@@ -22,8 +23,9 @@ def overwrite(cluster, writes, each=10):
         todo, begun = list(range(each)), cluster.now_us
         while todo:
             puts = [(k, cluster.put(leader, b"%d" % k, b"%d " % n + VALUE)) for k in todo]
-            assert cluster.run_until(lambda puts=puts: all(c.status >= 0 for _, c in puts),
-                                     3 * SECOND)
+            assert cluster.run_until(
+                lambda puts=puts: all(c.status >= 0 for _, c in puts), 3 * SECOND
+            )
             todo = [k for k, c in puts if c.status != OK]
             if todo:
                 cluster.run_for(10_000)

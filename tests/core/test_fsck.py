@@ -1,4 +1,5 @@
 """`dengine check` must agree with recovery on the same crash histories."""
+
 from __future__ import annotations
 
 import pytest
@@ -25,22 +26,29 @@ class VerifiedHistory(History):
     def recover(self) -> None:
         writes, cached = self.disk.calls("write"), self.disk.files()
         found = self.examine()
-        if not self.disk.holds(cached):         # it dropped pages that a failed sync left cached
+        if not self.disk.holds(cached):  # it dropped pages that a failed sync left cached
             first, found = found, self.examine()
-            assert not [f for f in first.findings if f.severity == Severity.CORRUPT
-                        and f.file != "meta" and "payload" not in f.means]
+            assert not [
+                f
+                for f in first.findings
+                if f.severity == Severity.CORRUPT and f.file != "meta" and "payload" not in f.means
+            ]
             assert first.last == found.last or Severity.UNREADABLE in (first.verdict, found.verdict)
         assert self.disk.calls("write") == writes
-        findings = [f for f in found.findings   # these logs have no `meta` and no valid commands
-                    if f.file != "meta" and "payload" not in f.means]
+        findings = [
+            f
+            for f in found.findings  # these logs have no `meta` and no valid commands
+            if f.file != "meta" and "payload" not in f.means
+        ]
         super().recover()
         worst = max((f.severity for f in findings), default=Severity.FINE)
-        if worst == Severity.UNREADABLE:        # an injected I/O error
+        if worst == Severity.UNREADABLE:  # an injected I/O error
             return
         assert worst != Severity.CORRUPT, findings
         assert (found.last, found.crc or FIRST_CRC) == (self.log.last, self.log.last_crc)
         assert [(s.epoch, s.size, s.first, s.kept - s.first + 1) for s in found.live] == [
-            segment[:4] for segment in self.log.segments]
+            segment[:4] for segment in self.log.segments
+        ]
         self.verified += 1
         self.repairs += worst == Severity.REPAIRABLE
         if any("torn tail" in f.means for f in findings):

@@ -1,4 +1,5 @@
 """The latency histogram counts each duration in the correct bucket."""
+
 from bisect import bisect_left
 
 from hypothesis import given
@@ -9,8 +10,15 @@ from tests.sim.views import measured
 BOUNDS_US = [n * 10**power for power in range(1, 7) for n in (1, 2, 5)] + [10**7]
 
 
-@given(st.lists(st.integers(0, 2**34) | st.sampled_from(BOUNDS_US).flatmap(
-    lambda bound: st.sampled_from([bound - 1, bound, bound + 1]))), st.integers(0, 3))
+@given(
+    st.lists(
+        st.integers(0, 2**34)
+        | st.sampled_from(BOUNDS_US).flatmap(
+            lambda bound: st.sampled_from([bound - 1, bound, bound + 1])
+        )
+    ),
+    st.integers(0, 3),
+)
 def test_durations_are_counted_in_the_right_bucket(times: list[int], at_once: int) -> None:
     expected = [0] * (len(BOUNDS_US) + 1)
     expected[0] = at_once

@@ -1,4 +1,5 @@
 """A request with an Idempotency-Key is applied once, however often and wherever it is retried."""
+
 from __future__ import annotations
 
 import pytest

@@ -1,4 +1,5 @@
 """The table of results by Idempotency-Key, compared with a dict."""
+
 from __future__ import annotations
 
 from collections import OrderedDict
@@ -12,8 +13,13 @@ from tests.sim.keys import Keys
 
 @pytest.mark.long
 @settings(max_examples=150)
-@given(st.lists(st.tuples(st.sampled_from("aaaaftd"), st.integers(0, 60), st.integers(0, 9)),
-                min_size=60, max_size=200))
+@given(
+    st.lists(
+        st.tuples(st.sampled_from("aaaaftd"), st.integers(0, 60), st.integers(0, 9)),
+        min_size=60,
+        max_size=200,
+    )
+)
 def test_matches_a_dict(steps: list[tuple[str, int, int]]) -> None:
     """The keys collide, so removing the oldest must close the gap in the hash index."""
     keys, model, clock = Keys(close=True), OrderedDict(), 0

@@ -1,4 +1,5 @@
 """Leadership transfer: choice of the target, timing, and guarantees during the transfer."""
+
 from __future__ import annotations
 
 import pytest
@@ -64,7 +65,7 @@ def test_lease_is_given_up_for_the_rest_of_the_term():
 def test_transfer_aborted_before_timeout_now_keeps_the_leader():
     raft = serving()
     raft.propose(1)
-    raft.hand_over(2)                            # the target never catches up
+    raft.hand_over(2)  # the target never catches up
     for _ in range(MIN_TIMEOUT_MS // HEARTBEAT_MS):
         raft.tick(HEARTBEAT_MS)
         ack_round(raft, 3)
@@ -86,8 +87,9 @@ def test_leader_campaigns_in_a_new_term_after_a_failed_transfer():
     assert raft.role == "leader"
 
 
-@pytest.mark.parametrize(("term", "index", "index_term"), [(2, 2, 1), (4, 2, 1), (3, 1, 1),
-                                                           (3, 3, 1), (3, 2, 2)])
+@pytest.mark.parametrize(
+    ("term", "index", "index_term"), [(2, 2, 1), (4, 2, 1), (3, 1, 1), (3, 3, 1), (3, 2, 2)]
+)
 def test_timeout_now_requires_matching_term_and_log(term, index, index_term):
     raft = BareRaft(log=[1, 1], term=3)
     raft.step(TIMEOUT_NOW, 2, term, index=index, index_term=index_term)
@@ -104,7 +106,7 @@ def test_timeout_now_skips_pre_vote_and_minimum_election_timeout():
 @pytest.mark.parametrize(("flags", "granted"), [(0, False), (FORCED, True), (FORCED | PRE, False)])
 def test_forced_vote_request_bypasses_leader_stickiness(flags, granted):
     raft = BareRaft(log=[1], term=1)
-    raft.step(4, 2, 1, index=1, index_term=1)   # an append from the current leader
+    raft.step(4, 2, 1, index=1, index_term=1)  # an append from the current leader
     replies = raft.step(VOTE, 3, 2, index=1, index_term=1, flags=flags)
     replies += raft.saved() if raft.save else []
     assert bool(only(replies, "voted")[0].flags & GRANTED) == granted
@@ -153,8 +155,8 @@ def test_default_target_is_the_most_up_to_date_follower(make):
 def test_old_leader_is_reelected_if_the_target_stalls(make):
     c = make()
     old, target = c.leader(), followers(c)[0]
-    c.run_for(SECOND)                           # the target is up to date
-    c.stall(target, 60 * SECOND)                # it cannot persist the next term
+    c.run_for(SECOND)  # the target is up to date
+    c.stall(target, 60 * SECOND)  # it cannot persist the next term
     assert c.hand_over(old, target + 1)
     write = c.put(old, b"k", b"v")
     assert wait_for(c, write, within_us=2 * SECOND) == [0]

@@ -1,4 +1,5 @@
 """The leak check of the debug build fails exactly those tests that leak memory blocks."""
+
 import subprocess
 import sys
 from pathlib import Path
@@ -8,7 +9,7 @@ import pytest
 from tests.support.cluster import ROOT
 
 live = pytest.importorskip("tests.sim.live")
-LEAKY_TESTS = '''
+LEAKY_TESTS = """
 import ctypes
 from dengine._core.store.kv import KV
 
@@ -35,25 +36,46 @@ def test_leaked():
 def test_freed_again():
     KEPT.clear()
     assert store().count == 1
-'''
+"""
 
 
 @pytest.mark.skipif(not live.COUNTED, reason="only the debug build counts live blocks")
-@pytest.mark.parametrize(("place", "caught"), [
-    ("tests/core/test_planted.py", ["test_kept", "test_leaked"]),
-    ("tests/store/test_store.py", ["test_kept", "test_leaked"]),
-    ("tests/http/test_planted.py", []),         # exempt, because their server outlives the test
-])
+@pytest.mark.parametrize(
+    ("place", "caught"),
+    [
+        ("tests/core/test_planted.py", ["test_kept", "test_leaked"]),
+        ("tests/store/test_store.py", ["test_kept", "test_leaked"]),
+        ("tests/http/test_planted.py", []),  # exempt, because their server outlives the test
+    ],
+)
 def test_injected_leak_fails_its_test(place: str, caught: list[str], tmp_path: Path) -> None:
     file = tmp_path / place
     file.parent.mkdir(parents=True)
     file.write_text(LEAKY_TESTS)
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-p", "tests.conftest", "--rootdir", str(tmp_path),
-         "-p", "no:cacheprovider", "-c", "/dev/null", "-q", "-rE", "--import-mode=importlib",
-         str(file)],
-        cwd=tmp_path, env={"PYTHONPATH": str(ROOT), "COLUMNS": "400"}, text=True,
-        capture_output=True, timeout=60)
+        [
+            sys.executable,
+            "-m",
+            "pytest",
+            "-p",
+            "tests.conftest",
+            "--rootdir",
+            str(tmp_path),
+            "-p",
+            "no:cacheprovider",
+            "-c",
+            "/dev/null",
+            "-q",
+            "-rE",
+            "--import-mode=importlib",
+            str(file),
+        ],
+        cwd=tmp_path,
+        env={"PYTHONPATH": str(ROOT), "COLUMNS": "400"},
+        text=True,
+        capture_output=True,
+        timeout=60,
+    )
     errors = [line for line in done.stdout.splitlines() if line.startswith("ERROR ")]
     assert len(errors) == len(caught), done.stdout + done.stderr
     for name, line in zip(caught, errors, strict=True):

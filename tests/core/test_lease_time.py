@@ -1,4 +1,5 @@
 """Lease expiry follows the leaders' clocks and happens at the same entry on every node."""
+
 from __future__ import annotations
 
 import random
@@ -11,8 +12,8 @@ from tests.core.clusters import followers, wait_for
 
 MS, SECOND = 1000, 1_000_000
 OK, MISSING, CONFLICT = range(3)
-LATE = 2000                 # ms
-DRIFT = 0.985               # lower bound of the clock rate
+LATE = 2000  # ms
+DRIFT = 0.985  # lower bound of the clock rate
 
 
 def grant(c, node, ttl, lease=0):
@@ -39,7 +40,7 @@ def test_lease_expires_after_its_ttl_and_not_before(make):
 def test_ttl_counts_from_the_grant_and_not_from_the_last_tick(make):
     """The leader timestamps the grant, whichever node receives it."""
     c = make(seed=3)
-    grant(c, 0, 60_000)                         # keeps the cluster clock running
+    grant(c, 0, 60_000)  # keeps the cluster clock running
     for node in (c.leader(), followers(c)[0]):
         for wait in range(0, 100, 9):
             c.run_for(wait * MS)
@@ -51,8 +52,9 @@ def test_mass_expiry_does_not_pause_between_ticks(make):
     """A tick deletes 10,000 keys, and ticks are otherwise 100 ms apart."""
     c = make(1)
     for part in range(5):
-        puts = [{"put": {"key": b"%d/%d" % (part, n), "value": b"", "ttl": 1}}
-                for n in range(10_000)]
+        puts = [
+            {"put": {"key": b"%d/%d" % (part, n), "value": b"", "ttl": 1}} for n in range(10_000)
+        ]
         assert wait_for(c, c.txn(0, [], puts, [])) == [OK]
     assert c.states()[0]["keys"] == 50_000
     assert c.run_until(lambda: c.states()[0]["keys"] < 50_000, 2 * SECOND)
@@ -244,8 +246,8 @@ class History:
 
     def __init__(self, cluster, seed):
         self.cluster, self.rng = cluster, random.Random(seed)
-        self.held = {}                          # id -> (TTL, time of the last confirmed request)
-        self.keys = {}                          # key -> (lease, 0) or (TTL, request time)
+        self.held = {}  # id -> (TTL, time of the last confirmed request)
+        self.keys = {}  # key -> (lease, 0) or (TTL, request time)
 
     def step(self):
         c, what, node = self.cluster, self.rng.random(), self.rng.randrange(3)
@@ -294,7 +296,7 @@ class History:
                 assert id in live or (c.now_us - since) / MS >= DRIFT * ttl, id
             items = c.items(leader)
             for key, (ttl, since) in self.keys.items():
-                if since == 0:                  # on a lease: exists exactly as long as the lease
+                if since == 0:  # on a lease: exists exactly as long as the lease
                     assert (key in items) == (ttl in live), key
                 else:
                     assert key in items or (c.now_us - since) / MS >= DRIFT * ttl, key
@@ -303,8 +305,13 @@ class History:
 def test_random_lease_histories(make):
     """Every lease eventually expires on all nodes."""
     for seed in range(30):
-        c = make(seed=seed + 1, strategy=seed % 2, snapshot_entries=30 if seed % 3 else 10_000,
-                 snapshot_keep_bytes=0, segment_bytes=16 << 10)
+        c = make(
+            seed=seed + 1,
+            strategy=seed % 2,
+            snapshot_entries=30 if seed % 3 else 10_000,
+            snapshot_keep_bytes=0,
+            segment_bytes=16 << 10,
+        )
         history = History(c, seed)
         for _ in range(60):
             history.step()

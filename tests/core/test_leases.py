@@ -1,4 +1,5 @@
 """The lease table and its pinned views, compared with dicts."""
+
 from typing import Any
 
 from hypothesis import settings
@@ -27,8 +28,10 @@ class Leases(RuleBasedStateMachine):
         return ids[which % len(ids)] if ids and which % 7 else which
 
     def as_pinned(self) -> dict[int, tuple[int, int, bytes]]:
-        return {id: (ttl, deadline, next(iter(keys)) if single else b"")
-                for id, (ttl, deadline, keys, single) in self.model.items()}
+        return {
+            id: (ttl, deadline, next(iter(keys)) if single else b"")
+            for id, (ttl, deadline, keys, single) in self.model.items()
+        }
 
     @rule(ms=st.integers(0, 50))
     def advance_time(self, ms: int) -> None:
@@ -95,7 +98,8 @@ class Leases(RuleBasedStateMachine):
     @invariant()
     def matches_model(self) -> None:
         assert self.table.check() == {
-            id: (ttl, deadline, len(keys)) for id, (ttl, deadline, keys, _) in self.model.items()}
+            id: (ttl, deadline, len(keys)) for id, (ttl, deadline, keys, _) in self.model.items()
+        }
         for id, (_, _, keys, _) in self.model.items():
             assert self.table.keys(id) == sorted(keys)
             if keys:

@@ -1,5 +1,6 @@
 """Nodes that are being removed from the cluster, either unknowingly or while they are the
 leader."""
+
 from __future__ import annotations
 
 from tests.core.clusters import SECOND, wait_for, write
@@ -100,8 +101,9 @@ def test_node_with_an_uncommitted_configuration_accepts_any_leader(stage):
     c.wipe(new)
     c.boot(new)
     assert c.run_until(lambda: c.change(c.leader(), "replace", new), 5 * SECOND)
-    assert c.run_until(lambda: c.members(c.leader()).get(new) == "voter" and c.seats(new),
-                       10 * SECOND)
+    assert c.run_until(
+        lambda: c.members(c.leader()).get(new) == "voter" and c.seats(new), 10 * SECOND
+    )
     c.ask_hand_over(c.leader(), new + 1)
     assert c.run_until(lambda: c.leader() == new, 5 * SECOND)
     c.kill(0)

@@ -1,4 +1,5 @@
 """Record placement, segment rollover and truncation of the log, compared with a list."""
+
 import errno
 import random
 from typing import Any
@@ -78,12 +79,12 @@ def test_every_read_agrees_with_a_list(strategy: int, seed: int) -> None:
         size = r.choice([1, 500, 3000, MB])
         if r.random() < 0.1:
             disk.fail("read", 1, errno.EIO)
-            log.span(first, last, size)         # either fails cleanly or does not read the file
+            log.span(first, last, size)  # either fails cleanly or does not read the file
             disk.repair()
         for piece in (log.span(first, last, size), from_file(disk, log, first, last, size)):
             if piece is not None:
                 data, n = piece
-                assert data == b"".join(model[first - 1:first - 1 + n])
+                assert data == b"".join(model[first - 1 : first - 1 + n])
                 assert n == 1 or (len(data) <= size and first + n - 1 <= last)
         assert log.record(first) == model[first - 1]
         assert log.crc_at(first) == crc_of(model[first - 1])
@@ -98,7 +99,7 @@ def from_file(disk: Disk, log: LogBench, first: int, last: int, size: int):
     epoch, offset, n, count = log.place(first, last, size)
     name = f"{epoch:016x}.seg"
     path = f"log/{name}"
-    return disk.read(path)[offset:offset + n], count
+    return disk.read(path)[offset : offset + n], count
 
 
 def test_unwritten_records_are_not_read_from_the_file() -> None:
@@ -111,7 +112,7 @@ def test_unwritten_records_are_not_read_from_the_file() -> None:
 
 def test_span_returns_as_many_records_as_fit() -> None:
     _, log = opened()
-    add(log, 8, 8, 8)                           # 40 bytes each
+    add(log, 8, 8, 8)  # 40 bytes each
     assert [log.span(1, 3, n)[1] for n in (1, 79, 80, 119, 120, 1000)] == [1, 1, 2, 2, 3, 3]
     assert log.span(1, 2, 1000)[1] == 2
 
@@ -122,19 +123,24 @@ def unreadable(disk: Disk, path: str) -> None:
 
 
 def cut_short(disk: Disk, path: str) -> None:
-    disk.put(path, disk.read(path)[:DATA + 20])
+    disk.put(path, disk.read(path)[: DATA + 20])
 
 
 def changed(disk: Disk, path: str) -> None:
-    disk.write(path, DATA + 40, b"?")           # in the payload of the first record
+    disk.write(path, DATA + 40, b"?")  # in the payload of the first record
 
 
-@pytest.mark.parametrize(("damage", "error", "message"), [
-    (unreadable, StorageError, "the log could not be read: Input/output error"),
-    (cut_short, CorruptionError, "entry 1 was lost.*truncated"),
-    (changed, CorruptionError, "entry 1 was changed")])
+@pytest.mark.parametrize(
+    ("damage", "error", "message"),
+    [
+        (unreadable, StorageError, "the log could not be read: Input/output error"),
+        (cut_short, CorruptionError, "entry 1 was lost.*truncated"),
+        (changed, CorruptionError, "entry 1 was changed"),
+    ],
+)
 def test_unreadable_or_modified_segment_is_an_error(
-        damage: Any, error: type[Exception], message: str) -> None:
+    damage: Any, error: type[Exception], message: str
+) -> None:
     """This includes the newest segments, on both the replication path and the apply path."""
     disk, log = opened()
     for _ in range(3):
@@ -143,7 +149,7 @@ def test_unreadable_or_modified_segment_is_an_error(
     assert log.span(1, 2, MB)[1] == 2
     log.write()
     damage(disk, f"log/{1:016x}.seg")
-    assert log.span(1, 2, MB) is None           # the background read then finds the error too
+    assert log.span(1, 2, MB) is None  # the background read then finds the error too
     with pytest.raises(error, match=message):
         log.record(1)
 
@@ -188,7 +194,7 @@ def test_cached_spans_stay_valid_until_the_next_write() -> None:
     assert [piece is not None for piece in pieces] == [True] * 8 + [False] * 3
     reads = disk.calls("read")
     assert [log.span(i, i, MB) for i in range(first, first + 8)] == pieces[:8]
-    assert disk.calls("read") == reads          # a second peer hits the cache
+    assert disk.calls("read") == reads  # a second peer hits the cache
     log.write()
     assert log.span(first + 10, first + 10, MB) is not None
 
@@ -260,7 +266,7 @@ def test_next_segment_is_zeroed_gradually() -> None:
         while log.run_preparer():
             log.reap()
             log.write()
-        filled.append((disk.calls("write") - writes) * 16 * KB)         # an upper bound
+        filled.append((disk.calls("write") - writes) * 16 * KB)  # an upper bound
     assert len(log.segments) == 1
     assert len(filled) > 10
     assert max(filled) < 100 * KB
@@ -277,11 +283,11 @@ def test_log_that_outruns_preallocation_skips_zeroing() -> None:
     add(log, 100 * KB)
     write_all(log)
     log.run_preparer()
-    log.reap()                                  # the next file is allocated
+    log.reap()  # the next file is allocated
     writes = disk.calls("write")
     add(log, *[900 * KB] * 12)
     assert [s[1] for s in log.segments] == [MB, 2 * MB, 4 * MB, 8 * MB]
-    assert disk.calls("write") == writes + 2    # allocations count as writes
+    assert disk.calls("write") == writes + 2  # allocations count as writes
     assert log.stalls == 2
     log.settle()
     records = log.records()
@@ -293,7 +299,7 @@ def test_rollover_does_not_wait_for_an_unstarted_job() -> None:
     """The worker thread may be starved. The job needs no sync, so the step does it inline."""
     disk, log = opened()
     add(log, 3000)
-    write_all(log)                              # queues the job without running it
+    write_all(log)  # queues the job without running it
     add(log, 3000)
     assert (len(log.segments), log.stalls) == (2, 1)
     log.settle()
@@ -307,7 +313,7 @@ def test_rollover_does_not_wait_for_an_unstarted_job() -> None:
 
 @pytest.mark.parametrize("error", [errno.ENOSPC, errno.EMFILE, errno.ENOMEM])
 def test_segment_creation_is_retried_after_a_transient_error(error: int) -> None:
-    disk, log = opened(capacity=8 * MB)         # the reserve has 4 MiB
+    disk, log = opened(capacity=8 * MB)  # the reserve has 4 MiB
     add(log, 3000)
     disk.fail("open", 1, error)
     write_all(log)
@@ -328,9 +334,9 @@ def test_stale_job_does_not_mark_a_new_segment_as_preallocated() -> None:
         _, log = opened(segment=16 * KB, capacity=4 * MB)
         add(log, 3000)
         write_all(log)
-        add(log, 100 * KB)                      # waits for the next segment, which is too small
-        log.write()                             # queues another
-        log.reap()                              # reaps the old job
+        add(log, 100 * KB)  # waits for the next segment, which is too small
+        log.write()  # queues another
+        log.reap()  # reaps the old job
         add(log, 90 * KB)
         log.settle()
         log.run_preparer()
@@ -364,7 +370,9 @@ def test_truncation_opens_a_segment_anchored_at_the_last_entry() -> None:
     add(log, 20, term=2)
     write_all(log)
     assert [(epoch, first, count) for epoch, _, first, count, _ in log.segments] == [
-        (1, 1, 2), (2, 3, 1)]
+        (1, 1, 2),
+        (2, 3, 1),
+    ]
     assert (log.last, log.last_term, log.durable()) == (3, 2, 3)
 
 
@@ -396,7 +404,7 @@ def test_earlier_job_counts_only_up_to_the_lower_of_two_truncations() -> None:
     add(log, *[10] * 9)
     log.write()
     log.cut(4)
-    add(log, 10, 10, 10, term=2)                # entries 5 to 7, not yet written
+    add(log, 10, 10, 10, term=2)  # entries 5 to 7, not yet written
     log.cut(6)
     add(log, 10, term=3)
     log.run()
@@ -489,9 +497,9 @@ def test_batch_of_many_segments_on_a_stalled_disk() -> None:
     _, log = opened(MEM_FIRST, segment=8 * KB, capacity=1 * MB, threshold=1)
     add(log, 100, kind=NOOP)
     write_all(log)
-    add(log, *[2500] * 80)                      # 80 segments, within the limit of an inline write
+    add(log, *[2500] * 80)  # 80 segments, within the limit of an inline write
     for _ in range(5):
-        log.write()                             # the flusher does not run
+        log.write()  # the flusher does not run
     add(log, *[2500] * 80)
     write_all(log)
     assert log.written == log.last == 161

@@ -1,4 +1,5 @@
 """When an entry counts as written, synced and durable under each persistence strategy."""
+
 import errno
 
 import pytest
@@ -19,7 +20,7 @@ def test_disk_first_is_durable_after_the_sync() -> None:
     add(log, 10, 10)
     assert (log.written, log.synced, log.durable()) == (0, 0, 0)
     log.write()
-    assert log.next_job[0] == WRITE             # the header page
+    assert log.next_job[0] == WRITE  # the header page
     log.run(1)
     assert log.next_job == (WRITE | SYNC, False, 2, 1)
     log.run(1)
@@ -63,7 +64,7 @@ def test_rollover_syncs_each_segment_before_the_next_counts() -> None:
 
 def test_failed_sync_is_fatal() -> None:
     disk, log = opened()
-    add(log, 2000, 2000, 2000)                  # spans a rollover, so more jobs are queued
+    add(log, 2000, 2000, 2000)  # spans a rollover, so more jobs are queued
     log.write()
     disk.fail("sync", 1, errno.EIO)
     syncs = disk.calls("sync")
@@ -71,7 +72,7 @@ def test_failed_sync_is_fatal() -> None:
     with pytest.raises(StorageError, match="could not be synced: Input/output error"):
         log.reap()
     assert log.durable() == 0
-    assert disk.calls("sync") == syncs + 1      # never retried
+    assert disk.calls("sync") == syncs + 1  # never retried
     assert log.refresh() == 0
     assert newest_mark(disk) is None
 
@@ -106,7 +107,7 @@ def test_sync_is_queued_while_anything_is_unsynced() -> None:
     _, log = opened(MEM_FIRST)
     add(log, 10)
     log.write()
-    log.run()                                   # started, so later writes need another sync
+    log.run()  # started, so later writes need another sync
     add(log, 10)
     log.write()
     assert log.jobs == 1
@@ -120,10 +121,10 @@ def test_sync_is_queued_while_anything_is_unsynced() -> None:
 def test_sync_of_one_segment_does_not_cover_the_next() -> None:
     _, log = opened(MEM_FIRST)
     add(log, 10)
-    log.write()                                 # queues a deferred sync of the first segment
+    log.write()  # queues a deferred sync of the first segment
     add(log, 15 * KB)
     log.write()
-    log.run(2)                                  # superseded by the sync for the rollover
+    log.run(2)  # superseded by the sync for the rollover
     log.reap()
     assert log.synced == 1, "the second record is in another segment"
     log.run()
@@ -156,7 +157,7 @@ def test_large_batch_across_a_rollover_leaves_no_hole(seed: int) -> None:
     log.reap()
     assert len(log.segments) == 2
     log.write()
-    log.run()                                   # the deferred sync, of the second segment only
+    log.run()  # the deferred sync, of the second segment only
     log.reap()
     assert log.synced == 13
     disk.power_cut()
@@ -232,7 +233,7 @@ def test_partial_sync_does_not_reset_the_age_of_unsynced_writes() -> None:
     """The sync of a full segment does not cover later writes to the next one."""
     disk, log = opened(MEM_FIRST, max_unflushed_us=200_000)
     add(log, 10)
-    log.write()                                 # queues a deferred sync of the first segment
+    log.write()  # queues a deferred sync of the first segment
     add(log, 15 * KB)
     log.write()
     disk.advance(150_000)
@@ -261,7 +262,7 @@ def test_short_write_is_resumed() -> None:
     for keep in (1, 511, 4096):
         for nth in (1, 2):
             disk, log = opened(MEM_FIRST)
-            add(log, 10)                        # the first rollover writes zeros
+            add(log, 10)  # the first rollover writes zeros
             disk.shorten(nth, keep)
             add(log, 2000)
             log.write()

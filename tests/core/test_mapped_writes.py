@@ -1,4 +1,5 @@
 """Memory-mapped log I/O on a simulated disk that injects faults, torn writes and truncation."""
+
 import errno
 
 import pytest
@@ -74,7 +75,7 @@ def test_sync_detects_a_truncated_file(mmap):
 
 def test_read_fault_gets_its_error_from_pread():
     disk, log = synced_log()
-    for _ in range(3):                          # evicts the first record from memory
+    for _ in range(3):  # evicts the first record from memory
         add(log, 100)
         write_all(log)
     disk.truncate(FIRST, DATA)
@@ -99,7 +100,7 @@ def test_record_is_withdrawn_only_if_it_is_not_in_the_file(whole):
     disk, log = synced_log(mmap=0)
     end = log.segments[0][4]
     add(log, 100)
-    disk.write(FIRST, end, log.record(2)[:None if whole else 50])       # written before the failure
+    disk.write(FIRST, end, log.record(2)[: None if whole else 50])  # written before the failure
     disk.fail("write", 1, errno.ENOSPC)
     log.write()
     assert log.written == 1

@@ -2,6 +2,7 @@
 
 "D" cites Ongaro's dissertation.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -28,8 +29,9 @@ def voters(c):
 
 def wait_for_voters(c, *nodes, within_us=30 * SECOND):
     """Run until exactly these nodes are the voters, and assert that their states match."""
-    assert c.run_until(lambda: c.leader() >= 0 and voters(c) == list(nodes) and c.settled(),
-                       within_us), (c.states(), c.members(c.leader()))
+    assert c.run_until(
+        lambda: c.leader() >= 0 and voters(c) == list(nodes) and c.settled(), within_us
+    ), (c.states(), c.members(c.leader()))
     states = [c.items(i) for i in nodes]
     assert all(s == states[0] for s in states)
     assert all(c.same_results(i, nodes[0]) for i in nodes)
@@ -128,7 +130,7 @@ def test_learner_is_not_promoted_before_it_catches_up(make):
     c.boot(3)
     assert c.run_until(lambda: c.change(c.leader(), "add", 3), 5 * SECOND)
     assert c.run_until(lambda: c.seats(3), 5 * SECOND)
-    c.kill(3)                                   # due for promotion, but its log is empty
+    c.kill(3)  # due for promotion, but its log is empty
     c.run_for(5 * SECOND)
     assert voters(c) == [0, 1, 2]
     c.boot(3)
@@ -177,8 +179,9 @@ def test_joint_configuration_needs_both_majorities(make, leaver_lives):
 
 
 def wait_until_removed(c, gone):
-    assert c.run_until(lambda: c.leader() >= 0 and gone not in c.members(c.leader()),
-                       20 * SECOND), c.states()
+    assert c.run_until(
+        lambda: c.leader() >= 0 and gone not in c.members(c.leader()), 20 * SECOND
+    ), c.states()
 
 
 def test_leaving_node_is_elected_if_it_alone_has_the_final_configuration(make):
@@ -259,7 +262,7 @@ def test_lagging_member_accepts_a_peer_replaced_while_connected(make):
     c.boot(new)
     assert c.run_until(lambda: c.change(c.leader(), "replace", new), 5 * SECOND)
     assert c.run_until(lambda: len(voters(c)) == 5 and c.seats(new), 20 * SECOND)
-    c.run_for(SECOND)                           # lets the joint configuration complete
+    c.run_for(SECOND)  # lets the joint configuration complete
     for other in others:
         c.kill(other)
     assert c.run_until(lambda: c.leader() == new, 20 * SECOND), c.states()
@@ -281,10 +284,20 @@ def test_removed_node_loses_its_session_and_cannot_register_another(make):
     assert c.run_until(c.settled, 5 * SECOND)
     assert c.with_sessions(leader) == [0, 1, 2]
     command = struct.pack("<BQQQQQQ", REGISTER, 0, 0, 0, 4, incarnation, 77)
-    slot = c.visit(leader, 3)                   # sent just before it learned of its removal
-    assert c.receive(leader, slot, views.build_frame(
-        FORWARD, 0, c.states()[leader]["term"],
-        struct.pack("<II", 1, len(command)) + command)) is None
+    slot = c.visit(leader, 3)  # sent just before it learned of its removal
+    assert (
+        c.receive(
+            leader,
+            slot,
+            views.build_frame(
+                FORWARD,
+                0,
+                c.states()[leader]["term"],
+                struct.pack("<II", 1, len(command)) + command,
+            ),
+        )
+        is None
+    )
     write(c, leader, 5)
     assert c.with_sessions(leader) == [0, 1, 2]
     wait_for_voters(c, 0, 1, 2)
@@ -302,10 +315,18 @@ def test_one_change_at_a_time(make):
     wait_for_voters(c, 0, 1, 2, 3)
 
 
-@pytest.mark.parametrize(("what", "node", "why"), [
-    ("add", 1, "already a member"), ("promote", 1, "already a voter"),
-    ("promote", 3, "not a member"), ("remove", 3, "not a member"), ("replace", 3, "not a member"),
-    ("replace", 1, "with its original directory"), ("praise", 1, "unknown membership change")])
+@pytest.mark.parametrize(
+    ("what", "node", "why"),
+    [
+        ("add", 1, "already a member"),
+        ("promote", 1, "already a voter"),
+        ("promote", 3, "not a member"),
+        ("remove", 3, "not a member"),
+        ("replace", 3, "not a member"),
+        ("replace", 1, "with its original directory"),
+        ("praise", 1, "unknown membership change"),
+    ],
+)
 def test_invalid_changes_are_rejected(make, what, node, why):
     c = make(3, spare=1)
     if c.leader() == 1:
@@ -462,11 +483,20 @@ def test_lagging_member_cannot_evict_a_member(make, config, obeyed):
     c = make(3)
     peer, wire = connect(c, 0)
     other = c.nodes[1].setup
-    peer.data_received(views.build_frame(HELLO, 0, 0, struct.pack(
-        "<HQQQQQQQQ", 1, other.cluster, 2, other.incarnation, 1, 9, 1_000, 1, 1)))
+    peer.data_received(
+        views.build_frame(
+            HELLO,
+            0,
+            0,
+            struct.pack("<HQQQQQQQQ", 1, other.cluster, 2, other.incarnation, 1, 9, 1_000, 1, 1),
+        )
+    )
     assert peer.up
-    peer.data_received(views.build_frame(
-        BYE, REMOVED, 0, b"go" if config is None else struct.pack("<Q", config) + b"go"))
+    peer.data_received(
+        views.build_frame(
+            BYE, REMOVED, 0, b"go" if config is None else struct.pack("<Q", config) + b"go"
+        )
+    )
     assert not wire.open
     assert isinstance(c.failed(0), RemovedError) == obeyed
 
@@ -479,8 +509,14 @@ def test_non_members_cannot_exhaust_the_peer_slots(make):
     for node in range(3):
         for n in range(NON_MEMBERS):
             peer, wire = connect(c, node)
-            peer.data_received(views.build_frame(HELLO, 0, 0, struct.pack(
-                "<HQQQQQQQQ", 1, cluster, 100 + n, 7, node + 1, 0, 1, 1, 1_000_000)))
+            peer.data_received(
+                views.build_frame(
+                    HELLO,
+                    0,
+                    0,
+                    struct.pack("<HQQQQQQQQ", 1, cluster, 100 + n, 7, node + 1, 0, 1, 1, 1_000_000),
+                )
+            )
             opened.append((peer, wire))
     assert sum(peer.up for peer, _ in opened) == 3 * 13, "every free slot is taken"
     c.boot(3)
@@ -495,8 +531,16 @@ def test_removed_directory_is_not_mistaken_for_its_successor(make):
     c = make(3, spare=1)
     leader = c.leader()
     peer, wire = connect(c, leader)
-    peer.data_received(views.build_frame(HELLO, 0, 0, struct.pack(
-        "<HQQQQQQQQ", 1, c.nodes[0].setup.cluster, 4, 7, leader + 1, 9, 1, 1, 1_000_000)))
+    peer.data_received(
+        views.build_frame(
+            HELLO,
+            0,
+            0,
+            struct.pack(
+                "<HQQQQQQQQ", 1, c.nodes[0].setup.cluster, 4, 7, leader + 1, 9, 1, 1, 1_000_000
+            ),
+        )
+    )
     assert peer.up
     c.ask_change(leader, "add", 3)
     assert not wire.open

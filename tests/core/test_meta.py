@@ -1,4 +1,5 @@
 """The hard state file: crashes at every point of a save, bit rot and newer formats."""
+
 import errno
 import struct
 
@@ -10,7 +11,7 @@ from tests.sim.bench_log import MetaBench
 from tests.sim.disk import Disk
 
 PAGE = 4096
-SLOT = 96                   # bytes of a slot that are in use
+SLOT = 96  # bytes of a slot that are in use
 FORMAT_AT, CRC_AT, CRC_FROM, SEQUENCE_AT, DIRTY_AT = 8, 12, 16, 16, 64
 CRASHES = pytest.mark.parametrize("crash", ["kill", "power_cut"])
 SEEDS = range(40)
@@ -32,8 +33,17 @@ def test_new_file_identifies_the_node() -> None:
     meta.close()
     assert disk.names("node") == ["meta"]
     state = MetaBench(disk, cluster=0, node=0, incarnation=0).state
-    assert state == {"cluster": 7, "node": 1, "incarnation": 9, "term": 0, "vote": 0, "sequence": 1,
-                     "dirty": 0, "doubt": 0, "known": 0}
+    assert state == {
+        "cluster": 7,
+        "node": 1,
+        "incarnation": 9,
+        "term": 0,
+        "vote": 0,
+        "sequence": 1,
+        "dirty": 0,
+        "doubt": 0,
+        "known": 0,
+    }
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -106,7 +116,7 @@ def test_recovered_state_never_regresses(seed: int) -> None:
                 meta.run()
             disk.power_cut()
             if rot:
-                disk.flip("node/meta", 8 * 80)          # slot 0, which was written last
+                disk.flip("node/meta", 8 * 80)  # slot 0, which was written last
             assert vote_of(disk) in [(3, 2), (4, 1)]
 
 
@@ -115,7 +125,7 @@ def test_recovered_state_is_durable(seed: int) -> None:
     """A save that a kill left in the page cache is synced before it is used."""
     disk, meta = create_meta(seed)
     meta.save(3, 2)
-    disk.fail("sync", 1, errno.EIO)                     # written, not synced
+    disk.fail("sync", 1, errno.EIO)  # written, not synced
     meta.run()
     disk.kill()
     found = vote_of(disk)
@@ -166,7 +176,7 @@ def test_one_corrupt_slot_is_tolerated_and_repaired(slot: int) -> None:
             pytest.fail(f"bit {bit} was taken for a newer format")
         assert disk.durable("node/meta")[:SLOT] == disk.durable("node/meta")[PAGE:][:SLOT]
     for block in range(slot * PAGE, (slot + 1) * PAGE, 512):
-        disk.put("node/meta", good[:block] + bytes(512) + good[block + 512:])
+        disk.put("node/meta", good[:block] + bytes(512) + good[block + 512 :])
         assert vote_of(disk) == (3, 2)
 
 
@@ -177,7 +187,7 @@ def test_every_truncation_is_tolerated_or_refused() -> None:
     good = disk.read("node/meta")
     for size in range(0, len(good), 8):
         disk.put("node/meta", good[:size])
-        if size < SLOT - 8:                             # the last field is 0
+        if size < SLOT - 8:  # the last field is 0
             with pytest.raises(CorruptionError, match="both copies"):
                 MetaBench(disk)
         else:
@@ -206,7 +216,7 @@ def newer(page: bytes, offset: int, value: int, sequence: int) -> bytes:
 def test_newer_format_is_refused(offset: int, value: int) -> None:
     disk, _ = create_meta()
     good = disk.read("node/meta")
-    for slots in ((0,), (0, 1)):                        # one slot: its first save was interrupted
+    for slots in ((0,), (0, 1)):  # one slot: its first save was interrupted
         pages = [good[:PAGE], good[PAGE:]]
         for slot in slots:
             pages[slot] = newer(pages[slot], offset, value, 2)
@@ -222,20 +232,27 @@ def test_missing_file_is_an_error() -> None:
 
 
 # ---------------------------------------------------------------------------- the recovering state
-OLD_BOOT, NEW_BOOT = bytes(16), bytes(15) + b"\1"   # boot ids
+OLD_BOOT, NEW_BOOT = bytes(16), bytes(15) + b"\1"  # boot ids
 
 
-@pytest.mark.parametrize(("mem_first", "boot", "now", "recovering"), [
-    (True, NEW_BOOT, True, 1), (True, NEW_BOOT, False, 1),  # the previous run's strategy decides
-    (False, NEW_BOOT, True, 0), (False, NEW_BOOT, False, 0),
-    (True, OLD_BOOT, True, 0)])                         # after a kill the page cache is intact
+@pytest.mark.parametrize(
+    ("mem_first", "boot", "now", "recovering"),
+    [
+        (True, NEW_BOOT, True, 1),
+        (True, NEW_BOOT, False, 1),  # the previous run's strategy decides
+        (False, NEW_BOOT, True, 0),
+        (False, NEW_BOOT, False, 0),
+        (True, OLD_BOOT, True, 0),
+    ],
+)  # after a kill the page cache is intact
 def test_losing_the_page_cache_under_mem_first_sets_recovering(
-        mem_first: bool, boot: bytes, now: bool, recovering: int) -> None:
+    mem_first: bool, boot: bytes, now: bool, recovering: int
+) -> None:
     disk = Disk(0, 2 * PAGE)
     MetaBench(disk, create=True, mem_first=mem_first)
     disk.kill()
     MetaBench(disk).begin(boot, now)
-    for _ in range(2):                                  # the flag persists until it is cleared
+    for _ in range(2):  # the flag persists until it is cleared
         disk.kill()
         meta = MetaBench(disk)
         meta.begin(boot, now)
@@ -251,16 +268,21 @@ def killed(boot: bytes = OLD_BOOT) -> Disk:
     return disk
 
 
-@pytest.mark.parametrize(("event", "boot", "recovering"), [
-    ("kill", OLD_BOOT, 0),
-    ("kill", NEW_BOOT, 0),              # a container may get a new boot id at each start
-    ("evict", OLD_BOOT, 0),             # the kernel wrote the pages back and evicted them
-    ("evict", NEW_BOOT, 1),             # indistinguishable from a power failure
-    ("mount_again", OLD_BOOT, 1),       # the volume was detached and lost unsynced data
-    ("mount_again", NEW_BOOT, 1),
-    ("power_cut", NEW_BOOT, 1)])
+@pytest.mark.parametrize(
+    ("event", "boot", "recovering"),
+    [
+        ("kill", OLD_BOOT, 0),
+        ("kill", NEW_BOOT, 0),  # a container may get a new boot id at each start
+        ("evict", OLD_BOOT, 0),  # the kernel wrote the pages back and evicted them
+        ("evict", NEW_BOOT, 1),  # indistinguishable from a power failure
+        ("mount_again", OLD_BOOT, 1),  # the volume was detached and lost unsynced data
+        ("mount_again", NEW_BOOT, 1),
+        ("power_cut", NEW_BOOT, 1),
+    ],
+)
 def test_page_cache_loss_is_detected_from_kernel_state(
-        event: str, boot: bytes, recovering: int) -> None:
+    event: str, boot: bytes, recovering: int
+) -> None:
     disk = killed()
     getattr(disk, event)()
     meta = MetaBench(disk)

@@ -2,6 +2,7 @@
 
 See also docs/troubleshooting.md.
 """
+
 from __future__ import annotations
 
 import itertools
@@ -105,7 +106,7 @@ def test_star_is_unavailable_if_its_hub_lacks_a_committed_entry(make):
     c = make(5)
     leader, hub, *others = rotated(c, c.leader())
     settle(c)
-    for node in (hub, others[0]):               # these stay up but receive no new entries
+    for node in (hub, others[0]):  # these stay up but receive no new entries
         c.cut(leader, node)
     assert is_available(c)
     connect_only(c, {(hub, i) for i in (leader, *others)})

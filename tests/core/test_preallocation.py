@@ -1,4 +1,5 @@
 """Segment rollover never blocks on the disk, and deferred work completes before it is relied on."""
+
 import errno
 import os
 
@@ -10,7 +11,7 @@ from tests.core.small_logs import KB, MB, add, opened, write_all
 from tests.sim.bench_log import LogBench, discard, found
 
 STRATEGIES = pytest.mark.parametrize("strategy", [DISK_FIRST, MEM_FIRST])
-SEEDS = range(20)               # an unsynced file name survives a power failure at random
+SEEDS = range(20)  # an unsynced file name survives a power failure at random
 
 
 def syncs(disk):
@@ -42,7 +43,7 @@ def test_rollover_never_syncs_inline(strategy, jobs):
         log.write()
         assert (len(log.segments), syncs(disk)) == (4, before)
         log.settle()
-        while log.run_preparer():               # zeroing that was queued before the rollover
+        while log.run_preparer():  # zeroing that was queued before the rollover
             log.reap()
         assert log.records() == after_power_cut(disk)
 
@@ -70,7 +71,7 @@ def test_no_record_is_written_while_zeroing_is_in_flight():
     add(log, 3000)
     log.write()
     assert log.written == 1
-    prepare(log)                                # allocating the next file does not unblock it
+    prepare(log)  # allocating the next file does not unblock it
     assert log.written == 1
     log.write_zeros(False)
     prepare(log)
@@ -117,7 +118,7 @@ def test_sync_that_could_not_start_is_retried_before_a_later_one_counts(call, er
         add(log, 100)
         log.settle()
         add(log, 100)
-        write_all(log)                          # the next sync starts by writing a watermark
+        write_all(log)  # the next sync starts by writing a watermark
         add(log, 3000, 3000, 3000)
         log.write()
         disk.fail(call, 1, error)
@@ -137,7 +138,7 @@ def test_directory_sync_failure_in_another_worker_is_fatal(strategy, error):
     log.settle()
     prepare(log)
     disk.fail("sync_dir", 1, error)
-    assert log.run_preparer()                   # the failure is not reaped yet
+    assert log.run_preparer()  # the failure is not reaped yet
     add(log, 3000)
     log.write()
     with pytest.raises(StorageError, match="could not be synced"):
@@ -151,7 +152,7 @@ def test_first_batch_retried_after_enospc_is_still_ordered_after_a_sync():
         add(log, 3000)
         log.write()
         add(log, 3000)
-        disk.fail("write", 2, errno.ENOSPC)     # the write after the header
+        disk.fail("write", 2, errno.ENOSPC)  # the write after the header
         log.write()
         log.finish_jobs()
         disk.advance(1_000_000)
@@ -185,7 +186,7 @@ def large(tmp_path):
 
 
 def test_large_file_is_freed_in_steps(large):
-    fd = os.open(large, os.O_PATH)              # does not count as a reader
+    fd = os.open(large, os.O_PATH)  # does not count as a reader
     assert discard(bytes(large)) == 0
     left = os.fstat(fd).st_size
     os.close(fd)

@@ -1,4 +1,5 @@
 """Quorum calculation, compared with a brute-force search over all subsets."""
+
 import random
 from itertools import combinations
 
@@ -14,8 +15,11 @@ def majorities(half: int) -> list[set[int]]:
 
 def highest(voters: int, outgoing: int, values: list[int]) -> int:
     """Return the largest value that a majority of both voter sets has reached."""
-    reached = [max(min(values[i] for i in m) for m in majorities(half))
-               for half in (voters, outgoing) if half]
+    reached = [
+        max(min(values[i] for i in m) for m in majorities(half))
+        for half in (voters, outgoing)
+        if half
+    ]
     return min(reached)
 
 

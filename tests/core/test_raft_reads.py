@@ -2,6 +2,7 @@
 
 "D" cites Ongaro's dissertation. For the other rules, see docs/internals/decisions.md.
 """
+
 from __future__ import annotations
 
 from tests.core.bare_rafts import (

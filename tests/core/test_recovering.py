@@ -1,5 +1,6 @@
 """Recovering nodes, which may have lost acknowledged entries: their votes, and when recovery
 ends."""
+
 from __future__ import annotations
 
 import pytest
@@ -41,18 +42,23 @@ def test_votes_of_a_recovering_node_are_marked(pre):
     assert only(replies, "voted")[0].flags == pre | GRANTED | MARKED
 
 
-@pytest.mark.parametrize(("recovering", "votes", "role"), [
-    (False, {2: 0}, "leader"),                          # two unmarked votes of three
-    (False, {2: MARKED}, "precandidate"),
-    (True, {2: 0}, "precandidate"),                     # its own vote is marked too
-    (True, {2: 0, 3: 0}, "leader"),                     # two unmarked votes of three
-    (False, {2: MARKED, 3: MARKED}, "leader"),          # unanimous
-    (True, {2: MARKED, 3: MARKED}, "leader")])
+@pytest.mark.parametrize(
+    ("recovering", "votes", "role"),
+    [
+        (False, {2: 0}, "leader"),  # two unmarked votes of three
+        (False, {2: MARKED}, "precandidate"),
+        (True, {2: 0}, "precandidate"),  # its own vote is marked too
+        (True, {2: 0, 3: 0}, "leader"),  # two unmarked votes of three
+        (False, {2: MARKED, 3: MARKED}, "leader"),  # unanimous
+        (True, {2: MARKED, 3: MARKED}, "leader"),
+    ],
+)
 def test_election_needs_an_unmarked_majority_or_all_votes(recovering, votes, role):
     raft = BareRaft(log=[1], term=1, doubt=recovering)
     assert campaign(raft, votes) == role
-    assert raft.elected_by_all == (role == "leader" and sum(
-        flags == 0 for flags in votes.values()) + (not recovering) < 2)
+    assert raft.elected_by_all == (
+        role == "leader" and sum(flags == 0 for flags in votes.values()) + (not recovering) < 2
+    )
 
 
 def test_vote_repeated_without_the_mark_counts():
@@ -102,7 +108,7 @@ def test_reaching_the_leaders_last_index_at_first_contact_ends_recovery():
     raft = recovering_node(log=(1, 1))
     replicate(raft, 1, 2, 1, [1, 1], last=5)
     assert raft.recovering
-    replicate(raft, 1, 4, 1, [1], last=9)       # 5 of 9; later entries cannot have been lost
+    replicate(raft, 1, 4, 1, [1], last=9)  # 5 of 9; later entries cannot have been lost
     assert not raft.recovering
 
 

@@ -1,4 +1,5 @@
 """Log recovery: random crash histories, and exhaustive corruption of a small log."""
+
 import errno
 import struct
 from itertools import pairwise
@@ -46,6 +47,7 @@ def test_histories_are_deterministic() -> None:
         for _ in range(4):
             history.run_until_crash(40)
         return [history.disk.files(), history.model, history.disk.now_us]
+
     assert run() == run()
 
 
@@ -112,7 +114,7 @@ def name(epoch: int) -> str:
 def test_corrupt_header_is_rebuilt_from_the_first_record(damage: bytes) -> None:
     files, records = small(3)
     for path, data in files.items():
-        disk = disk_with({**files, path: damage + data[len(damage):]})
+        disk = disk_with({**files, path: damage + data[len(damage) :]})
         assert recovered(disk) == records
         assert disk.read(path)[:PAGE] == data[:PAGE]
 
@@ -139,8 +141,12 @@ def test_every_flipped_bit_is_refused_or_changes_nothing() -> None:
     files, records = small()
     for path, data in files.items():
         used = len(data.rstrip(b"\0"))
-        ranges = [(0, 128), (PAGE, PAGE + 128), (2 * PAGE, 2 * PAGE + 128),
-                  (DATA, min(used + 64, len(data)))]
+        ranges = [
+            (0, 128),
+            (PAGE, PAGE + 128),
+            (2 * PAGE, 2 * PAGE + 128),
+            (DATA, min(used + 64, len(data))),
+        ]
         for start, end in ranges:
             for bit in range(8 * start, 8 * end):
                 disk = disk_with(files)
@@ -153,7 +159,8 @@ def test_every_flipped_bit_is_refused_or_changes_nothing() -> None:
 def same_but_padding(found: list[bytes], records: list[bytes]) -> bool:
     lengths = [struct.unpack_from("<I", r)[0] for r in records]
     return [r[:n] for r, n in zip(found, lengths, strict=True)] == [
-        r[:n] for r, n in zip(records, lengths, strict=True)]
+        r[:n] for r, n in zip(records, lengths, strict=True)
+    ]
 
 
 def test_every_zeroed_block_is_refused_or_changes_nothing() -> None:
@@ -218,7 +225,7 @@ def test_previous_segment_records_a_new_segment_after_its_first_sync() -> None:
     while len(log.segments) < 2:
         log.append(1, COMMAND, b"z" * 1500)
         log.settle()
-    assert log.segments[-1][0] == 3             # file names are never reused
+    assert log.segments[-1][0] == 3  # file names are never reused
 
 
 def test_log_without_watermarks_is_recovered_from_the_crc_chain() -> None:
@@ -237,7 +244,7 @@ def test_segment_of_another_node_is_refused() -> None:
         with pytest.raises(FormatError, match="another node, cluster or log position"):
             LogBench(disk_with(files), segment_bytes=SEGMENT, **wrong)
     disk = disk_with(files)
-    disk.put(name(3), files[name(2)])           # a copy under another name
+    disk.put(name(3), files[name(2)])  # a copy under another name
     assert recovered(disk) is None
 
 
@@ -297,7 +304,7 @@ def test_zeroed_block_before_readable_data_is_a_torn_tail() -> None:
     log.append(3, COMMAND, b"z" * 900)
     log.settle()
     assert len(log.segments) == 2
-    assert disk.read(name(1))[end:end + 512] == bytes(512)
+    assert disk.read(name(1))[end : end + 512] == bytes(512)
 
 
 def test_clean_tail_is_appended_to_in_place() -> None:
@@ -319,7 +326,7 @@ def test_lost_header_does_not_resurrect_old_records() -> None:
     disk.put(name(2), (bytes(DATA) + new + following).ljust(SEGMENT, b"\0"))
     log = LogBench(disk, segment_bytes=SEGMENT)
     assert log.records() == records
-    log.cut(log.last)                           # the next record opens a segment
+    log.cut(log.last)  # the next record opens a segment
     log.append_record(new)
     log.settle()
     log.close()
@@ -366,10 +373,10 @@ def test_anchor_must_match_the_previous_entry() -> None:
     conflict(disk).settle()
     disk.kill()
     files = disk.files()
-    for offset, size in ((48, 8), (56, 8), (64, 4)):        # anchor's index, term, crc
+    for offset, size in ((48, 8), (56, 8), (64, 4)):  # anchor's index, term, crc
         data = bytearray(files[name(2)])
         data[offset] ^= 1
-        struct.pack_into("<I", data, 12, checksum(bytes(data[16:HEADER.size])))
+        struct.pack_into("<I", data, 12, checksum(bytes(data[16 : HEADER.size])))
         assert size
         assert recovered(disk_with({**files, name(2): bytes(data)})) is None
 
@@ -417,12 +424,12 @@ def test_second_restart_after_a_truncation_finds_the_same_log() -> None:
     log = LogBench(disk, segment_bytes=SEGMENT)
     for i in range(3):
         log.append(1, COMMAND, b"%d" % i * 1500)
-        log.settle()                            # entry 3 is in the second segment
+        log.settle()  # entry 3 is in the second segment
     assert len(log.segments) == 2
     log.cut(1)
     log.append(2, COMMAND, b"new")
     log.write()
-    log.run()                                   # this sync writes the dead segment's watermark
+    log.run()  # this sync writes the dead segment's watermark
     disk.kill()
     for _ in range(2):
         log = LogBench(disk, segment_bytes=SEGMENT)

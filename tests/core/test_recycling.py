@@ -1,4 +1,5 @@
 """The file of an obsolete segment is reused for the next segment."""
+
 from __future__ import annotations
 
 from tests.core.small_logs import KB, add, opened, write_all

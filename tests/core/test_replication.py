@@ -2,6 +2,7 @@
 
 "R" cites the Raft paper. For the other rules, see docs/internals/decisions.md.
 """
+
 from __future__ import annotations
 
 import pytest
@@ -25,7 +26,7 @@ from tests.core.bare_rafts import (
 )
 from tests.sim.bare import BareRaft, Msg
 
-FULL, PACKED = 32, 64         # flags of HEARD
+FULL, PACKED = 32, 64  # flags of HEARD
 
 
 def test_new_leader_probes_at_its_last_entry():
@@ -35,7 +36,9 @@ def test_new_leader_probes_at_its_last_entry():
     raft.saved()
     sent = raft.step(VOTED, 2, 2, flags=GRANTED)
     assert [(m.to, m.index, m.index_term, m.count, m.round) for m in sent] == [
-        (2, 2, 1, 1, 1), (3, 2, 1, 1, 1)]
+        (2, 2, 1, 1, 1),
+        (3, 2, 1, 1, 1),
+    ]
 
 
 def test_conflicting_suffix_is_truncated():
@@ -70,7 +73,12 @@ def test_gap_is_rejected_with_a_hint():
     raft = BareRaft(2, log=[1, 1], term=1)
     reply = raft.step(APPEND, 1, 1, index=7, index_term=1, round=4)[0]
     assert (reply.kind, reply.flags, reply.index, reply.index_term, reply.round) == (
-        "heard", REJECTED, 2, 1, 4)
+        "heard",
+        REJECTED,
+        2,
+        1,
+        4,
+    )
 
 
 def test_backtracking_skips_whole_terms():
@@ -82,15 +90,30 @@ def test_backtracking_skips_whole_terms():
     pending = [Msg("append", 2, term, 610, 4, 1, 0, raft.round, 0)]
     while follower.log != raft.log:
         m = next(m for m in pending if m.kind == "append" and m.to == 2)
-        entries = raft.log[m.index:m.index + m.count]
-        replies = follower.step(APPEND, 1, term, index=m.index, index_term=m.index_term,
-                                entries=entries, commit=m.commit, round=m.round)
+        entries = raft.log[m.index : m.index + m.count]
+        replies = follower.step(
+            APPEND,
+            1,
+            term,
+            index=m.index,
+            index_term=m.index_term,
+            entries=entries,
+            commit=m.commit,
+            round=m.round,
+        )
         replies += follower.saved() if follower.save else []
         reply = only(replies, "heard")[0]
         rejections += bool(reply.flags & REJECTED)
         assert rejections <= 3
-        pending = raft.step(HEARD, 2, term, index=reply.index, index_term=reply.index_term,
-                            round=reply.round, flags=reply.flags)
+        pending = raft.step(
+            HEARD,
+            2,
+            term,
+            index=reply.index,
+            index_term=reply.index_term,
+            round=reply.round,
+            flags=reply.flags,
+        )
 
 
 def test_stale_rejection_is_ignored():
@@ -277,7 +300,7 @@ def test_replication_resumes_when_a_follower_has_space_again():
     """Replies to rounds sent before the leader learned of the full disk prove nothing. They must
     not be treated as final either."""
     raft = serving()
-    for _ in range(3):                          # rounds in flight
+    for _ in range(3):  # rounds in flight
         raft.tick(HEARTBEAT_MS)
     older = raft.round - 1
     raft.step(HEARD, 2, raft.term, index=raft.last, round=older - 1, flags=FULL | PACKED)

@@ -1,4 +1,5 @@
 """Sessions: a write accepted by a surviving node is applied exactly once and gets a response."""
+
 from __future__ import annotations
 
 import struct
@@ -11,7 +12,7 @@ from tests.sim.views import build_frame, decode_command
 MS, SECOND = 1000, 1_000_000
 OK, MISSING, NOT_PROPOSED, UNKNOWN = 0, 1, 3, 4
 FORWARD, REFUSED = 7, 8
-STAMP = 1           # offset of session, sequence and floor within a command
+STAMP = 1  # offset of session, sequence and floor within a command
 STRATEGIES = pytest.mark.parametrize("strategy", [0, 1], ids=["DiskFirst", "MemFirst"])
 
 
@@ -28,7 +29,7 @@ def test_leader_crash_is_transparent(make, strategy):
         assert wait_for(c, *writes) == [OK] * 3
         c.boot(leader)
         copies += converge(c).copies
-    assert copies                               # some writes committed before the kill
+    assert copies  # some writes committed before the kill
 
 
 @STRATEGIES
@@ -72,7 +73,7 @@ def test_pending_write_is_completed_from_a_snapshot(make):
     assert write.status < 0
     for i in range(60):
         wait_for(c, c.put(leader, b"more", b"%d" % i * 1000))
-    c.disconnect(leader, node)                  # drops the frames in flight
+    c.disconnect(leader, node)  # drops the frames in flight
     before = c.counts.get("snapshot installed", 0)
     c.heal()
     assert wait_for(c, write) == [OK]
@@ -84,11 +85,13 @@ def forwarded(c, node, sequence, floor):
     """Forward the last session write to the leader again, with a new sequence number and floor."""
     payload = next(p for _, p in reversed(c.commands()) if decode_command(p)[1])
     session = struct.unpack_from("<Q", payload, STAMP)[0]
-    command = (payload[:STAMP] + struct.pack("<QQQ", session, sequence, floor)
-               + payload[STAMP + 24:])
+    command = (
+        payload[:STAMP] + struct.pack("<QQQ", session, sequence, floor) + payload[STAMP + 24 :]
+    )
     body = struct.pack("<II", 1, len(command)) + command
-    return c.receive(c.leader(), node, build_frame(FORWARD, 0, c.states()[c.leader()]["term"],
-                                                   body))
+    return c.receive(
+        c.leader(), node, build_frame(FORWARD, 0, c.states()[c.leader()]["term"], body)
+    )
 
 
 def test_duplicate_write_changes_nothing(make):
@@ -101,10 +104,10 @@ def test_duplicate_write_changes_nothing(make):
         assert forwarded(c, node, *copy) is None
     assert c.run_until(c.settled, SECOND)
     assert {s["revision"] for s in c.states()} == {revision}
-    assert forwarded(c, node, sequence + 1, sequence + 1) is None       # a new write is applied
+    assert forwarded(c, node, sequence + 1, sequence + 1) is None  # a new write is applied
     assert c.run_until(c.settled, SECOND)
     assert {s["revision"] for s in c.states()} == {revision + 1}
-    assert forwarded(c, node, sequence + 9, sequence + 9) is None       # abandons all earlier ones
+    assert forwarded(c, node, sequence + 9, sequence + 9) is None  # abandons all earlier ones
     assert c.run_until(c.settled, SECOND)
     assert forwarded(c, node, sequence + 5, floor) is None
     assert c.run_until(c.settled, SECOND)
@@ -126,7 +129,7 @@ def test_not_proposed_and_unknown(make):
     leader = c.leader()
     one, two = followers(c)
     sent = c.put(one, b"k", b"sent", 2 * SECOND)
-    c.run_for(200)                              # the write is in flight
+    c.run_for(200)  # the write is in flight
     c.kill(leader)
     c.kill(two)
     c.run_for(MS)
@@ -141,13 +144,15 @@ def test_only_rejected_writes_are_resent(make):
     c = make()
     node = followers(c)[0]
     leader = c.leader()
-    c.cut(leader, node, False)                  # it sees no commit, so all writes stay pending
+    c.cut(leader, node, False)  # it sees no commit, so all writes stay pending
     writes = [c.put(node, b"k", b"v%d" % i) for i in range(20)]
     c.run_for(100 * MS)
-    sequence = decode_command(c.commands()[-20][1])[2]      # of the first write
+    sequence = decode_command(c.commands()[-20][1])[2]  # of the first write
     refusal = struct.pack("<IQ", 1, sequence)
-    assert c.receive(node, leader, build_frame(REFUSED, 0, c.states()[leader]["term"],
-                                               refusal)) is None
+    assert (
+        c.receive(node, leader, build_frame(REFUSED, 0, c.states()[leader]["term"], refusal))
+        is None
+    )
     c.run_for(100 * MS)
     copies = [decode_command(p)[2] for _, p in c.commands() if decode_command(p)[1]]
     assert len(copies) == 21
@@ -161,7 +166,7 @@ def test_node_with_blocked_writes_does_not_busy_loop(make):
     leader = c.leader()
     for node in followers(c):
         c.cut(leader, node)
-    for i in range(5000):                       # more than a session allows in flight
+    for i in range(5000):  # more than a session allows in flight
         c.put(leader, b"k%d" % i, b"v")
     c.run_for(50 * MS)
     before = c.states()[leader]["counters"]["turns"]

@@ -1,4 +1,5 @@
 """The simulation runner: shrinking and reporting failing seeds, and recording campaigns."""
+
 from __future__ import annotations
 
 import json
@@ -45,7 +46,7 @@ def test_replay_prints_the_failure(failing):
     assert kind(replay(p, lines.append)) == kind(error)
     assert any("becomes leader" in line for line in lines)
     assert "primary" in lines[-1]
-    assert len(lines) <= 203                    # the plan, 200 events, the digest, the error
+    assert len(lines) <= 203  # the plan, 200 events, the digest, the error
 
 
 @pytest.mark.long
@@ -80,6 +81,6 @@ def test_campaign_records_a_failing_seed(monkeypatch):
 
 @pytest.mark.long
 def test_nondeterministic_seed_is_a_failure(monkeypatch):
-    real, seeds = runner.run, iter([1, 2])      # the second run uses a different seed
+    real, seeds = runner.run, iter([1, 2])  # the second run uses a different seed
     monkeypatch.setattr(runner, "run", lambda _: real(next(seeds)))
     assert "two runs differ" in runner.one(runner.REPEAT_EVERY)["wrong"]

@@ -1,4 +1,5 @@
 """The simulator's lock checker detects violated lock guarantees."""
+
 from __future__ import annotations
 
 from copy import copy
@@ -46,7 +47,8 @@ def test_write_by_a_previous_holder_is_detected(finished_run):
     """Shifts each acquisition time back to that of the previous holder."""
     replay, lock = finished_run
     other = copy(lock)
-    other.taken = [(token, since) for (token, _), (_, since) in zip(
-        lock.taken[1:], lock.taken, strict=False)]
+    other.taken = [
+        (token, since) for (token, _), (_, since) in zip(lock.taken[1:], lock.taken, strict=False)
+    ]
     with pytest.raises(Violation, match="under lock"):
         other.check(replay)

@@ -1,4 +1,5 @@
 """The simulator's watch checker detects missing, duplicate and wrong events."""
+
 from __future__ import annotations
 
 from copy import deepcopy
@@ -39,15 +40,25 @@ def with_wrong_previous(event):
     return Event(event.revision, tuple(c._replace(previous=b"never") for c in event.changes))
 
 
-@pytest.mark.parametrize("change", [
-    lambda e: e[:5] + e[6:],
-    lambda e: e[:-1],
-    lambda e: [*e[:5], e[4], *e[5:]],
-    lambda e: [*e[:4], e[5], e[4], *e[6:]],
-    lambda e: [*e[:5], Event(e[5].revision, ()), *e[6:]],
-    lambda e: [*e[:5], with_wrong_previous(e[5]), *e[6:]],
-], ids=["missing event", "missing last event", "duplicate event", "swapped events",
-        "missing changes", "wrong previous value"])
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda e: e[:5] + e[6:],
+        lambda e: e[:-1],
+        lambda e: [*e[:5], e[4], *e[5:]],
+        lambda e: [*e[:4], e[5], e[4], *e[6:]],
+        lambda e: [*e[:5], Event(e[5].revision, ()), *e[6:]],
+        lambda e: [*e[:5], with_wrong_previous(e[5]), *e[6:]],
+    ],
+    ids=[
+        "missing event",
+        "missing last event",
+        "duplicate event",
+        "swapped events",
+        "missing changes",
+        "wrong previous value",
+    ],
+)
 def test_wrong_events_are_detected(finished_run, change):
     replay, changes, program = finished_run
     tampered(program, lambda events: events).check(replay, changes)

@@ -1,4 +1,5 @@
 """Transitions between a single-node cluster and a larger one."""
+
 from __future__ import annotations
 
 from tests.core.clusters import SECOND, wait_for, write
@@ -12,8 +13,9 @@ def grow(c):
     for new in (1, 2):
         c.boot(new)
         assert c.run_until(lambda new=new: c.change(c.leader(), "add", new), 5 * SECOND)
-        assert c.run_until(lambda new=new: c.members(0).get(new) == "voter" and c.settled(),
-                           20 * SECOND)
+        assert c.run_until(
+            lambda new=new: c.members(0).get(new) == "voter" and c.settled(), 20 * SECOND
+        )
 
 
 def replace_founder(c):
@@ -64,7 +66,7 @@ def test_replaced_founder_does_not_restart_as_a_single_node(stage):
     c.wipe(0)
     c.boot(0)
     assert c.run_until(lambda: c.leader() > 0 and c.change(c.leader(), "replace", 0), 10 * SECOND)
-    for _ in range(12):                         # sometimes it has only the first entries
+    for _ in range(12):  # sometimes it has only the first entries
         c.run_for(20 * MS)
         c.kill(0)
         c.boot(0)

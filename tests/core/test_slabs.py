@@ -1,4 +1,5 @@
 """The store's allocator does not leak, and returns freed memory to the kernel."""
+
 import os
 import subprocess
 import sys
@@ -52,7 +53,7 @@ print(mallinfo2().uordblks - before, blocks() - blocks_before)
 
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="mallinfo2 is glibc's")
 def test_nothing_leaks() -> None:
-    env = {**os.environ, "GLIBC_TUNABLES": "glibc.malloc.tcache_count=0"}   # counted as in use
+    env = {**os.environ, "GLIBC_TUNABLES": "glibc.malloc.tcache_count=0"}  # counted as in use
     done = subprocess.run(
         [sys.executable, "-c", LEAKS], capture_output=True, text=True, check=False, env=env
     )
@@ -60,7 +61,7 @@ def test_nothing_leaks() -> None:
         pytest.skip("no mallinfo2 in this libc")
     assert done.returncode == 0, done.stderr
     malloced, blocks = map(int, done.stdout.split())
-    assert malloced < 4_096                     # leaking 1% of the items would be 60 KB
+    assert malloced < 4_096  # leaking 1% of the items would be 60 KB
     assert blocks == 0
 
 
@@ -85,12 +86,13 @@ print(full - before, resident() - before, held, blocks())
 
 
 def test_memory_of_a_dropped_store_is_released() -> None:
-    done = subprocess.run([sys.executable, "-c", DROPPED], capture_output=True, text=True,
-                          check=True)
+    done = subprocess.run(
+        [sys.executable, "-c", DROPPED], capture_output=True, text=True, check=True
+    )
     full, left, held, blocks = map(int, done.stdout.split())
-    assert full > 25                            # MiB
-    assert held == 0 or held > 200_000          # 0: this build uses malloc, which keeps pages
-    assert held == 0 or left < 8                # an arena or two, plus Python's own memory
+    assert full > 25  # MiB
+    assert held == 0 or held > 200_000  # 0: this build uses malloc, which keeps pages
+    assert held == 0 or left < 8  # an arena or two, plus Python's own memory
     assert blocks == 0
 
 
@@ -115,8 +117,9 @@ print(resident() - before, sum(128 + 64 * step for step in last) >> 20)
 
 @pytest.mark.long
 def test_growing_values_cause_bounded_fragmentation() -> None:
-    done = subprocess.run([sys.executable, "-c", GROWING], capture_output=True, text=True,
-                          check=True)
+    done = subprocess.run(
+        [sys.executable, "-c", GROWING], capture_output=True, text=True, check=True
+    )
     took, live = map(int, done.stdout.split())
     assert took < 3 * live + 16
 
@@ -142,6 +145,7 @@ print(most)
 def test_no_thrashing_at_arena_boundaries() -> None:
     """Repeatedly releasing memory to the kernel and requesting it again is a hundred times
     slower."""
-    done = subprocess.run([sys.executable, "-c", THRASHING], capture_output=True, text=True,
-                          check=True)
+    done = subprocess.run(
+        [sys.executable, "-c", THRASHING], capture_output=True, text=True, check=True
+    )
     assert int(done.stdout) < 50

@@ -1,4 +1,5 @@
 """A disk that hangs while the term and vote are being saved."""
+
 from __future__ import annotations
 
 from tests.core.clusters import SECOND

@@ -1,4 +1,5 @@
 """Snapshot files: consistent despite concurrent writes, and refused if corrupt in any way."""
+
 import random
 import struct
 import threading
@@ -58,7 +59,7 @@ def test_round_trip(seed: int, tmp_path: Path) -> None:
         assert entries(twin) == model
         assert found == engine
         assert (twin.revision, twin.digest()) == (kv.revision, kv.digest())
-    for n in range(500):                        # the loaded store behaves like the original
+    for n in range(500):  # the loaded store behaves like the original
         for each in (kv, twin):
             each.store(b"%05d" % (n * 7), b"after")
             each.remove(b"%05d" % (n * 11))
@@ -77,23 +78,40 @@ def test_smallest_and_largest_keys_and_values() -> None:
     twin, engine = loaded(disk)
     assert entries(twin) == entries(kv)
     assert engine == b""
-    assert len(disk.read(NAME)) < 3 * LIMITS["value"] + (256 << 10)     # random values stay raw
+    assert len(disk.read(NAME)) < 3 * LIMITS["value"] + (256 << 10)  # random values stay raw
 
 
 def test_empty_store() -> None:
     disk = Disk()
-    assert WriterBench(disk, "snapshot", KV()).run() == 4   # create, footer, verify, rename
+    assert WriterBench(disk, "snapshot", KV()).run() == 4  # create, footer, verify, rename
     twin, engine = loaded(disk)
     assert (len(twin), twin.revision, engine) == (0, 0, b"")
 
 
 def test_header_describes_the_contents() -> None:
     disk, kv, _ = small()
-    WriterBench(disk, "snapshot", kv, b"engine", index=2**64 - 1, term=11, crc=12, cluster=13,
-                incarnation=14).run()
+    WriterBench(
+        disk,
+        "snapshot",
+        kv,
+        b"engine",
+        index=2**64 - 1,
+        term=11,
+        crc=12,
+        cluster=13,
+        incarnation=14,
+    ).run()
     reader = ReaderBench(disk, "snapshot/ffffffffffffffff.snap")
-    assert reader.header == {"cluster": 13, "incarnation": 14, "index": 2**64 - 1, "term": 11,
-                             "crc": 12, "revision": kv.revision, "keys": len(kv), "engine_bytes": 6}
+    assert reader.header == {
+        "cluster": 13,
+        "incarnation": 14,
+        "index": 2**64 - 1,
+        "term": 11,
+        "crc": 12,
+        "revision": kv.revision,
+        "keys": len(kv),
+        "engine_bytes": 6,
+    }
     reader.close()
 
 
@@ -194,16 +212,16 @@ def test_trailing_bytes_are_ignored() -> None:
 def test_every_zeroed_sector_is_detected(make: Callable[[], tuple[Disk, KV, bytes]]) -> None:
     disk, _, good = make()
     for at in range(0, len(good), 512):
-        if any(good[at:at + 512]):
-            disk.put(NAME, good[:at] + bytes(len(good[at:at + 512])) + good[at + 512:])
+        if any(good[at : at + 512]):
+            disk.put(NAME, good[:at] + bytes(len(good[at : at + 512])) + good[at + 512 :])
             assert_refused(disk, CorruptionError, FormatError)
 
 
 def frames_of(data: bytes) -> list[bytes]:
     at, found = PAGE, []
     while at < len(data):
-        size = FRAME_HEADER + int.from_bytes(data[at + 4:at + 8], "little")
-        found.append(data[at:at + size])
+        size = FRAME_HEADER + int.from_bytes(data[at + 4 : at + 8], "little")
+        found.append(data[at : at + size])
         at += size
     return found
 
@@ -214,10 +232,11 @@ def test_missing_duplicate_or_reordered_frames_are_detected() -> None:
     assert len(frames) > 6
     WriterBench(disk, "snapshot", store_of(2, 9, 30)[0], index=6).run()
     other = disk.read("snapshot/0000000000000006.snap")
-    changed = [[*frames[:i], *frames[i + 1:]] for i in range(len(frames))]
+    changed = [[*frames[:i], *frames[i + 1 :]] for i in range(len(frames))]
     changed += [[*frames[:i], frames[i], *frames[i:]] for i in range(len(frames) - 1)]
-    changed += [[*frames[:i], frames[i + 1], frames[i], *frames[i + 2:]]
-                for i in range(len(frames) - 1)]
+    changed += [
+        [*frames[:i], frames[i + 1], frames[i], *frames[i + 2 :]] for i in range(len(frames) - 1)
+    ]
     changed += [frames_of(other), [*frames[:-1], frames_of(other)[-1]]]
     for each in changed:
         disk.put(NAME, good[:PAGE] + b"".join(each))
@@ -228,10 +247,19 @@ def item(key: bytes, value: bytes = b"", create: int = 1, mod: int = 1, version:
     return struct.pack("<IIQQQQ", len(key), len(value), create, mod, version, 0) + key + value
 
 
-def forged(frames: list[tuple[int, bytes]] | None = None, *, keys: int = 1, engine: int = 0,
-           footer: tuple[int, int, int] | None = None, flags: int = 0, zero: int = 0,
-           raw: int | None = None, format: int = 1, page_end: bytes = b"\0",
-           header_zero: int = 0) -> bytes:
+def forged(
+    frames: list[tuple[int, bytes]] | None = None,
+    *,
+    keys: int = 1,
+    engine: int = 0,
+    footer: tuple[int, int, int] | None = None,
+    flags: int = 0,
+    zero: int = 0,
+    raw: int | None = None,
+    format: int = 1,
+    page_end: bytes = b"\0",
+    header_zero: int = 0,
+) -> bytes:
     """Return a snapshot with valid checksums. The options set inconsistent or invalid fields."""
     frames = [(MACHINE, item(b"key"))] if frames is None else frames
     header = struct.pack("<QQQQIIQQQ", 7, 9, 5, 2, 3, header_zero, 10, keys, engine)
@@ -274,8 +302,11 @@ INVALID = {
     "two lengths": forged(raw=44),
     "a length above the limit": forged(raw=LIMITS["frame_max"] + 1),
     "a huge length": forged(raw=2**32 - 1, flags=LZ4),
-    "overstated raw length": forged([(MACHINE, lz4.block.compress(b"x" * 99, store_size=False))],
-                                    raw=LIMITS["frame_max"], flags=LZ4),
+    "overstated raw length": forged(
+        [(MACHINE, lz4.block.compress(b"x" * 99, store_size=False))],
+        raw=LIMITS["frame_max"],
+        flags=LZ4,
+    ),
     "no lz4": forged([(MACHINE, b"\xff" * 20)], raw=99, flags=LZ4),
     "a short footer": forged([(FOOTER, bytes(8))]),
     "format 0": forged(format=0),
@@ -350,12 +381,25 @@ def test_missing_directory_or_file() -> None:
 
 
 def test_sort_names() -> None:
-    names = ["0000000000000010.snap", "000000000000000f.snap", "0000000000000100.snap",
-             "0000000000000009.snap.new", "0000000000000001.snap", "notes", "1.snap", "x.new",
-             "000000000000000F.snap", "0000000000000001.snap.old"]
+    names = [
+        "0000000000000010.snap",
+        "000000000000000f.snap",
+        "0000000000000100.snap",
+        "0000000000000009.snap.new",
+        "0000000000000001.snap",
+        "notes",
+        "1.snap",
+        "x.new",
+        "000000000000000F.snap",
+        "0000000000000001.snap.old",
+    ]
     found, stale = sort_names(names)
-    assert found == ["0000000000000100.snap", "0000000000000010.snap", "000000000000000f.snap",
-                     "0000000000000001.snap"]
+    assert found == [
+        "0000000000000100.snap",
+        "0000000000000010.snap",
+        "000000000000000f.snap",
+        "0000000000000001.snap",
+    ]
     assert stale == ["000000000000000f.snap", "0000000000000001.snap", "0000000000000009.snap.new"]
     assert sort_names([]) == ([], [])
 

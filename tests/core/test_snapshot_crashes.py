@@ -1,4 +1,5 @@
 """Writing a snapshot is atomic under every crash and every failed system call."""
+
 import errno
 import os
 import random
@@ -15,7 +16,7 @@ from tests.sim.cluster import Cluster
 from tests.sim.disk import Disk
 
 CALLS = ("open", "write", "sync", "drop", "size", "read", "rename", "sync_dir")
-STATE = store_of(4, 1000, 1200)[0]      # several frames
+STATE = store_of(4, 1000, 1200)[0]  # several frames
 
 
 def new_writer(disk: Disk) -> WriterBench:
@@ -75,10 +76,10 @@ def test_power_failure_at_each_call(seed: int) -> None:
             new_writer(disk).close()
             if keep is None or call != "write":
                 disk.fail(call, nth, errno.EIO)
-            else:                               # a partial write
+            else:  # a partial write
                 disk.shorten(nth, keep)
                 disk.fail("write", nth + 1, errno.EIO)
-            disk.fail("unlink", 2, errno.EIO)   # suppresses the cleanup
+            disk.fail("unlink", 2, errno.EIO)  # suppresses the cleanup
             with pytest.raises(StorageError):
                 new_writer(disk).run()
             disk.power_cut()
@@ -101,14 +102,14 @@ def test_failed_call_leaves_no_partial_file(error: int) -> None:
             run_writer(disk, writers)
         assert disk.open_files == 0
         after = ["0000000000000003.snap"]
-        if call == "sync_dir":                  # already renamed, though not durably
+        if call == "sync_dir":  # already renamed, though not durably
             after.append("0000000000000005.snap")
         assert disk.names("snapshot") == after
         for writer in writers:
             writer.close()
             with pytest.raises(InvariantError):
                 writer.step()
-        writer = new_writer(disk)           # the next snapshot is unaffected
+        writer = new_writer(disk)  # the next snapshot is unaffected
         writer.run()
         check_recovery(disk, complete=True)
 
@@ -173,8 +174,9 @@ def test_closing_at_any_step_leaves_no_partial_file() -> None:
 def test_log_is_deleted_only_after_the_snapshot_name_is_durable(seed: int) -> None:
     """The node is killed after renaming an installed snapshot, but before syncing the directory. It
     restarts from that snapshot, acknowledges a write and loses power. The write must survive."""
-    c = Cluster(seed, nodes=3, segment_bytes=16 << 10, snapshot_entries=1 << 30,
-                snapshot_keep_bytes=0)
+    c = Cluster(
+        seed, nodes=3, segment_bytes=16 << 10, snapshot_entries=1 << 30, snapshot_keep_bytes=0
+    )
     try:
         c.start()
         assert c.run_until(c.settled, 5 * SECOND)
@@ -190,7 +192,7 @@ def test_log_is_deleted_only_after_the_snapshot_name_is_durable(seed: int) -> No
             control.request_snapshot(c.nodes[leader].driver)
             c.run_for(SECOND)
         before = c.snapshots(node)
-        for nth in range(1, 9):                 # other directory syncs may come first
+        for nth in range(1, 9):  # other directory syncs may come first
             c.boot(node)
             c.fail(node, "sync_dir", nth)
             c.run_until(lambda: not c.nodes[node].alive or c.snapshots(node) != before, SECOND)

@@ -1,4 +1,5 @@
 """Snapshot triggers: number of entries, bytes written and explicit requests."""
+
 from __future__ import annotations
 
 import pytest
@@ -12,6 +13,7 @@ MS, SECOND = 1000, 1_000_000
 @pytest.fixture
 def make(make):
     """Cluster factory that takes a snapshot every 30 entries."""
+
     def build(nodes=3, **options):
         return make(nodes, **{"segment_bytes": 16 << 10, "snapshot_entries": 30, **options})
 
@@ -23,7 +25,7 @@ def test_bytes_written_before_a_restart_count(make):
     grow."""
     c = make(1, snapshot_entries=1 << 30, snapshot_bytes=64 << 10)
     for _ in range(3):
-        write(c, 60)                        # about 32 KiB
+        write(c, 60)  # about 32 KiB
         c.stop(0)
         c.boot(0)
     write(c, 1)

@@ -1,4 +1,5 @@
 """The term map, compared with a list that has one term per index."""
+
 import random
 
 import pytest

@@ -1,4 +1,5 @@
 """The key-value store, its B-tree and its pinned views, compared with dicts and sorted lists."""
+
 import gc
 import random
 import threading
@@ -42,7 +43,7 @@ class Store(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.kv = KV()
-        self.twin = KV()            # the same history, other hash seed, no pins
+        self.twin = KV()  # the same history, other hash seed, no pins
         self.model: dict[bytes, tuple[bytes, int, int, int]] = {}
         self.revision = 0
         self.pins: list[tuple[Pin, list[tuple[bytes, bytes]], int, int]] = []
@@ -91,22 +92,30 @@ class Store(RuleBasedStateMachine):
         expected = [i for i in self.sorted_items() if i[0].startswith(prefix) and i[0] >= start]
         assert list(self.kv.pin().scan(prefix, start)) == expected
 
-    @rule(start=keys, end=keys, reverse=st.booleans(), limit=st.none() | st.integers(0, 40),
-          first=st.integers(0, 40))
-    def scan_between(self, start: bytes, end: bytes, reverse: bool, limit: int | None,
-                     first: int) -> None:
+    @rule(
+        start=keys,
+        end=keys,
+        reverse=st.booleans(),
+        limit=st.none() | st.integers(0, 40),
+        first=st.integers(0, 40),
+    )
+    def scan_between(
+        self, start: bytes, end: bytes, reverse: bool, limit: int | None, first: int
+    ) -> None:
         """Scan in two parts, split at `bound`. Each part can be read or counted separately."""
         expected = [i for i in self.sorted_items() if start <= i[0] and (not end or i[0] < end)]
         pin = self.kv.pin()
         scan = pin.scan(b"", start, end, reverse=reverse)
         taken = scan.take(first)
         bound = scan.bound()
-        assert taken == expected[::-1 if reverse else 1][:first]
+        assert taken == expected[:: -1 if reverse else 1][:first]
         assert (bound is None) == (len(expected) <= first)
         if bound is not None:
             rest = (start, bound) if reverse else (bound, end)
-            assert taken + list(pin.scan(b"", *rest, reverse=reverse)) == expected[
-                ::-1 if reverse else 1]
+            assert (
+                taken + list(pin.scan(b"", *rest, reverse=reverse))
+                == expected[:: -1 if reverse else 1]
+            )
         assert scan.count() == max(0, len(expected) - first)
         limited = pin.scan(b"", start, end, reverse=reverse, limit=limit)
         assert limited.count() == len(expected[:limit])
@@ -171,7 +180,7 @@ def test_only_changes_increment_the_revision() -> None:
     assert kv.remove(b"a") is True
     assert kv.revision == 3
     assert kv.store(b"a", b"2") == 4
-    assert kv.lookup(b"a") == (b"2", 4, 4, 1)      # a recreated key has a new create_revision
+    assert kv.lookup(b"a") == (b"2", 4, 4, 1)  # a recreated key has a new create_revision
 
 
 def test_oversized_keys_and_values_are_rejected() -> None:
@@ -201,7 +210,7 @@ def test_ascending_inserts_leave_full_leaves() -> None:
     check(ascending)
     assert contents(ascending.pin()) == contents(random_order.pin())
     leaf = 8 + 16 * FANOUT
-    items = n * 80                              # 48 + 16 + 1, rounded up
+    items = n * 80  # 48 + 16 + 1, rounded up
     table = bytes_used(ascending) - items - 100 * leaf
     assert 0 < table < 16 * 6160 + 100 * 80 + 6 * 780 + 128
 
@@ -238,7 +247,7 @@ def test_removing_everything_leaves_nothing(order: str) -> None:
     assert (len(kv), contents(kv.pin())) == (0, [])
     check(kv)
     assert contents(pin) == expected
-    assert bytes_used(kv) < 3_000 * 36         # the table
+    assert bytes_used(kv) < 3_000 * 36  # the table
 
 
 @pytest.mark.parametrize("step", [1, -1])
@@ -253,7 +262,7 @@ def test_sparse_leaves_merge_with_either_neighbour(step: int) -> None:
     for key in range(0, n, FANOUT):
         kv.remove(number(key))
     nodes = sparse - bytes_used(kv) - 200 * 72
-    assert nodes < 200 / 10 * (8 + 16 * FANOUT + 72)        # ten items in a leaf, not one
+    assert nodes < 200 / 10 * (8 + 16 * FANOUT + 72)  # ten items in a leaf, not one
 
 
 def test_pins_are_stable_and_can_be_released_in_any_order() -> None:
@@ -274,7 +283,7 @@ def test_pins_are_stable_and_can_be_released_in_any_order() -> None:
             pin, expected = pins.pop(rng.randrange(len(pins)))
             assert contents(pin) == expected
     check(kv)
-    del kv                                      # pins outlive the store
+    del kv  # pins outlive the store
     for pin, expected in pins:
         assert contents(pin) == expected
 
@@ -299,7 +308,7 @@ def test_pin_is_readable_on_another_thread_while_the_store_changes() -> None:
     def walk() -> None:
         while pins:
             found.append(pins[-1].digest())
-            pins.pop()                          # may drop the last reference on this thread
+            pins.pop()  # may drop the last reference on this thread
 
     thread = threading.Thread(target=walk)
     thread.start()
@@ -328,8 +337,12 @@ def test_digest_depends_only_on_the_history() -> None:
 
 def siphash_1_3(k0: int, k1: int, data: bytes) -> int:
     mask = 2**64 - 1
-    v = [k0 ^ 0x736F6D6570736575, k1 ^ 0x646F72616E646F6D,
-         k0 ^ 0x6C7967656E657261, k1 ^ 0x7465646279746573]
+    v = [
+        k0 ^ 0x736F6D6570736575,
+        k1 ^ 0x646F72616E646F6D,
+        k0 ^ 0x6C7967656E657261,
+        k1 ^ 0x7465646279746573,
+    ]
 
     def rotate(x: int, n: int) -> int:
         return (x << n | x >> 64 - n) & mask
@@ -344,7 +357,7 @@ def siphash_1_3(k0: int, k1: int, data: bytes) -> int:
 
     padded = data + bytes(7 - len(data) % 8) + bytes([len(data) % 256])
     for at in range(0, len(padded), 8):
-        word = int.from_bytes(padded[at:at + 8], "little")
+        word = int.from_bytes(padded[at : at + 8], "little")
         v[3] ^= word
         mix()
         v[0] ^= word

@@ -1,4 +1,5 @@
 """Transactions in the core: encoding, validation before and during apply, and limits."""
+
 from __future__ import annotations
 
 import random
@@ -25,20 +26,51 @@ TTL, REVERSE, ONLY_KEYS, ONLY_COUNT = 1, 2, 4, 8
 
 
 # ---------------------------------------------------------------------------------------- encoding
-def cond(what: int, relation: int = 0, ranged: int = 0, key: bytes = b"", end: bytes = b"",
-         value: bytes = b"", number: int = 0, zero: int = 0) -> bytes:
-    return struct.pack("<BBBBHHIQ", what, relation, ranged, zero, len(key), len(end), len(value),
-                       number) + key + end + value
+def cond(
+    what: int,
+    relation: int = 0,
+    ranged: int = 0,
+    key: bytes = b"",
+    end: bytes = b"",
+    value: bytes = b"",
+    number: int = 0,
+    zero: int = 0,
+) -> bytes:
+    return (
+        struct.pack(
+            "<BBBBHHIQ", what, relation, ranged, zero, len(key), len(end), len(value), number
+        )
+        + key
+        + end
+        + value
+    )
 
 
-def op(kind: int, flags: int = 0, key: bytes = b"", end: bytes = b"", value: bytes = b"",
-       number: int = 0, zero: int = 0) -> bytes:
-    return struct.pack("<BBHHHIQ", kind, flags, len(key), len(end), zero, len(value),
-                       number) + key + end + value
+def op(
+    kind: int,
+    flags: int = 0,
+    key: bytes = b"",
+    end: bytes = b"",
+    value: bytes = b"",
+    number: int = 0,
+    zero: int = 0,
+) -> bytes:
+    return (
+        struct.pack("<BBHHHIQ", kind, flags, len(key), len(end), zero, len(value), number)
+        + key
+        + end
+        + value
+    )
 
 
-def branches(compare: list[bytes], then: list[bytes], otherwise: list[bytes], flags: int = 0,
-             zero: int = 0, zeros: int = 0) -> bytes:
+def branches(
+    compare: list[bytes],
+    then: list[bytes],
+    otherwise: list[bytes],
+    flags: int = 0,
+    zero: int = 0,
+    zeros: int = 0,
+) -> bytes:
     parts = [b"".join(part) for part in (compare, then, otherwise)]
     return struct.pack("<BBHIII", flags, zero, zeros, *map(len, parts)) + b"".join(parts)
 
@@ -48,32 +80,56 @@ def command(body: bytes) -> bytes:
 
 
 ALL = build_txn(
-    [{"key": "a", "value": {">": b"v"}}, {"prefix": "p", "newest": {"!=": 3}},
-     {"start": "b", "end": "c", "exists": False}],
-    [{"put": {"key": "k", "value": "v"}}, {"delete": {"key": "k"}}, {"get": {"key": "k"}},
-     {"items": {"prefix": "\xff", "limit": 2, "reverse": True}}, {"count": {}},
-     {"delete_range": {"start": "x", "limit": 7}}, {"add": {"key": "n", "n": -2}}],
-    [{"txn": {"compare": [{"key": "a", "version": {"<": 2}}], "then": [{"keys": {"end": "e"}}]}}])
+    [
+        {"key": "a", "value": {">": b"v"}},
+        {"prefix": "p", "newest": {"!=": 3}},
+        {"start": "b", "end": "c", "exists": False},
+    ],
+    [
+        {"put": {"key": "k", "value": "v"}},
+        {"delete": {"key": "k"}},
+        {"get": {"key": "k"}},
+        {"items": {"prefix": "\xff", "limit": 2, "reverse": True}},
+        {"count": {}},
+        {"delete_range": {"start": "x", "limit": 7}},
+        {"add": {"key": "n", "n": -2}},
+    ],
+    [{"txn": {"compare": [{"key": "a", "version": {"<": 2}}], "then": [{"keys": {"end": "e"}}]}}],
+)
 
 
 def test_transaction_matches_the_reference_encoding() -> None:
-    nested = branches([cond(VERSION, 3, key=b"a", number=2)],
-                      [op(LIST, ONLY_KEYS, end=b"e")], [])
-    assert command(branches(
-        [cond(VALUE, 2, key=b"a", value=b"v"),
-         cond(NEWEST, 1, 1, b"p", b"q", number=3), cond(VERSION, 0, 1, b"b", b"c")],
-        [op(SET, key=b"k", value=b"v"), op(REMOVE, key=b"k"), op(READ, key=b"k"),
-         op(LIST, REVERSE, "\xff".encode(), "\xff".encode()[:1] + b"\xc0", number=2),
-         op(LIST, ONLY_COUNT), op(CLEAR, key=b"x", number=7),
-         op(ADD, key=b"n", value=struct.pack("<q", -2))],
-        [op(NEST, value=nested)])) == ALL
+    nested = branches([cond(VERSION, 3, key=b"a", number=2)], [op(LIST, ONLY_KEYS, end=b"e")], [])
+    assert (
+        command(
+            branches(
+                [
+                    cond(VALUE, 2, key=b"a", value=b"v"),
+                    cond(NEWEST, 1, 1, b"p", b"q", number=3),
+                    cond(VERSION, 0, 1, b"b", b"c"),
+                ],
+                [
+                    op(SET, key=b"k", value=b"v"),
+                    op(REMOVE, key=b"k"),
+                    op(READ, key=b"k"),
+                    op(LIST, REVERSE, "\xff".encode(), "\xff".encode()[:1] + b"\xc0", number=2),
+                    op(LIST, ONLY_COUNT),
+                    op(CLEAR, key=b"x", number=7),
+                    op(ADD, key=b"n", value=struct.pack("<q", -2)),
+                ],
+                [op(NEST, value=nested)],
+            )
+        )
+        == ALL
+    )
     applied(ALL)
 
 
 def test_nested_touch_marks_the_outer_transaction() -> None:
     nested = branches([], [op(TOUCH, TTL, key=b"k", number=5000)], [])
     assert build_txn([], [{"txn": {"then": [{"touch": {"key": "k", "ttl": 5}}]}}], []) == command(
-        branches([], [op(NEST, value=nested)], [], flags=2 | 4))
+        branches([], [op(NEST, value=nested)], [], flags=2 | 4)
+    )
 
 
 def applied(data: bytes) -> Slices:
@@ -108,14 +164,14 @@ BAD = {
     "a value and a number": branches([cond(VALUE, key=b"k", number=1)], [], []),
     "a version comparison with a value": branches([cond(VERSION, key=b"k", value=b"v")], [], []),
     "a comparison of an empty range": branches([cond(COUNT, 0, 1, b"b", b"a")], [], []),
-    "nested twice": branches([], [op(NEST, value=branches(
-        [], [op(NEST, value=branches([], [], []))], []))], []),
+    "nested twice": branches(
+        [], [op(NEST, value=branches([], [op(NEST, value=branches([], [], []))], []))], []
+    ),
     "nested with a key": branches([], [op(NEST, key=b"k", value=branches([], [], []))], []),
     "nested and too short": branches([], [op(NEST, value=branches([], [STEP], [])[:-1])], []),
     "nested and too long": branches([], [op(NEST, value=branches([], [], []) + b"x")], []),
     "too many operations": branches([], [op(REMOVE, key=b"k")] * 10_001, []),
-    "too many comparisons": branches(
-        [cond(VERSION, key=b"k")] * 10_000, [STEP], []),
+    "too many comparisons": branches([cond(VERSION, key=b"k")] * 10_000, [STEP], []),
     "trailing bytes": branches([], [], []) + b"x",
     "nothing": b"",
 }
@@ -157,8 +213,12 @@ def test_every_truncated_or_longer_transaction_is_refused() -> None:
 def test_scope_must_consist_of_whole_prefixes() -> None:
     txn, revoke = build_txn([], [{"get": {"key": "a"}}], []), b"\x08" + bytes(32)
     scope = b"\4\0\0\0app/"
-    invalid = [*(scope[:size] for size in range(1, 8)), bytes(4), b"\xff" * 4,
-               struct.pack("<I", 4097) + bytes(4097)]
+    invalid = [
+        *(scope[:size] for size in range(1, 8)),
+        bytes(4),
+        b"\xff" * 4,
+        struct.pack("<I", 4097) + bytes(4097),
+    ]
     for start, end in ((txn[:-8], txn[-8:]), (revoke, b"")):
         decode_command(start + scope * 2 + end)
         for rest in invalid:
@@ -209,11 +269,19 @@ def refused(store: Store, kind: type[Exception], then: list[Any], **more: Any) -
 def test_limit_on_changed_keys(many: Store) -> None:
     clear = {"delete_range": {"prefix": "m"}}
     refused(many, TooLargeError, [clear])
-    refused(many, TooLargeError, [{"delete_range": {"prefix": "m", "limit": 9999}},
-                                  {"add": {"key": "n"}}])
+    refused(
+        many,
+        TooLargeError,
+        [{"delete_range": {"prefix": "m", "limit": 9999}}, {"add": {"key": "n"}}],
+    )
     refused(many, TooLargeError, [{"txn": {"then": [clear]}}])
-    refused(many, TooLargeError, [{"get": {"key": "a"}}], compare=[{"key": "a", "exists": True}],
-            otherwise=[clear])
+    refused(
+        many,
+        TooLargeError,
+        [{"get": {"key": "a"}}],
+        compare=[{"key": "a", "exists": True}],
+        otherwise=[clear],
+    )
     pin = many.pin()
     done = many.txn(then=[{"delete_range": {"prefix": "m", "limit": 10_000}}])
     assert done.results == [10_000]
@@ -241,13 +309,13 @@ def test_keys_put_earlier_count_towards_the_scan_limit(many: Store) -> None:
     ops = [{"put": {"key": f"new{i}", "value": ""}} for i in range(1000)]
     count = {"count": {"prefix": "new"}}
     refused(many, TooLargeError, [*ops, *[count] * 101])
-    assert many.txn(then=[*ops, *[count] * 100]).results[-1] == 1000      # type: ignore[index]
+    assert many.txn(then=[*ops, *[count] * 100]).results[-1] == 1000  # type: ignore[index]
     many.delete_range("new")
 
 
 def test_limit_on_result_size(many: Store) -> None:
     sixteen = {"items": {"prefix": "large", "limit": 16}}
-    assert len(many.txn(then=[sixteen]).results[0]) == 16       # type: ignore[index]
+    assert len(many.txn(then=[sixteen]).results[0]) == 16  # type: ignore[index]
     refused(many, TooLargeError, [{"items": {"prefix": "large"}}])
     refused(many, TooLargeError, [{"get": {"key": "large00"}}] * 17)
     assert many.txn(then=[{"keys": {"prefix": "large"}}]).succeeded
@@ -273,11 +341,26 @@ def test_add_sees_earlier_operations(many: Store) -> None:
     refused(many, RequestError, [{"put": {"key": "n", "value": "x"}}, add])
     refused(many, RequestError, [{"add": {"key": "n", "n": 2**63 - 6}}, add])
     refused(many, RequestError, [{"txn": {"then": [{"put": {"key": "n", "value": "x"}}]}}, add])
-    refused(many, RequestError, [{"put": {"key": "a0", "value": "x"}},
-                                 {"delete_range": {"prefix": "a", "limit": 1}}, {"put": {
-                                     "key": "a0", "value": "x"}}, {"add": {"key": "a0"}}])
-    done = many.txn(then=[{"delete": {"key": "text"}}, {"add": {"key": "text", "n": 3}}, add, add,
-                          {"delete_range": {"prefix": "n"}}, add])
+    refused(
+        many,
+        RequestError,
+        [
+            {"put": {"key": "a0", "value": "x"}},
+            {"delete_range": {"prefix": "a", "limit": 1}},
+            {"put": {"key": "a0", "value": "x"}},
+            {"add": {"key": "a0"}},
+        ],
+    )
+    done = many.txn(
+        then=[
+            {"delete": {"key": "text"}},
+            {"add": {"key": "text", "n": 3}},
+            add,
+            add,
+            {"delete_range": {"prefix": "n"}},
+            add,
+        ]
+    )
     assert done.results == [True, 3, 6, 7, 1, 1]
     assert many["text"] == b"3"
     del many["text"], many["n"]
@@ -287,11 +370,21 @@ def test_add_sees_earlier_operations(many: Store) -> None:
 def test_result_identifies_the_failed_comparison(many: Store) -> None:
     """This holds even if a nested comparison fails later, or an operation returns a count."""
     holds, fails = {"key": "none", "exists": False}, {"key": "none", "exists": True}
-    data = build_txn([holds, holds, fails], [], [
-        {"txn": {"compare": [fails]}}, {"delete_range": {"prefix": "none"}}])
+    data = build_txn(
+        [holds, holds, fails],
+        [],
+        [{"txn": {"compare": [fails]}}, {"delete_range": {"prefix": "none"}}],
+    )
     assert commit(many, data)[:3] == (False, many.revision, 2)
-    data = build_txn([holds], [{"delete_range": {"prefix": "m", "limit": 3}}, {"txn": {
-        "compare": [holds, fails]}}, {"get": {"key": "none"}}], [])
+    data = build_txn(
+        [holds],
+        [
+            {"delete_range": {"prefix": "m", "limit": 3}},
+            {"txn": {"compare": [holds, fails]}},
+            {"get": {"key": "none"}},
+        ],
+        [],
+    )
     assert commit(many, data)[:3] == (True, many.revision, 3)
 
 
@@ -300,9 +393,12 @@ def test_retry_gets_the_same_result_and_changes_nothing(tmp_path: Path, saved: b
     """This also holds after a restart, from either the log or a snapshot."""
     add = with_idempotency_key(build_txn([], [{"add": {"key": "n", "n": -7}}], []), b"one")
     assert add == with_idempotency_key(build_txn([], [{"add": {"key": "n", "n": -7}}], []), b"one")
-    fails = with_idempotency_key(build_txn(
-        [{"key": "a", "version": 0}, {"key": "a", "exists": True}], [],
-        [{"add": {"key": "n"}}]), b"two")
+    fails = with_idempotency_key(
+        build_txn(
+            [{"key": "a", "version": 0}, {"key": "a", "exists": True}], [], [{"add": {"key": "n"}}]
+        ),
+        b"two",
+    )
     with dengine.open(tmp_path / "s") as store:
         first = commit(store, add), commit(store, fails)
         assert first == ((True, 1, 2**64 - 7, [-7]), (False, 2, 1, [-6]))
@@ -320,8 +416,10 @@ def test_retry_gets_the_same_result_and_changes_nothing(tmp_path: Path, saved: b
 
 def test_conflict_reports_the_current_revision(many: Store) -> None:
     revision = many.put("c", "1")
-    for call in (lambda: many.put("c", "2", if_revision=revision + 1, ttl=None),
-                 lambda: many.delete("c", if_revision=0)):
+    for call in (
+        lambda: many.put("c", "2", if_revision=revision + 1, ttl=None),
+        lambda: many.delete("c", if_revision=0),
+    ):
         with pytest.raises(ConflictError) as raised:
             call()
         assert raised.value.revision == revision

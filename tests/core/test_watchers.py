@@ -1,4 +1,5 @@
 """Watches on simulated nodes miss no change despite crashes, snapshots and lag."""
+
 from __future__ import annotations
 
 import random
@@ -28,8 +29,11 @@ class Mirror:
         self.watch, self.at = None, (0, 0)
 
     def matches(self, key):
-        return (key == self.spec["key"] if "key" in self.spec else key.startswith(
-            self.spec.get("prefix", b"")) and key >= self.spec.get("start", b""))
+        return (
+            key == self.spec["key"]
+            if "key" in self.spec
+            else key.startswith(self.spec.get("prefix", b"")) and key >= self.spec.get("start", b"")
+        )
 
     def follow(self, node):
         """Consume all events that the node currently has."""
@@ -40,7 +44,7 @@ class Mirror:
             since = self.watch.revision if self.watch is not None else 0
             self.watch = WatchProbe(here.driver, since=since, **self.spec)
             self.at = (node, here.life)
-        if self.watch.early:                             # this node lags
+        if self.watch.early:  # this node lags
             return
         try:
             while (event := self.watch.look()) is not None:
@@ -62,16 +66,24 @@ class Mirror:
         for node in range(len(self.cluster.nodes)):
             self.follow(node)
             found = {key: value for key, value in self.copy.items() if value is not None}
-            assert found == {key: value for key, value in self.cluster.items(node).items()
-                             if self.matches(key)}
+            assert found == {
+                key: value for key, value in self.cluster.items(node).items() if self.matches(key)
+            }
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(6))
 def test_no_change_is_missed_while_nodes_crash(make, seed):
     rng = random.Random(seed)
-    c = make(3, seed=seed, strategy=seed % 2, snapshot_entries=60, snapshot_keep_bytes=0,
-             segment_bytes=16 << 10, history_bytes=(1 << 20) if seed % 3 else 16 << 10)
+    c = make(
+        3,
+        seed=seed,
+        strategy=seed % 2,
+        snapshot_entries=60,
+        snapshot_keep_bytes=0,
+        segment_bytes=16 << 10,
+        history_bytes=(1 << 20) if seed % 3 else 16 << 10,
+    )
     c.until_us = c.now_us + 12 * SECOND
     c.load(6)
     spec = [{}, {"prefix": b"k"}, {"start": b"k3"}, {"key": b"k1"}, {"key": b"k2"}]
@@ -79,7 +91,7 @@ def test_no_change_is_missed_while_nodes_crash(make, seed):
     while c.now_us < c.until_us:
         c.run_for(rng.randrange(200 * MS))
         for i, watcher in enumerate(watchers):
-            if rng.random() < 0.5 / (1 + i % 4):        # some are slow
+            if rng.random() < 0.5 / (1 + i % 4):  # some are slow
                 watcher.follow(rng.randrange(3) if rng.random() < 0.1 else watcher.at[0])
         node = rng.randrange(3)
         if not c.nodes[node].alive:
@@ -109,7 +121,7 @@ def test_revision_jump_ends_all_watches(make):
     assert not watches[0].woken
     for node in (1, 2):
         c.kill(node, power=True)
-    c.run_for(5 * SECOND)                               # node 0 steps down
+    c.run_for(5 * SECOND)  # node 0 steps down
     for node in (1, 2):
         c.boot(node)
     assert c.run_until(lambda: c.settled() and watches[0].woken, 60 * SECOND)
@@ -146,9 +158,19 @@ def test_change_wakes_only_matching_watchers(make):
     c = make(1)
     driver = c.nodes[0].driver
     long = b"k0" * 700
-    spec = [{"key": b"k0"}, {"key": b"k1"}, {"prefix": b"k"}, {"prefix": b"k0"}, {"prefix": b"x"},
-             {"start": b"k1"}, {"end": b"k1"}, {"start": b"k0", "end": b"k00"}, {"prefix": long},
-             {"prefix": long[:-2] + b"xx"}, {}]
+    spec = [
+        {"key": b"k0"},
+        {"key": b"k1"},
+        {"prefix": b"k"},
+        {"prefix": b"k0"},
+        {"prefix": b"x"},
+        {"start": b"k1"},
+        {"end": b"k1"},
+        {"start": b"k0", "end": b"k00"},
+        {"prefix": long},
+        {"prefix": long[:-2] + b"xx"},
+        {},
+    ]
     watches = [WatchProbe(driver, **each) for each in spec]
 
     def woken():
@@ -160,8 +182,12 @@ def test_change_wakes_only_matching_watchers(make):
         yield
         yield [i for i, watch in enumerate(watches) if watch.woken > before[i]]
 
-    for key, expected in ((b"k0", [0, 2, 3, 6, 7, 10]), (b"k1", [1, 2, 5, 10]), (b"a", [6, 10]),
-                          (long + b"!", [2, 3, 6, 8, 10])):
+    for key, expected in (
+        (b"k0", [0, 2, 3, 6, 7, 10]),
+        (b"k1", [1, 2, 5, 10]),
+        (b"a", [6, 10]),
+        (long + b"!", [2, 3, 6, 8, 10]),
+    ):
         probe = woken()
         next(probe)
         put = c.put(0, key, b"v")

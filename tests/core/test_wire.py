@@ -1,4 +1,5 @@
 """Peer frames: encoding of every type, and malformed or malicious input."""
+
 import struct
 
 import pytest
@@ -10,8 +11,28 @@ from tests.sim import views
 
 OK, PART, LENGTH, CRC, UNKNOWN = range(5)
 KINDS = range(1, 21)
-(HELLO, VOTE, VOTED, APPEND, HEARD, DURABLE, FORWARD, REFUSED, READ, GRANTED, PING, BYE,
- OFFER, FETCH, PIECE, TIMEOUT_NOW, NAMED, RENEW, RISE, HELD) = KINDS
+(
+    HELLO,
+    VOTE,
+    VOTED,
+    APPEND,
+    HEARD,
+    DURABLE,
+    FORWARD,
+    REFUSED,
+    READ,
+    GRANTED,
+    PING,
+    BYE,
+    OFFER,
+    FETCH,
+    PIECE,
+    TIMEOUT_NOW,
+    NAMED,
+    RENEW,
+    RISE,
+    HELD,
+) = KINDS
 FRAME_MAX = (1 << 20) + 32 + (16 << 20) + (512 << 10) + 4096
 settings.register_profile("core", derandomize=True, deadline=None, max_examples=200)
 settings.load_profile("core")
@@ -41,10 +62,16 @@ def frame(kind: int, flags: int, term: int, body: bytes, zero: int = 0) -> bytes
     return struct.pack("<II", 4 + len(rest), checksum(rest)) + rest
 
 
-@given(st.sampled_from(KINDS), st.integers(0, 255), st.integers(0, 2**64 - 1),
-       st.binary(max_size=300), st.binary(max_size=40))
+@given(
+    st.sampled_from(KINDS),
+    st.integers(0, 255),
+    st.integers(0, 2**64 - 1),
+    st.binary(max_size=300),
+    st.binary(max_size=40),
+)
 def test_frame_matches_the_reference_encoding(
-        kind: int, flags: int, term: int, body: bytes, trailing: bytes) -> None:
+    kind: int, flags: int, term: int, body: bytes, trailing: bytes
+) -> None:
     data = frame(kind, flags, term, body)
     assert views.build_frame(kind, flags, term, body) == data
     assert views.check_frame(data + trailing) == (OK, kind, flags, term, body, len(data))
@@ -101,7 +128,7 @@ def test_every_shorter_or_longer_body_is_refused(kind: int) -> None:
     fixed = 40 if kind == APPEND else len(body)
     for n in range(fixed):
         assert views.decode_fields(frame(kind, 0, 5, body[:n])) is None
-    if kind != APPEND:                          # an append ends with records, counted later
+    if kind != APPEND:  # an append ends with records, counted later
         assert views.decode_fields(frame(kind, 0, 5, body + b"\0")) is None
 
 
@@ -117,13 +144,19 @@ def test_term_0_is_refused(kind: int) -> None:
     assert views.decode_fields(frame(kind, 0, 0, BODIES[kind])) is None
 
 
-@pytest.mark.parametrize(("prev_term", "last", "count", "records"), [
-    (6, 41, 1, b"record"),                      # previous term above the leader's term
-    (3, 41, 0, b"record"), (3, 41, 1, b""),     # count does not match the records
-    (3, 39, 0, b""), (3, 40, 1, b"record"),     # beyond the leader's last entry
-])
+@pytest.mark.parametrize(
+    ("prev_term", "last", "count", "records"),
+    [
+        (6, 41, 1, b"record"),  # previous term above the leader's term
+        (3, 41, 0, b"record"),
+        (3, 41, 1, b""),  # count does not match the records
+        (3, 39, 0, b""),
+        (3, 40, 1, b"record"),  # beyond the leader's last entry
+    ],
+)
 def test_impossible_append_is_refused(
-        prev_term: int, last: int, count: int, records: bytes) -> None:
+    prev_term: int, last: int, count: int, records: bytes
+) -> None:
     body = struct.pack("<QQIQQQI", 40, prev_term, 99, 38, 5, last, count) + records
     assert views.decode_fields(frame(APPEND, 0, 5, body)) is None
 
@@ -133,8 +166,9 @@ def test_append_without_entries_is_a_heartbeat() -> None:
     assert views.decode_fields(frame(APPEND, 0, 5, body)) == (40, 3, 99, 38, 5, 40, 0, b"")
 
 
-@given(st.sampled_from(KINDS), st.integers(0, 255), st.integers(0, 2**64 - 1),
-       st.binary(max_size=120))
+@given(
+    st.sampled_from(KINDS), st.integers(0, 255), st.integers(0, 2**64 - 1), st.binary(max_size=120)
+)
 def test_no_body_crashes_a_decoder(kind: int, flags: int, term: int, body: bytes) -> None:
     fields = views.decode_fields(frame(kind, flags, term, body))
     assert fields is None or kind in BODIES

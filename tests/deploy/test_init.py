@@ -4,6 +4,7 @@ The tests need no container engine or systemd. They run each command in a tempor
 the environment that the file specifies, and override ports and paths through environment variables.
 Each file is also validated by its own tool, if that is installed.
 """
+
 from __future__ import annotations
 
 import os
@@ -51,19 +52,37 @@ def test_printed_commands_start_three_nodes(tmp_path: Path, more: list[object]) 
     change_directory, start, *checks = printed_commands(run_init(tmp_path / "my nodes", *flags))
     health = int(str(flags[3])) + 2
     with running_node(f"{change_directory} && exec {start}", tmp_path, health):
-        output = [subprocess.run(each, shell=True, cwd=tmp_path, text=True, capture_output=True,
-                                 env={**os.environ, "PYTHONPATH": str(ROOT)}, timeout=WAIT_S)
-                  for each in checks]
+        output = [
+            subprocess.run(
+                each,
+                shell=True,
+                cwd=tmp_path,
+                text=True,
+                capture_output=True,
+                env={**os.environ, "PYTHONPATH": str(ROOT)},
+                timeout=WAIT_S,
+            )
+            for each in checks
+        ]
     assert [done.stdout for done in output] == ["1\n", "hello"], output
     assert sorted(path.name for path in (tmp_path / "my nodes" / "db").iterdir()) == [
-        "n1", "n2", "n3"]
+        "n1",
+        "n2",
+        "n3",
+    ]
 
 
 def test_init_prompts_in_a_terminal(tmp_path: Path) -> None:
     controller, terminal = pty.openpty()
-    process = subprocess.Popen([sys.executable, "-m", "dengine", "init"], cwd=tmp_path,
-                               stdin=terminal, stdout=terminal, stderr=terminal,
-                               start_new_session=True, env={**os.environ, "PYTHONPATH": str(ROOT)})
+    process = subprocess.Popen(
+        [sys.executable, "-m", "dengine", "init"],
+        cwd=tmp_path,
+        stdin=terminal,
+        stdout=terminal,
+        stderr=terminal,
+        start_new_session=True,
+        env={**os.environ, "PYTHONPATH": str(ROOT)},
+    )
     os.close(terminal)
     os.write(controller, b"kubernetes\n4\n5\nmemfirst\n")
     output = b""
@@ -73,7 +92,7 @@ def test_init_prompts_in_a_terminal(tmp_path: Path) -> None:
         try:
             while more := os.read(controller, 4096):
                 output += more
-        except OSError:                         # the terminal was closed
+        except OSError:  # the terminal was closed
             pass
 
     reader = threading.Thread(target=read)
@@ -91,17 +110,38 @@ def test_init_prompts_in_a_terminal(tmp_path: Path) -> None:
 def test_service_notifies_systemd(tmp_path: Path) -> None:
     """Run the unit's ExecStart command with a fake notification socket."""
     http, health = free_ports(2)
-    run_init(tmp_path, "--for", "systemd", "--nodes", 1, "--port", http, "--health-port", health,
-             "--data", tmp_path / "data", "--program", "/usr/bin/dengine")
+    run_init(
+        tmp_path,
+        "--for",
+        "systemd",
+        "--nodes",
+        1,
+        "--port",
+        http,
+        "--health-port",
+        health,
+        "--data",
+        tmp_path / "data",
+        "--program",
+        "/usr/bin/dengine",
+    )
     unit = (tmp_path / "dengine@.service").read_text()
     found = re.search("^ExecStart=(.+)$", unit, re.MULTILINE)
     assert found
-    command = found[1].replace("%i", "n1").replace("/etc/dengine", str(tmp_path)).replace(
-        "/usr/bin/dengine", DENGINE)
+    command = (
+        found[1]
+        .replace("%i", "n1")
+        .replace("/etc/dengine", str(tmp_path))
+        .replace("/usr/bin/dengine", DENGINE)
+    )
     assert f"ReadWritePaths={tmp_path}/data" in unit
     manager = Manager(str(tmp_path / "notify"))
-    with running_node(f"exec {command}", tmp_path, health, {
-            "NOTIFY_SOCKET": manager.name, "WATCHDOG_USEC": "100000"}) as process:
+    with running_node(
+        f"exec {command}",
+        tmp_path,
+        health,
+        {"NOTIFY_SOCKET": manager.name, "WATCHDOG_USEC": "100000"},
+    ) as process:
         for line in ("READY=1", "STATUS=leader", "WATCHDOG=1"):
             manager.wait(line)
         process.terminate()
@@ -114,8 +154,12 @@ def test_systemd_analyze_accepts_the_unit(tmp_path: Path) -> None:
     if shutil.which("systemd-analyze") is None:
         pytest.skip("systemd-analyze is not installed")
     run_init(tmp_path, "--hosts", "db1,db2,db3", "--program", "/bin/true")
-    done = subprocess.run(["systemd-analyze", "verify", tmp_path / "dengine@n1.service"],
-                          capture_output=True, text=True, timeout=WAIT_S)
+    done = subprocess.run(
+        ["systemd-analyze", "verify", tmp_path / "dengine@n1.service"],
+        capture_output=True,
+        text=True,
+        timeout=WAIT_S,
+    )
     assert (done.returncode, done.stderr) == (0, "")
 
 
@@ -132,14 +176,20 @@ def test_service_program_must_be_world_accessible(tmp_path: Path) -> None:
 
 def arguments(output: list[str], folder: Path) -> list[str]:
     """Return the command line for a container whose entry point is `dengine`."""
-    return [sys.executable, "-m", "dengine",
-            *(word.replace("/etc/dengine", str(folder)) for word in output)]
+    return [
+        sys.executable,
+        "-m",
+        "dengine",
+        *(word.replace("/etc/dengine", str(folder)) for word in output),
+    ]
 
 
 def test_kubernetes_pods_form_a_cluster(tmp_path: Path) -> None:
     run_init(tmp_path, "--for", "kubernetes", "--name", "shop")
-    parts: dict[str, Any] = {f"{part['kind']} {part['metadata']['name']}": part for part in
-                             yaml.safe_load_all((tmp_path / "kubernetes.yaml").read_text())}
+    parts: dict[str, Any] = {
+        f"{part['kind']} {part['metadata']['name']}": part
+        for part in yaml.safe_load_all((tmp_path / "kubernetes.yaml").read_text())
+    }
     pods = parts["StatefulSet shop"]["spec"]
     names = [f"shop-{pods['ordinals']['start'] + i}" for i in range(pods["replicas"])]
     settings = parts["ConfigMap shop"]["data"]["node.toml"]
@@ -149,19 +199,33 @@ def test_kubernetes_pods_form_a_cluster(tmp_path: Path) -> None:
     for part in parts.values():
         selector = part["spec"].get("selector", {}) if "spec" in part else {}
         assert selector.get("matchLabels", selector).items() <= (
-            pods["template"]["metadata"]["labels"].items())
+            pods["template"]["metadata"]["labels"].items()
+        )
     ports = [free_ports(3) for _ in names]
     with ExitStack() as pod:
         overrides = loopback_overrides(settings, tmp_path, ports)
         for name, own, environment in zip(names, ports, overrides, strict=True):
-            pod.enter_context(running_node(arguments(container["args"], tmp_path), tmp_path, own[1],
-                                           {**environment, "HOSTNAME": name}))
+            pod.enter_context(
+                running_node(
+                    arguments(container["args"], tmp_path),
+                    tmp_path,
+                    own[1],
+                    {**environment, "HOSTNAME": name},
+                )
+            )
         probe = container["readinessProbe"]["httpGet"]["path"]
         for i, own in enumerate(ports, 1):
-            eventually("the pod is ready", lambda own=own: request(
-                own[1], "GET", probe).status == 200, WAIT_S)
-            assert request(own[1], "GET", container["livenessProbe"]["httpGet"]["path"]
-                           ).json["node_id"] == i
+            eventually(
+                "the pod is ready",
+                lambda own=own: request(own[1], "GET", probe).status == 200,
+                WAIT_S,
+            )
+            assert (
+                request(own[1], "GET", container["livenessProbe"]["httpGet"]["path"]).json[
+                    "node_id"
+                ]
+                == i
+            )
 
 
 def test_compose_service_passes_its_health_check(tmp_path: Path) -> None:
@@ -176,21 +240,30 @@ def test_compose_service_passes_its_health_check(tmp_path: Path) -> None:
     (tmp_path / "volume" / "lost+found").mkdir(parents=True)
     ports = [free_ports(3)]
     (environment,) = loopback_overrides(settings, tmp_path, ports)
-    environment |= {"DENGINE__CLUSTER__DB_ROOT_DIR": str(tmp_path / "volume"),
-                    "HOSTNAME": service["hostname"].replace("2", "1")}
+    environment |= {
+        "DENGINE__CLUSTER__DB_ROOT_DIR": str(tmp_path / "volume"),
+        "HOSTNAME": service["hostname"].replace("2", "1"),
+    }
     with running_node(arguments(service["command"], tmp_path), tmp_path, ports[0][1], environment):
         check = [word.replace("10001", str(ports[0][1])) for word in service["healthcheck"]["test"]]
-        done = subprocess.run(arguments(check[2:], tmp_path), capture_output=True, text=True,
-                              env={**os.environ, "PYTHONPATH": str(ROOT)}, timeout=WAIT_S)
+        done = subprocess.run(
+            arguments(check[2:], tmp_path),
+            capture_output=True,
+            text=True,
+            env={**os.environ, "PYTHONPATH": str(ROOT)},
+            timeout=WAIT_S,
+        )
         assert (done.returncode, check[:2]) == (0, ["CMD", "dengine"]), done
 
 
 @pytest.mark.parametrize(("name", "why"), [("web-0", "ends in 0"), ("web", "not end in a number")])
-def test_hostname_without_a_node_id_is_rejected(name: str, why: str,
-                                                monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hostname_without_a_node_id_is_rejected(
+    name: str, why: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("HOSTNAME", name)
-    done = CliRunner().invoke(root, ["serve", "--config-path", str(ROOT / "config/n1.toml"),
-                                     "--node-id", "hostname"])
+    done = CliRunner().invoke(
+        root, ["serve", "--config-path", str(ROOT / "config/n1.toml"), "--node-id", "hostname"]
+    )
     assert done.exit_code == 2
     assert name in done.stderr
     assert why in done.stderr
@@ -205,11 +278,16 @@ def test_generated_proxy_configs_match_the_shipped_ones(tmp_path: Path) -> None:
         assert (tmp_path / name).read_text() == shipped
 
 
-@pytest.mark.parametrize(("name", "check"), [
-    ("nginx", ["-t", "-e", "stderr", "-p", ".", "-c", "nginx.conf"]),
-    ("haproxy", ["-c", "-f", "haproxy.cfg"])])
-def test_proxy_config_for_remote_hosts_is_valid(name: str, check: list[str],
-                                                tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("name", "check"),
+    [
+        ("nginx", ["-t", "-e", "stderr", "-p", ".", "-c", "nginx.conf"]),
+        ("haproxy", ["-c", "-f", "haproxy.cfg"]),
+    ],
+)
+def test_proxy_config_for_remote_hosts_is_valid(
+    name: str, check: list[str], tmp_path: Path
+) -> None:
     binary = shutil.which(name, path=SBIN)
     if binary is None:
         missing = pytest.fail if os.environ.get("DENGINE_CI") == "1" else pytest.skip
@@ -217,21 +295,26 @@ def test_proxy_config_for_remote_hosts_is_valid(name: str, check: list[str],
     hosts = ["10.0.0.1", "10.0.0.2", "[fd00::3]", "10.0.0.4", "10.0.0.5"]
     run_init(tmp_path, "--hosts", ",".join(hosts), "--proxy", name, "--port", 80)
     text = (tmp_path / check[-1]).read_text()
-    assert all(f"server {'' if name == 'nginx' else f'n{i} '}{host}:80 " in text
-               for i, host in enumerate(hosts, 1))
+    assert all(
+        f"server {'' if name == 'nginx' else f'n{i} '}{host}:80 " in text
+        for i, host in enumerate(hosts, 1)
+    )
     assert "127.0.0.1" not in text
     (tmp_path / "logs").mkdir()
-    done = subprocess.run([binary, *check], cwd=tmp_path, capture_output=True, text=True,
-                          timeout=WAIT_S)
+    done = subprocess.run(
+        [binary, *check], cwd=tmp_path, capture_output=True, text=True, timeout=WAIT_S
+    )
     assert done.returncode == 0, done.stderr
 
 
 # ----------------------------------------------------------------------------------- documentation
 def test_documented_commands_match_the_output(
-        tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """In a code block, the lines after `dengine init` must be commands that it prints."""
-    page = "".join((ROOT / "docs" / f"{name}.md").read_text()
-                   for name in ("install", "deploy", "security"))
+    page = "".join(
+        (ROOT / "docs" / f"{name}.md").read_text() for name in ("install", "deploy", "security")
+    )
     blocks = re.findall(r"```sh\n(dengine init .+)\n((?:.+\n)*)```", page)
     assert len(blocks) == 6
     for i, (command, then) in enumerate(blocks):
@@ -243,35 +326,39 @@ def test_documented_commands_match_the_output(
 
 
 # ----------------------------------------------------------------------------------- invalid input
-@pytest.mark.parametrize(("flags", "expected"), [
-    ("--nodes 4", "--nodes = 4: use 1, 3 or 5 (an even number"),
-    ("--hosts a,b", "--nodes = 2"),
-    ("--hosts a,b,a", "a:9081 is listed twice; list each host once"),
-    ("--hosts a,b,'c d'", "--hosts = c d: must not contain a space"),
-    ("--hosts a,b,c:x", "--hosts = c:x:"),
-    ("--hosts a,b,127.0.0.1", "127.0.0.1 is a loopback address"),
-    ("--hosts a,b,c --nodes 5", "omit --nodes"),
-    ("--hosts a,b,c --for compose", "omit --hosts"),
-    ("--name 'my shop'", "--name = my shop: must not contain a space"),
-    ("--data 'a\nb'", "must not contain control characters"),
-    ("--name Shop --for kubernetes", "--name = Shop: containers are named after it"),
-    ("--image 'a b' --for compose", "--image = a b"),
-    ("--port 65534", "--port = 65536: use a port"),
-    ("--port 9000 --raft-port 9001", "it is also --raft-port of node 1"),
-    ("--for local --for systemd", "choose one"),
-    ("--for systemd --program 'my dengine'", "--program = my dengine: a service needs"),
-    ("--for systemd --data db", "--data = db: a service needs an absolute path"),
-    ("--for kubernetes --proxy nginx", "uses a Service instead"),
-    ("--nodes 0", "--nodes = 0"),
-    ("--hosts a,b,-oProxyCommand", "neither a host name nor an IP address"),
-    ("--hosts a,b,10.0.0.256 --secure", "neither a host name nor an IP address"),
-    ("--hosts a,b,unix --proxy nginx", "reads that as a socket"),
-    ("--names shop:443 --secure", "without ports"),
-    ("--for systemd --program /home/ann/bin/dengine", "install dengine elsewhere"),
-    ("--strategy none", "is not one of 'diskfirst', 'memfirst'"),
-])
+@pytest.mark.parametrize(
+    ("flags", "expected"),
+    [
+        ("--nodes 4", "--nodes = 4: use 1, 3 or 5 (an even number"),
+        ("--hosts a,b", "--nodes = 2"),
+        ("--hosts a,b,a", "a:9081 is listed twice; list each host once"),
+        ("--hosts a,b,'c d'", "--hosts = c d: must not contain a space"),
+        ("--hosts a,b,c:x", "--hosts = c:x:"),
+        ("--hosts a,b,127.0.0.1", "127.0.0.1 is a loopback address"),
+        ("--hosts a,b,c --nodes 5", "omit --nodes"),
+        ("--hosts a,b,c --for compose", "omit --hosts"),
+        ("--name 'my shop'", "--name = my shop: must not contain a space"),
+        ("--data 'a\nb'", "must not contain control characters"),
+        ("--name Shop --for kubernetes", "--name = Shop: containers are named after it"),
+        ("--image 'a b' --for compose", "--image = a b"),
+        ("--port 65534", "--port = 65536: use a port"),
+        ("--port 9000 --raft-port 9001", "it is also --raft-port of node 1"),
+        ("--for local --for systemd", "choose one"),
+        ("--for systemd --program 'my dengine'", "--program = my dengine: a service needs"),
+        ("--for systemd --data db", "--data = db: a service needs an absolute path"),
+        ("--for kubernetes --proxy nginx", "uses a Service instead"),
+        ("--nodes 0", "--nodes = 0"),
+        ("--hosts a,b,-oProxyCommand", "neither a host name nor an IP address"),
+        ("--hosts a,b,10.0.0.256 --secure", "neither a host name nor an IP address"),
+        ("--hosts a,b,unix --proxy nginx", "reads that as a socket"),
+        ("--names shop:443 --secure", "without ports"),
+        ("--for systemd --program /home/ann/bin/dengine", "install dengine elsewhere"),
+        ("--strategy none", "is not one of 'diskfirst', 'memfirst'"),
+    ],
+)
 def test_invalid_flags_are_reported_before_anything_is_written(
-        flags: str, expected: str, tmp_path: Path) -> None:
+    flags: str, expected: str, tmp_path: Path
+) -> None:
     result = init(tmp_path / "new", "--force", *shlex.split(flags))
     assert (result.exit_code, result.stdout) == (2, "")
     assert expected in " ".join(result.stderr.split())
@@ -340,8 +427,19 @@ def test_etcd_ports(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", ["no", "null", "y"])
 def test_names_remain_strings_in_yaml(name: str, tmp_path: Path) -> None:
-    run_init(tmp_path, "--for", "kubernetes", "--for", "compose", "--name", name, "--image", "1.10",
-             "--secure", "--force")
+    run_init(
+        tmp_path,
+        "--for",
+        "kubernetes",
+        "--for",
+        "compose",
+        "--name",
+        name,
+        "--image",
+        "1.10",
+        "--secure",
+        "--force",
+    )
     project = yaml.safe_load((tmp_path / "compose.yaml").read_text())
     assert project["name"] == name
     assert {service["image"] for service in project["services"].values()} == {"1.10"}
@@ -350,14 +448,27 @@ def test_names_remain_strings_in_yaml(name: str, tmp_path: Path) -> None:
     assert {part["metadata"]["labels"]["app.kubernetes.io/instance"] for part in parts} == {name}
     pod = parts[-1]["spec"]["template"]["spec"]
     assert (pod["containers"][0]["image"], pod["volumes"][0]["configMap"]) == (
-        "1.10", {"name": name})
+        "1.10",
+        {"name": name},
+    )
 
 
 @pytest.mark.parametrize(("kind", "file"), [("nginx", "nginx.conf"), ("haproxy", "haproxy.cfg")])
 def test_proxy_keeps_host_names_and_avoids_used_ports(kind: str, file: str, tmp_path: Path) -> None:
     hosts = ["n1.east", "any1.n2.west", "LISTEN"]
-    run_init(tmp_path, "--hosts", ",".join(hosts), "--proxy", kind, "--port", 8080, "--health-port",
-             8090, "--etcd-port", 2379)
+    run_init(
+        tmp_path,
+        "--hosts",
+        ",".join(hosts),
+        "--proxy",
+        kind,
+        "--port",
+        8080,
+        "--health-port",
+        8090,
+        "--etcd-port",
+        2379,
+    )
     text = (tmp_path / file).read_text()
     for port in (8080, 2379):
         assert {*re.findall(rf"(\S+):{port} ", text)} == {*hosts}
@@ -366,12 +477,16 @@ def test_proxy_keeps_host_names_and_avoids_used_ports(kind: str, file: str, tmp_
 
 
 def test_containers_get_the_chosen_ports(tmp_path: Path) -> None:
-    run_init(tmp_path, "--for", "kubernetes", "--port", 443, "--health-port", 444,
-             "--raft-port", 445)
+    run_init(
+        tmp_path, "--for", "kubernetes", "--port", 443, "--health-port", 444, "--raft-port", 445
+    )
     settings, service, _, _, pods = yaml.safe_load_all((tmp_path / "kubernetes.yaml").read_text())
     node = loads(settings["data"]["node.toml"], "node.toml", {"cluster.node_id": 3})
     assert (node.http.port, node.http.health_port, node.cluster.listen_address) == (
-        443, 444, "[::]:445")
+        443,
+        444,
+        "[::]:445",
+    )
     pod = pods["spec"]["template"]["spec"]
     assert [port["containerPort"] for port in pod["containers"][0]["ports"]] == [443, 445, 444]
     assert service["spec"]["ports"][0]["port"] == 443
@@ -381,15 +496,22 @@ def test_containers_get_the_chosen_ports(tmp_path: Path) -> None:
     assert "--program has no effect" in output.stderr
 
 
-@pytest.mark.parametrize(("flags", "lines"), [
-    ("--data /home/ann/db", ["ProtectHome=tmpfs", "BindPaths=/home/ann/db"]),
-    ("--data /srv/../root/db", ["ProtectHome=tmpfs", "BindPaths=/root/db"]),
-    ("--data /var/tmp/db", ["ProtectHome=yes", "BindPaths=/var/tmp/db"]),
-    ("--data /homes", ["ProtectHome=yes", "RequiresMountsFor=/homes", "CapabilityBoundingSet="]),
-    ("--port 443", ["AmbientCapabilities=CAP_NET_BIND_SERVICE"]),
-])
-def test_unit_permits_the_chosen_paths_and_ports(flags: str, lines: list[str],
-                                                 tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("flags", "lines"),
+    [
+        ("--data /home/ann/db", ["ProtectHome=tmpfs", "BindPaths=/home/ann/db"]),
+        ("--data /srv/../root/db", ["ProtectHome=tmpfs", "BindPaths=/root/db"]),
+        ("--data /var/tmp/db", ["ProtectHome=yes", "BindPaths=/var/tmp/db"]),
+        (
+            "--data /homes",
+            ["ProtectHome=yes", "RequiresMountsFor=/homes", "CapabilityBoundingSet="],
+        ),
+        ("--port 443", ["AmbientCapabilities=CAP_NET_BIND_SERVICE"]),
+    ],
+)
+def test_unit_permits_the_chosen_paths_and_ports(
+    flags: str, lines: list[str], tmp_path: Path
+) -> None:
     run_init(tmp_path, "--hosts", "a,b,c", *flags.split())
     assert {*lines} <= {*(tmp_path / "dengine@.service").read_text().splitlines()}
 
@@ -407,6 +529,8 @@ def test_only_unusable_certificates_are_replaced(tmp_path: Path) -> None:
     (tmp_path / "n3.key").unlink()
     before = contents()
     run_init(tmp_path, "--hosts", "a,b,c", "--secure", "--force")
-    assert {name for name, text in contents().items()
-            if text != before.get(name) and not name.endswith(".toml")} == {
-        "n2.crt", "n2.key", "n3.crt", "n3.key"}
+    assert {
+        name
+        for name, text in contents().items()
+        if text != before.get(name) and not name.endswith(".toml")
+    } == {"n2.crt", "n2.key", "n3.crt", "n3.key"}

@@ -3,6 +3,7 @@
 Containers are simulated: each is a process with a directory as its file system. The proxies are
 real.
 """
+
 from __future__ import annotations
 
 import base64
@@ -75,23 +76,35 @@ class Container:
         self.http, self.health, self.raft = ports[number - 1]
         for folder in ("etc/dengine", "etc/dengine-tls", "var/lib/dengine"):
             (root / folder).mkdir(parents=True)
-        self.environment = os.environ | {"PYTHONPATH": str(ROOT)} | loopback_overrides(
-            self.relocate(settings), root / "etc/dengine", ports)[number - 1]
+        self.environment = (
+            os.environ
+            | {"PYTHONPATH": str(ROOT)}
+            | loopback_overrides(self.relocate(settings), root / "etc/dengine", ports)[number - 1]
+        )
         del self.environment["DENGINE__CLUSTER__DB_ROOT_DIR"]
 
     def relocate(self, text: str) -> str:
         return re.sub(r"/(etc|var/lib)/dengine", lambda path: f"{self.root}{path[0]}", text)
 
     def set(self, **environment: str) -> None:
-        self.environment |= {name: self.relocate(value).replace(":8081", f":{self.http}").replace(
-            ":10001", f":{self.health}") for name, value in environment.items()}
+        self.environment |= {
+            name: self.relocate(value)
+            .replace(":8081", f":{self.http}")
+            .replace(":10001", f":{self.health}")
+            for name, value in environment.items()
+        }
 
     def command(self, words: list[str]) -> list[str]:
         return [sys.executable, "-m", "dengine", *map(self.relocate, words)]
 
     def run(self, words: list[str], stdin: bytes = b"") -> bytes:
-        done = subprocess.run(self.command(words), input=stdin, env=self.environment,
-                              capture_output=True, timeout=2 * WAIT_S)
+        done = subprocess.run(
+            self.command(words),
+            input=stdin,
+            env=self.environment,
+            capture_output=True,
+            timeout=2 * WAIT_S,
+        )
         assert done.returncode == 0, done.stderr
         return done.stdout
 
@@ -113,8 +126,9 @@ def services(folder: Path, _: str, ports: list[list[int]]) -> tuple[list[Contain
     assert "./ca.key" not in mounts
     for source, target in mounts.items():
         script = script.replace(target, source)
-    subprocess.run([*copier["entrypoint"], script.replace("-o 10001 -g 10001", "")], cwd=folder,
-                   check=True)
+    subprocess.run(
+        [*copier["entrypoint"], script.replace("-o 10001 -g 10001", "")], cwd=folder, check=True
+    )
     return containers, service["command"]
 
 
@@ -124,28 +138,35 @@ def pods(folder: Path, output: str, ports: list[list[int]]) -> tuple[list[Contai
     settings, *_, stateful = yaml.safe_load_all(text)
     pod, containers = stateful["spec"]["template"]["spec"], []
     (container,) = pod["containers"]
-    assert {container[f"{kind}Probe"]["httpGet"]["scheme"]
-            for kind in ("startup", "liveness", "readiness")} == {"HTTPS"}
+    assert {
+        container[f"{kind}Probe"]["httpGet"]["scheme"]
+        for kind in ("startup", "liveness", "readiness")
+    } == {"HTTPS"}
     (secret,) = (volume for volume in pod["volumes"] if "secret" in volume)
     (mount,) = (m["mountPath"] for m in container["volumeMounts"] if m["name"] == secret["name"])
-    (create,) = (c for c in printed_commands(output)
-                 if f"generic {secret['secret']['secretName']} " in c)
+    (create,) = (
+        c for c in printed_commands(output) if f"generic {secret['secret']['secretName']} " in c
+    )
     hosts = re.findall(r'address = "([\w.-]+):', settings["data"]["node.toml"])
     assert is_usable(folder, CertSpec("node", ("dengine", *hosts)))
     for number, host in enumerate(hosts, 1):
         containers.append(Container(folder / host, number, ports, settings["data"]["node.toml"]))
-        containers[-1].set(HOSTNAME=host,
-                           **{each["name"]: each["value"] for each in container["env"]})
+        containers[-1].set(
+            HOSTNAME=host, **{each["name"]: each["value"] for each in container["env"]}
+        )
         for file in re.findall(r"--from-file=(\S+)", create):
             shutil.copy(folder / file, containers[-1].relocate(mount))
     return containers, container["args"]
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("platform", "create_containers", "tool"), [
-    ("compose", services, "docker compose"), ("kubernetes", pods, "kubectl")])
-def test_documented_restore_procedure(platform: str, create_containers: Any, tool: str,
-                                      tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("platform", "create_containers", "tool"),
+    [("compose", services, "docker compose"), ("kubernetes", pods, "kubectl")],
+)
+def test_documented_restore_procedure(
+    platform: str, create_containers: Any, tool: str, tmp_path: Path
+) -> None:
     with dengine.open(tmp_path / "old") as store:
         store.put("greeting", "hello")
         backup = Path(store.snapshot()).read_bytes()
@@ -159,16 +180,23 @@ def test_documented_restore_procedure(platform: str, create_containers: Any, too
         for node in nodes:
             node.set(DENGINE__CLUSTER__JOIN="true")
             stack.enter_context(process(node.command(serve), node.root, node.environment))
-        eventually("node 1 is waiting",
-                   lambda: "waits to join" in (nodes[0].root / "log").read_text(), WAIT_S)
+        eventually(
+            "node 1 is waiting",
+            lambda: "waits to join" in (nodes[0].root / "log").read_text(),
+            WAIT_S,
+        )
         for step, piped in steps:
-            local = re.sub(r"\S*?(\d)\S*:9081",
-                           lambda n: f"127.0.0.1:{nodes[int(n[1]) - 1].raft}", step)
+            local = re.sub(
+                r"\S*?(\d)\S*:9081", lambda n: f"127.0.0.1:{nodes[int(n[1]) - 1].raft}", step
+            )
             nodes[0].run(shlex.split(local), backup if piped else b"")
         assert nodes[2].run(["get", "greeting"]) == b"hello"
         assert request(nodes[2].http, "GET", "/kv/greeting").status == 401
-        eventually("node 3 is ready",
-                   lambda: request(nodes[2].health, "GET", "/ready").status == 200, WAIT_S)
+        eventually(
+            "node 3 is ready",
+            lambda: request(nodes[2].health, "GET", "/ready").status == 200,
+            WAIT_S,
+        )
 
 
 # ------------------------------------------------------------------------------ proxies
@@ -180,12 +208,34 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Path, di
     ports = {"nginx": fronts[:2], "haproxy": fronts[2:]}
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(plan.Plan, "proxy_ports", lambda _, kind: ports[kind])
-        run_init(folder, "--secure", "--nodes", 1, "--proxy", "nginx", "--proxy", "haproxy",
-                 "--port", http, "--health-port", health, "--raft-port", raft, "--etcd-port", etcd)
+        run_init(
+            folder,
+            "--secure",
+            "--nodes",
+            1,
+            "--proxy",
+            "nginx",
+            "--proxy",
+            "haproxy",
+            "--port",
+            http,
+            "--health-port",
+            health,
+            "--raft-port",
+            raft,
+            "--etcd-port",
+            etcd,
+        )
     (folder / "logs").mkdir()
-    with trusting(folder, health, *fronts), running_node(
-            [sys.executable, "-m", "dengine", "serve", "n1.toml"], folder, health,
-            {"DENGINE__LIMITS__VALUE_BYTES": str(8 * MIB)}):
+    with (
+        trusting(folder, health, *fronts),
+        running_node(
+            [sys.executable, "-m", "dengine", "serve", "n1.toml"],
+            folder,
+            health,
+            {"DENGINE__LIMITS__VALUE_BYTES": str(8 * MIB)},
+        ),
+    ):
         yield folder, ports
 
 
@@ -206,8 +256,10 @@ def test_proxy_in_front_of_a_secured_node(kind: str, secured: tuple[Path, dict[s
     folder, (port, etcd) = secured[0], secured[1][kind]
     token = (folder / "db/n1/admin.token").read_text().strip()
     login, large = {"Authorization": f"Bearer {token}"}, bytes(8 * MIB)
-    with proxy(kind, folder, port), dengine.Client(
-            f"https://localhost:{port}", ca=folder / "ca.crt", token=token) as client:
+    with (
+        proxy(kind, folder, port),
+        dengine.Client(f"https://localhost:{port}", ca=folder / "ca.crt", token=token) as client,
+    ):
         assert request(port, "GET", "/kv/k").status == 401
         with client.watch("k") as watch:
             client.put("k", kind)
@@ -216,18 +268,23 @@ def test_proxy_in_front_of_a_secured_node(kind: str, secured: tuple[Path, dict[s
         assert client.get("large") == large
         for _ in range(3):
             assert request(port, "PUT", "/kv/large", bytes(20 * MIB), login).status == 413
-        assert request(port, "PUT", "/kv/page", b"x", {
-            **login, "Origin": f"https://127.0.0.1:{port}"}).status == 200
+        assert (
+            request(
+                port, "PUT", "/kv/page", b"x", {**login, "Origin": f"https://127.0.0.1:{port}"}
+            ).status
+            == 200
+        )
         body = json.dumps({"key": "ZQ==", "value": base64.b64encode(large).decode()}).encode()
         assert request(etcd, "POST", "/v3/kv/put", body, login).status == 200
         assert client.get("e") == large
 
 
 @pytest.mark.parametrize("kind", ["nginx", "haproxy"])
-def test_proxy_verifies_node_certificates(kind: str, secured: tuple[Path, dict[str, Any]],
-                                          tmp_path: Path) -> None:
+def test_proxy_verifies_node_certificates(
+    kind: str, secured: tuple[Path, dict[str, Any]], tmp_path: Path
+) -> None:
     folder, (port, etcd) = secured[0], secured[1][kind]
-    write_certificates(tmp_path, [], 1)                       # a different CA
+    write_certificates(tmp_path, [], 1)  # a different CA
     for name in ("nginx.conf", "haproxy.cfg", "proxy.crt", "proxy.key"):
         shutil.copy(folder / name, tmp_path)
     (tmp_path / "logs").mkdir()
@@ -244,20 +301,36 @@ def write_public_certificate(folder: Path, host: str) -> bytes:
     key = ec.generate_private_key(ec.SECP256R1())
     builder = ca.new_builder(ca.common_name(host), lower.certificate.subject, key.public_key(), 90)
     own = builder.add_extension(x509.SubjectAlternativeName([ca.host(host)]), False).sign(
-        lower.key, hashes.SHA256())
+        lower.key, hashes.SHA256()
+    )
     for name, text in ca.encoded("public", own, key).items():
         (folder / name).write_text(text + pem(lower, upper).decode() * name.endswith(".crt"))
     return pem(top)
 
 
 @pytest.mark.parametrize("kind", ["nginx", "haproxy"])
-def test_documented_move_to_a_public_certificate(kind: str, tmp_path: Path,
-                                                 monkeypatch: pytest.MonkeyPatch) -> None:
+def test_documented_move_to_a_public_certificate(
+    kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The proxy presents it, and reaches the node both before and after that does too."""
     http, health, raft, front = free_ports(4)
     monkeypatch.setattr(plan.Plan, "proxy_ports", lambda *_: (front, 0))
-    run_init(tmp_path, "--secure", "--nodes", 1, "--proxy", kind, "--names", "kv.test",
-             "--port", http, "--health-port", health, "--raft-port", raft)
+    run_init(
+        tmp_path,
+        "--secure",
+        "--nodes",
+        1,
+        "--proxy",
+        kind,
+        "--names",
+        "kv.test",
+        "--port",
+        http,
+        "--health-port",
+        health,
+        "--raft-port",
+        raft,
+    )
     (tmp_path / "logs").mkdir()
     top = write_public_certificate(tmp_path, "kv.test")
     for suffix in ("crt", "key"):
@@ -267,13 +340,23 @@ def test_documented_move_to_a_public_certificate(kind: str, tmp_path: Path,
     file.write_text(file.read_text().replace("ca.crt", "both.crt").replace("localhost", "kv.test"))
     for port, trusted in ((front, top), (health, (tmp_path / "both.crt").read_bytes())):
         monkeypatch.setitem(CONTEXTS, port, ssl.create_default_context(cadata=trusted.decode()))
-        CONTEXTS[port].check_hostname = False       # the test connects to 127.0.0.1
-    public = {f"DENGINE__TLS__{name}": value for name, value in {
-        "CERTIFICATE": "public.crt", "KEY": "public.key", "PEER_CERTIFICATE": "n1.crt",
-        "PEER_KEY": "n1.key"}.items()}
+        CONTEXTS[port].check_hostname = False  # the test connects to 127.0.0.1
+    public = {
+        f"DENGINE__TLS__{name}": value
+        for name, value in {
+            "CERTIFICATE": "public.crt",
+            "KEY": "public.key",
+            "PEER_CERTIFICATE": "n1.crt",
+            "PEER_KEY": "n1.key",
+        }.items()
+    }
     with proxy(kind, tmp_path, front):
         for settings in ({}, public):
-            with running_node([sys.executable, "-m", "dengine", "serve", "n1.toml"], tmp_path,
-                              health, settings):
-                eventually("the proxy reaches the node", lambda: request(
-                    front, "GET", "/openapi.json").status == 200, WAIT_S)
+            with running_node(
+                [sys.executable, "-m", "dengine", "serve", "n1.toml"], tmp_path, health, settings
+            ):
+                eventually(
+                    "the proxy reaches the node",
+                    lambda: request(front, "GET", "/openapi.json").status == 200,
+                    WAIT_S,
+                )

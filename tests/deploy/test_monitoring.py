@@ -3,6 +3,7 @@
 Tests that need promtool (apt install prometheus) are skipped if it is missing, or fail if
 DENGINE_CI=1.
 """
+
 import json
 import os
 import re
@@ -28,8 +29,9 @@ def promtool(*command: str, stdin: str = "") -> "subprocess.CompletedProcess[str
     if program is None:
         missing = pytest.fail if os.environ.get("DENGINE_CI") == "1" else pytest.skip
         missing("promtool is not installed (apt install prometheus)")
-    return subprocess.run([program, *command], input=stdin, text=True, capture_output=True,
-                          cwd=ROOT, timeout=60)
+    return subprocess.run(
+        [program, *command], input=stdin, text=True, capture_output=True, cwd=ROOT, timeout=60
+    )
 
 
 @pytest.fixture(scope="module")
@@ -42,8 +44,12 @@ def metrics(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 def queried_metrics() -> set[str]:
     """Return the metric names that the dashboard and the alert rules use."""
-    found = {name for panel in DASHBOARD["panels"] for target in panel.get("targets", [])
-             for name in METRIC.findall(target["expr"])}
+    found = {
+        name
+        for panel in DASHBOARD["panels"]
+        for target in panel.get("targets", [])
+        for name in METRIC.findall(target["expr"])
+    }
     found |= {*METRIC.findall(DASHBOARD["templating"]["list"][1]["definition"])}
     return found | {*METRIC.findall(ALERTS)}
 
@@ -58,14 +64,18 @@ def test_every_queried_metric_is_exported(metrics: str) -> None:
 def test_promtool_accepts_the_metric_names(metrics: str) -> None:
     """The exceptions are legacy names, each of which has a replacement in base units."""
     done = promtool("check", "metrics", stdin=metrics)
-    reported = {line.split()[0].removeprefix("dengine_").removesuffix("_total")
-                for line in done.stderr.splitlines()}
+    reported = {
+        line.split()[0].removeprefix("dengine_").removesuffix("_total")
+        for line in done.stderr.splitlines()
+    }
     assert reported == {old for old, units, _ in BASE.values() if units > 1}
 
 
 def test_alerts_fire_when_they_should() -> None:
-    for command in (("check", "rules", str(FILES / "alerts.yml")),
-                    ("test", "rules", "tests/deploy/alerts.yml", "tests/deploy/alerts_slow.yml")):
+    for command in (
+        ("check", "rules", str(FILES / "alerts.yml")),
+        ("test", "rules", "tests/deploy/alerts.yml", "tests/deploy/alerts_slow.yml"),
+    ):
         done = promtool(*command)
         assert done.returncode == 0, done.stdout + done.stderr
 
@@ -76,7 +86,8 @@ def test_every_alert_is_tested_and_has_a_section_in_the_manual() -> None:
     manual = (ROOT / "docs" / "troubleshooting.md").read_text()
     assert len(names) == len({*names}) >= 10
     assert re.findall(r"runbook: (\S+)", ALERTS) == [
-        f"docs/troubleshooting.md#{name.lower()}" for name in names]
+        f"docs/troubleshooting.md#{name.lower()}" for name in names
+    ]
     for name in names:
         assert name in tests
         assert f"### {name}\n" in manual

@@ -3,6 +3,7 @@
 Lines must not be buffered, a slow reader must apply back-pressure to the node, and a truncated
 stream must not look complete.
 """
+
 import json
 import socket
 import threading
@@ -20,9 +21,9 @@ from tests.support.fake_node import Handler, Peer
 from tests.support.proxies import proxies, proxy_process
 
 NDJSON = {"Accept": "application/x-ndjson"}
-SHORT_TIMEOUT = {"6s": "1s"}          # shortens the proxies' read timeout
-KEYS, VALUE = 600, b"v" * 100_000   # 60 MB, more than all socket buffers on the path hold
-MAX_GROWTH_KB = 16_000                # allowed memory growth per process
+SHORT_TIMEOUT = {"6s": "1s"}  # shortens the proxies' read timeout
+KEYS, VALUE = 600, b"v" * 100_000  # 60 MB, more than all socket buffers on the path hold
+MAX_GROWTH_KB = 16_000  # allowed memory growth per process
 
 
 @contextmanager
@@ -43,8 +44,9 @@ def range_response(front: int) -> Iterator[HTTPResponse]:
 @contextmanager
 def filled_node(folder: Path, **settings: int) -> Iterator[Cluster]:
     """Yield a single-node cluster that holds KEYS keys."""
-    with Cluster(folder / "nodes", 1, settings={
-            f"http.{name}": value for name, value in settings.items()}) as cluster:
+    with Cluster(
+        folder / "nodes", 1, settings={f"http.{name}": value for name, value in settings.items()}
+    ) as cluster:
         with Client(f"http://127.0.0.1:{cluster.nodes[1].http}") as client:
             for n in range(KEYS):
                 client.put(f"{n:05}", VALUE)
@@ -68,7 +70,7 @@ def resident_kb(pid: int) -> int:
     for status in Path("/proc").glob("[0-9]*/status"):
         try:
             fields = dict(line.split(":", 1) for line in status.read_text().splitlines())
-        except (FileNotFoundError, ProcessLookupError):     # the process just exited
+        except (FileNotFoundError, ProcessLookupError):  # the process just exited
             continue
         if str(pid) in (fields["Pid"].strip(), fields["PPid"].strip()) and "VmRSS" in fields:
             total += int(fields["VmRSS"].split()[0])
@@ -80,8 +82,10 @@ def resident_kb(pid: int) -> int:
 @proxies
 def test_slow_reader_applies_back_pressure_and_gets_everything(name: str, tmp_path: Path) -> None:
     """The reader pauses for longer than the proxy's read timeout."""
-    with (filled_node(tmp_path) as cluster,
-          proxy_process(name, ports_of(cluster), tmp_path, SHORT_TIMEOUT) as (front, process)):
+    with (
+        filled_node(tmp_path) as cluster,
+        proxy_process(name, ports_of(cluster), tmp_path, SHORT_TIMEOUT) as (front, process),
+    ):
         node = cluster.nodes[1].process
         assert node is not None
         before = [resident_kb(process.pid), resident_kb(node.pid)]
@@ -102,12 +106,17 @@ def test_slow_reader_applies_back_pressure_and_gets_everything(name: str, tmp_pa
 @pytest.mark.long
 @proxies
 def test_reader_notices_when_the_node_drops_it(name: str, tmp_path: Path) -> None:
-    with (filled_node(tmp_path, idle_timeout_ms=1000) as cluster,
-          proxy_process(name, ports_of(cluster), tmp_path) as (front, _),
-          range_response(front) as response):
+    with (
+        filled_node(tmp_path, idle_timeout_ms=1000) as cluster,
+        proxy_process(name, ports_of(cluster), tmp_path) as (front, _),
+        range_response(front) as response,
+    ):
         assert json.loads(response.readline())["key"] == "00000"
-        eventually("the node closes the connection",
-                   lambda: cluster.metrics(1)["http_connections"] == 0, 10.0)
+        eventually(
+            "the node closes the connection",
+            lambda: cluster.metrics(1)["http_connections"] == 0,
+            10.0,
+        )
         with pytest.raises((HTTPException, ConnectionError)):
             response.read()
 
@@ -118,8 +127,11 @@ def send_lines(handler: Handler, after_line: Callable[[], object]) -> bool:
     if not handler.path.startswith("/kv?"):
         return False
     handler.send_response(200)
-    for name, value in (("Content-Type", "application/x-ndjson"), ("X-Accel-Buffering", "no"),
-                        ("Transfer-Encoding", "chunked")):
+    for name, value in (
+        ("Content-Type", "application/x-ndjson"),
+        ("X-Accel-Buffering", "no"),
+        ("Transfer-Encoding", "chunked"),
+    ):
         handler.send_header(name, value)
     handler.end_headers()
     for line in (b'{"key":"k","revision":1}\n', b'{"revision":1,"next":null}\n'):
@@ -134,8 +146,10 @@ def test_lines_are_not_buffered(name: str, peer: Peer, tmp_path: Path) -> None:
     read = threading.Semaphore(0)
     peer.health = {"role": "leader"}
     peer.fail = lambda h: send_lines(h, lambda: read.acquire(timeout=20))
-    with (proxy_process(name, [peer.server_port] * 6, tmp_path) as (front, _),
-          range_response(front) as response):
+    with (
+        proxy_process(name, [peer.server_port] * 6, tmp_path) as (front, _),
+        range_response(front) as response,
+    ):
         for key in ("key", "next"):
             assert key in json.loads(response.readline())
             read.release()
@@ -143,8 +157,9 @@ def test_lines_are_not_buffered(name: str, peer: Peer, tmp_path: Path) -> None:
 
 
 @proxies
-def test_stalled_node_does_not_look_like_a_complete_range(name: str, peer: Peer,
-                                                          tmp_path: Path) -> None:
+def test_stalled_node_does_not_look_like_a_complete_range(
+    name: str, peer: Peer, tmp_path: Path
+) -> None:
     finished = threading.Event()
     peer.health = {"role": "leader"}
     peer.fail = lambda h: send_lines(h, lambda: finished.wait(20))

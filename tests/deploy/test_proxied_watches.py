@@ -1,4 +1,5 @@
 """Watches through the shipped proxies: events are not buffered and streams do not time out."""
+
 import threading
 import time
 from http.client import HTTPConnection
@@ -11,8 +12,10 @@ from tests.support.cluster import Cluster, free_ports
 from tests.support.fake_node import Handler, Peer, drop
 from tests.support.proxies import proxies, proxy_process
 
-SHORT = {"nginx": {"6s": "500ms", "10s": "500ms", "15s": "500ms"},
-         "haproxy": {"6s": "500ms", "10s": "500ms", "15s": "500ms", "30s": "500ms"}}
+SHORT = {
+    "nginx": {"6s": "500ms", "10s": "500ms", "15s": "500ms"},
+    "haproxy": {"6s": "500ms", "10s": "500ms", "15s": "500ms", "30s": "500ms"},
+}
 LINES = 8
 
 
@@ -24,8 +27,10 @@ def test_stream_outlives_all_proxy_timeouts(name: str, peer: Peer, tmp_path: Pat
     def lines(handler: Handler) -> bool:
         if handler.path != "/watch":
             return False
-        handler.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n"
-                            b"X-Accel-Buffering: no\r\nTransfer-Encoding: chunked\r\n\r\n")
+        handler.wfile.write(
+            b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n"
+            b"X-Accel-Buffering: no\r\nTransfer-Encoding: chunked\r\n\r\n"
+        )
         for n in range(LINES):
             handler.wfile.write(b"7\r\nid: %d\n\n\r\n" % n)
             assert read.acquire(timeout=20)
@@ -50,8 +55,11 @@ def test_client_watches_through_a_proxy(name: str, tmp_path: Path) -> None:
     with Cluster(tmp_path / "nodes", 1) as cluster:
         node = cluster.nodes[1]
         ports = [node.http, *free_ports(2), node.health, *free_ports(2)]
-        with (proxy_process(name, ports, tmp_path) as (front, _),
-              Client(f"http://127.0.0.1:{front}") as client, client.watch(prefix="a") as watch):
+        with (
+            proxy_process(name, ports, tmp_path) as (front, _),
+            Client(f"http://127.0.0.1:{front}") as client,
+            client.watch(prefix="a") as watch,
+        ):
             began = time.monotonic()
             for n in range(20):
                 revision = client.put(f"a{n}", "v")

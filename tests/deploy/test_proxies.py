@@ -66,7 +66,7 @@ class FakeNode:
         """Simulate a killed process: refuse new connections and close existing ones."""
         await self.refuse()
         for connection in self.open:
-            with suppress(OSError):             # the client closed first
+            with suppress(OSError):  # the client closed first
                 connection.shutdown(socket.SHUT_RDWR)
         await asyncio.gather(*self.open.values())
 
@@ -86,7 +86,7 @@ class FakeNode:
                 if not (status := handler(head.split("\r\n", 1)[0])):
                     break
                 if self.delay_s and handler == self._kv:
-                    with suppress(TimeoutError):        # or until the proxy gives up
+                    with suppress(TimeoutError):  # or until the proxy gives up
                         await asyncio.wait_for(reader.read(1), self.delay_s)
                 writer.write(b"HTTP/1.1 %d x\r\nContent-Length: 0\r\n\r\n" % status)
         writer.close()
@@ -228,17 +228,24 @@ def test_failed_write_returns_its_full_idempotency_key(
     assert {sent for node in fakes.nodes for sent in node.keys} == {key}
 
 
-@pytest.mark.parametrize(("name", "command"), [
-    ("nginx", ["-t", "-e", "stderr", "-p", "{folder}", "-c"]), ("haproxy", ["-c", "-f"])])
-def test_shipped_config_passes_the_syntax_check(name: str, command: list[str],
-                                                tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("name", "command"),
+    [("nginx", ["-t", "-e", "stderr", "-p", "{folder}", "-c"]), ("haproxy", ["-c", "-f"])],
+)
+def test_shipped_config_passes_the_syntax_check(
+    name: str, command: list[str], tmp_path: Path
+) -> None:
     binary = shutil.which(name, path="/usr/sbin:/usr/bin:/usr/local/sbin")
     if binary is None:
         pytest.skip(f"{name} is not installed")
     (tmp_path / "logs").mkdir()
     config = ROOT / "config" / {"nginx": "nginx.conf", "haproxy": "haproxy.cfg"}[name]
-    done = subprocess.run([binary, *(c.format(folder=tmp_path) for c in command), config],
-                          capture_output=True, text=True, timeout=20)
+    done = subprocess.run(
+        [binary, *(c.format(folder=tmp_path) for c in command), config],
+        capture_output=True,
+        text=True,
+        timeout=20,
+    )
     assert done.returncode == 0, done.stderr
     assert not re.search("warn|alert", done.stdout + done.stderr, re.I), done.stderr
 
@@ -280,9 +287,13 @@ def test_requests_that_a_node_cannot_serve_go_to_the_next(
     name: str, status: int, fakes: FakeCluster, tmp_path: Path
 ) -> None:
     with proxy(name, fakes.ports, tmp_path) as front:
-        fakes.nodes[0].status = status          # before its health check fails
-        for method, path in [("PUT", "/kv/a"), ("POST", "/txn"), ("GET", "/kv/a"),
-                             ("GET", "/watch")]:
+        fakes.nodes[0].status = status  # before its health check fails
+        for method, path in [
+            ("PUT", "/kv/a"),
+            ("POST", "/txn"),
+            ("GET", "/kv/a"),
+            ("GET", "/watch"),
+        ]:
             assert {request(front, method, path, b"").status for _ in range(6)} == {200}
 
 
@@ -308,13 +319,24 @@ def test_proxy_keeps_working_while_all_nodes_refuse(
 
 @proxies
 @pytest.mark.long
-def test_only_quick_requests_leave_a_silent_node_early(name: str, fakes: FakeCluster,
-                                                       tmp_path: Path) -> None:
+def test_only_quick_requests_leave_a_silent_node_early(
+    name: str, fakes: FakeCluster, tmp_path: Path
+) -> None:
     """Every node takes 3 s. The number of attempts shows which timeout a request has."""
-    quick = [("PUT", "/kv/a", 10), ("GET", "/kv/b", 0), ("POST", "/kv", 10), ("GET", "/item/a", 0),
-             ("POST", "/leases/renew", 10)]
-    others = [("PUT", "/kv/large", 1 << 20), ("POST", "/txn", 10), ("GET", "/kv?prefix=a", 0),
-              ("DELETE", "/kv?prefix=a", 0), ("POST", "/machines/m/command", 10)]
+    quick = [
+        ("PUT", "/kv/a", 10),
+        ("GET", "/kv/b", 0),
+        ("POST", "/kv", 10),
+        ("GET", "/item/a", 0),
+        ("POST", "/leases/renew", 10),
+    ]
+    others = [
+        ("PUT", "/kv/large", 1 << 20),
+        ("POST", "/txn", 10),
+        ("GET", "/kv?prefix=a", 0),
+        ("DELETE", "/kv?prefix=a", 0),
+        ("POST", "/machines/m/command", 10),
+    ]
 
     def attempts(method: str, path: str) -> int:
         return sum(node.seen.count(f"{method} {path} HTTP/1.1") for node in fakes.nodes)
@@ -322,8 +344,10 @@ def test_only_quick_requests_leave_a_silent_node_early(name: str, fakes: FakeClu
     with proxy(name, fakes.ports, tmp_path) as front, ThreadPoolExecutor(10) as pool:
         for node in fakes.nodes:
             node.delay_s = 3.0
-        sent = [pool.submit(request, front, method, path, bytes(size))
-                for method, path, size in others + quick]
+        sent = [
+            pool.submit(request, front, method, path, bytes(size))
+            for method, path, size in others + quick
+        ]
         eventually("retries", lambda: all(attempts(*each[:2]) > 1 for each in quick), 10.0)
         for node in fakes.nodes:
             node.delay_s = 0.0
@@ -354,11 +378,15 @@ def test_only_same_origin_pages_can_write(name: str, tmp_path: Path) -> None:
         nodes = cluster.nodes.values()
         ports = [n.http for n in nodes] + [n.health for n in nodes]
         with proxy(name, ports, tmp_path) as front:
-            for origin, status in ((f"http://127.0.0.1:{front}", 200), ("http://evil.com", 403),
-                                   ("null", 403), (f"http://127.0.0.1:{front + 1}", 403)):
+            for origin, status in (
+                (f"http://127.0.0.1:{front}", 200),
+                ("http://evil.com", 403),
+                ("null", 403),
+                (f"http://127.0.0.1:{front + 1}", 403),
+            ):
                 response = request(front, "PUT", "/kv/page", b"x", {"Origin": origin})
                 assert response.status == status, origin
-            with socket.create_connection(("127.0.0.1", front), 10) as old:     # without Host
+            with socket.create_connection(("127.0.0.1", front), 10) as old:  # without Host
                 old.sendall(b"GET /kv/page HTTP/1.0\r\n\r\n")
                 assert b" 200 OK" in old.recv(100)
 

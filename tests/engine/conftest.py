@@ -1,4 +1,5 @@
 """Fixtures shared by the Engine tests."""
+
 import pytest
 
 from tests.support.engines import Loop

@@ -95,11 +95,13 @@ def test_invalid_arguments_raise_before_the_await(tmp_path: Path, loop: Loop) ->
 
 
 def test_open_accepts_a_directory_or_a_configuration(
-        tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(tmp_path)
     (tmp_path / "c.toml").write_text(
         '[cluster]\nnode_id = 1\ndb_root_dir = "db"\n'
-        'initial_cluster = [{ id = 1, address = "127.0.0.1:9081" }]\n')
+        'initial_cluster = [{ id = 1, address = "127.0.0.1:9081" }]\n'
+    )
     for where in ("c", "c.toml", Path("c.toml")):
         assert Engine.open(where).config.cluster.db_root_dir == "db"
     (tmp_path / "c").mkdir()  # an existing directory takes precedence over c.toml
@@ -130,15 +132,17 @@ def test_three_nodes(tmp_path: Path, loop: Loop) -> None:
                 with pytest.raises(ConflictError) as conflict:
                     await e.put("k", "x", if_revision=1)
                 assert conflict.value.revision == 3
-            revisions = await asyncio.gather(*[e.put(f"{i}", "v")
-                                               for i in range(100) for e in engines])
+            revisions = await asyncio.gather(
+                *[e.put(f"{i}", "v") for i in range(100) for e in engines]
+            )
             assert sorted(revisions) == list(range(4, 304))
 
     run(main())
 
 
 def test_entry_object_is_built_after_the_lease_check(
-        tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Building an Entry runs Python code and lets other threads run. The node could become the
     leader in that time, and the lease check would then approve a value that was read before."""
     threads_used: list[int] = []
@@ -184,14 +188,21 @@ def test_calls_from_several_loops_and_threads(tmp_path: Path, loop: Loop) -> Non
                 target()
             except BaseException as error:
                 failed.append(error)
+
         return call
 
     async def main() -> None:
-        async with Engine.open(tmp_path / "n", loop=loop,
-                               overrides={"raft.persistence.strategy": "MemFirst"}) as e:
-            threads = [threading.Thread(target=caught(target)) for target in (
-                lambda: run(use(e, "uv"), True), lambda: run(use(e, "std"), False),
-                lambda: read_eventual(e))]
+        async with Engine.open(
+            tmp_path / "n", loop=loop, overrides={"raft.persistence.strategy": "MemFirst"}
+        ) as e:
+            threads = [
+                threading.Thread(target=caught(target))
+                for target in (
+                    lambda: run(use(e, "uv"), True),
+                    lambda: run(use(e, "std"), False),
+                    lambda: read_eventual(e),
+                )
+            ]
             for thread in threads:
                 thread.start()
             await until("all threads finish", lambda: not any(t.is_alive() for t in threads))
@@ -210,6 +221,7 @@ def test_concurrent_first_calls_from_many_loops(tmp_path: Path) -> None:
                 async def call() -> None:
                     start.wait()
                     await e.put(f"{number}", "v", timeout=5)
+
                 for _ in range(5):
                     asyncio.run(call())
 
@@ -252,9 +264,15 @@ def test_cancellation(tmp_path: Path, loop: Loop) -> None:
                 await asyncio.wait_for(asyncio.shield(kept), 0)
             assert await kept
             assert await e.get("kept") == b"v"
-            await until("no request is pending", lambda: not any(
-                e.status()["counters"][name] for name in
-                ("writes_in_flight", "writes_waiting", "reads_waiting")))
+            await until(
+                "no request is pending",
+                lambda: (
+                    not any(
+                        e.status()["counters"][name]
+                        for name in ("writes_in_flight", "writes_waiting", "reads_waiting")
+                    )
+                ),
+            )
 
     async def forever(e: Engine) -> None:
         while True:
@@ -269,13 +287,20 @@ def test_cancellation(tmp_path: Path, loop: Loop) -> None:
 
 def test_without_a_leader(tmp_path: Path, loop: Loop) -> None:
     """With two of three nodes down, writes time out with NotProposedError."""
+
     async def main() -> None:
         node = Cluster(tmp_path).nodes[1]
-        async with Engine.open(node.config, loop=loop,
-                               overrides={"http.request_timeout_ms": 300}) as e:
+        async with Engine.open(
+            node.config, loop=loop, overrides={"http.request_timeout_ms": 300}
+        ) as e:
             start = time.monotonic()
-            calls = [e.put("k", "v"), e.delete("k"), e.put("k", "v", timeout=0.1), e.get("k"),
-                     e.get("k", consistency="lease", timeout=0.1)]
+            calls = [
+                e.put("k", "v"),
+                e.delete("k"),
+                e.put("k", "v", timeout=0.1),
+                e.get("k"),
+                e.get("k", consistency="lease", timeout=0.1),
+            ]
             results = await asyncio.gather(*calls, return_exceptions=True)
             assert 0.28 < time.monotonic() - start < 3
             assert [type(r) for r in results] == [NotProposedError] * 3 + [UnavailableError] * 2
@@ -293,6 +318,7 @@ def test_without_a_leader(tmp_path: Path, loop: Loop) -> None:
 
 def test_leader_shuts_down_during_writes(tmp_path: Path) -> None:
     """Writes in flight succeed or have an unknown outcome, and acknowledged writes survive."""
+
     async def main() -> None:
         async with three(tmp_path, http__request_timeout_ms=2000) as engines:
             leader, rest = others(engines)
@@ -311,8 +337,11 @@ def test_leader_shuts_down_during_writes(tmp_path: Path) -> None:
                         unknown += 1
                     i += 1
 
-            writers = [asyncio.create_task(write(e, f"{n}/{i}"))
-                       for n, e in enumerate(rest) for i in range(10)]
+            writers = [
+                asyncio.create_task(write(e, f"{n}/{i}"))
+                for n, e in enumerate(rest)
+                for i in range(10)
+            ]
             await until("every writer succeeds", lambda: len(acknowledged) == 20)
             await leader.close()
             acknowledged.clear()

@@ -21,7 +21,7 @@ import pytest
 from dengine import Engine
 from tests.support.engines import run
 
-Make = Callable[[Any], "asyncio.Future[Any]"]       # creates a finished future on the running loop
+Make = Callable[[Any], "asyncio.Future[Any]"]  # creates a finished future on the running loop
 Run = Callable[[Coroutine[Any, Any, Any]], Any]
 VALUES = [b"v", None, (), (1, 2), ValueError("a value"), StopIteration(3), StopIteration]
 
@@ -117,7 +117,7 @@ def test_await_returns_the_value_repeatedly_without_yielding(make: Make, run_mai
                 with pytest.raises(StopIteration) as end:
                     next(future.__await__())
                 assert end.value.value is value
-        assert not loop_ran               # no await yielded to the loop
+        assert not loop_ran  # no await yielded to the loop
         await asyncio.sleep(0)
         assert loop_ran
 
@@ -126,6 +126,7 @@ def test_await_returns_the_value_repeatedly_without_yielding(make: Make, run_mai
 
 def test_task_resumes_when_the_future_is_yielded_to_it(make: Make, run_main: Run) -> None:
     """Follow asyncio's future protocol by hand, as libraries with their own awaitables do."""
+
     class ByHand:
         def __await__(self) -> Generator[Any, None, Any]:
             future: Any = make(b"v")
@@ -157,13 +158,13 @@ def test_callbacks_are_called_soon_in_order(make: Make, run_main: Run) -> None:
         for callback in (first, second, first):
             future.add_done_callback(callback)
         assert not called
-        assert future.remove_done_callback(first) == 0              # already scheduled
+        assert future.remove_done_callback(first) == 0  # already scheduled
         await asyncio.sleep(0)
         assert called == [("first", future), ("second", future), ("first", future)]
         with pytest.raises(TypeError):
-            future.add_done_callback()                              # type: ignore[call-arg]
+            future.add_done_callback()  # type: ignore[call-arg]
         with pytest.raises(TypeError):
-            future.add_done_callback(first, contextvars.copy_context())     # type: ignore[misc]
+            future.add_done_callback(first, contextvars.copy_context())  # type: ignore[misc]
 
     run_main(main())
 
@@ -198,7 +199,7 @@ def test_asyncio_functions_accept_it(make: Make, run_main: Run) -> None:
         loop = asyncio.get_running_loop()
         future, other = make(1), make(2)
         assert asyncio.ensure_future(future) is future
-        assert asyncio.wrap_future(future) is future                # type: ignore[arg-type]
+        assert asyncio.wrap_future(future) is future  # type: ignore[arg-type]
         for limit in (None, 5, 0):
             assert await asyncio.wait_for(future, limit) == 1
         async with asyncio.timeout(5):
@@ -215,7 +216,7 @@ def test_asyncio_functions_accept_it(make: Make, run_main: Run) -> None:
             tasks = [group.create_task(wait(future)), loop.create_task(wait(other))]
         assert [await task for task in tasks] == [1, 2]
         with pytest.raises(TypeError, match="a coroutine was expected"):
-            loop.create_task(future)                    # type: ignore[arg-type]  # noqa: RUF006
+            loop.create_task(future)  # type: ignore[arg-type]  # noqa: RUF006
 
     run_main(main())
 
@@ -274,7 +275,7 @@ def test_is_freed_when_unreferenced(make: Make, run_main: Run) -> None:
         del future
         assert gone == [reference]
         value = Value()
-        value.future = make(value)              # a reference cycle
+        value.future = make(value)  # a reference cycle
         value_ref = weakref.ref(value)
         del value
         gc.collect()
@@ -325,6 +326,7 @@ def test_cannot_be_instantiated_or_subclassed(engine: Engine) -> None:
 
 def test_is_created_on_the_running_loop(engine: Engine) -> None:
     """The previous call may have come from another loop, stopped or running, in any thread."""
+
     async def here() -> None:
         assert ours(engine).get_loop() is asyncio.get_running_loop()
 
@@ -341,8 +343,9 @@ def test_is_created_on_the_running_loop(engine: Engine) -> None:
                 ours(engine)
     barrier = threading.Barrier(2)
     with ThreadPoolExecutor(2) as threads:
-        for each in [threads.submit(loop.run_until_complete, alternate(barrier))
-                     for loop in (first, second)]:
+        for each in [
+            threads.submit(loop.run_until_complete, alternate(barrier)) for loop in (first, second)
+        ]:
             each.result()
         with pytest.raises(RuntimeError, match="no running event loop"):
             threads.submit(ours, engine).result()

@@ -1,4 +1,5 @@
 """The health port of an Engine: its responses, and that it opens and closes with the node."""
+
 import asyncio
 import contextlib
 import os
@@ -46,8 +47,12 @@ def test_cli_commands_work_as_with_a_server(tmp_path: Path) -> None:
             assert await output == f"node {to} is now the leader\n"
             port = followers[0].config.http.health_port
             await asyncio.to_thread(command, "snapshot", "--health", f"127.0.0.1:{port}")
-            backup = child("from dengine.__main__ import main; main()", "backup",
-                           f"127.0.0.1:{port}", tmp_path / "backup")
+            backup = child(
+                "from dengine.__main__ import main; main()",
+                "backup",
+                f"127.0.0.1:{port}",
+                tmp_path / "backup",
+            )
             assert (await asyncio.to_thread(finish, backup))[0] == 0
         command("restore", tmp_path / "backup", tmp_path / "restored")
         with dengine.open(tmp_path / "restored") as store:
@@ -66,7 +71,7 @@ def test_checks_and_metrics(tmp_path: Path, loop: Loop, uv: bool) -> None:
             assert (await fetch(port, "/replica")).status == 503
             metrics = (await fetch(port, "/metrics")).body.decode()
             assert 'dengine_role{role="leader"} 1.0' in metrics
-            assert "dengine_http" not in metrics        # an Engine has no HTTP API port
+            assert "dengine_http" not in metrics  # an Engine has no HTTP API port
             refused = await fetch(port, "/admin/member/add?id=2&address=127.0.0.1:1", "POST")
             assert (refused.status, refused.json["code"]) == (400, "bad_change")
             assert "opened by its directory only" in refused.json["detail"]
@@ -78,7 +83,7 @@ def test_checks_and_metrics(tmp_path: Path, loop: Loop, uv: bool) -> None:
 def test_health_port_is_closed_by_default(tmp_path: Path) -> None:
     async def main() -> None:
         node = Cluster(tmp_path, n=1).nodes[1]
-        with socket.create_server(("127.0.0.1", node.health)):      # the port in its configuration
+        with socket.create_server(("127.0.0.1", node.health)):  # the port in its configuration
             async with Engine.open(node.config) as e:
                 await e.put("k", "v")
 
@@ -86,16 +91,20 @@ def test_health_port_is_closed_by_default(tmp_path: Path) -> None:
 
 
 def test_port_in_use_is_reported_and_a_failed_start_releases_the_port(
-        tmp_path: Path, loop: Loop) -> None:
+    tmp_path: Path, loop: Loop
+) -> None:
     async def main() -> None:
         [port] = free_ports(1)
 
         def engine() -> Engine:
             return Engine.open(tmp_path / "n", loop=loop, lock_timeout=0, health_port=port)
 
-        with socket.create_server(("127.0.0.1", port)), \
-                pytest.raises(errors.ConfigError, match=f"port {port} .* change health_port of "
-                                                        "Engine.open"):
+        with (
+            socket.create_server(("127.0.0.1", port)),
+            pytest.raises(
+                errors.ConfigError, match=f"port {port} .* change health_port of Engine.open"
+            ),
+        ):
             await engine().start()
         with dengine.open(tmp_path / "n"), pytest.raises(errors.LockedError):
             await engine().start()
@@ -106,14 +115,20 @@ def test_port_in_use_is_reported_and_a_failed_start_releases_the_port(
     run(main())
 
 
-@pytest.mark.parametrize(("arguments", "message"), [
-    ({"health_port": 0}, "health_port = 0: invalid port"),
-    ({"health_port": "10001"}, "health_port = '10001': invalid port"),
-    ({"health_port": True}, "health_port = True: invalid port"),
-    ({"health_port": 1, "health_host": "http://a"}, "health_host = 'http://a': invalid host"),
-    ({"health_port": 1, "health_host": "127.0.0.1:1"}, "health_host = '127.0.0.1:1': invalid host"),
-    ({"health_port": 1, "health_host": "[::1]"}, "without port and brackets"),
-])
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ({"health_port": 0}, "health_port = 0: invalid port"),
+        ({"health_port": "10001"}, "health_port = '10001': invalid port"),
+        ({"health_port": True}, "health_port = True: invalid port"),
+        ({"health_port": 1, "health_host": "http://a"}, "health_host = 'http://a': invalid host"),
+        (
+            {"health_port": 1, "health_host": "127.0.0.1:1"},
+            "health_host = '127.0.0.1:1': invalid host",
+        ),
+        ({"health_port": 1, "health_host": "[::1]"}, "without port and brackets"),
+    ],
+)
 def test_bad_arguments(tmp_path: Path, arguments: dict[str, Any], message: str) -> None:
     with pytest.raises(errors.ConfigError) as refused:
         Engine.open(tmp_path / "n", **arguments)
@@ -128,7 +143,8 @@ def test_health_port_must_differ_from_the_raft_port(tmp_path: Path) -> None:
 
 
 def test_checks_fail_during_shutdown(
-        tmp_path: Path, loop: Loop, monkeypatch: pytest.MonkeyPatch) -> None:
+    tmp_path: Path, loop: Loop, monkeypatch: pytest.MonkeyPatch
+) -> None:
     seen: list[int] = []
 
     async def resign(_: Node) -> None:
@@ -149,6 +165,7 @@ def test_checks_fail_during_shutdown(
 
 def test_failed_node_closes_its_health_port(tmp_path: Path, loop: Loop) -> None:
     """The process keeps running, so this is how a supervisor detects the failure."""
+
     async def main() -> None:
         [port] = free_ports(1)
         async with Engine.open(tmp_path / "n", loop=loop, health_port=port) as e:
@@ -186,7 +203,7 @@ def test_unreferenced_engine_on_a_stopped_loop_releases_the_port(tmp_path: Path)
     node_loop.close()
 
 
-@pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning")      # or uvloop never closes it
+@pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning")  # or uvloop never closes it
 def test_close_does_not_touch_descriptors_of_a_closed_loop(tmp_path: Path) -> None:
     """The loop has closed the port and its connections, and other files reuse the descriptors."""
     node_loop = uvloop.new_event_loop()
@@ -197,7 +214,8 @@ def test_close_does_not_touch_descriptors_of_a_closed_loop(tmp_path: Path) -> No
     assert checks is not None
     with socket.create_connection(("127.0.0.1", port)):
         node_loop.run_until_complete(
-            until("the connection is accepted", lambda: checks.health.server.connections))
+            until("the connection is accepted", lambda: checks.health.server.connections)
+        )
         node_loop.close()
         files = [(tmp_path / f"{n}").open("w+") for n in range(20)]
         asyncio.run(e.close())

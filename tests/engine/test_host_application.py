@@ -28,7 +28,7 @@ def test_all_tasks_are_cancelled_while_the_engine_closes(tmp_path: Path) -> None
         await engine.start()
         await engine.put("k", "v")
         for task in asyncio.all_tasks() - {asyncio.current_task()}:
-            task.cancel()               # `asyncio.run` then cancels the remaining tasks again
+            task.cancel()  # `asyncio.run` then cancels the remaining tasks again
 
     asyncio.run(main())
     with dengine.open(tmp_path / "n") as store:
@@ -49,7 +49,8 @@ def test_close_while_the_loop_is_stopped(tmp_path: Path) -> None:
 
 
 def test_failing_log_handler_does_not_hide_leader_changes(
-        tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     class Broken(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
             if "leads" in record.getMessage():
@@ -122,11 +123,12 @@ def test_store_is_usable_before_init(tmp_path: Path) -> None:
     with Early(datadir.Directory(tmp_path / "n"), settings) as store:
         assert store.found is None
     with pytest.raises(TypeError):
-        Store.__new__(Store)            # type: ignore[call-arg]
+        Store.__new__(Store)  # type: ignore[call-arg]
 
 
 def test_interrupted_open_releases_the_lock(
-        tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def interrupt(_: Lock) -> None:
         acquire(_)
         raise KeyboardInterrupt
@@ -155,7 +157,7 @@ def test_python_without_memfd_create(tmp_path: Path, monkeypatch: pytest.MonkeyP
         before = os.pread(table.fd, 1 << 24, 0)
         store["k"] = "v"
         assert os.pread(table.fd, 1 << 24, 0) != before
-        with pytest.raises(PermissionError):    # it is sealed
+        with pytest.raises(PermissionError):  # it is sealed
             os.ftruncate(table.fd, 0)
         table.close()
 

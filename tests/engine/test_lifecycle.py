@@ -40,8 +40,13 @@ def test_close_while_calls_are_in_flight(tmp_path: Path, loop: Loop) -> None:
         for result in results:
             assert isinstance(result, (int, ClosedError, OutcomeUnknownError))
         await e.close()
-        for call in (lambda: e.put("k", ""), lambda: e.get("k"), lambda: e.delete("k"),
-                     lambda: e.get_eventual("k"), e.status):
+        for call in (
+            lambda: e.put("k", ""),
+            lambda: e.get("k"),
+            lambda: e.delete("k"),
+            lambda: e.get_eventual("k"),
+            e.status,
+        ):
             with pytest.raises(ClosedError, match="the engine is closed"):
                 call()
         async with Engine.open(tmp_path / "n", loop=loop) as again:
@@ -104,7 +109,7 @@ def test_failed_or_cancelled_start_leaks_nothing(tmp_path: Path, loop: Loop) -> 
 
 def test_start_can_be_cancelled_while_waiting_to_join(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
-        with pytest.raises(TimeoutError):       # no node of that cluster is running
+        with pytest.raises(TimeoutError):  # no node of that cluster is running
             async with asyncio.timeout(0.1):
                 await Engine.open(Cluster(tmp_path).join(4).config, loop=loop).start()
 
@@ -158,6 +163,7 @@ def test_close_from_another_loop(tmp_path: Path, loop: Loop) -> None:
 
 def test_node_stops_when_its_loop_ends(tmp_path: Path) -> None:
     """With loop="current", the node is cancelled with its loop or can be closed from another."""
+
     async def start(e: Engine) -> None:
         await e.start()
         await e.put("k", "v")
@@ -218,12 +224,18 @@ def test_fatal_error_is_raised_by_every_later_call(tmp_path: Path, loop: Loop) -
         await asyncio.sleep(0)
         for file in (tmp_path / "n" / "log").iterdir():
             break_descriptors(file)
-        results = await asyncio.gather(*[e.put(f"{i}", "v" * 1000) for i in range(5)],
-                                       return_exceptions=True)
+        results = await asyncio.gather(
+            *[e.put(f"{i}", "v" * 1000) for i in range(5)], return_exceptions=True
+        )
         assert all(isinstance(r, (OutcomeUnknownError, StorageError)) for r in results)
-        for call in (lambda: e.put("k", ""), lambda: e.get("k"), lambda: e.delete("k"),
-                     lambda: e.get_eventual("k"), lambda: e.get("k", consistency="eventual"),
-                     e.status) * 2:
+        for call in (
+            lambda: e.put("k", ""),
+            lambda: e.get("k"),
+            lambda: e.delete("k"),
+            lambda: e.get_eventual("k"),
+            lambda: e.get("k", consistency="eventual"),
+            e.status,
+        ) * 2:
             with pytest.raises(StorageError, match=r"Bad file descriptor.*the node stops"):
                 call()
         with pytest.raises(StorageError):
@@ -244,6 +256,7 @@ def test_fatal_error_is_raised_by_every_later_call(tmp_path: Path, loop: Loop) -
 
 def test_failed_node_disconnects_from_its_peers(tmp_path: Path, loop: Loop) -> None:
     """The process keeps running, but the node no longer listens or dials."""
+
     async def main() -> None:
         async with three(tmp_path, loop=loop) as engines:
             leader, followers = others(engines)
@@ -263,6 +276,7 @@ def test_failed_node_disconnects_from_its_peers(tmp_path: Path, loop: Loop) -> N
 
 def test_blocking_the_application_loop_does_not_cost_leadership(tmp_path: Path) -> None:
     """The node has its own thread. Each pause is ten heartbeats long, or half a lease."""
+
     async def main() -> None:
         async with three(tmp_path) as engines:
             leader, _ = others(engines)
@@ -278,8 +292,12 @@ def test_blocking_the_application_loop_does_not_cost_leadership(tmp_path: Path) 
 
 def test_close_while_a_member_is_added(tmp_path: Path, loop: Loop) -> None:
     """The call is not cancelled: it either raises a dengine error or the member was added."""
-    settings = config.single(tmp_path / "n", overrides={"cluster.initial_cluster": [
-        {"id": 1, "address": f"127.0.0.1:{free_ports(1)[0]}"}]})        # needs a real peer port
+    settings = config.single(
+        tmp_path / "n",
+        overrides={
+            "cluster.initial_cluster": [{"id": 1, "address": f"127.0.0.1:{free_ports(1)[0]}"}]
+        },
+    )  # needs a real peer port
 
     async def main() -> None:
         async with Engine.open(settings, loop=loop) as e:
@@ -321,8 +339,13 @@ def test_forked_child_gets_an_error(tmp_path: Path, loop: Loop) -> None:
             await e.put("k", "v")
 
             def use() -> None:
-                for call in (lambda: e.put("k", ""), lambda: e.get("k"), lambda: e.delete("k"),
-                             lambda: e.get_eventual("k"), e.status):
+                for call in (
+                    lambda: e.put("k", ""),
+                    lambda: e.get("k"),
+                    lambda: e.delete("k"),
+                    lambda: e.get_eventual("k"),
+                    e.status,
+                ):
                     with pytest.raises(errors.ForkedError, match="opened in the parent"):
                         call()
                 assert e.leader is None
@@ -336,8 +359,10 @@ def test_forked_child_gets_an_error(tmp_path: Path, loop: Loop) -> None:
 
 # ------------------------------------------------------------------------------ garbage collection
 def test_unreferenced_engine_releases_the_directory_for_the_next(
-        tmp_path: Path, loop: Loop, caplog: pytest.LogCaptureFixture) -> None:
+    tmp_path: Path, loop: Loop, caplog: pytest.LogCaptureFixture
+) -> None:
     """Like rerunning a notebook cell, which rebinds the variable without closing the engine."""
+
     async def main() -> None:
         with warnings.catch_warnings(action="error"):
             for n in range(4):
@@ -363,8 +388,11 @@ def test_engine_is_freed_by_reference_counting(tmp_path: Path, loop: Loop) -> No
             assert reference() is None
         finally:
             gc.enable()
-        with dengine.open(tmp_path / "n") if loop == "own" else contextlib.nullcontext({
-                "k": b"v"}) as store:           # open() waits for the node's thread
+        with (
+            dengine.open(tmp_path / "n")
+            if loop == "own"
+            else contextlib.nullcontext({"k": b"v"}) as store
+        ):  # open() waits for the node's thread
             assert store["k"] == b"v"
         async with Engine.open(tmp_path / "n", loop=loop) as again:
             assert await again.get("k") == b"v"
@@ -374,6 +402,7 @@ def test_engine_is_freed_by_reference_counting(tmp_path: Path, loop: Loop) -> No
 
 def test_unreferenced_cluster_member_can_be_replaced(tmp_path: Path, loop: Loop) -> None:
     """The old engine transfers leadership and releases its port for the new one."""
+
     async def main() -> None:
         cluster = Cluster(tmp_path)
         engines = [Engine.open(node.config, loop=loop) for node in cluster.nodes.values()]

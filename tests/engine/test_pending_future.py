@@ -1,4 +1,5 @@
 """A call that has to wait returns a future that behaves like asyncio's. Tests run against both."""
+
 import asyncio
 import contextvars
 import gc
@@ -28,6 +29,7 @@ def run_main(request, tmp_path):
 @pytest.fixture(params=["asyncio's", "ours"])
 def make(request):
     """A factory for futures that soon resolve to False or fail."""
+
     def asyncios(_, fails=False):
         def end():
             if not future.done():
@@ -80,7 +82,8 @@ def test_callbacks_run_in_order_and_in_their_context(make, run_main, names):
         for name in names:
             WHO.set(name)
             future.add_done_callback(
-                lambda given: called.append((WHO.get(), given is future, asyncio.current_task())))
+                lambda given: called.append((WHO.get(), given is future, asyncio.current_task()))
+            )
         dropped = make(engine)
         dropped.add_done_callback(called.append)
         assert dropped.remove_done_callback(called.append) == 1
@@ -141,7 +144,8 @@ def test_unhandled_errors_reach_the_exception_handler(make, run_main):
     async def main(engine):
         reported = []
         asyncio.get_running_loop().set_exception_handler(
-            lambda _, context: reported.append(context["exception"]))
+            lambda _, context: reported.append(context["exception"])
+        )
         make(engine).add_done_callback(lambda _: 1 / 0)
         await make(engine)
         assert isinstance(reported.pop(), ZeroDivisionError)
@@ -180,7 +184,8 @@ def test_batched_reads_each_get_their_own_result(tmp_path, loop):
                 reads = [engine.get(f"k{n}", n, consistency="linearizable") for n in range(601)]
                 reads.pop().cancel()
                 assert await asyncio.gather(*reads) == [
-                    n if n % 2 else value * n for n in range(600)]
+                    n if n % 2 else value * n for n in range(600)
+                ]
                 assert engine.status()["counters"]["reads_waiting"] == 0
 
     run(main())
@@ -214,6 +219,7 @@ def test_batched_reads_count_individually_against_the_limit(tmp_path):
             await asyncio.wait(reads[300:])
             assert leader.status()["counters"]["reads_waiting"] == 300
         assert [type(read.exception()) for read in reads] == (
-            [errors.ClosedError] * 300 + [errors.OverloadedError] * 100)
+            [errors.ClosedError] * 300 + [errors.OverloadedError] * 100
+        )
 
     run(main())

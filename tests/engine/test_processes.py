@@ -34,7 +34,8 @@ asyncio.run(main()) if ending != "uvloop" else uvloop.run(main())
 @pytest.mark.parametrize("loop", ["own", "current"])
 @pytest.mark.parametrize("ending", ["return", "exit", "raise", "keep", "uvloop"])
 def test_exit_without_close_neither_hangs_nor_crashes(
-        tmp_path: Path, loop: str, ending: str) -> None:
+    tmp_path: Path, loop: str, ending: str
+) -> None:
     code, out, err = finish(child(NEVER_CLOSED, tmp_path / "n", loop, "MemFirst", ending))
     assert out == "written\n"
     assert code == {"exit": 3, "raise": 1}.get(ending, 0), err
@@ -141,7 +142,7 @@ def test_kill_9_of_the_leader(tmp_path: Path) -> None:
         assert [member.end() for member in running] == [0, 0, 0]
     finally:
         for member in everyone:
-            with member.process:                # closes its pipes and waits
+            with member.process:  # closes its pipes and waits
                 member.process.kill()
     checker = child(CHECK, *[n.config for n in nodes.values()], stdin=subprocess.PIPE)
     keys = json.dumps([key for member in everyone for key in member.acknowledged])

@@ -1,7 +1,8 @@
 """Typical use of the unmodified aetcd client, which is built on grpcio.
 
-    python -m tests.etcd.aetcd_program PORT
+python -m tests.etcd.aetcd_program PORT
 """
+
 import asyncio
 import sys
 
@@ -18,7 +19,9 @@ async def main(port: int) -> None:
         await client.put(b"aetcd/b", bytes(1_400_000), lease=lease)
         assert (await lease.refresh()).TTL == 60
         assert [(kv.key, len(kv.value)) for kv in await client.get_prefix(b"aetcd/")] == [
-            (b"aetcd/a", 1), (b"aetcd/b", 1_400_000)]
+            (b"aetcd/a", 1),
+            (b"aetcd/b", 1_400_000),
+        ]
         await lease.revoke()
         assert (await client.delete(b"aetcd/a", prev_kv=True)).prev_kv.value == b"2"
         seen = []

@@ -8,6 +8,7 @@
 The requests are divided into runs. Each run has its own seed, starts with two empty stores and ends
 with a round of watches. The campaign stops at the first difference and exits with status 1.
 """
+
 from __future__ import annotations
 
 import argparse
@@ -34,13 +35,14 @@ Start = Callable[[], AbstractContextManager[int]]
 
 def run(seed: int, operations: int, comparison: Comparison) -> Difference | None:
     generator = Generator(seed)
-    return (comparison.run(generator.sequence(operations))
-            or watches.compare(comparison, generator))
+    return comparison.run(generator.sequence(operations)) or watches.compare(comparison, generator)
 
 
-def shortest(seed: int, tested: Start, side: type[Side],
-             difference: Difference) -> Sequence[Request]:
+def shortest(
+    seed: int, tested: Start, side: type[Side], difference: Difference
+) -> Sequence[Request]:
     """Return a minimal sequence of requests that still shows a difference."""
+
     def differs(requests: Sequence[Request]) -> bool:
         with tested() as one, etcd() as other, comparing(one, other, seed, side) as comparison:
             return comparison.run(requests) is not None
@@ -50,17 +52,25 @@ def shortest(seed: int, tested: Start, side: type[Side],
 
 
 def arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="python -m tests.etcd.campaign", description=__doc__,
-                                     formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--operations", type=int, default=RUN_LENGTH,
-                        help=f"total requests, rounded up to runs of {RUN_LENGTH:,}")
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.etcd.campaign",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument(
+        "--operations",
+        type=int,
+        default=RUN_LENGTH,
+        help=f"total requests, rounded up to runs of {RUN_LENGTH:,}",
+    )
     parser.add_argument("--from", type=int, default=1, dest="first", help="the first seed")
     parser.add_argument("--evidence", type=Path, help="add the totals to this file")
     parser.add_argument("--shrink", action="store_true", help="minimize a failing sequence")
     parser.add_argument("--grpc", action="store_true", help="use gRPC instead of JSON")
     parser.add_argument("--itself", action="store_true", help="compare etcd with another etcd")
-    parser.add_argument("--port", type=int,
-                        help="test a running gateway with an empty store (one run only)")
+    parser.add_argument(
+        "--port", type=int, help="test a running gateway with an empty store (one run only)"
+    )
     args = parser.parse_args()
     if args.port and (args.shrink or args.itself or args.operations > RUN_LENGTH):
         parser.error("--port allows only one run, since each run needs an empty store")
@@ -97,12 +107,19 @@ def main() -> int:
         operations = sum(n for name, n in comparison.counts.items() if "/" in name)
         counts += comparison.counts
         done += operations
-        print(f"seed {seed}: {operations:,} requests match, revision {comparison.oracle.revision}, "
-              f"{time.monotonic() - started:.1f} s", flush=True)
+        print(
+            f"seed {seed}: {operations:,} requests match, revision {comparison.oracle.revision}, "
+            f"{time.monotonic() - started:.1f} s",
+            flush=True,
+        )
         if args.evidence:
             head = {"gateway": commit("dengine/_server/etcd"), "oracle": f"etcd {version}"}
-            add(args.evidence, head, seed, {
-                "operations": operations, "differences": 0, "by": dict(comparison.counts)})
+            add(
+                args.evidence,
+                head,
+                seed,
+                {"operations": operations, "differences": 0, "by": dict(comparison.counts)},
+            )
         seed += 1
     print(f"{done:,} requests: " + ", ".join(f"{n:,} {name}" for name, n in counts.most_common()))
     return 0

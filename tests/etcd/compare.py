@@ -5,6 +5,7 @@ TTL, by up to two seconds; the order of leases and of their keys; the text of pa
 HTTP status within its class. Everything else must be equal, including revisions, since both stores
 start empty.
 """
+
 from __future__ import annotations
 
 import json
@@ -21,9 +22,9 @@ from tests.etcd.requests import Request
 TIMEOUT_S = 10.0
 SERVER_FIELDS = ("cluster_id", "member_id", "raft_term")
 LEASE_FIELDS = ("ID", "lease")
-TTL_TOLERANCE_S = 2                    # allowed difference in a lease's remaining TTL
-ETCD_PREFIX = "etcdserver: "      # prefix of errors from etcd itself, not its parser
-TRIES = 300                     # attempts allowed for shrinking
+TTL_TOLERANCE_S = 2  # allowed difference in a lease's remaining TTL
+ETCD_PREFIX = "etcdserver: "  # prefix of errors from etcd itself, not its parser
+TRIES = 300  # attempts allowed for shrinking
 
 
 @dataclass(frozen=True)
@@ -85,8 +86,12 @@ class Side:
         for document in response.documents:
             if isinstance(document, dict) and "header" in document:
                 self.revision = int(document["header"].get("revision", 0))
-        if (request.path == "lease/grant" and isinstance(request.message, dict)
-                and not request.message.get("ID") and response.status == 200):
+        if (
+            request.path == "lease/grant"
+            and isinstance(request.message, dict)
+            and not request.message.get("ID")
+            and response.status == 200
+        ):
             chosen = response.documents[0]["ID"]
             self.leases[request.number] = int(chosen)
             self.names[chosen] = f"chosen for request {request.number}"
@@ -112,9 +117,11 @@ class Side:
 
 def equivalent(tested: Response, oracle: Response) -> bool:
     """Return whether two responses are equivalent for a client."""
-    return (tested.status // 100 == oracle.status // 100
-            and len(tested.documents) == len(oracle.documents)
-            and all(map(documents_equivalent, tested.documents, oracle.documents)))
+    return (
+        tested.status // 100 == oracle.status // 100
+        and len(tested.documents) == len(oracle.documents)
+        and all(map(documents_equivalent, tested.documents, oracle.documents))
+    )
 
 
 def documents_equivalent(tested: Any, oracle: Any) -> bool:
@@ -136,14 +143,16 @@ class Difference:
 
     seed: int
     request: Request
-    body: bytes                 # as sent to the oracle
+    body: bytes  # as sent to the oracle
     tested: Response
     oracle: Response
 
     def __str__(self) -> str:
-        return (f"seed {self.seed}, request {self.request.number}: "
-                f"POST /v3/{self.request.path} {self.body.decode()}\n"
-                f"  tested: {describe(self.tested)}\n  oracle: {describe(self.oracle)}")
+        return (
+            f"seed {self.seed}, request {self.request.number}: "
+            f"POST /v3/{self.request.path} {self.body.decode()}\n"
+            f"  tested: {describe(self.tested)}\n  oracle: {describe(self.oracle)}"
+        )
 
 
 def describe(response: Response) -> str:
@@ -198,7 +207,7 @@ def shrink(
     while size:
         start = 0
         while start < len(requests) and tries < TRIES:
-            rest = [*requests[:start], *requests[start + size:]]
+            rest = [*requests[:start], *requests[start + size :]]
             tries += 1
             if differs(rest):
                 requests = rest

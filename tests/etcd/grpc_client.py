@@ -3,6 +3,7 @@
 Unlike grpcio it starts no threads, and lets a test misbehave: send raw bytes, stop reading, or
 reset a stream.
 """
+
 from __future__ import annotations
 
 import os
@@ -21,7 +22,7 @@ from h2.connection import H2Connection
 from dengine._server.etcd.protobuf_encoding import CODECS
 
 TIMEOUT_S = 20.0
-GOAWAY = 7                  # a frame type
+GOAWAY = 7  # a frame type
 SERVICES = {
     "etcdserverpb.KV": "Range Put DeleteRange Txn Compact",
     "etcdserverpb.Watch": "Watch",
@@ -33,14 +34,20 @@ SERVICES = {
     "v3lockpb.Lock": "Lock Unlock",
     "v3electionpb.Election": "Campaign Proclaim Leader Observe Resign",
 }
-PATHS = {name: f"/{service}/{name}" for service, names in SERVICES.items()
-         for name in names.split()}
+PATHS = {
+    name: f"/{service}/{name}" for service, names in SERVICES.items() for name in names.split()
+}
 WATCH_HEALTH = "/grpc.health.v1.Health/Watch"
-MESSAGES = {"Compact": "Compaction", "Observe": "Leader",       # if not named after the method
-            "Check": "HealthCheck", WATCH_HEALTH: "HealthCheck"}
+MESSAGES = {
+    "Compact": "Compaction",
+    "Observe": "Leader",  # if not named after the method
+    "Check": "HealthCheck",
+    WATCH_HEALTH: "HealthCheck",
+}
 needs_grpc = pytest.mark.skipif(
     not find_spec("dengine._core.http.http2") and os.environ.get("DENGINE_CI") != "1",
-    reason="built without gRPC (apt install libnghttp2-dev)")
+    reason="built without gRPC (apt install libnghttp2-dev)",
+)
 
 
 class StatusError(Exception):
@@ -54,8 +61,9 @@ def framed(message: bytes) -> bytes:
 class Channel:
     """One connection. Further keyword arguments are the metadata of its calls."""
 
-    def __init__(self, port: int, tls: ssl.SSLContext | None = None, host: str = "127.0.0.1",
-                 **metadata: str) -> None:
+    def __init__(
+        self, port: int, tls: ssl.SSLContext | None = None, host: str = "127.0.0.1", **metadata: str
+    ) -> None:
         self.socket = socket.create_connection((host, port), TIMEOUT_S)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if tls is not None:
@@ -63,10 +71,10 @@ class Channel:
         self.metadata = {"content-type": "application/grpc", "te": "trailers", **metadata}
         self.calls: dict[int, Call] = {}
         self.input = bytearray()
-        self.goaway: bytes | None = None        # its error code and reason, once received
+        self.goaway: bytes | None = None  # its error code and reason, once received
         self.h2 = H2Connection(H2Configuration(header_encoding="latin-1"))
         self.h2.initiate_connection()
-        self.h2.increment_flow_control_window(1 << 30)      # only the streams' windows matter
+        self.h2.increment_flow_control_window(1 << 30)  # only the streams' windows matter
         self.flush()
 
     def __enter__(self) -> Self:
@@ -87,8 +95,16 @@ class Channel:
 
     def open(self, method: str, verb: str = "POST") -> Call:
         id = self.h2.get_next_available_stream_id()
-        self.h2.send_headers(id, [(":method", verb), (":scheme", "http"), (":authority", "test"),
-                                  (":path", PATHS.get(method, method)), *self.metadata.items()])
+        self.h2.send_headers(
+            id,
+            [
+                (":method", verb),
+                (":scheme", "http"),
+                (":authority", "test"),
+                (":path", PATHS.get(method, method)),
+                *self.metadata.items(),
+            ],
+        )
         self.calls[id] = call = Call(self, id, MESSAGES.get(method, method))
         return call
 
@@ -104,7 +120,7 @@ class Channel:
         while len(self.input) >= (size := 9 + int.from_bytes(self.input[:3])):
             frame = bytes(self.input[:size])
             del self.input[:size]
-            if frame[3] == GOAWAY:              # h2 would reject the rest of the open streams
+            if frame[3] == GOAWAY:  # h2 would reject the rest of the open streams
                 self.goaway = frame[13:]
                 continue
             for event in self.h2.receive_data(frame):

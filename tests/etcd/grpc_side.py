@@ -3,6 +3,7 @@
 The conversion uses Google's protobuf package with aetcd's copy of etcd's definitions, so it shares
 no code with dengine's codec.
 """
+
 from __future__ import annotations
 
 import json
@@ -16,10 +17,19 @@ from tests.etcd.compare import Response, Side, documents
 from tests.etcd.grpc_client import Call, Channel, StatusError, framed
 from tests.etcd.requests import Request
 
-METHODS = {"range": "Range", "put": "Put", "deleterange": "DeleteRange", "txn": "Txn",
-           "compaction": "Compact", "grant": "LeaseGrant", "revoke": "LeaseRevoke",
-           "keepalive": "LeaseKeepAlive", "timetolive": "LeaseTimeToLive", "leases": "LeaseLeases",
-           "watch": "Watch"}
+METHODS = {
+    "range": "Range",
+    "put": "Put",
+    "deleterange": "DeleteRange",
+    "txn": "Txn",
+    "compaction": "Compact",
+    "grant": "LeaseGrant",
+    "revoke": "LeaseRevoke",
+    "keepalive": "LeaseKeepAlive",
+    "timetolive": "LeaseTimeToLive",
+    "leases": "LeaseLeases",
+    "watch": "Watch",
+}
 
 
 def start(channel: Channel, path: str, body: bytes) -> Call:
@@ -27,8 +37,10 @@ def start(channel: Channel, path: str, body: bytes) -> Call:
     call = channel.open(METHODS.get(path.rpartition("/")[2], f"/{path}"))
     try:
         kind = getattr(rpc_pb2, f"{call.message}Request")
-        messages = [json_format.ParseDict(dict(**each), kind(), ignore_unknown_fields=True)
-                    for each in documents(body.decode()) or [{}]]
+        messages = [
+            json_format.ParseDict(dict(**each), kind(), ignore_unknown_fields=True)
+            for each in documents(body.decode()) or [{}]
+        ]
         data = [message.SerializeToString() for message in messages]
     except (AttributeError, TypeError, json_format.ParseError):
         data = [b"\n\xff" + body[:100]]

@@ -1,4 +1,5 @@
 """Helpers for calling the etcd gateway from tests."""
+
 from __future__ import annotations
 
 import http.client

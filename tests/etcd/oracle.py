@@ -6,6 +6,7 @@
 The store starts empty and has automatic compaction disabled. Its files are kept in /dev/shm if
 possible, so that writes do not wait for a disk.
 """
+
 from __future__ import annotations
 
 import shutil
@@ -37,14 +38,33 @@ def etcd() -> Iterator[int]:
         log = Path(directory) / "log"
         with log.open("wb") as output:
             process = subprocess.Popen(
-                ["etcd", "--name", "oracle", "--data-dir", f"{directory}/data",
-                 "--listen-peer-urls", f"http://{HOST}:{peer}",
-                 "--initial-advertise-peer-urls", f"http://{HOST}:{peer}",
-                 "--listen-client-urls", f"http://{HOST}:{port}",
-                 "--advertise-client-urls", f"http://{HOST}:{port}",
-                 "--initial-cluster", f"oracle=http://{HOST}:{peer}",
-                 "--logger", "zap", "--log-outputs", "stderr", "--log-level", "error"],
-                stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+                [
+                    "etcd",
+                    "--name",
+                    "oracle",
+                    "--data-dir",
+                    f"{directory}/data",
+                    "--listen-peer-urls",
+                    f"http://{HOST}:{peer}",
+                    "--initial-advertise-peer-urls",
+                    f"http://{HOST}:{peer}",
+                    "--listen-client-urls",
+                    f"http://{HOST}:{port}",
+                    "--advertise-client-urls",
+                    f"http://{HOST}:{port}",
+                    "--initial-cluster",
+                    f"oracle=http://{HOST}:{peer}",
+                    "--logger",
+                    "zap",
+                    "--log-outputs",
+                    "stderr",
+                    "--log-level",
+                    "error",
+                ],
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+            )
 
         def responds() -> bool:
             assert process.poll() is None, f"etcd exited: {log.read_text(errors='replace')}"

@@ -10,6 +10,7 @@ transaction deletes a key and then puts it with ignore_value or ignore_lease. A 
 transaction breaks the connection. A compaction at revision 0 succeeds once. Leases either outlive
 the run or are revoked immediately.
 """
+
 from __future__ import annotations
 
 import json
@@ -24,13 +25,25 @@ from random import Random
 from typing import Any
 
 # At most twelve keys, because etcd's sort is stable only up to that size.
-KEYS = [b"a", b"a\0", b"ab", b"abc", b"b", b"b/1", b"b/2", b"c", b"\0", b"\xff", b"\xff\xfe",
-        "ключ".encode()]
+KEYS = [
+    b"a",
+    b"a\0",
+    b"ab",
+    b"abc",
+    b"b",
+    b"b/1",
+    b"b/2",
+    b"c",
+    b"\0",
+    b"\xff",
+    b"\xff\xfe",
+    "ключ".encode(),
+]
 VALUES = [b"", b"0", b"1", b"10", b"\0\xff", b"a longer value " * 4]
-LEASES = [1, 2, 3, 4, 2**63 - 1]        # dengine rejects negative IDs
-NO_LEASE = 777                  # never granted
-LONG_TTL_S = 100_000                # long enough not to expire during a run
-MAX_TTL_S = 9_000_000_000       # the largest TTL that etcd accepts
+LEASES = [1, 2, 3, 4, 2**63 - 1]  # dengine rejects negative IDs
+NO_LEASE = 777  # never granted
+LONG_TTL_S = 100_000  # long enough not to expire during a run
+MAX_TTL_S = 9_000_000_000  # the largest TTL that etcd accepts
 MAX_OPERATIONS = 128
 Message = dict[str, Any]
 
@@ -84,16 +97,21 @@ class Request:
             return self.message
         random = Random(self.spelling)
         messages = self.message if isinstance(self.message, list) else [self.message]
-        return random.choice(["", "\n"]).join(
-            json.dumps(encode(message, random, revision, leases)) for message in messages).encode()
+        return (
+            random.choice(["", "\n"])
+            .join(json.dumps(encode(message, random, revision, leases)) for message in messages)
+            .encode()
+        )
 
 
 def encode(value: Any, random: Random, revision: int, leases: Mapping[int, int]) -> Any:
     """Convert a message to JSON values, choosing randomly among the valid encodings."""
     if isinstance(value, dict):
         camel = random.random() < 0.3
-        return {camel_case(name) if camel else name: encode(inner, random, revision, leases)
-                for name, inner in value.items()}
+        return {
+            camel_case(name) if camel else name: encode(inner, random, revision, leases)
+            for name, inner in value.items()
+        }
     if isinstance(value, list):
         return [encode(inner, random, revision, leases) for inner in value]
     if isinstance(value, bytes):
@@ -122,8 +140,11 @@ def after_prefix(key: bytes) -> bytes:
 # Invalid and borderline requests, as (path, body). Error texts are compared only where they come
 # from etcd itself and not from its parser.
 INVALID: list[tuple[str, str]] = [
-    *((path, body) for path in ("kv/range", "kv/put", "kv/deleterange")
-      for body in ("{}", "", "null", '{"key":""}', '{"key":null}', '{"range_end":"YQ=="}')),
+    *(
+        (path, body)
+        for path in ("kv/range", "kv/put", "kv/deleterange")
+        for body in ("{}", "", "null", '{"key":""}', '{"key":null}', '{"range_end":"YQ=="}')
+    ),
     ("kv/put", '{"key":"YQ==","value":"YQ==","ignore_value":true}'),
     ("kv/put", '{"key":"YQ==","lease":1,"ignore_lease":true}'),
     ("kv/put", '{"key":"YQ==","value":"YQ==","lease":1,"ignore_value":true,"ignore_lease":true}'),
@@ -151,13 +172,30 @@ INVALID: list[tuple[str, str]] = [
     ("kv/range", '{"key":"YQ==","sort_order":7}'),
     ("kv/range", '{"key":"YQ==","limit":null,"revision":null,"sort_order":null}'),
     ("no/such/path", "{}"),
-    *(("kv/range", body) for body in (
-        "{", "[]", '"a"', "7", '{"key":"a"}', '{"key":"YQ"}', '{"key":"-_=="}', '{"key":5}',
-        '{"key":"YQ==","limit":"x"}', '{"key":"YQ==","limit":""}', '{"key":"YQ==","limit":"1.5"}',
-        '{"key":"YQ==","limit":1.5}', '{"key":"YQ==","limit":true}',
-        '{"key":"YQ==","limit":"9223372036854775808"}', '{"key":"YQ==","serializable":"true"}',
-        '{"key":"YQ==","serializable":1}', '{"key":"YQ==","sort_order":"UP"}',
-        '{"key":"YQ==","sort_order":"1"}', '{"key":"YQ==","sort_target":"key"}')),
+    *(
+        ("kv/range", body)
+        for body in (
+            "{",
+            "[]",
+            '"a"',
+            "7",
+            '{"key":"a"}',
+            '{"key":"YQ"}',
+            '{"key":"-_=="}',
+            '{"key":5}',
+            '{"key":"YQ==","limit":"x"}',
+            '{"key":"YQ==","limit":""}',
+            '{"key":"YQ==","limit":"1.5"}',
+            '{"key":"YQ==","limit":1.5}',
+            '{"key":"YQ==","limit":true}',
+            '{"key":"YQ==","limit":"9223372036854775808"}',
+            '{"key":"YQ==","serializable":"true"}',
+            '{"key":"YQ==","serializable":1}',
+            '{"key":"YQ==","sort_order":"UP"}',
+            '{"key":"YQ==","sort_order":"1"}',
+            '{"key":"YQ==","sort_target":"key"}',
+        )
+    ),
     ("kv/txn", '{"compare":{}}'),
     ("kv/txn", '{"success":[3]}'),
     ("kv/txn", '{"compare":[{"key":"YQ==","mod_revision":"x"}]}'),
@@ -193,7 +231,7 @@ class Generator:
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
         self.number = 0
-        self.assigned: deque[int] = deque(maxlen=3)       # request numbers; see Lease
+        self.assigned: deque[int] = deque(maxlen=3)  # request numbers; see Lease
 
     def sequence(self, count: int) -> list[Request]:
         """Return at least `count` requests; some come in pairs."""
@@ -210,9 +248,14 @@ class Generator:
             return self.short_lease()
         if self.chance(0.12):
             return [self.request(*self.lease())]
-        kinds = {"kv/put": self.put, "kv/range": self.range, "kv/deleterange": self.delete,
-                 "kv/txn": self.txn, "kv/compaction": self.compaction}
-        path, = self.random.choices([*kinds], [36, 26, 5, 20, 1])
+        kinds = {
+            "kv/put": self.put,
+            "kv/range": self.range,
+            "kv/deleterange": self.delete,
+            "kv/txn": self.txn,
+            "kv/compaction": self.compaction,
+        }
+        (path,) = self.random.choices([*kinds], [36, 26, 5, 20, 1])
         return [self.request(path, kinds[path]())]
 
     def changes(self, count: int) -> list[Request]:
@@ -252,8 +295,12 @@ class Generator:
         return self.sometimes(chance + 0.05, **{name: self.chance(0.9)})
 
     def put(self) -> Message:
-        message = {"key": self.key(), "value": self.random.choice(VALUES),
-                   **self.sometimes(0.25, lease=self.lease_id()), **self.flag("prev_kv", 0.3)}
+        message = {
+            "key": self.key(),
+            "value": self.random.choice(VALUES),
+            **self.sometimes(0.25, lease=self.lease_id()),
+            **self.flag("prev_kv", 0.3),
+        }
         if self.chance(0.05):
             message["ignore_value"] = True
             if self.chance(0.9):
@@ -266,15 +313,23 @@ class Generator:
 
     def range(self) -> Message:
         revision = Revision(self.random.choice([-30, -10, -5, -3, -2, -1, 0, 1]))
-        bounds = ("min_mod_revision", "max_mod_revision", "min_create_revision",
-                  "max_create_revision")
+        bounds = (
+            "min_mod_revision",
+            "max_mod_revision",
+            "min_create_revision",
+            "max_create_revision",
+        )
         message = {
-            **self.span(0.7), **self.everything(0.3),
+            **self.span(0.7),
+            **self.everything(0.3),
             **self.sometimes(0.4, limit=self.random.randrange(-1, 6)),
-            **self.sometimes(0.25, revision=revision), **self.flag("serializable", 0.3),
-            **self.flag("keys_only", 0.1), **self.flag("count_only", 0.1),
+            **self.sometimes(0.25, revision=revision),
+            **self.flag("serializable", 0.3),
+            **self.flag("keys_only", 0.1),
+            **self.flag("count_only", 0.1),
             **self.sometimes(0.35, sort_order=self.random.choice([*SortOrder])),
-            **self.sometimes(0.35, sort_target=self.random.choice([*SortTarget]))}
+            **self.sometimes(0.35, sort_target=self.random.choice([*SortTarget])),
+        }
         for bound in bounds:
             message |= self.sometimes(0.06, **{bound: Revision(-self.random.randrange(20))})
         return message
@@ -283,8 +338,10 @@ class Generator:
         return {**self.span(0.2), **self.flag("prev_kv", 0.4)}
 
     def compaction(self) -> Message:
-        return {"revision": Revision(self.random.choice([-25, -15, -8, -3, 0, 1])),
-                **self.flag("physical", 0.3)}
+        return {
+            "revision": Revision(self.random.choice([-25, -15, -8, -3, 0, 1])),
+            **self.flag("physical", 0.3),
+        }
 
     def compare(self) -> Message:
         target = self.random.choice([*Target])
@@ -295,9 +352,12 @@ class Generator:
             Target.VALUE: ("value", self.random.choice(VALUES)),
             Target.LEASE: ("lease", self.random.choice([0, self.lease_id()])),
         }[target]
-        return {**self.span(0.2), **self.sometimes(0.9, target=target),
-                **self.sometimes(0.7, result=self.random.choice([*Result])),
-                **self.sometimes(0.95, **{field: value})}
+        return {
+            **self.span(0.2),
+            **self.sometimes(0.9, target=target),
+            **self.sometimes(0.7, result=self.random.choice([*Result])),
+            **self.sometimes(0.95, **{field: value}),
+        }
 
     def txn(self, nested: bool = False) -> Message:
         """Return a transaction with short branches, so that duplicate keys are rare."""
@@ -306,19 +366,25 @@ class Generator:
             many = MAX_OPERATIONS + self.random.randrange(2)
             one = {"key": b"a"} if name == "compare" else {"request_range": {"key": b"a"}}
             return {name: [one] * many}
-        found = {"compare": [self.compare() for _ in range(self.random.choice([0, 1, 1, 1, 2]))],
-                 "success": self.operations(nested), **self.sometimes(
-                     0.7, failure=self.operations(nested))}
+        found = {
+            "compare": [self.compare() for _ in range(self.random.choice([0, 1, 1, 1, 2]))],
+            "success": self.operations(nested),
+            **self.sometimes(0.7, failure=self.operations(nested)),
+        }
         if not nested:
             drop_ignore_flags(found)
         return found
 
     def operations(self, nested: bool) -> list[Message]:
         kinds: dict[str, Callable[[], Message]] = {
-            "request_put": self.put, "request_range": self.range,
-            "request_delete_range": self.delete, "request_txn": partial(self.txn, nested=True)}
-        names = self.random.choices([*kinds], [5, 3, 1, 0 if nested else 1],
-                                    k=self.random.choice([0, 1, 1, 2, 2, 3]))
+            "request_put": self.put,
+            "request_range": self.range,
+            "request_delete_range": self.delete,
+            "request_txn": partial(self.txn, nested=True),
+        }
+        names = self.random.choices(
+            [*kinds], [5, 3, 1, 0 if nested else 1], k=self.random.choice([0, 1, 1, 2, 2, 3])
+        )
         return [{name: kinds[name]()} for name in names]
 
     # ---------------------------------------------------------------------------------- leases
@@ -329,8 +395,9 @@ class Generator:
         return NO_LEASE if self.chance(0.03) else self.random.choice(ids)
 
     def lease(self) -> tuple[str, Message]:
-        kind = self.random.choices(["grant", "revoke", "timetolive", "leases", "keepalive"],
-                                   [10, 3, 6, 1, 4])[0]
+        kind = self.random.choices(
+            ["grant", "revoke", "timetolive", "leases", "keepalive"], [10, 3, 6, 1, 4]
+        )[0]
         if kind == "grant":
             return "lease/grant", self.grant()
         path = f"lease/{kind}"
@@ -365,7 +432,12 @@ class Generator:
         """
         starts = [-compacted - 3, -compacted - 1, -compacted + 1, -compacted // 2, -1, 0, 1, 5, 999]
         filters = self.random.choice([[Filter.NOPUT], [Filter.NODELETE], [*Filter], []])
-        return {"create_request": {
-            **self.span(0.8), **self.flag("prev_kv", 0.5), **self.sometimes(0.2, filters=filters),
-            **self.sometimes(0.7, start_revision=Revision(self.random.choice(starts))),
-            **self.sometimes(0.1, watch_id=self.random.randrange(5, 8))}}
+        return {
+            "create_request": {
+                **self.span(0.8),
+                **self.flag("prev_kv", 0.5),
+                **self.sometimes(0.2, filters=filters),
+                **self.sometimes(0.7, start_revision=Revision(self.random.choice(starts))),
+                **self.sometimes(0.1, watch_id=self.random.randrange(5, 8)),
+            }
+        }

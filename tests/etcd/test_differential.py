@@ -1,4 +1,5 @@
 """Differential tests against etcd over JSON and gRPC, and tests of the comparison itself."""
+
 import os
 from collections.abc import Callable, Iterator
 from contextlib import closing
@@ -17,13 +18,17 @@ from tests.etcd.tested import gateway
 OPERATIONS = 2000
 SEED = 2026
 pytestmark = pytest.mark.skipif(
-    bool(missing()) and os.environ.get("DENGINE_CI") != "1", reason=missing())
+    bool(missing()) and os.environ.get("DENGINE_CI") != "1", reason=missing()
+)
 
 
 @pytest.fixture(scope="module", params=[Side, pytest.param(GrpcSide, marks=needs_grpc)])
 def comparison(request: pytest.FixtureRequest) -> Iterator[Comparison]:
-    with (gateway() as tested, etcd() as oracle,
-          comparing(tested, oracle, SEED, request.param) as opened):
+    with (
+        gateway() as tested,
+        etcd() as oracle,
+        comparing(tested, oracle, SEED, request.param) as opened,
+    ):
         yield opened
 
 
@@ -93,8 +98,12 @@ def drop_prev_kv(part: dict[str, Any]) -> None:
 def test_comparison_detects_corrupted_responses() -> None:
     """Two etcd servers given the same requests agree, so only the corruption can differ."""
     generator = Generator(SEED)
-    with (etcd() as one, etcd() as other, closing(CorruptingSide(one)) as corrupting,
-          closing(Side(other)) as reference):
+    with (
+        etcd() as one,
+        etcd() as other,
+        closing(CorruptingSide(one)) as corrupting,
+        closing(Side(other)) as reference,
+    ):
         comparison = Comparison(corrupting, reference, SEED)
         for corrupt in (count_only_returned_keys, add_explicit_false, change_error_text):
             assert not (found := comparison.run(generator.sequence(100))), found

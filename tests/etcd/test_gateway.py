@@ -1,4 +1,5 @@
 """Gateway behavior that the single-node comparison misses: clusters, restarts and failover."""
+
 from __future__ import annotations
 
 import http.client
@@ -26,7 +27,7 @@ from tests.etcd.harness import WITHIN_S, Stream, b64, call, locks_of
 from tests.support.cluster import eventually, free_ports, request
 from tests.support.engines import run
 
-SOON_S = 2.5                    # etcd clients try the next node after about 3 s
+SOON_S = 2.5  # etcd clients try the next node after about 3 s
 
 
 @pytest.fixture(scope="module")
@@ -71,14 +72,23 @@ def test_lease_of_a_native_ttl_cannot_be_used_in_a_put(cluster: Gateways) -> Non
     assert "kvs" not in call(port, "kv/range", key=key).json
 
 
-@pytest.mark.parametrize(("members", "ports", "expected"), [
-    ([2, 3], [1, 2, 3], [2, 3]), ([2, 3], [2, 3], [2, 3]), ([1, 2], [1, 2, 3], [1, 2]),
-    ([1, 2, 3, 4], [1, 2, 3, 4], [1, 2, 3, 4]), ([1, 2, 3, 4], [1, 2, 3], [1, 2, 3]),
-    ([2, 3, 4], [1, 2, 3], [2, 3]), ([2, 3, 4], [2, 3, 4], [2, 3, 4])])
+@pytest.mark.parametrize(
+    ("members", "ports", "expected"),
+    [
+        ([2, 3], [1, 2, 3], [2, 3]),
+        ([2, 3], [2, 3], [2, 3]),
+        ([1, 2], [1, 2, 3], [1, 2]),
+        ([1, 2, 3, 4], [1, 2, 3, 4], [1, 2, 3, 4]),
+        ([1, 2, 3, 4], [1, 2, 3], [1, 2, 3]),
+        ([2, 3, 4], [1, 2, 3], [2, 3]),
+        ([2, 3, 4], [2, 3, 4], [2, 3, 4]),
+    ],
+)
 def test_client_urls_follow_changes_of_members(members, ports, expected) -> None:
     urls = configured_urls(node_2([f"http://db:{2370 + n}" for n in ports]), members, "http")
     assert {id: urls[id] for id in members if id in urls} == {
-        id: f"http://db:{2370 + id}" for id in expected}
+        id: f"http://db:{2370 + id}" for id in expected
+    }
 
 
 @pytest.mark.parametrize(("host", "scheme"), [("db", "https"), ("proxy", "http")])
@@ -89,9 +99,10 @@ def test_client_urls_get_the_scheme_of_the_port(host, scheme) -> None:
 
 def node_2(urls: list[str]) -> config.Config:
     members = [config.Member(id=id, address=f"db:{9080 + id}") for id in (1, 2, 3)]
-    return config.Config(cluster=config.Cluster(node_id=2, initial_cluster=members,
-                                                db_root_dir="unused"),
-                         etcd=config.Etcd(port=2372, client_urls=tuple(urls)))
+    return config.Config(
+        cluster=config.Cluster(node_id=2, initial_cluster=members, db_root_dir="unused"),
+        etcd=config.Etcd(port=2372, client_urls=tuple(urls)),
+    )
 
 
 @pytest.mark.long
@@ -100,12 +111,26 @@ def test_status_tells_a_learner(tmp_path: Path) -> None:
         [cluster.ports[2]] = free_ports(1)
         learner = cluster.join(2)
         learner.process = cluster.spawn(2)
-        added = CliRunner().invoke(root, ["member", "add", "2", f"127.0.0.1:{learner.raft}",
-                                          "--health", f"127.0.0.1:{cluster.nodes[1].health}"])
+        added = CliRunner().invoke(
+            root,
+            [
+                "member",
+                "add",
+                "2",
+                f"127.0.0.1:{learner.raft}",
+                "--health",
+                f"127.0.0.1:{cluster.nodes[1].health}",
+            ],
+        )
         assert added.exit_code == 0, added.output
-        eventually("it reports that it is a learner", lambda: (
-            response := call(cluster.ports[2], "maintenance/status")).status == 200
-            and response.json.get("isLearner"), WITHIN_S)
+        eventually(
+            "it reports that it is a learner",
+            lambda: (
+                (response := call(cluster.ports[2], "maintenance/status")).status == 200
+                and response.json.get("isLearner")
+            ),
+            WITHIN_S,
+        )
         assert "isLearner" not in call(cluster.ports[1], "maintenance/status").json
 
 
@@ -126,8 +151,13 @@ def test_compaction_applies_to_every_node(cluster: Gateways) -> None:
     assert before["kvs"][0]["version"] == "2"
     assert call(ports[1], "kv/compaction", revision=last).status == 200
     for port in ports:
-        eventually("the node compacts", lambda port=port: call(
-            port, "kv/range", key=b64("c"), revision=last - 1).json.get("code") == 11, WITHIN_S)
+        eventually(
+            "the node compacts",
+            lambda port=port: (
+                call(port, "kv/range", key=b64("c"), revision=last - 1).json.get("code") == 11
+            ),
+            WITHIN_S,
+        )
         assert call(port, "kv/range", key=b64("c"), revision=last).json["count"] == "1"
         again = call(port, "kv/compaction", revision=last)
         assert again.json["code"] == 11
@@ -156,11 +186,17 @@ def test_lock_passes_to_the_next_waiter(cluster: Gateways) -> None:
     one, two, _ = cluster.ports.values()
     held = call(one, "lock/lock", name=b64("lock")).json["key"]
     found: list[Any] = []
-    waiter = threading.Thread(target=lambda: found.append(
-        call(two, "lock/lock", WITHIN_S, name=b64("lock")).json["key"]))
+    waiter = threading.Thread(
+        target=lambda: found.append(call(two, "lock/lock", WITHIN_S, name=b64("lock")).json["key"])
+    )
     waiter.start()
-    eventually("two keys", lambda: call(
-        one, "kv/range", key=b64("lock/"), range_end=b64("lock0")).json["count"] == "2", WITHIN_S)
+    eventually(
+        "two keys",
+        lambda: (
+            call(one, "kv/range", key=b64("lock/"), range_end=b64("lock0")).json["count"] == "2"
+        ),
+        WITHIN_S,
+    )
     assert not found
     assert call(one, "lock/unlock", key=held).status == 200
     waiter.join(WITHIN_S)
@@ -179,8 +215,10 @@ def test_disconnected_client_leaves_the_lock_queue(cluster: Gateways) -> None:
     held = call(port, "lock/lock", name=b64("left"), lease=ids[0]).json["key"]
     body = json.dumps({"name": b64("left"), "lease": ids[1]}).encode()
     with socket.create_connection(("127.0.0.1", port), WITHIN_S) as gone:
-        gone.sendall(b"POST /v3/lock/lock HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%b"
-                     % (len(body), body))
+        gone.sendall(
+            b"POST /v3/lock/lock HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%b"
+            % (len(body), body)
+        )
         eventually("the client is queued", lambda: waiting() == "2", WITHIN_S)
     eventually("the client is dequeued", lambda: waiting() == "1", WITHIN_S)
     assert call(port, "lock/unlock", key=held).status == 200
@@ -188,7 +226,8 @@ def test_disconnected_client_leaves_the_lock_queue(cluster: Gateways) -> None:
 
 
 def test_failed_lock_request_does_not_release_the_held_lock(
-        tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def no_leader(*_: Any) -> None:
         raise UnavailableError("no leader for a moment")
 
@@ -210,8 +249,12 @@ def test_failed_lock_request_does_not_release_the_held_lock(
 
 def test_watch_on_an_empty_range_stays_open(cluster: Gateways) -> None:
     watch = http.client.HTTPConnection("127.0.0.1", cluster.ports[1], timeout=0.5)
-    watch.request("POST", "/v3/watch", json.dumps(
-        {"create_request": {"key": b64("b"), "range_end": b64("a")}}) + '{"progress_request": {}}')
+    watch.request(
+        "POST",
+        "/v3/watch",
+        json.dumps({"create_request": {"key": b64("b"), "range_end": b64("a")}})
+        + '{"progress_request": {}}',
+    )
     response = watch.getresponse()
     assert "watcher range is empty" in response.read1(1 << 20).decode()
     with pytest.raises(TimeoutError):
@@ -222,10 +265,15 @@ def test_watch_on_an_empty_range_stays_open(cluster: Gateways) -> None:
 def test_key_put_and_deleted_in_one_revision(cluster: Gateways) -> None:
     """With two nested transactions, a watch reports both events, as in etcd."""
     port, key = cluster.ports[1], b64("twice")
-    operations = ({"request_put": {"key": key, "value": b64("1")}},
-                  {"request_delete_range": {"key": key}})
-    done = call(port, "kv/txn",
-                success=[{"request_txn": {"success": [operation]}} for operation in operations])
+    operations = (
+        {"request_put": {"key": key, "value": b64("1")}},
+        {"request_delete_range": {"key": key}},
+    )
+    done = call(
+        port,
+        "kv/txn",
+        success=[{"request_txn": {"success": [operation]}} for operation in operations],
+    )
     assert done.status == 200
     watch = Stream(port, key=key, start_revision=done.json["header"]["revision"], prev_kv=True)
     put, deleted = watch.next()["events"]
@@ -253,8 +301,12 @@ def test_node_without_a_leader_fails_fast(tmp_path: Path) -> None:
         survivor, follower = (i for i in cluster.nodes if i != leader)
         cluster.kill(leader, follower)
         port = cluster.ports[survivor]
-        for path, fields in (("kv/put", {"key": b64("a")}), ("kv/range", {"key": b64("a")}),
-                             ("lease/keepalive", {"ID": lease}), ("lease/grant", {"TTL": 5})):
+        for path, fields in (
+            ("kv/put", {"key": b64("a")}),
+            ("kv/range", {"key": b64("a")}),
+            ("lease/keepalive", {"ID": lease}),
+            ("lease/grant", {"TTL": 5}),
+        ):
             started = time.monotonic()
             response = call(port, path, **fields)
             assert (response.status, response.json["code"]) == (503, 14), path
@@ -262,6 +314,9 @@ def test_node_without_a_leader_fails_fast(tmp_path: Path) -> None:
         assert call(port, "kv/range", key=b64("a"), serializable=True).status == 200
         assert request(port, "GET", "/health").json == {"health": "false"}
         cluster.restart(leader, follower)
-        eventually("the lease is renewed", lambda: "TTL" in call(
-            port, "lease/keepalive", ID=lease).json.get("result", {}), WITHIN_S)
+        eventually(
+            "the lease is renewed",
+            lambda: "TTL" in call(port, "lease/keepalive", ID=lease).json.get("result", {}),
+            WITHIN_S,
+        )
         assert call(port, "kv/compaction", revision=1).json["code"] == 11

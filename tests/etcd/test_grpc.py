@@ -1,4 +1,5 @@
 """The gRPC API, where the comparison with etcd does not reach: streams, elections and clusters."""
+
 from __future__ import annotations
 
 import json
@@ -45,10 +46,13 @@ def watch(channel: Channel, **create: Any) -> Call:
 def test_field_numbers_are_those_of_etcd() -> None:
     theirs = {**kv_pb2.DESCRIPTOR.message_types_by_name, **rpc_pb2.DESCRIPTOR.message_types_by_name}
     theirs["Header"] = theirs["ResponseHeader"]
-    compared = [(field.number, FIELD_NUMBERS.get((message, name), number), message, name)
-                for message, fields in MESSAGES.items() if message in theirs
-                for number, name in enumerate(fields, 1)
-                if (field := theirs[message].fields_by_name.get(name))]
+    compared = [
+        (field.number, FIELD_NUMBERS.get((message, name), number), message, name)
+        for message, fields in MESSAGES.items()
+        if message in theirs
+        for number, name in enumerate(fields, 1)
+        if (field := theirs[message].fields_by_name.get(name))
+    ]
     assert len(compared) > 130
     assert not [each for each in compared if each[0] != each[1]]
 
@@ -86,11 +90,22 @@ def test_health_check_follows_the_quorum(tmp_path: Path) -> None:
 
 
 def test_aetcd(cluster: Gateways) -> None:
-    done = subprocess.run([sys.executable, "-m", "tests.etcd.aetcd_program", str(cluster.ports[2])],
-                          cwd=ROOT, capture_output=True, text=True, timeout=60)
+    done = subprocess.run(
+        [sys.executable, "-m", "tests.etcd.aetcd_program", str(cluster.ports[2])],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=60,
+    )
     assert done.stdout.splitlines() == [
-        "PUT aetcd/a", "PUT aetcd/a", "PUT aetcd/b", "DELETE aetcd/b", "DELETE aetcd/a", "3.5.13",
-        "3"], done.stderr
+        "PUT aetcd/a",
+        "PUT aetcd/a",
+        "PUT aetcd/b",
+        "DELETE aetcd/b",
+        "DELETE aetcd/a",
+        "3.5.13",
+        "3",
+    ], done.stderr
 
 
 def test_cluster_calls_and_metrics(cluster: Gateways, channel: Channel) -> None:
@@ -104,9 +119,15 @@ def test_cluster_calls_and_metrics(cluster: Gateways, channel: Channel) -> None:
     assert re.search("^dengine_grpc_connections [1-9]", text, re.M)
 
 
-@pytest.mark.parametrize(("method", "advice"), [
-    ("Snapshot", "dengine backup"), ("MemberAdd", "dengine member"), ("UserAdd", "dengine token"),
-    ("/no/such%method", "/no/such%method is not implemented")])
+@pytest.mark.parametrize(
+    ("method", "advice"),
+    [
+        ("Snapshot", "dengine backup"),
+        ("MemberAdd", "dengine member"),
+        ("UserAdd", "dengine token"),
+        ("/no/such%method", "/no/such%method is not implemented"),
+    ],
+)
 def test_other_methods_name_the_alternative(channel: Channel, method: str, advice: str) -> None:
     code, message = channel.open(method).error()
     assert code == 12
@@ -123,15 +144,18 @@ def test_keep_alive_stream_ends_when_the_client_half_closes(channel: Channel) ->
 
 
 def test_renewals_of_one_stream_share_entries_and_keep_their_order(
-        cluster: Gateways, channel: Channel) -> None:
+    cluster: Gateways, channel: Channel
+) -> None:
     lease, stream = channel("LeaseGrant", TTL=60).ID, channel.open("LeaseKeepAlive")
     ids = [lease if n % 2 else 1000 + n for n in range(2000)]
     before = cluster.metrics(1)["commit"]
-    stream.write(b"".join(framed(rpc_pb2.LeaseKeepAliveRequest(ID=id).SerializeToString())
-                          for id in ids))
+    stream.write(
+        b"".join(framed(rpc_pb2.LeaseKeepAliveRequest(ID=id).SerializeToString()) for id in ids)
+    )
     responses = [stream.next() for _ in ids]
     assert [(each.ID, each.TTL) for each in responses] == [
-        (id, 60 if id == lease else 0) for id in ids]
+        (id, 60 if id == lease else 0) for id in ids
+    ]
     assert cluster.metrics(1)["commit"] - before < 300
 
 
@@ -217,8 +241,11 @@ def test_event_at_the_compacted_revision_has_no_previous_value(channel: Channel)
 # --------------------------------------------------------------------------- locks and elections
 def test_cancelled_lock_call_leaves_the_queue(channel: Channel) -> None:
     def queued(count: int) -> None:
-        eventually(f"{count} keys", lambda: channel(
-            "Range", key=b"lock/", range_end=b"lock0").count == count, WITHIN_S)
+        eventually(
+            f"{count} keys",
+            lambda: channel("Range", key=b"lock/", range_end=b"lock0").count == count,
+            WITHIN_S,
+        )
 
     held = channel("Lock", name=b"lock").key
     leaving = channel.start("Lock", name=b"lock")
@@ -272,7 +299,9 @@ def test_streams_end_without_a_leader(tmp_path: Path) -> None:
             streams = [watch(each, key=b"k") for each in (strict, plain)]
             cluster.kill(leader, follower)
             assert [stream.error() for stream in streams] == [
-                (14, "etcdserver: no leader"), (14, "etcdserver: the leader is unreachable")]
+                (14, "etcdserver: no leader"),
+                (14, "etcdserver: the leader is unreachable"),
+            ]
             assert plain.start("Range", key=b"k").error() == (14, "etcdserver: no leader")
             assert plain("Range", key=b"k", serializable=True).count == 0
 

@@ -1,4 +1,5 @@
 """gRPC clients that send bad input, stop reading or lack permissions."""
+
 from __future__ import annotations
 
 import json
@@ -30,10 +31,16 @@ OPERATIONS = 2500
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Gateways]:
-    settings = {"etcd.max_streams": STREAMS, "http.max_connections": 8, "watch.max_connections": 1,
-                "limits.waiting_bytes": 5 * MIB, "http.idle_timeout_ms": 60_000,
-                "etcd.max_txn_ops": OPERATIONS,
-                "http.header_timeout_ms": 60_000, "http.idempotency_retention_ms": 300_000}
+    settings = {
+        "etcd.max_streams": STREAMS,
+        "http.max_connections": 8,
+        "watch.max_connections": 1,
+        "limits.waiting_bytes": 5 * MIB,
+        "http.idle_timeout_ms": 60_000,
+        "etcd.max_txn_ops": OPERATIONS,
+        "http.header_timeout_ms": 60_000,
+        "http.idempotency_retention_ms": 300_000,
+    }
     with Gateways(tmp_path_factory.mktemp("limits"), 1, settings=settings) as opened:
         yield opened
         assert "ERROR" not in opened.nodes[1].log.read_text()
@@ -43,8 +50,10 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Gateways]:
 def channel(node: Gateways) -> Iterator[Channel]:
     def is_released() -> bool:
         found = node.metrics(1)
-        return not any(found[name] for name in ("grpc_connections", "grpc_streams",
-                                                "grpc_unsent_bytes", "watches"))
+        return not any(
+            found[name]
+            for name in ("grpc_connections", "grpc_streams", "grpc_unsent_bytes", "watches")
+        )
 
     with Channel(node.ports[1]) as opened:
         opened("Status")
@@ -53,9 +62,18 @@ def channel(node: Gateways) -> Iterator[Channel]:
 
 
 # ------------------------------------------------------------------------------------- bad input
-@pytest.mark.parametrize(("data", "code"), [
-    (b"", 13), (b"\0\0", 13), (framed(b"\n\1k")[:-1], 13), (framed(b"\n\5k"), 13),
-    (framed(b"\x08\x01"), 13), (b"\1\0\0\0\0", 12), (b"\0\xff\xff\xff\xff", 3)])
+@pytest.mark.parametrize(
+    ("data", "code"),
+    [
+        (b"", 13),
+        (b"\0\0", 13),
+        (framed(b"\n\1k")[:-1], 13),
+        (framed(b"\n\5k"), 13),
+        (framed(b"\x08\x01"), 13),
+        (b"\1\0\0\0\0", 12),
+        (b"\0\xff\xff\xff\xff", 3),
+    ],
+)
 @pytest.mark.parametrize("method", ["Put", "Observe"])
 def test_malformed_request(channel: Channel, method: str, data: bytes, code: int) -> None:
     stream = channel.open(method)
@@ -79,11 +97,14 @@ def test_limits_that_etcd_lacks_are_named(channel: Channel) -> None:
 
     lease = channel("LeaseGrant", TTL=600).ID
     puts = [{"request_put": {"key": b"many/%d" % n, "lease": lease}} for n in range(10_001)]
-    assert "too many operations" in refusal("Txn", success=puts[:OPERATIONS + 1])
+    assert "too many operations" in refusal("Txn", success=puts[: OPERATIONS + 1])
     for first in range(0, 10_000, OPERATIONS):
-        channel("Txn", success=puts[first:first + OPERATIONS])
-    for message in (refusal("Put", key=b"k", lease=lease), refusal("Txn", success=puts[-1:]),
-                    refusal("Lock", name=b"k", lease=lease)):
+        channel("Txn", success=puts[first : first + OPERATIONS])
+    for message in (
+        refusal("Put", key=b"k", lease=lease),
+        refusal("Txn", success=puts[-1:]),
+        refusal("Lock", name=b"k", lease=lease),
+    ):
         assert "a lease can have at most 10,000 keys" in message
     channel("Put", key=b"many/more")
     assert "10,000 keys" in refusal("DeleteRange", key=b"many/", range_end=b"many0")
@@ -103,13 +124,15 @@ def test_large_metadata_fails_only_its_call(channel: Channel) -> None:
 
 
 def test_protocol_is_recognized_from_single_bytes(node: Gateways) -> None:
-    for data, start in ((b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", b"\0\0"),
-                        (b"POST /v3/kv/range HTTP/1.1\r\nHost: a\r\n\r\n", b"HT")):
+    for data, start in (
+        (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", b"\0\0"),
+        (b"POST /v3/kv/range HTTP/1.1\r\nHost: a\r\n\r\n", b"HT"),
+    ):
         with socket.create_connection(("127.0.0.1", node.ports[1]), WITHIN_S) as connection:
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             for at in range(4):
-                connection.sendall(data[at:at + 1])
-                assert node.health(1)           # the node has read that byte
+                connection.sendall(data[at : at + 1])
+                assert node.health(1)  # the node has read that byte
             connection.sendall(data[4:])
             assert connection.recv(2) == start
 
@@ -120,15 +143,22 @@ def test_installation_without_grpc_says_so(tmp_path: Path) -> None:
     (node.directory / "without.py").write_text(
         "import runpy, sys\n"
         "sys.modules['dengine._core.http.http2'] = None\n"
-        "runpy.run_module('dengine', run_name='__main__')\n")
+        "runpy.run_module('dengine', run_name='__main__')\n"
+    )
     with node.log.open("wb") as log:
         node.process = subprocess.Popen(
-            [sys.executable, "without.py", "serve", "--config-path", node.config], stderr=log,
-            cwd=node.directory, env={**os.environ, "PYTHONPATH": str(ROOT)})
+            [sys.executable, "without.py", "serve", "--config-path", node.config],
+            stderr=log,
+            cwd=node.directory,
+            env={**os.environ, "PYTHONPATH": str(ROOT)},
+        )
     try:
         cluster.wait_leader()
-        eventually("JSON works", lambda: call(cluster.ports[1], "kv/put", key="aw==").status == 200,
-                   WITHIN_S)
+        eventually(
+            "JSON works",
+            lambda: call(cluster.ports[1], "kv/put", key="aw==").status == 200,
+            WITHIN_S,
+        )
         with Channel(cluster.ports[1]) as channel, pytest.raises(ConnectionError):
             list(iter(channel.pump, 0))
         assert b"has no gRPC" in (channel.goaway or b"")
@@ -146,7 +176,7 @@ def test_streams_and_watches_are_limited(node: Gateways, channel: Channel) -> No
         streams[0].send(create_request={"key": b"k"})
         assert streams[0].next().cancel_reason == "etcdserver: too many watches"
         with Client(f"http://127.0.0.1:{node.nodes[1].http}") as client, client.watch("k"):
-            assert node.metrics(1)["watches"] == STREAMS + 1    # the other port has its own limit
+            assert node.metrics(1)["watches"] == STREAMS + 1  # the other port has its own limit
 
 
 def test_client_that_ignores_the_stream_limit(node: Gateways, channel: Channel) -> None:
@@ -157,7 +187,7 @@ def test_client_that_ignores_the_stream_limit(node: Gateways, channel: Channel) 
 
 
 def test_streams_that_are_reset_at_once(node: Gateways, channel: Channel) -> None:
-    with suppress(ConnectionError):             # libnghttp2 ends the connection at some point
+    with suppress(ConnectionError):  # libnghttp2 ends the connection at some point
         for _ in range(2000):
             channel.start("Watch", create_request={"key": b"k"}).reset()
     with Channel(node.ports[1]) as other:
@@ -170,8 +200,11 @@ def test_connections_are_limited(node: Gateways, channel: Channel) -> None:
             stack.enter_context(Channel(node.ports[1]))("Status")
         with pytest.raises(ConnectionError):
             stack.enter_context(Channel(node.ports[1]))("Status")
-    eventually("a warning", lambda: "refused a gRPC client: too many connections"
-               in node.nodes[1].log.read_text(), WITHIN_S)
+    eventually(
+        "a warning",
+        lambda: "refused a gRPC client: too many connections" in node.nodes[1].log.read_text(),
+        WITHIN_S,
+    )
 
 
 def test_incomplete_requests_are_limited_in_total(channel: Channel) -> None:
@@ -206,15 +239,19 @@ def test_slow_watcher_is_not_buffered_and_misses_nothing(node: Gateways, channel
 @pytest.mark.long
 def test_stalled_watches_end_only_when_memory_is_scarce(tmp_path: Path) -> None:
     settings = {"http.idle_timeout_ms": 1000, "http.header_timeout_ms": 4000}
-    with (Gateways(tmp_path, 1, settings=settings) as node, Channel(node.ports[1]) as channel,
-          Channel(node.ports[1]) as frozen, closing(Stream(node.ports[1], key=b64("k"))) as plain):
-        frozen.h2.update_settings({4: 1 << 30})         # its socket fills up, not its window
+    with (
+        Gateways(tmp_path, 1, settings=settings) as node,
+        Channel(node.ports[1]) as channel,
+        Channel(node.ports[1]) as frozen,
+        closing(Stream(node.ports[1], key=b64("k"))) as plain,
+    ):
+        frozen.h2.update_settings({4: 1 << 30})  # its socket fills up, not its window
         streams = [watch(each, key=b"k") for each in (channel, frozen)]
         written = [channel("Put", key=b"k", value=bytes(MIB)).header.revision for _ in range(10)]
-        assert channel.open("Put").error()[0] == 14     # takes several idle timeouts
+        assert channel.open("Put").error()[0] == 14  # takes several idle timeouts
         for revision in written:
             assert [each.next().events[0].kv.mod_revision for each in streams] == [revision] * 2
-            event, = json.loads(plain.response.readline())["result"]["events"]
+            (event,) = json.loads(plain.response.readline())["result"]["events"]
             assert event["kv"]["mod_revision"] == str(revision)
         streams = [watch(channel, key=b"large") for _ in range(150)]
         channel("Put", key=b"large", value=bytes(MIB))
@@ -234,7 +271,7 @@ def test_stalled_calls_and_connections_time_out(tmp_path: Path) -> None:
         while not unread.ended:
             channel.pump()
         assert unread.error()[0] == -1
-        with Channel(node.ports[1]) as deaf:    # it has room in its windows, but never reads
+        with Channel(node.ports[1]) as deaf:  # it has room in its windows, but never reads
             deaf.h2.update_settings({4: 1 << 30})
             for _ in range(30):
                 deaf.start("Range", key=b"k")
@@ -248,14 +285,22 @@ def test_tokens_and_prefixes(tmp_path: Path) -> None:
     with Gateways(tmp_path, 1, settings={"access.required": True}) as node:
         port = node.ports[1]
         operator = (node.nodes[1].data / "admin.token").read_text().strip()
-        token = create_token(node.nodes[1].health, operator, "web", {
-            "rights": ["read", "write", "watch"], "prefixes": ["app/"]})
+        token = create_token(
+            node.nodes[1].health,
+            operator,
+            "web",
+            {"rights": ["read", "write", "watch"], "prefixes": ["app/"]},
+        )
         with Channel(port) as anonymous, Channel(port, token="web.wrong") as wrong:
             assert anonymous.start("Status").error() == (3, "etcdserver: user name is empty")
             assert anonymous("Check").status == 1
             assert request(port, "GET", "/metrics").status == 401
-            assert b"dengine_grpc_streams" in request(
-                port, "GET", "/metrics", headers={"Authorization": f"Bearer {token}"}).body
+            assert (
+                b"dengine_grpc_streams"
+                in request(
+                    port, "GET", "/metrics", headers={"Authorization": f"Bearer {token}"}
+                ).body
+            )
             assert anonymous.open("Watch").error()[0] == 3
             assert wrong.start("Status").error() == (16, "etcdserver: invalid auth token")
             assert anonymous.start("Authenticate", name="web", password="wrong").error()[0] == 3
@@ -265,14 +310,17 @@ def test_tokens_and_prefixes(tmp_path: Path) -> None:
             channel("Put", key=b"app/a")
             leader = {"key": b"other/1", "rev": 2}
             for method, fields in (
-                    ("Put", {"key": b"other"}), ("Range", {"key": b"app/", "range_end": b"\0"}),
-                    ("Txn", {"failure": [{"request_delete_range": {"key": b"other"}}]}),
-                    ("Compact", {}),
-                    *((name, {"leader": leader}) for name in ("Proclaim", "Resign")),
-                    *((name, {"name": b"other"})
-                      for name in ("Lock", "Campaign", "Leader", "Observe"))):
+                ("Put", {"key": b"other"}),
+                ("Range", {"key": b"app/", "range_end": b"\0"}),
+                ("Txn", {"failure": [{"request_delete_range": {"key": b"other"}}]}),
+                ("Compact", {}),
+                *((name, {"leader": leader}) for name in ("Proclaim", "Resign")),
+                *((name, {"name": b"other"}) for name in ("Lock", "Campaign", "Leader", "Observe")),
+            ):
                 assert channel.start(method, **fields).error() == (
-                    7, "etcdserver: permission denied"), method
+                    7,
+                    "etcdserver: permission denied",
+                ), method
             stream, renewals = watch(channel, key=b"app/a"), channel.open("LeaseKeepAlive")
             for create in ({"key": b"other"}, {}):
                 stream.send(create_request=create)

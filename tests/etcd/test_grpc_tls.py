@@ -1,4 +1,5 @@
 """gRPC and JSON on one port with TLS."""
+
 from __future__ import annotations
 
 import socket
@@ -26,8 +27,9 @@ def test_alpn_and_client_certificates(tmp_path: Path, monkeypatch: pytest.Monkey
         return found
 
     def chosen(port: int, *protocols: str) -> str | None:
-        with context(*protocols).wrap_socket(socket.create_connection((HOST, port), WITHIN_S),
-                                             server_hostname=HOST) as connection:
+        with context(*protocols).wrap_socket(
+            socket.create_connection((HOST, port), WITHIN_S), server_hostname=HOST
+        ) as connection:
             return connection.selected_alpn_protocol()
 
     write_certificates(certs := tmp_path / "certs", [CertSpec("n1", (HOST,)), CertSpec("web")], 30)
@@ -39,8 +41,16 @@ def test_alpn_and_client_certificates(tmp_path: Path, monkeypatch: pytest.Monkey
         assert chosen(port, "h2") == chosen(port, "http/1.1", "h2") == "h2"
         assert chosen(node.http, "h2") is None
         operator = (node.data / "admin.token").read_text().strip()
-        assert token_request(node.health, operator, "PUT", "web", {
-            "rights": ["read", "write"], "prefixes": ["app/"], "certificate": "web"}).status == 200
+        assert (
+            token_request(
+                node.health,
+                operator,
+                "PUT",
+                "web",
+                {"rights": ["read", "write"], "prefixes": ["app/"], "certificate": "web"},
+            ).status
+            == 200
+        )
         with Channel(port, context("h2")) as anonymous:
             assert anonymous.start("Status").error()[0] == 3
         (own := context("h2")).load_cert_chain(certs / "web.crt", certs / "web.key")
@@ -48,8 +58,9 @@ def test_alpn_and_client_certificates(tmp_path: Path, monkeypatch: pytest.Monkey
             channel("Put", key=b"app/a", value=bytes(1 << 20))
             assert len(channel("Range", key=b"app/a").kvs[0].value) == 1 << 20
             assert channel.start("Put", key=b"other").error()[0] == 7
-            assert [fetch(channel, "/v3/kv/put", key=b64(key))[0]
-                    for key in ("app/b", "other")] == [200, 403]
+            assert [
+                fetch(channel, "/v3/kv/put", key=b64(key))[0] for key in ("app/b", "other")
+            ] == [200, 403]
         monkeypatch.setitem(CONTEXTS, port, context("http/1.1"))
         body = b'{"key":"%b","count_only":true}' % b64("app/a").encode()
         response = request(port, "POST", "/v3/kv/range", body, {"Authorization": operator})

@@ -1,4 +1,5 @@
 """The JSON gateway for clients that speak HTTP/2."""
+
 from __future__ import annotations
 
 import json
@@ -38,7 +39,7 @@ def send(channel: Channel, path: str, verb: str = "POST", **fields: Any) -> Call
 
 def fetch(channel: Channel, path: str, verb: str = "POST", **fields: Any) -> tuple[int, Any]:
     stream = send(channel, path, verb, **fields)
-    stream.error()                              # reads to the end, where there is no gRPC status
+    stream.error()  # reads to the end, where there is no gRPC status
     return int(stream.headers[":status"]), json.loads(stream.buffer or "null")
 
 
@@ -62,9 +63,11 @@ def test_watch_runs_until_its_stream_is_reset(node: Gateways, channel: Channel) 
     eventually("it is closed", lambda: not node.metrics(1)["watches"], WITHIN_S)
 
 
-@pytest.mark.parametrize(("name", "value", "status"), [
-    ("origin", "http://other.test", 403), ("note", "a\r\nb: c", 400), ("note", "a" * 20_000, 431)],
-    ids=["cross-origin", "line break", "too long"])
+@pytest.mark.parametrize(
+    ("name", "value", "status"),
+    [("origin", "http://other.test", 403), ("note", "a\r\nb: c", 400), ("note", "a" * 20_000, 431)],
+    ids=["cross-origin", "line break", "too long"],
+)
 def test_bad_headers(channel: Channel, name: str, value: str, status: int) -> None:
     channel.metadata[name] = value
     assert fetch(channel, "/v3/kv/put", key=b64("k"))[0] == status

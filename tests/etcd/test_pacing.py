@@ -1,4 +1,5 @@
 """Postponing work when an iteration of the loop takes too long."""
+
 import asyncio
 from collections import Counter
 
@@ -46,8 +47,8 @@ def test_cancelled_waiters_do_not_keep_slots() -> None:
         async with slots:
             tasks = [asyncio.create_task(enter(number)) for number in range(4)]
             await asyncio.sleep(0)
-            tasks[0].cancel()                   # while it waits
-        tasks[1].cancel()                       # after it was given the slot
+            tasks[0].cancel()  # while it waits
+        tasks[1].cancel()  # after it was given the slot
         await asyncio.wait(tasks)
         assert (entered, slots.free) == ([2, 3], 1)
 

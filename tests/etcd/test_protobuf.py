@@ -1,4 +1,5 @@
 """The compiled parts of gRPC on valid and mutated input. `make sanitize` runs this under ASan."""
+
 from __future__ import annotations
 
 from contextlib import suppress
@@ -15,8 +16,11 @@ from dengine._server.etcd.protobuf_encoding import CODECS, PIECE_BYTES, pieces
 from tests.etcd.grpc_client import framed, needs_grpc
 
 SCALARS: dict[str, list[Any]] = {
-    "int": [0, 1, 127, 128, 2**32, 2**63 - 1, -1, -2**63], "bool": [False, True],
-    "bytes": [b"", b"\0", b"k" * 127, b"\xff" * 128, b"v" * 20_000], "text": ["", "ключ"]}
+    "int": [0, 1, 127, 128, 2**32, 2**63 - 1, -1, -(2**63)],
+    "bool": [False, True],
+    "bytes": [b"", b"\0", b"k" * 127, b"\xff" * 128, b"v" * 20_000],
+    "text": ["", "ключ"],
+}
 TOKENS = [b"\0", b"\x80", b"\xff" * 9, b"\xff" * 11, b"\xff\xff\xff\xff\x0f", b"\x0b", b"\x7f"]
 
 
@@ -24,8 +28,11 @@ def generate(rng: Random, kind: Any, depth: int = 0) -> Any:
     if isinstance(kind, list):
         return [generate(rng, kind[0], depth) for _ in range(rng.randrange(3) if depth < 4 else 0)]
     if kind in MESSAGES:
-        return {name: generate(rng, inner, depth + 1) for name, inner in MESSAGES[kind].items()
-                if rng.random() < 0.6}
+        return {
+            name: generate(rng, inner, depth + 1)
+            for name, inner in MESSAGES[kind].items()
+            if rng.random() < 0.6
+        }
     return rng.randrange(len(ENUMS[kind])) if kind in ENUMS else rng.choice(SCALARS[kind])
 
 
@@ -34,8 +41,10 @@ def expected(kind: Any, value: Any) -> Any:
     if isinstance(kind, list):
         return [expected(kind[0], each) for each in value] or ()
     if kind in MESSAGES:
-        return SimpleNamespace(**DEFAULTS[kind] | {
-            name: expected(MESSAGES[kind][name], each) for name, each in value.items()})
+        return SimpleNamespace(
+            **DEFAULTS[kind]
+            | {name: expected(MESSAGES[kind][name], each) for name, each in value.items()}
+        )
     return value
 
 
@@ -43,7 +52,9 @@ def mutate(rng: Random, data: bytes) -> bytes:
     out = bytearray(data)
     for _ in range(rng.choice([1, 1, 2, 5])):
         at = rng.randrange(rng.choice([min(len(out), 40), len(out)]) + 1)
-        out[at:at + rng.choice([0, 1, 4, len(out)])] = rng.choice([*TOKENS, rng.randbytes(1), b""])
+        out[at : at + rng.choice([0, 1, 4, len(out)])] = rng.choice(
+            [*TOKENS, rng.randbytes(1), b""]
+        )
     return bytes(out)
 
 
@@ -83,7 +94,8 @@ def test_long_list_is_encoded_in_pieces() -> None:
     parts = list(pieces("RangeResponse", {"kvs": iter(kvs), "count": 500}))
     assert max(map(len, parts)) < PIECE_BYTES + 2000
     assert CODECS["RangeResponse"].decode(b"".join(parts))[0] == expected(
-        "RangeResponse", {"kvs": kvs, "count": 500})
+        "RangeResponse", {"kvs": kvs, "count": 500}
+    )
 
 
 @needs_grpc
@@ -93,8 +105,16 @@ def test_mutated_connections_release_their_buffers() -> None:
     client = H2Connection()
     client.initiate_connection()
     for id in (1, 3, 5):
-        client.send_headers(id, [(":method", "POST"), (":scheme", "http"), (":authority", "a"),
-                                 (":path", "/a"), ("content-type", "application/grpc")])
+        client.send_headers(
+            id,
+            [
+                (":method", "POST"),
+                (":scheme", "http"),
+                (":authority", "a"),
+                (":path", "/a"),
+                ("content-type", "application/grpc"),
+            ],
+        )
         client.send_data(id, framed(b"one") + framed(b"two")[:6])
         client.send_data(id, b"wo", end_stream=id == 3)
     client.reset_stream(1)
@@ -105,7 +125,7 @@ def test_mutated_connections_release_their_buffers() -> None:
         data = valid[:24] + mutate(rng, valid[24:]) if read else valid
         with suppress(http2.ProtocolError, http2.CompressedError, http2.OversizedError):
             for at in range(0, len(data), step := rng.choice([7, 50, 1000])):
-                session.receive(data[at:at + step])
+                session.receive(data[at : at + step])
                 for stream in session.changes():
                     for message in iter(lambda stream=stream: stream.read(100), None):
                         read += 1

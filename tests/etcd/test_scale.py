@@ -1,4 +1,5 @@
 """The etcd port with large requests, many waiters, and a node that loses its quorum."""
+
 from __future__ import annotations
 
 import asyncio
@@ -40,14 +41,18 @@ class Port:
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
         node: Any = SimpleNamespace(status=lambda: {"cluster_id": "1"}, driver=engine.driver)
-        config: Any = SimpleNamespace(cluster=SimpleNamespace(node_id=1),
-                                      limits=Limits(value_bytes=1 << 20),
-                                      tls=SimpleNamespace(certificate=""), etcd=Etcd())
+        config: Any = SimpleNamespace(
+            cluster=SimpleNamespace(node_id=1),
+            limits=Limits(value_bytes=1 << 20),
+            tls=SimpleNamespace(certificate=""),
+            etcd=Etcd(),
+        )
         self.gateway = gateways.Gateway(engine, node, config, 10)
 
     async def handle(self, path: str, body: bytes) -> Any:
         return await self.gateway.handler("POST", f"/v3/{path}")(
-            Request("POST", f"/v3/{path}", "", {}, body))
+            Request("POST", f"/v3/{path}", "", {}, body)
+        )
 
     async def pieces(self, path: str, **fields: Any) -> list[bytes]:
         body = (await self.handle(path, json.dumps(fields).encode())).body
@@ -96,10 +101,13 @@ def test_long_range_is_streamed_from_one_revision(tmp_path: Path) -> None:
             assert then == json.loads(b"".join(pieces))
             past = {**whole, "revision": then["header"]["revision"]}
             assert (await port("kv/range", **past))["kvs"] == then["kvs"]
-            for target, key in (("VALUE", lambda kv: b64decode(kv["value"])),
-                                ("MOD", lambda kv: int(kv["mod_revision"]))):
-                found = await port("kv/range", **past, sort_target=target, sort_order="DESCEND",
-                                   limit=2000)
+            for target, key in (
+                ("VALUE", lambda kv: b64decode(kv["value"])),
+                ("MOD", lambda kv: int(kv["mod_revision"])),
+            ):
+                found = await port(
+                    "kv/range", **past, sort_target=target, sort_order="DESCEND", limit=2000
+                )
                 assert found["kvs"] == sorted(then["kvs"], key=key, reverse=True)[:2000]
                 assert (found["more"], found["count"]) == (True, then["count"])
 
@@ -121,9 +129,13 @@ def test_pages_of_the_past_behind_many_changes(tmp_path: Path, limit: int) -> No
                         else:
                             batch[f"{rng.choice('oppq')}{i:05}"] = str(turn)
             for at in range(0, len(then["kvs"]), 700):
-                found = await port("kv/range", **whole | {"key": then["kvs"][at]["key"]},
-                                   revision=then["header"]["revision"], limit=limit)
-                assert found["kvs"] == then["kvs"][at:at + limit]
+                found = await port(
+                    "kv/range",
+                    **whole | {"key": then["kvs"][at]["key"]},
+                    revision=then["header"]["revision"],
+                    limit=limit,
+                )
+                assert found["kvs"] == then["kvs"][at : at + limit]
                 assert int(found["count"]) == len(then["kvs"]) - at
 
     run(main())
@@ -134,10 +146,15 @@ def test_history_is_limited_by_age_beyond_its_first_16_mib(tmp_path: Path) -> No
     with Gateways(tmp_path, 1, settings={"etcd.history_ms": 200}) as cluster:
         port, value = cluster.ports[1], b64("v" * (1 << 20))
         watch = Stream(port, key=b64("quiet"))
-        revisions = [call(port, "kv/put", key=b64(f"k{i}"), value=value).json["header"]["revision"]
-                     for i in range(40)]
-        eventually("old changes are dropped",
-                   lambda: cluster.metrics(1)["history_bytes"] < 26 << 20, WITHIN_S)
+        revisions = [
+            call(port, "kv/put", key=b64(f"k{i}"), value=value).json["header"]["revision"]
+            for i in range(40)
+        ]
+        eventually(
+            "old changes are dropped",
+            lambda: cluster.metrics(1)["history_bytes"] < 26 << 20,
+            WITHIN_S,
+        )
         assert call(port, "kv/range", key=b64("k0"), revision=revisions[0]).json["code"] == 11
         assert call(port, "kv/range", key=b64("k0"), revision=revisions[-12]).status == 200
         call(port, "kv/put", key=b64("quiet"))
@@ -145,18 +162,25 @@ def test_history_is_limited_by_age_beyond_its_first_16_mib(tmp_path: Path) -> No
         watch.close()
 
 
-@pytest.mark.parametrize(("settings", "size", "age"), [
-    ({}, 16, 900_000), ({"etcd.port": 2379}, 256, 900_000),
-    ({"etcd.port": 2379, "watch.history_bytes": 64 << 20}, 64, 0)])
+@pytest.mark.parametrize(
+    ("settings", "size", "age"),
+    [
+        ({}, 16, 900_000),
+        ({"etcd.port": 2379}, 256, 900_000),
+        ({"etcd.port": 2379, "watch.history_bytes": 64 << 20}, 64, 0),
+    ],
+)
 def test_default_history(settings: dict[str, int], size: int, age: int) -> None:
     loaded = config.loads(shipped_with(settings), "n1.toml")
     assert (loaded.watch.history_bytes >> 20, loaded.etcd.history_ms) == (size, age)
 
 
-def test_header_has_the_revision_that_was_read(tmp_path: Path,
-                                               monkeypatch: pytest.MonkeyPatch) -> None:
+def test_header_has_the_revision_that_was_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def main() -> None:
         async with opened(tmp_path) as port:
+
             async def pin_then_write(**more: Any) -> Any:
                 pin = await Engine.pin(port.engine, **more)
                 await port.engine.put("k", "later")
@@ -173,6 +197,7 @@ def test_header_has_the_revision_that_was_read(tmp_path: Path,
 def test_json_ranges_take_turns(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         async with opened(tmp_path) as port:
+
             async def slow_pin(**more: Any) -> Any:
                 running.append(running[-1] + 1)
                 await asyncio.sleep(0)
@@ -181,8 +206,9 @@ def test_json_ranges_take_turns(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 
             running = [0]
             monkeypatch.setattr(port.engine, "pin", slow_pin)
-            found = await asyncio.gather(*(port("kv/range", key=b64("a"), range_end=b64("b"))
-                                           for _ in range(100)))
+            found = await asyncio.gather(
+                *(port("kv/range", key=b64("a"), range_end=b64("b")) for _ in range(100))
+            )
             assert all("header" in each for each in found)
             assert max(running) == 16
 
@@ -191,17 +217,22 @@ def test_json_ranges_take_turns(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 
 def test_bounds_may_be_longer_than_a_key(tmp_path: Path) -> None:
     """Clients append a zero byte to a key to select only that key, or to resume after it."""
+
     async def main() -> None:
         async with opened(tmp_path) as port:
             key = "k" * 4096
             for name in (key, "l"):
                 await port.engine.put(name, "v")
-            found = await port("kv/txn", success=[
-                {"request_range": {"key": b64(key + "\0"), "range_end": b64("\0")}},
-                {"request_range": {"key": b64(key), "keys_only": True}},
-                {"request_delete_range": {"key": b64(key + "k")}},
-                {"request_delete_range": {"key": b64(key), "range_end": b64(key + "\0")}}],
-                compare=[{"key": b64(key + "k"), "target": "VERSION", "version": 0}])
+            found = await port(
+                "kv/txn",
+                success=[
+                    {"request_range": {"key": b64(key + "\0"), "range_end": b64("\0")}},
+                    {"request_range": {"key": b64(key), "keys_only": True}},
+                    {"request_delete_range": {"key": b64(key + "k")}},
+                    {"request_delete_range": {"key": b64(key), "range_end": b64(key + "\0")}},
+                ],
+                compare=[{"key": b64(key + "k"), "target": "VERSION", "version": 0}],
+            )
             after, single, none, one = (next(iter(each.values())) for each in found["responses"])
             assert [kv["key"] for kv in after["kvs"] + single["kvs"]] == [b64("l"), b64(key)]
             assert (none.get("deleted"), one["deleted"]) == (None, "1")
@@ -218,14 +249,25 @@ def test_keys_only_does_not_count_values_and_reads_skip_the_log(tmp_path: Path) 
             await port.engine.put("f", bytes(1 << 20))
             last = port.engine.status()["last"]
             for revision in (0, 2):
-                reads = [{"request_range": {"key": b64("f"), "range_end": b64("g"),
-                                            "keys_only": keys_only, "revision": revision}}
-                         for keys_only in (True, False)]
+                reads = [
+                    {
+                        "request_range": {
+                            "key": b64("f"),
+                            "range_end": b64("g"),
+                            "keys_only": keys_only,
+                            "revision": revision,
+                        }
+                    }
+                    for keys_only in (True, False)
+                ]
                 assert len((await port("kv/txn", success=reads[:1] * 40))["responses"]) == 40
                 assert "too large" in (await port("kv/txn", success=reads[1:] * 40))["message"]
             assert port.engine.status()["last"] == last
-            node = SimpleNamespace(status=port.engine.status, driver=port.engine.driver,
-                                   overview=lambda: {"members": []})
+            node = SimpleNamespace(
+                status=port.engine.status,
+                driver=port.engine.driver,
+                overview=lambda: {"members": []},
+            )
             assert int((await Members(node, port.engine.config).status(None))["dbSize"]) > 1 << 20
 
     run(main())
@@ -233,10 +275,23 @@ def test_keys_only_does_not_count_values_and_reads_skip_the_log(tmp_path: Path) 
 
 @pytest.mark.parametrize("end", ["", "!"])
 def test_large_transaction_does_not_block_the_loop(tmp_path: Path, end: str) -> None:
-    nested = [{"request_txn": {"success": [
-        {kind: {"key": b64(key := f"{kind}{i:02}{j:03}"), "range_end": b64(end and key + end)}}
-        for j in range(120)]}}
-        for i in range(40) for kind in ("request_put", "request_delete_range")]
+    nested = [
+        {
+            "request_txn": {
+                "success": [
+                    {
+                        kind: {
+                            "key": b64(key := f"{kind}{i:02}{j:03}"),
+                            "range_end": b64(end and key + end),
+                        }
+                    }
+                    for j in range(120)
+                ]
+            }
+        }
+        for i in range(40)
+        for kind in ("request_put", "request_delete_range")
+    ]
     body = json.dumps({"success": nested}).encode()
 
     async def main() -> None:
@@ -257,15 +312,28 @@ def test_put_and_delete_of_the_same_key_are_rejected() -> None:
         return False
 
     put = {"request_put": {"key": b64("c")}}
-    wide, short = ({"request_delete_range": {"key": b64("a"), "range_end": b64(end)}}
-                   for end in "dc")
+    wide, short = (
+        {"request_delete_range": {"key": b64("a"), "range_end": b64(end)}} for end in "dc"
+    )
     inner_put, inner_wide = ({"request_txn": {"success": [each]}} for each in (put, wide))
-    assert all(is_refused(*each) for each in (
-        (put, short, wide), (inner_put, wide), (put, inner_wide), (inner_wide, inner_put),
-        (put, inner_put)))
-    assert not any(is_refused(*each) for each in (
-        (short, put), (inner_put, inner_wide),
-        ({"request_txn": {"success": [put], "failure": [wide]}},)))
+    assert all(
+        is_refused(*each)
+        for each in (
+            (put, short, wide),
+            (inner_put, wide),
+            (put, inner_wide),
+            (inner_wide, inner_put),
+            (put, inner_put),
+        )
+    )
+    assert not any(
+        is_refused(*each)
+        for each in (
+            (short, put),
+            (inner_put, inner_wide),
+            ({"request_txn": {"success": [put], "failure": [wide]}},),
+        )
+    )
 
 
 # ----------------------------------------------------------------------------------------- locks
@@ -273,8 +341,10 @@ async def handover_seconds(engine: Engine, waiters: int) -> float:
     """Pass the lock through all waiters; return the median CPU time of the first handovers."""
     locks = locks_of(engine)
     ids = await asyncio.gather(*(leases.grant(engine, 600_000) for _ in range(waiters)))
-    tasks = [asyncio.create_task(locks.lock(SimpleNamespace(name=b"n", lease=id), UNRESTRICTED))
-             for id in ids]
+    tasks = [
+        asyncio.create_task(locks.lock(SimpleNamespace(name=b"n", lease=id), UNRESTRICTED))
+        for id in ids
+    ]
     held, times = await tasks[0], []
     for position, task in enumerate(tasks[1:], 1):
         assert not task.done(), position
@@ -303,7 +373,8 @@ def test_waiter_fails_immediately_when_its_lease_is_revoked(tmp_path: Path) -> N
         async with opened(tmp_path) as port:
             ids = [await leases.grant(port.engine, 600_000) for _ in range(3)]
             first, second, third = (
-                asyncio.create_task(port("lock/lock", name=b64("n"), lease=id)) for id in ids)
+                asyncio.create_task(port("lock/lock", name=b64("n"), lease=id)) for id in ids
+            )
             held = await first
             await leases.revoke(port.engine, ids[1])
             assert (await second)["code"] == 5
@@ -321,7 +392,7 @@ def test_quorum_loss_ends_watches_and_lock_waits(tmp_path: Path) -> None:
         leader = cluster.wait_leader()
         survivor, follower = (i for i in cluster.nodes if i != leader)
         port = cluster.ports[survivor]
-        for _ in range(30):     # a new watch starts after all acknowledged writes
+        for _ in range(30):  # a new watch starts after all acknowledged writes
             put = call(cluster.ports[leader], "kv/put", key=b64("k"), value=b64("v"))
             watch = http.client.HTTPConnection("127.0.0.1", port, timeout=WITHIN_S)
             watch.request("POST", "/v3/watch", json.dumps({"create_request": {"key": b64("k")}}))
@@ -331,8 +402,11 @@ def test_quorum_loss_ends_watches_and_lock_waits(tmp_path: Path) -> None:
         streams = [Stream(port, key=b64("k"), progress_notify=notify) for notify in (False, True)]
         assert call(port, "lock/lock", name=b64("n")).status == 200
         waiter = pool.submit(call, port, "lock/lock", WITHIN_S, name=b64("n"))
-        eventually("the waiter is queued", lambda: call(
-            port, "kv/range", key=b64("n/"), range_end=b64("n0")).json["count"] == "2", WITHIN_S)
+        eventually(
+            "the waiter is queued",
+            lambda: call(port, "kv/range", key=b64("n/"), range_end=b64("n0")).json["count"] == "2",
+            WITHIN_S,
+        )
         cluster.kill(leader, follower)
         late = pool.submit(call, port, "watch", create_request={"key": b64("k")})
         for stream in streams:
@@ -341,17 +415,28 @@ def test_quorum_loss_ends_watches_and_lock_waits(tmp_path: Path) -> None:
             stream.close()
         assert (waiter.result().json["code"], late.result().json["code"]) == (14, 14)
         assert request(port, "GET", "/health?serializable=true").json == {"health": "true"}
-        found = call(port, "kv/txn", success=[
-            {"request_range": {"key": b64("k"), "serializable": True}}])
+        found = call(
+            port, "kv/txn", success=[{"request_range": {"key": b64("k"), "serializable": True}}]
+        )
         assert found.json["responses"][0]["response_range"]["count"] == "1"
 
 
-@pytest.mark.parametrize(("path", "fields", "expected"), [
-    ("range", {"serializable": True}, True), ("put", {"serializable": True}, False),
-    ("txn", {"success": [{"request_range": {"serializable": True}}]}, True),
-    ("txn", {"success": [{"request_range": {"serializable": True}}, {"request_put": {}}]}, False)])
-def test_only_serializable_reads_skip_the_check_for_revoked_tokens(path: str, fields: Any,
-                                                                   expected: bool) -> None:
+@pytest.mark.parametrize(
+    ("path", "fields", "expected"),
+    [
+        ("range", {"serializable": True}, True),
+        ("put", {"serializable": True}, False),
+        ("txn", {"success": [{"request_range": {"serializable": True}}]}, True),
+        (
+            "txn",
+            {"success": [{"request_range": {"serializable": True}}, {"request_put": {}}]},
+            False,
+        ),
+    ],
+)
+def test_only_serializable_reads_skip_the_check_for_revoked_tokens(
+    path: str, fields: Any, expected: bool
+) -> None:
     received = Request("POST", f"/v3/kv/{path}", "", {}, json.dumps(fields).encode())
     assert asyncio.run(gateways.is_serializable(received)) == expected
 

@@ -6,6 +6,7 @@ etcd, but those of one revision must stay together, and a message's revision mus
 that of its events. Each message must be one chunk that ends with a newline, because some clients
 rely on that.
 """
+
 from __future__ import annotations
 
 import json
@@ -30,13 +31,13 @@ from tests.etcd.requests import (
 )
 
 END, END_WATCH = b"end of it", 1000
-EVENT_S = 10.0                  # timeout for the next message
-LATE_S = 0.5                    # wait for messages that the sentinel overtook
+EVENT_S = 10.0  # timeout for the next message
+LATE_S = 0.5  # wait for messages that the sentinel overtook
 TIMED_OUT = "timed out waiting for a message"
 STREAMS = 6
-HISTORY, CHANGES = 80, 40       # requests before and after the watches begin
-COMPACTED = 15                  # compact this many revisions back
-Received = dict[str, list[Any]]     # messages and events by watch ID
+HISTORY, CHANGES = 80, 40  # requests before and after the watches begin
+COMPACTED = 15  # compact this many revisions back
+Received = dict[str, list[Any]]  # messages and events by watch ID
 
 
 class Stream:
@@ -45,7 +46,7 @@ class Stream:
     def __init__(self, side: Side, request: Request) -> None:
         self.side = side
         self.received: Received = defaultdict(list)
-        self.last: dict[str, int] = {}          # the revision of each watch's last event
+        self.last: dict[str, int] = {}  # the revision of each watch's last event
         self.source = (GrpcWatch if isinstance(side, GrpcSide) else JsonWatch)(side, request)
 
     def close(self) -> None:
@@ -75,7 +76,7 @@ class Stream:
         watch, revision = result.get("watch_id", "0"), int(result["header"].get("revision", 0))
         events = result.pop("events", [])
         if not events:
-            if not result.get("created"):       # etcd omits it for a canceled watch
+            if not result.get("created"):  # etcd omits it for a canceled watch
                 result["header"].pop("revision", None)
             self.received[watch].append(self.side.normalize(result))
         for event in events:
@@ -84,8 +85,10 @@ class Stream:
         if events:
             first, last = (int(events[i]["kv"]["mod_revision"]) for i in (0, -1))
             if first <= self.last.get(watch, 0) or revision < last:
-                self.received[watch].append(f"events up to {last} in a message of {revision}, "
-                                            f"after one with events up to {self.last.get(watch)}")
+                self.received[watch].append(
+                    f"events up to {last} in a message of {revision}, "
+                    f"after one with events up to {self.last.get(watch)}"
+                )
             self.last[watch] = last
         return [(watch, event) for event in events]
 
@@ -123,30 +126,45 @@ class JsonWatch:
 def end(number: int) -> Callable[[str, Message], bool]:
     """Return a predicate that matches the sentinel event with this number."""
     value = b64encode(b"%d" % number).decode()
-    return lambda watch, event: (
-        watch == str(END_WATCH) and event["kv"].get("value") == value)
+    return lambda watch, event: watch == str(END_WATCH) and event["kv"].get("value") == value
 
 
 def compare(comparison: Comparison, generator: Generator) -> Difference | None:
     """Run one round of watches. Both sides must hold the same data."""
+
     def write(requests: list[Request], number: int) -> Difference | None:
         last = generator.request("kv/put", {"key": END, "value": b"%d" % number})
         return comparison.run([*requests, last])
 
-    compacting = generator.request("kv/compaction", {
-        "revision": Revision(1 - COMPACTED), "physical": True})
-    leases = [generator.request("lease/grant", {"ID": lease, "TTL": LONG_TTL_S})
-              for lease in LEASES]
+    compacting = generator.request(
+        "kv/compaction", {"revision": Revision(1 - COMPACTED), "physical": True}
+    )
+    leases = [
+        generator.request("lease/grant", {"ID": lease, "TTL": LONG_TTL_S}) for lease in LEASES
+    ]
     if difference := write([*leases, *generator.changes(HISTORY), compacting], 0):
         return difference
-    sentinel_watch = {"create_request": {
-        "key": END, "watch_id": END_WATCH, "start_revision": Revision(0)}}
-    requests = [generator.request("watch", [
-        *(generator.watch(COMPACTED) for _ in range(generator.random.randrange(1, 4))),
-        sentinel_watch]) for _ in range(STREAMS)]
+    sentinel_watch = {
+        "create_request": {"key": END, "watch_id": END_WATCH, "start_revision": Revision(0)}
+    }
+    requests = [
+        generator.request(
+            "watch",
+            [
+                *(generator.watch(COMPACTED) for _ in range(generator.random.randrange(1, 4))),
+                sentinel_watch,
+            ],
+        )
+        for _ in range(STREAMS)
+    ]
     with ExitStack() as stack:
-        pairs = [tuple(stack.enter_context(closing(Stream(side, request)))
-                       for side in (comparison.tested, comparison.oracle)) for request in requests]
+        pairs = [
+            tuple(
+                stack.enter_context(closing(Stream(side, request)))
+                for side in (comparison.tested, comparison.oracle)
+            )
+            for request in requests
+        ]
         for number in range(3):
             if number and (difference := write(generator.changes(CHANGES), number)):
                 return difference
@@ -156,8 +174,9 @@ def compare(comparison: Comparison, generator: Generator) -> Difference | None:
             if difference := first_difference(comparison, request, tested, oracle):
                 return difference
     comparison.counts["watches"] += sum(len(oracle.received) for _, oracle in pairs)
-    comparison.counts["events"] += sum(len(t)
-                                       for _, oracle in pairs for t in oracle.received.values())
+    comparison.counts["events"] += sum(
+        len(t) for _, oracle in pairs for t in oracle.received.values()
+    )
     # Later sorted ranges must not see a thirteenth key; see requests.py.
     return comparison.run([generator.request("kv/deleterange", {"key": END})])
 
@@ -172,9 +191,15 @@ def first_difference(
         oracle.drain()
     for watch in {**oracle.received, **tested.received}:
         if tested.received.get(watch) != oracle.received.get(watch):
-            return Difference(comparison.seed, request, oracle.side.body(request),
-                              *(Response(200, [f"watch {watch}:", *stream.received.get(watch, [])])
-                                for stream in (tested, oracle)))
+            return Difference(
+                comparison.seed,
+                request,
+                oracle.side.body(request),
+                *(
+                    Response(200, [f"watch {watch}:", *stream.received.get(watch, [])])
+                    for stream in (tested, oracle)
+                ),
+            )
     return None
 
 
@@ -182,17 +207,26 @@ def compare_expiry(comparison: Comparison, generator: Generator) -> Difference |
     """Compare the expiry of a minimum-TTL lease with two keys."""
     granted = generator.request("lease/grant", {"TTL": 1})
     lease = Lease(granted.number)
-    puts = [generator.request("kv/put", {"key": key, "value": b"", "lease": lease})
-            for key in (b"e2", b"e1")]
-    request = generator.request("watch", [{"create_request": {
-        "key": b"e", "range_end": b"f", "start_revision": Revision(0)}}])
+    puts = [
+        generator.request("kv/put", {"key": key, "value": b"", "lease": lease})
+        for key in (b"e2", b"e1")
+    ]
+    request = generator.request(
+        "watch",
+        [{"create_request": {"key": b"e", "range_end": b"f", "start_revision": Revision(0)}}],
+    )
     if difference := comparison.run([granted, *puts]):
         return difference
-    with (closing(Stream(comparison.tested, request)) as tested,
-          closing(Stream(comparison.oracle, request)) as oracle):
+    with (
+        closing(Stream(comparison.tested, request)) as tested,
+        closing(Stream(comparison.oracle, request)) as oracle,
+    ):
         for stream in (tested, oracle):
             stream.until(lambda watch, event: event.get("type") == "DELETE")
-        return first_difference(comparison, request, tested, oracle) or comparison.run([
-            generator.request("lease/timetolive", {"ID": lease, "keys": True}),
-            generator.request("lease/keepalive", {"ID": lease}),
-            generator.request("kv/range", {"key": b"e", "range_end": b"f"})])
+        return first_difference(comparison, request, tested, oracle) or comparison.run(
+            [
+                generator.request("lease/timetolive", {"ID": lease, "keys": True}),
+                generator.request("lease/keepalive", {"ID": lease}),
+                generator.request("kv/range", {"key": b"e", "range_end": b"f"}),
+            ]
+        )

@@ -1,4 +1,5 @@
 """Functions that the tests run in other processes, and a way to start them together."""
+
 import multiprocessing
 import os
 from concurrent.futures import ThreadPoolExecutor
@@ -19,8 +20,10 @@ CONTEXT.set_forkserver_preload([__name__, "dengine.store", "dengine.client", "de
 def together(count, function, *args):
     """Return the results of `function(barrier, *args)` in `count` processes."""
     barrier, results = CONTEXT.Barrier(count), CONTEXT.Queue()
-    processes = [CONTEXT.Process(target=report, args=(results, function, barrier, *args))
-                 for _ in range(count)]
+    processes = [
+        CONTEXT.Process(target=report, args=(results, function, barrier, *args))
+        for _ in range(count)
+    ]
     for process in processes:
         process.start()
     try:
@@ -45,8 +48,9 @@ def hit_limits(barrier, url):
     storage.check()
     for name, strategy in STRATEGIES.items():
         barrier.wait(WAIT_S)
-        allowed[name] = sum(strategy(storage).hit(parse("100 per 50 years"), name)
-                            for _ in range(40))
+        allowed[name] = sum(
+            strategy(storage).hit(parse("100 per 50 years"), name) for _ in range(40)
+        )
     return allowed
 
 
@@ -59,8 +63,11 @@ def compute_once(barrier, url):
         from tests.support.cluster import eventually
 
         runs = store.add(f"runs/{name}")
-        eventually("all callers wait", lambda: sum(
-            b"/lock@" in key for key in store.keys(name)) == 50, WAIT_S / 2)
+        eventually(
+            "all callers wait",
+            lambda: sum(b"/lock@" in key for key in store.keys(name)) == 50,
+            WAIT_S / 2,
+        )
         return runs
 
     @dengine.Cache(store).memoize(ttl=600)
@@ -69,8 +76,10 @@ def compute_once(barrier, url):
 
     barrier.wait(WAIT_S)
     with ThreadPoolExecutor(10) as pool:
-        return [*pool.map(lambda _: store.once("setup", lambda: slowly("setup")), range(10)),
-                *pool.map(lambda _: memoized(), range(10))]
+        return [
+            *pool.map(lambda _: store.once("setup", lambda: slowly("setup")), range(10)),
+            *pool.map(lambda _: memoized(), range(10)),
+        ]
 
 
 def die_in_once(url):

@@ -1,4 +1,5 @@
 """The fixture `url`: a store that a package's tests share, as a directory and as three nodes."""
+
 import pytest
 
 from dengine.contrib._backend import Backend, store_at

@@ -4,6 +4,7 @@
 
 Two real consumer processes run the tasks. Each run appends its number to a file.
 """
+
 import argparse
 import os
 import subprocess
@@ -56,8 +57,12 @@ def run(directory: Path, tasks: int, kills: int) -> Result:
         huey, record = application(url)
         stack.callback(huey.storage.store.close)
         for _ in range(2):
-            consumer = stack.enter_context(subprocess.Popen(
-                [sys.executable, "-c", CONSUMER, url], env={**os.environ, "PYTHONPATH": str(ROOT)}))
+            consumer = stack.enter_context(
+                subprocess.Popen(
+                    [sys.executable, "-c", CONSUMER, url],
+                    env={**os.environ, "PYTHONPATH": str(ROOT)},
+                )
+            )
             stack.callback(consumer.kill)
         pool = stack.enter_context(ThreadPoolExecutor(1))
         for kill in range(kills):  # each while its share of tasks is being enqueued and run
@@ -83,6 +88,8 @@ if __name__ == "__main__":
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as scratch:
         result = run(Path(scratch), options.tasks, options.kills)
-    print(f"{options.tasks} tasks, {options.kills} leaders killed: {result.runs} runs, "
-          f"{result.lost} lost, {result.repeated} repeated")
+    print(
+        f"{options.tasks} tasks, {options.kills} leaders killed: {result.runs} runs, "
+        f"{result.lost} lost, {result.repeated} repeated"
+    )
     sys.exit(result.lost != 0)

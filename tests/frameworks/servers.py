@@ -1,4 +1,5 @@
 """Runs a web server on the applications in examples/, and finds the processes behind it."""
+
 import os
 import signal
 import subprocess
@@ -14,7 +15,7 @@ import pytest
 from tests.support.cluster import ROOT, eventually, free_ports, request
 
 EXAMPLES = ROOT / "examples"
-WAIT_S = 60.0           # a dozen Python processes may be starting on a busy machine
+WAIT_S = 60.0  # a dozen Python processes may be starting on a busy machine
 PAGE = "/visits/home"
 
 
@@ -49,19 +50,22 @@ class Server:
         def logged() -> bool:
             assert self.process.poll() is None, "the server exited"
             return self.log.count(text) >= times
+
         eventually(f"{text!r} is logged {times} times", logged, WAIT_S)
 
     def wait_ready(self) -> None:
         def ready() -> bool:
             assert self.process.poll() is None, "the server exited"
             return request(self.port, "GET", PAGE).status == 200
+
         eventually("the application responds", ready, WAIT_S)
 
     def visit(self, times: int) -> list[int]:
         """Count visits from eight clients, and return the counts in order."""
+
         def visit(_: int) -> int:
             written = request(self.port, "POST", PAGE, timeout=WAIT_S)
-            read = request(self.port, "GET", PAGE, timeout=WAIT_S)      # from any worker's cache
+            read = request(self.port, "GET", PAGE, timeout=WAIT_S)  # from any worker's cache
             assert (written.status, read.status) == (200, 200), (written, read)
             assert read.json >= written.json
             return int(written.json)
@@ -83,13 +87,24 @@ def serve(command: str, folder: Path, **variables: str) -> Iterator[Server]:
         stop = pytest.fail if os.environ.get("DENGINE_CI") == "1" else pytest.skip
         stop("uwsgi is not installed in this environment (pip install uwsgi)")
     environment = {k: v for k, v in os.environ.items() if not k.startswith(("DENGINE", "STORE"))}
-    environment |= {"PYTHONPATH": f"{folder}:{EXAMPLES}:{ROOT}", "PYTHONUNBUFFERED": "1",
-                    "HOME": str(folder), "XDG_RUNTIME_DIR": str(folder), **variables}
+    environment |= {
+        "PYTHONPATH": f"{folder}:{EXAMPLES}:{ROOT}",
+        "PYTHONUNBUFFERED": "1",
+        "HOME": str(folder),
+        "XDG_RUNTIME_DIR": str(folder),
+        **variables,
+    }
     output = folder / f"{port}.log"
     with output.open("wb") as log:
         process = subprocess.Popen(
-            [Path(sys.executable).with_name(program), *arguments], cwd=folder, env=environment,
-            stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
+            [Path(sys.executable).with_name(program), *arguments],
+            cwd=folder,
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+            start_new_session=True,
+        )
     server = Server(process, port, output)
     try:
         yield server
@@ -98,5 +113,5 @@ def serve(command: str, folder: Path, **variables: str) -> Iterator[Server]:
         raise
     finally:
         with suppress(ProcessLookupError):
-            os.killpg(process.pid, signal.SIGKILL)      # a node exits by itself without them
+            os.killpg(process.pid, signal.SIGKILL)  # a node exits by itself without them
         process.wait()

@@ -1,4 +1,5 @@
 """APScheduler with other processes that change its jobs, and with a full store."""
+
 import os
 import subprocess
 import sys
@@ -24,13 +25,18 @@ class Scheduler(BaseScheduler):
 
     def __init__(self, url):
         self.jobs = DengineJobStore(url)
-        super().__init__(jobstores={"default": self.jobs}, executors={"default": DebugExecutor()},
-                         timezone="UTC", job_defaults={"misfire_grace_time": None})
+        super().__init__(
+            jobstores={"default": self.jobs},
+            executors={"default": DebugExecutor()},
+            timezone="UTC",
+            job_defaults={"misfire_grace_time": None},
+        )
         self.start()
 
     def add_due(self, function):
-        return self.add_job(function, "interval", hours=1, id="job",
-                            next_run_time=datetime.now(UTC))
+        return self.add_job(
+            function, "interval", hours=1, id="job", next_run_time=datetime.now(UTC)
+        )
 
     def wakeup(self):
         pass
@@ -43,8 +49,9 @@ def act():
     actions.pop()()
 
 
-@pytest.mark.parametrize("changes", [{"next_run_time": None}, {"next_run_time": LATER},
-                                     {"name": "renamed"}])
+@pytest.mark.parametrize(
+    "changes", [{"next_run_time": None}, {"next_run_time": LATER}, {"name": "renamed"}]
+)
 def test_a_change_to_a_job_that_is_starting_stays(url, changes):
     leader, other = Scheduler(url), Scheduler(url)
     due = leader.add_due(act).next_run_time
@@ -103,7 +110,11 @@ def test_a_standby_leaves_the_election_when_it_shuts_down(url):
 @pytest.mark.long
 @needs_mounts
 def test_a_run_that_cannot_be_recorded_is_not_repeated(tmp_path):
-    output = run_on_volume(tmp_path, "tmpfs", 32, """import contextlib, os, sys
+    output = run_on_volume(
+        tmp_path,
+        "tmpfs",
+        32,
+        """import contextlib, os, sys
 from dengine.errors import NoSpaceError
 from tests.frameworks.test_apscheduler import Scheduler, eventually
 def report():
@@ -118,18 +129,45 @@ with contextlib.suppress(NoSpaceError):
         scheduler.jobs.store.put(f"fill/{i}", os.urandom(100_000))
 print(is_recorded(), is_recorded())
 scheduler.jobs.store.delete_range("fill/")
-print(eventually("it is recorded", is_recorded, 60))""")
+print(eventually("it is recorded", is_recorded, 60))""",
+    )
     assert output.splitlines() == ["ran", "False False", "True"]
 
 
 @pytest.mark.long
 def test_the_lowest_allowed_version(tmp_path):
     assert '"apscheduler>=3.11,<4"' in (ROOT / "pyproject.toml").read_text()
-    subprocess.run([sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target",
-                    tmp_path, "apscheduler==3.11.0"], check=True)
-    subprocess.run([sys.executable, "-m", "pytest", "-q", "-k", "shared", "-m", "not long",
-                    f"--basetemp={tmp_path}/tmp", __file__], cwd=ROOT, check=True,
-                   env=os.environ | {"PYTHONPATH": str(tmp_path)})
+    subprocess.run(
+        [
+            sys.executable,
+            "-m",
+            "pip",
+            "install",
+            "--quiet",
+            "--no-deps",
+            "--target",
+            tmp_path,
+            "apscheduler==3.11.0",
+        ],
+        check=True,
+    )
+    subprocess.run(
+        [
+            sys.executable,
+            "-m",
+            "pytest",
+            "-q",
+            "-k",
+            "shared",
+            "-m",
+            "not long",
+            f"--basetemp={tmp_path}/tmp",
+            __file__,
+        ],
+        cwd=ROOT,
+        check=True,
+        env=os.environ | {"PYTHONPATH": str(tmp_path)},
+    )
 
 
 def test_a_job_replaces_one_that_is_removed_meanwhile(url):
@@ -142,8 +180,9 @@ def test_a_job_replaces_one_that_is_removed_meanwhile(url):
     scheduler.start(paused=True)
     try:
         for name in ("old", "new"):
-            scheduler.add_job("builtins:print", "interval", hours=1, id="job", name=name,
-                              replace_existing=True)
+            scheduler.add_job(
+                "builtins:print", "interval", hours=1, id="job", name=name, replace_existing=True
+            )
         assert [job.name for job in scheduler.get_jobs()] == ["new"]
     finally:
         scheduler.shutdown()

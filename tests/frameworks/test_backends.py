@@ -1,4 +1,5 @@
 """What the frameworks' own tests leave out, including bugs that users reported elsewhere."""
+
 import asyncio
 import pickle
 import queue
@@ -33,8 +34,10 @@ job_runs = queue.Queue()
 
 def test_each_backend_clears_only_its_own_keys(url):
     store = store_at(url)
-    others = [django.DengineCache(url, {"KEY_PREFIX": "a/k"}),
-              cachelib.DengineCache(url, key_prefix="a/k")]
+    others = [
+        django.DengineCache(url, {"KEY_PREFIX": "a/k"}),
+        cachelib.DengineCache(url, key_prefix="a/k"),
+    ]
     for other in others:
         other.set("k", 1)
     DengineHuey("a/queue", url=url).storage.enqueue(b"task")
@@ -63,8 +66,10 @@ def test_errors_are_the_frameworks_own(closed):
 
 
 def test_an_oversized_value_leaves_no_stale_one(url):
-    for cache in (django.DengineCache(url, {"OPTIONS": {"MAX_BYTES": 5000}}),
-                  cachelib.DengineCache(url, max_bytes=5000)):
+    for cache in (
+        django.DengineCache(url, {"OPTIONS": {"MAX_BYTES": 5000}}),
+        cachelib.DengineCache(url, max_bytes=5000),
+    ):
         cache.set("k", "old")
         assert not cache.set("k", bytes(5000))
         assert not cache.add("k", bytes(5000))
@@ -90,8 +95,13 @@ def test_django_async_calls(url):
 
 def test_flask_caching(url):
     app, calls = Flask(__name__), []
-    cache = FlaskCache(app, config={"CACHE_TYPE": "dengine.contrib.flask_caching.DengineCache",
-                                    "CACHE_OPTIONS": {"url": url}})
+    cache = FlaskCache(
+        app,
+        config={
+            "CACHE_TYPE": "dengine.contrib.flask_caching.DengineCache",
+            "CACHE_OPTIONS": {"url": url},
+        },
+    )
 
     @cache.memoize()
     def square(n):
@@ -105,7 +115,10 @@ def test_flask_caching(url):
         return str(square(3))
 
     assert [app.test_client().get("/").text, app.test_client().get("/").text, square(3)] == [
-        "9", "9", 9]
+        "9",
+        "9",
+        9,
+    ]
     cache.delete_memoized(square)
     assert (square(3), calls) == (9, ["index", 3, 3])
 
@@ -164,7 +177,11 @@ def test_competing_schedulers_enqueue_a_due_task_once(url):
 @pytest.mark.long
 @needs_mounts
 def test_huey_loses_no_task_on_a_full_disk(tmp_path):
-    output = run_on_volume(tmp_path, "tmpfs", 32, """import os, sys
+    output = run_on_volume(
+        tmp_path,
+        "tmpfs",
+        32,
+        """import os, sys
 from dengine.contrib.huey import DengineHuey
 from dengine.errors import NoSpaceError
 from tests.support.cluster import eventually
@@ -189,7 +206,8 @@ eventually("writes resume", lambda: not fails(store.put, "k", bytes(200_000)), 6
 print(huey.scheduled_count(), eventually("it is queued again", huey.dequeue, 60).id == result.id)
 huey.enqueue(due)
 print(huey.scheduled_count(), huey.pending_count())
-huey.storage.close()""")
+huey.storage.close()""",
+    )
     assert output.splitlines() == ["[True] True", "1 True", "0 1"]
 
 
@@ -209,15 +227,17 @@ def record_run(number):
 
 def test_one_scheduler_of_many_runs_the_jobs(url):
     stores = [DengineJobStore(url) for _ in range(3)]
-    schedulers = [BackgroundScheduler(jobstores={"default": each}, timezone="UTC")
-                  for each in stores]
+    schedulers = [
+        BackgroundScheduler(jobstores={"default": each}, timezone="UTC") for each in stores
+    ]
     threads = [threading.Thread(target=each.lead, daemon=True) for each in stores]
     for scheduler, thread in zip(schedulers, threads, strict=True):
         scheduler.start(paused=True)
         thread.start()
     for number in range(3):
-        leader = eventually("one leads", lambda: [each for each in schedulers if each.state == 1],
-                            WAIT_S)
+        leader = eventually(
+            "one leads", lambda: [each for each in schedulers if each.state == 1], WAIT_S
+        )
         follower = next((each for each in schedulers if each not in leader), leader[0])
         follower.add_job(record_run, args=[number], misfire_grace_time=None)
         assert job_runs.get(timeout=WAIT_S) == number
@@ -237,8 +257,11 @@ def test_the_scheduler_survives_the_removal_of_a_job_that_it_is_starting(url):
             DengineJobStore(url).remove_job(job.id)
             super().submit_job(job, run_times)
 
-    scheduler = BackgroundScheduler(jobstores={"default": DengineJobStore(url)}, timezone="UTC",
-                                    executors={"default": Executor()})
+    scheduler = BackgroundScheduler(
+        jobstores={"default": DengineJobStore(url)},
+        timezone="UTC",
+        executors={"default": Executor()},
+    )
     scheduler.start()
     try:
         for number in range(2):
@@ -269,13 +292,18 @@ def test_diskcache_156_a_huge_argument_is_a_usable_key(url):
 def test_diskcache_181_keyword_arguments_give_the_same_key_after_pickling(url):
     function, (args, named) = counted(url), pickle.loads(pickle.dumps(((1, 2), {"y": 5, "x": 4})))
     assert [function(1, 2, x=4, y=5), function(*args, **named), function(1, 2, "x", 4, "y", 5)] == [
-        1, 1, 2]
+        1,
+        1,
+        2,
+    ]
 
 
 def test_diskcache_272_equal_nested_arguments_hit(url):
     function, row = counted(url), ["text", {"b", "a"}]
-    assert [function({"p": row, "q": row}),
-            function({"q": ["".join("text"), {"a", "b"}], "p": ["text", {"a", "b"}]})] == [1, 1]
+    assert [
+        function({"p": row, "q": row}),
+        function({"q": ["".join("text"), {"a", "b"}], "p": ["text", {"a", "b"}]}),
+    ] == [1, 1]
 
 
 def test_django_redis_47_a_timeout_of_none_is_forever_and_0_is_now(url):
@@ -315,7 +343,11 @@ def moving(url):
 
 def test_limits_112_a_high_cost_counts_against_later_low_ones(moving):
     assert [moving.hit(parse("10/hour"), cost=cost) for cost in (8, 3, 2, 1)] == [
-        True, False, True, False]
+        True,
+        False,
+        True,
+        False,
+    ]
 
 
 def test_limits_152_a_cost_above_the_limit_is_refused(moving):

@@ -2,6 +2,7 @@
 
 For a longer run: DENGINE_ROUNDS=30 python -m pytest -s tests/frameworks/test_cluster.py
 """
+
 import asyncio
 import os
 import shutil
@@ -33,7 +34,7 @@ pytestmark = pytest.mark.long
 
 ROUNDS = int(os.environ.get("DENGINE_ROUNDS", "1"))
 CLIENTS = 6
-STEP = 60               # visits between two faults
+STEP = 60  # visits between two faults
 GUNICORN = "gunicorn --bind 127.0.0.1:PORT --workers 4 --preload --timeout 120"
 RECYCLE = "--max-requests 20 --max-requests-jitter 40"
 # Nodes restart slowly on a busy machine.
@@ -64,17 +65,19 @@ class Call(NamedTuple):
 
 
 class Kill(NamedTuple):
-    port: int           # of the worker's server
+    port: int  # of the worker's server
     began: float
     ended: float
 
     def explains(self, call: Call) -> bool:
         if call.ended < self.began or self.ended < call.began:
             return False
-        if call.response.status == 0:           # Nginx hangs up if a worker dies after its headers
+        if call.response.status == 0:  # Nginx hangs up if a worker dies after its headers
             return True
-        return (call.response.status == 502
-                and call.response.headers["Machine"] == f"127.0.0.1:{self.port}")
+        return (
+            call.response.status == 502
+            and call.response.headers["Machine"] == f"127.0.0.1:{self.port}"
+        )
 
 
 @contextmanager
@@ -132,7 +135,7 @@ def kill_worker(server: Server) -> Kill:
     began = time.monotonic()
     pid = eventually("a worker", find, WAIT_S)
     assert pid is not None
-    with suppress(ProcessLookupError):          # it may just have been recycled
+    with suppress(ProcessLookupError):  # it may just have been recycled
         os.kill(pid, signal.SIGKILL)
     eventually("the worker dies", lambda: not running(pid), WAIT_S)
     return Kill(server.port, began, time.monotonic())
@@ -141,14 +144,16 @@ def kill_worker(server: Server) -> Kill:
 def check(calls: list[Call], kills: list[Kill], total: int) -> None:
     """Only a killed worker fails requests, each visit counts once, and no read is stale."""
     failed = [call for call in calls if call.response.status != 200]
-    print(f"{len(calls)} requests, {len(kills)} workers killed, {len(failed)} failed, slowest "
-          f"{max(call.ended - call.began for call in calls):.1f} s")
+    print(
+        f"{len(calls)} requests, {len(kills)} workers killed, {len(failed)} failed, slowest "
+        f"{max(call.ended - call.began for call in calls):.1f} s"
+    )
     assert [call for call in failed if not any(kill.explains(call) for kill in kills)] == []
     served = [call for call in calls if call.response.status == 200]
     counts = [call.response.json for call in served if call.method == "POST"]
     assert len(set(counts)) == len(counts)
     assert max(counts) <= total <= len(counts) + sum(call.method == "POST" for call in failed)
-    later = float("inf")        # the least count of the calls that began after this moment
+    later = float("inf")  # the least count of the calls that began after this moment
     moments = [(call.began, False, call.response.json) for call in served]
     moments += [(call.ended, True, call.response.json) for call in served]
     for _, is_end, count in sorted(moments, reverse=True):
@@ -180,11 +185,17 @@ def run_faults(servers: list[Server], folder: Path, kill_leader: Callable[[], No
 
 # A recycled uvicorn worker closes connections that it has accepted but not yet read, whatever the
 # application, so recycling is tested with gunicorn's own ASGI worker.
-@pytest.mark.parametrize("options", [
-    f"-k asgi {RECYCLE} fastapi_app:app", "-k uvicorn_worker.UvicornWorker fastapi_app:app",
-    f"{RECYCLE} flask_app:app"], ids=["asgi", "uvicorn", "flask"])
+@pytest.mark.parametrize(
+    "options",
+    [
+        f"-k asgi {RECYCLE} fastapi_app:app",
+        "-k uvicorn_worker.UvicornWorker fastapi_app:app",
+        f"{RECYCLE} flask_app:app",
+    ],
+    ids=["asgi", "uvicorn", "flask"],
+)
 def test_workers_embed_the_nodes(options: str, tmp_path: Path) -> None:
-    nodes = Cluster(tmp_path, settings=SETTINGS).nodes      # only the configurations are used
+    nodes = Cluster(tmp_path, settings=SETTINGS).nodes  # only the configurations are used
 
     async def find_leader() -> int:
         async with dengine.Engine.open(nodes[1].config, shared=True) as engine:
@@ -193,14 +204,17 @@ def test_workers_embed_the_nodes(options: str, tmp_path: Path) -> None:
     def kill_leader() -> None:
         directory = nodes[asyncio.run(find_leader())].data
         pid = node_pid(directory)
-        with suppress(ProcessLookupError):      # all its workers may just have been recycled
+        with suppress(ProcessLookupError):  # all its workers may just have been recycled
             os.kill(pid, signal.SIGKILL)
         eventually("the workers start a new node", lambda: node_pid(directory) != pid, WAIT_S)
 
     with ExitStack() as stack:
-        servers = [stack.enter_context(serve(f"{GUNICORN} {options}", node.directory,
-                                             STORE=str(node.config)))
-                   for node in nodes.values()]
+        servers = [
+            stack.enter_context(
+                serve(f"{GUNICORN} {options}", node.directory, STORE=str(node.config))
+            )
+            for node in nodes.values()
+        ]
         run_faults(servers, tmp_path, kill_leader)
     for node in nodes.values():
         wait_for_node_exit(node.data)
@@ -210,10 +224,13 @@ def test_flask_workers_attach_to_dengine_serve(tmp_path: Path) -> None:
     def kill_leader() -> None:
         leader = cluster.wait_leader(WAIT_S)
         cluster.kill(leader)
-        cluster.restart(leader)                 # as systemd would
+        cluster.restart(leader)  # as systemd would
 
     with Cluster(tmp_path, settings=SETTINGS) as cluster, ExitStack() as stack:
-        servers = [stack.enter_context(serve(f"{GUNICORN} {RECYCLE} flask_app:app",
-                                             node.directory, STORE=str(node.data)))
-                   for node in cluster.nodes.values()]
+        servers = [
+            stack.enter_context(
+                serve(f"{GUNICORN} {RECYCLE} flask_app:app", node.directory, STORE=str(node.data))
+            )
+            for node in cluster.nodes.values()
+        ]
         run_faults(servers, tmp_path, kill_leader)

@@ -1,4 +1,5 @@
 """How the backends close their store, and open it again."""
+
 import shutil
 from contextlib import suppress
 
@@ -15,11 +16,13 @@ URL = "file:data?strategy=MemFirst"
 def backends(tmp_path, monkeypatch):
     """Each backend, with a call that is true if its store is empty."""
     monkeypatch.chdir(tmp_path)
-    made = {django.DengineCache(URL, {}): lambda cache: cache.add("k", 1),
-            cachelib.DengineCache(URL): lambda cache: cache.add("k", 1),
-            limits.DengineStorage(f"dengine+{URL}"): lambda counts: counts.incr("k", 600) == 1,
-            huey.DengineStorage(url=URL): lambda tasks: tasks.put_if_empty("k", b""),
-            apscheduler.DengineJobStore(URL): lambda jobs: jobs.store.add("jobs") == 1}
+    made = {
+        django.DengineCache(URL, {}): lambda cache: cache.add("k", 1),
+        cachelib.DengineCache(URL): lambda cache: cache.add("k", 1),
+        limits.DengineStorage(f"dengine+{URL}"): lambda counts: counts.incr("k", 600) == 1,
+        huey.DengineStorage(url=URL): lambda tasks: tasks.put_if_empty("k", b""),
+        apscheduler.DengineJobStore(URL): lambda jobs: jobs.store.add("jobs") == 1,
+    }
     assert all(call(backend) for backend, call in made.items())
     yield made
     for backend in made:

@@ -1,4 +1,5 @@
 """huey with tasks that run twice, exit or cannot be loaded, and with a full store."""
+
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -47,8 +48,9 @@ def test_a_finished_task_is_deleted_although_its_claim_was_lost(huey):
 def test_a_chord_ends_once_although_its_tasks_run_twice(huey, threads):
     task = huey.task()(echo)
     result = huey.enqueue(chord([task.s(i) for i in range(6)], task.s()))
-    twice = [huey.deserialize_task(data) for data in iter(huey.storage.dequeue, None)
-             for _ in range(2)]
+    twice = [
+        huey.deserialize_task(data) for data in iter(huey.storage.dequeue, None) for _ in range(2)
+    ]
     with ThreadPoolExecutor(threads) as pool:
         list(pool.map(huey.execute, twice))
     assert (drain(huey), result.get()) == (1, [0, 1, 2, 3, 4, 5])
@@ -62,10 +64,14 @@ def test_a_chord_with_more_results_than_a_transaction_can_delete(tmp_path):
         result = huey.enqueue(chord([task.s(1)], task.s()))
         last = huey.deserialize_task(huey.storage.dequeue())
         last.chord_config = config = ChordConfig(
-            last.chord_config.cid, 10_001, 0, last.chord_config.callback)
-        huey.storage.store.update({
-            f"huey/huey/data/chord:{config.cid}:{index}": FOREVER + huey.serializer.serialize(1)
-            for index in range(1, config.size)})
+            last.chord_config.cid, 10_001, 0, last.chord_config.callback
+        )
+        huey.storage.store.update(
+            {
+                f"huey/huey/data/chord:{config.cid}:{index}": FOREVER + huey.serializer.serialize(1)
+                for index in range(1, config.size)
+            }
+        )
         huey.execute(last)
         assert (drain(huey), result.get(), huey.result_count()) == (1, [1] * config.size, 1)
 
@@ -89,7 +95,11 @@ def test_a_scheduled_task_waits_for_a_consumer_that_knows_it(huey, url, caplog):
 @pytest.mark.long
 @needs_mounts
 def test_a_queue_that_fills_the_disk_is_worked_off_and_survives_a_crash(tmp_path):
-    output = run_on_volume(tmp_path, "tmpfs", 32, """import contextlib, os, sys
+    output = run_on_volume(
+        tmp_path,
+        "tmpfs",
+        32,
+        """import contextlib, os, sys
 from dengine.contrib.huey import DengineStorage
 from dengine.errors import NoSpaceError
 from tests.support.cluster import eventually
@@ -110,5 +120,6 @@ print(b"/queue/" in crashed.reserve()[1])
 work(worker)
 eventually("writes resume", lambda: accepts(worker.store.put, "k", "v"), 60)
 work(consumer())
-print(queued > 20, sorted(done) == [*range(queued)])""")
+print(queued > 20, sorted(done) == [*range(queued)])""",
+    )
     assert output.splitlines() == ["True", "True True"]

@@ -1,4 +1,5 @@
 """Limits, `once`, `memoize` and claims hold across processes, and when one of them dies."""
+
 import pytest
 
 from dengine.contrib._backend import store_at
@@ -12,7 +13,10 @@ pytestmark = pytest.mark.long
 def test_a_limit_of_100_lets_100_requests_through_8_processes(url):
     results = callers.together(8, callers.hit_limits, url)
     assert {name: sum(each[name] for each in results) for name in results[0]} == {
-        "fixed-window": 100, "moving-window": 100, "sliding-window-counter": 100}
+        "fixed-window": 100,
+        "moving-window": 100,
+        "sliding-window-counter": 100,
+    }
 
 
 def test_50_callers_compute_once(url):
@@ -36,8 +40,9 @@ def test_the_task_of_a_dead_consumer_runs_again(url):
     storage = DengineStorage(url=url, read_timeout=0.1)
     storage.enqueue(b"task")
     run_and_die(callers.die_with_a_task, url)
-    data, receipt = eventually("the task is back", lambda: all(
-        claim := storage.reserve()) and claim, 60)
+    data, receipt = eventually(
+        "the task is back", lambda: all(claim := storage.reserve()) and claim, 60
+    )
     assert data == b"task"
     storage.ack(receipt)
     storage.close()

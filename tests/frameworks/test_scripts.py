@@ -1,4 +1,5 @@
 """The shared store in pools, shells and notebooks, and where other embedded stores have failed."""
+
 import os
 import subprocess
 import sys
@@ -17,8 +18,14 @@ OPEN = "import dengine\nstore = dengine.open('data', shared=True, strategy='MemF
 
 def run(folder: Path, *command: str | Path) -> str:
     """Return the output of a command, which must succeed and leave no node running."""
-    done = subprocess.run(command, cwd=folder, text=True, capture_output=True, timeout=WAIT_S,
-                          env={**os.environ, "PYTHONPATH": str(ROOT), "HOME": str(folder)})
+    done = subprocess.run(
+        command,
+        cwd=folder,
+        text=True,
+        capture_output=True,
+        timeout=WAIT_S,
+        env={**os.environ, "PYTHONPATH": str(ROOT), "HOME": str(folder)},
+    )
     wait_for_node_exit(folder / "data")
     assert done.returncode == 0, done.stderr
     return done.stdout
@@ -40,16 +47,22 @@ def test_the_pool_example_runs_the_missing_jobs(start_method: str, tmp_path: Pat
 
 def test_the_node_does_not_hold_a_command_substitution_open(tmp_path: Path) -> None:
     """The first script starts the node, which outlives it because the second one uses it."""
-    (tmp_path / "first.py").write_text(OPEN + """
+    (tmp_path / "first.py").write_text(
+        OPEN
+        + """
 import subprocess, sys
 subprocess.Popen([sys.executable, "second.py"], stdout=subprocess.DEVNULL)
 print(open("attached").read(), store.add("n"))
-""")
-    (tmp_path / "second.py").write_text(OPEN + """
+"""
+    )
+    (tmp_path / "second.py").write_text(
+        OPEN
+        + """
 with open("attached", "w") as fifo:
     fifo.write("count")
 open("substituted").read()
-""")
+"""
+    )
     for name in ("attached", "substituted"):
         os.mkfifo(tmp_path / name)
     script = 'echo "$("$0" first.py)"; echo > substituted'
@@ -58,7 +71,12 @@ open("substituted").read()
 
 def test_a_notebook_cell_runs_twice_and_after_a_restart(tmp_path: Path) -> None:
     cell = OPEN + "print(store.add('runs'))"
-    assert run(tmp_path, sys.executable, "-c", f"""
+    assert (
+        run(
+            tmp_path,
+            sys.executable,
+            "-c",
+            f"""
 from jupyter_client import KernelManager
 
 def execute():
@@ -79,12 +97,18 @@ try:
     execute()
 finally:
     manager.shutdown_kernel(now=True)
-""") == "1\n2\n3\n"
+""",
+        )
+        == "1\n2\n3\n"
+    )
 
 
 def test_a_child_that_exits_leaves_its_parents_resources_alone(tmp_path: Path) -> None:
     """https://github.com/jnwatson/py-lmdb/issues/346"""
-    assert run_script(tmp_path, """
+    assert (
+        run_script(
+            tmp_path,
+            """
 import os, sys
 store.update({f"k{i}": "v" for i in range(3000)})
 items, watch = iter(store.items(prefix="k")), store.watch("w")
@@ -96,12 +120,18 @@ with store.lock("l") as lock, store.lease(60) as lease:
     assert os.wait()[1] == 0
     store.put("w", "fenced", fence=lock)
     print(len(list(items)), store["leased"], next(iter(watch)).changes[0].value)
-""") == "2999 b'v' b'fenced'\n"
+""",
+        )
+        == "2999 b'v' b'fenced'\n"
+    )
 
 
 def test_forks_while_other_threads_write(tmp_path: Path) -> None:
     """https://github.com/grantjenks/python-diskcache/issues/300"""
-    assert run_script(tmp_path, """
+    assert (
+        run_script(
+            tmp_path,
+            """
 import os, signal
 from concurrent.futures import ThreadPoolExecutor
 
@@ -123,12 +153,18 @@ with ThreadPoolExecutor(3) as pool:
         failures += os.wait()[1] != 0
         forks += 1
 print(failures, store["children"], int(store["threads"]) - sum(w.result() for w in writers))
-""") == "0 b'20' 0\n"
+""",
+        )
+        == "0 b'20' 0\n"
+    )
 
 
 def test_handles_and_threads_that_are_dropped_leave_no_descriptors(tmp_path: Path) -> None:
     """https://github.com/grantjenks/python-diskcache/issues/133"""
-    assert run_script(tmp_path, """
+    assert (
+        run_script(
+            tmp_path,
+            """
 import os, pickle, threading
 before = len(os.listdir("/proc/self/fd"))
 for _ in range(30):
@@ -138,12 +174,18 @@ for _ in range(30):
     thread.start()
     thread.join()
 print(store["n"], len(os.listdir("/proc/self/fd")) - before)
-""") == "b'90' 0\n"
+""",
+        )
+        == "b'90' 0\n"
+    )
 
 
 def test_repeated_keyboard_interrupts(tmp_path: Path) -> None:
     """https://github.com/grantjenks/python-diskcache/issues/315"""
-    assert run_script(tmp_path, """
+    assert (
+        run_script(
+            tmp_path,
+            """
 import signal
 
 def interrupt(number, frame):
@@ -165,12 +207,18 @@ for i in range(2000):
         pass
 signal.setitimer(signal.ITIMER_REAL, 0)
 print(len(written) < 2000, [i for i in written if store[f"k{i}"] != b"%d" % i], store.add("n"))
-""") == "True [] 1\n"
+""",
+        )
+        == "True [] 1\n"
+    )
 
 
 def test_a_daemon_keeps_the_handle_of_its_parent(tmp_path: Path) -> None:
     """https://github.com/mumble-voip/mumble/pull/5031"""
-    assert run_script(tmp_path, """
+    assert (
+        run_script(
+            tmp_path,
+            """
 import os
 store.add("n")
 reader, writer = os.pipe()
@@ -180,4 +228,7 @@ if os.fork() == 0:
     os.close(writer)
     os.read(reader, 1)                  # until the parent has exited, and stopped the node
     print(store.add("n"))
-""") == "2\n"
+""",
+        )
+        == "2\n"
+    )

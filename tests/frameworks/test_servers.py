@@ -1,4 +1,5 @@
 """The web examples on one machine, under the servers and options that the manual names."""
+
 import os
 import shutil
 import signal
@@ -31,17 +32,21 @@ def check_shutdown(server: Server, directory: Path, visits: int) -> None:
         assert int(store["visits/home"]) == visits
 
 
-@pytest.mark.parametrize("command", [
-    f"{GUNICORN} --workers 4 flask_app:app",
-    f"{GUNICORN} --workers 4 --preload --threads 4 flask_app:app",
-    f"{GUNICORN} -k gevent flask_app:app",
-    f"{GUNICORN} --preload -k gevent flask_app:app",
-    f"{GUNICORN} django_app:app",
-    f"{GUNICORN} --preload django_app:app",
-    f"{GUNICORN} -k gevent django_app:app",
-    f"{UWSGI} --module flask_app:app",
-    "python -m uvicorn --port PORT --workers 4 fastapi_app:app",
-], ids=lambda command: command.replace(GUNICORN, "gunicorn").replace(UWSGI, "uwsgi"))
+@pytest.mark.parametrize(
+    "command",
+    [
+        f"{GUNICORN} --workers 4 flask_app:app",
+        f"{GUNICORN} --workers 4 --preload --threads 4 flask_app:app",
+        f"{GUNICORN} -k gevent flask_app:app",
+        f"{GUNICORN} --preload -k gevent flask_app:app",
+        f"{GUNICORN} django_app:app",
+        f"{GUNICORN} --preload django_app:app",
+        f"{GUNICORN} -k gevent django_app:app",
+        f"{UWSGI} --module flask_app:app",
+        "python -m uvicorn --port PORT --workers 4 fastapi_app:app",
+    ],
+    ids=lambda command: command.replace(GUNICORN, "gunicorn").replace(UWSGI, "uwsgi"),
+)
 def test_workers_and_a_script_share_a_store(command: str, tmp_path: Path) -> None:
     with serve(command, tmp_path) as server:
         server.wait_ready()
@@ -90,10 +95,14 @@ def test_gunicorn_reloads_under_load(options: str, tmp_path: Path) -> None:
         check_shutdown(server, tmp_path / "data", len(counts))
 
 
-@pytest.mark.parametrize(("name", "command"), [
-    ("flask_app.py", "flask --app flask_app run --reload --port PORT"),
-    ("django_app.py", "python django_app.py runserver 127.0.0.1:PORT"),
-], ids=["flask", "django"])
+@pytest.mark.parametrize(
+    ("name", "command"),
+    [
+        ("flask_app.py", "flask --app flask_app run --reload --port PORT"),
+        ("django_app.py", "python django_app.py runserver 127.0.0.1:PORT"),
+    ],
+    ids=["flask", "django"],
+)
 def test_development_servers_reload(name: str, command: str, tmp_path: Path) -> None:
     source = Path(shutil.copy(EXAMPLES / name, tmp_path))
     with serve(command, tmp_path) as server:
@@ -102,12 +111,12 @@ def test_development_servers_reload(name: str, command: str, tmp_path: Path) -> 
         source.write_text(source.read_text().replace('b"0"', 'b"-1"'))
 
         def reloaded() -> bool:
-            source.touch()                      # the reloader may only just have begun to watch
+            source.touch()  # the reloader may only just have begun to watch
             return request(server.port, "GET", "/visits/none").body.strip() == b"-1"
 
         eventually("the new code runs", reloaded, WAIT_S)
         server.wait_ready()
         assert server.visit(1) == [2]
-        os.killpg(server.process.pid, signal.SIGINT)            # Ctrl-C
+        os.killpg(server.process.pid, signal.SIGINT)  # Ctrl-C
         server.process.wait(WAIT_S)
         wait_for_node_exit(tmp_path / "data")

@@ -1,4 +1,5 @@
 """The cache backends honour their frameworks' settings, or name those that they do not."""
+
 import pytest
 from flask import Flask
 from flask_caching import Cache as FlaskCache
@@ -20,8 +21,14 @@ class WronglyDerived(cachelib.DengineCache):
 
 
 def flask_cache(kind, url, **config):
-    return FlaskCache(Flask(__name__), config={"CACHE_TYPE": f"{kind.__module__}.{kind.__name__}",
-                                               "CACHE_OPTIONS": {"url": url}, **config})
+    return FlaskCache(
+        Flask(__name__),
+        config={
+            "CACHE_TYPE": f"{kind.__module__}.{kind.__name__}",
+            "CACHE_OPTIONS": {"url": url},
+            **config,
+        },
+    )
 
 
 @pytest.mark.parametrize("kind", [flask_caching.DengineCache, Derived])
@@ -54,20 +61,28 @@ def test_expired_entries_of_an_unused_key_prefix_are_removed(url, monkeypatch):
         return not store_at(url).count("django/old/")
 
     monkeypatch.setattr(_entries, "CLEANUP_S", 0)
-    old, kept, current = (django.DengineCache(url, {"KEY_PREFIX": name})
-                          for name in ("old", "kept", "current"))
+    old, kept, current = (
+        django.DengineCache(url, {"KEY_PREFIX": name}) for name in ("old", "kept", "current")
+    )
     kept.set("k", 1)
     store_at(url).put("django/other/i/0", "not a cache")
-    eventually("they are set", lambda: old.set_many(dict.fromkeys(range(200)), 0.5) or
-               store_at(url).count("django/old/i/"), 60)
+    eventually(
+        "they are set",
+        lambda: (
+            old.set_many(dict.fromkeys(range(200)), 0.5) or store_at(url).count("django/old/i/")
+        ),
+        60,
+    )
     eventually("they are removed", is_clean, 60)
     assert (kept.get("k"), store_at(url).count("django/other/")) == (1, 1)
 
 
 def test_set_many_tells_which_values_are_too_large(url):
     values = {"a": 1, "b": bytes(5000), "c": 3}
-    for cache, result in [(django.DengineCache(url, {"OPTIONS": {"MAX_BYTES": 5000}}), ["b"]),
-                          (cachelib.DengineCache(url, max_bytes=5000), ["a", "c"])]:
+    for cache, result in [
+        (django.DengineCache(url, {"OPTIONS": {"MAX_BYTES": 5000}}), ["b"]),
+        (cachelib.DengineCache(url, max_bytes=5000), ["a", "c"]),
+    ]:
         cache.set("b", "old")
         assert cache.set_many(values) == result
         assert list(map(cache.get, values)) == [1, None, 3]
@@ -78,8 +93,10 @@ def test_ignore_exceptions_bypasses_a_cluster_without_a_quorum(tmp_path, monkeyp
     params = {"OPTIONS": {"IGNORE_EXCEPTIONS": True}}
     with Cluster(tmp_path) as cluster:
         url = cluster_url(cluster).partition("?")[0]
-        cache, strict = django.DengineCache(url, params), django.DengineCache(
-            f"{url}?timeout=0.1", {})
+        cache, strict = (
+            django.DengineCache(url, params),
+            django.DengineCache(f"{url}?timeout=0.1", {}),
+        )
         eventually("it is cached", lambda: cache.set("k", 1) or cache.get("k"), 60)
         for node in (1, 2):
             cluster.kill(node)
@@ -87,8 +104,17 @@ def test_ignore_exceptions_bypasses_a_cluster_without_a_quorum(tmp_path, monkeyp
         later = django.DengineCache(url, params)  # of another request
         monkeypatch.setattr(later, "_call", lambda *_: pytest.fail("it waits for the store"))
         assert [later.get("k", 5), later.get_many(["k"]), later.get_or_set("k", 6)] == [5, {}, 6]
-        assert not any([later.set("k", 2), later.add("k", 2), later.incr("k"), later.touch("k"),
-                        later.has_key("k"), later.delete("k"), later.clear()])
+        assert not any(
+            [
+                later.set("k", 2),
+                later.add("k", 2),
+                later.incr("k"),
+                later.touch("k"),
+                later.has_key("k"),
+                later.delete("k"),
+                later.clear(),
+            ]
+        )
         with pytest.raises(UnavailableError):
             strict.set("other", 2)
         cluster.restart(1)

@@ -1,4 +1,5 @@
 """The frameworks' own tests pass on a shared store and on three nodes."""
+
 import pytest
 
 from tests.frameworks.upstream import PUNCTUAL, SETUPS, run_all

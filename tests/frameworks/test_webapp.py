@@ -2,6 +2,7 @@
 
 Screenshots are saved in the directory that $SCREENSHOTS names, if it is set.
 """
+
 import os
 import signal
 import subprocess
@@ -20,11 +21,13 @@ WAIT_S = 60
 
 @contextmanager
 def running(url, port, directory):
-    environment = {name: value for name, value in os.environ.items()
-                   if not name.startswith("DENGINE")}
+    environment = {
+        name: value for name, value in os.environ.items() if not name.startswith("DENGINE")
+    }
     environment |= {"DENGINE_URL": url, "PORT": str(port), "PYTHONPATH": str(ROOT)}
-    with subprocess.Popen([sys.executable, ROOT / "examples" / "webapp.py"], cwd=directory,
-                          env=environment) as process:
+    with subprocess.Popen(
+        [sys.executable, ROOT / "examples" / "webapp.py"], cwd=directory, env=environment
+    ) as process:
         try:
             yield
             process.send_signal(signal.SIGINT)
@@ -45,8 +48,11 @@ def test_two_copies_share_their_state(setup, tmp_path):
     with url_of(setup, tmp_path) as url, ExitStack() as stack:
         for port in ports:
             stack.enter_context(running(url, port, tmp_path))
-        eventually("both serve", lambda: all(
-            request(port, "GET", "/").status == 200 for port in ports), WAIT_S)
+        eventually(
+            "both serve",
+            lambda: all(request(port, "GET", "/").status == 200 for port in ports),
+            WAIT_S,
+        )
         browser = stack.enter_context(Browser())
         tabs = [browser.open(f"http://127.0.0.1:{port}/", width=760, height=600) for port in ports]
         assert [tab.run(text("visits")) for tab in tabs] == ["1", "2"]
@@ -56,7 +62,8 @@ def test_two_copies_share_their_state(setup, tmp_path):
         assert not tabs[0].errors() + tabs[1].errors()
         click = f"document.getElementById('job').onclick().then(() => {text('status')})"
         assert [tab.run(click) for tab in tabs * 2] == ["Queued."] * 3 + [
-            "Rate limit reached: 3 jobs a minute."]
+            "Rate limit reached: 3 jobs a minute."
+        ]
         tabs[1].until(f"{text('report')}.startsWith('5133 primes below 50000')", WAIT_S)
         if directory := os.environ.get("SCREENSHOTS"):
             tabs[1].picture(Path(directory, f"webapp-{setup}.png"))

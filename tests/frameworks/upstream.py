@@ -7,6 +7,7 @@ The tests come from the source packages of the installed versions, which pip dow
 build/frameworks. The files in suites/ only point them at dengine. Each suite runs in its own
 pytest. Many of these tests assert on elapsed time, so a failed one gets two more attempts.
 """
+
 import fcntl
 import os
 import re
@@ -27,14 +28,22 @@ from tests.support.cluster import ROOT, Cluster
 SOURCES = ROOT / "build" / "frameworks"
 LOWEST = SOURCES / "lowest"
 # The directory of each source package from which its tests are imported. huey's are in its wheel.
-IMPORT_ROOTS = {"django": "tests", "cachelib": "tests", "limits": ".", "apscheduler": ".",
-                "huey": None}
+IMPORT_ROOTS = {
+    "django": "tests",
+    "cachelib": "tests",
+    "limits": ".",
+    "apscheduler": ".",
+    "huey": None,
+}
 SETUPS = ("shared", "cluster")
 ATTEMPTS, TIMEOUT_S = 3, 300
 # These allow 10 to 30 ms for several requests, which a busy machine exceeds.
-PUNCTUAL = ("test_sliding_window_counter", "test_sliding_window_counter_total_reset",
-            "test_sliding_window_counter_current_window",
-            "test_sliding_window_counter_previous_window")
+PUNCTUAL = (
+    "test_sliding_window_counter",
+    "test_sliding_window_counter_total_reset",
+    "test_sliding_window_counter_current_window",
+    "test_sliding_window_counter_previous_window",
+)
 
 
 @contextmanager
@@ -60,9 +69,23 @@ def source(package: str) -> Path:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not found.exists():
             with tempfile.TemporaryDirectory(dir=SOURCES) as scratch:
-                subprocess.run([sys.executable, "-m", "pip", "download", "--quiet", "--no-deps",
-                                "--no-binary", package, "--dest", scratch,
-                                f"{package}=={version(package)}"], check=True, timeout=TIMEOUT_S)
+                subprocess.run(
+                    [
+                        sys.executable,
+                        "-m",
+                        "pip",
+                        "download",
+                        "--quiet",
+                        "--no-deps",
+                        "--no-binary",
+                        package,
+                        "--dest",
+                        scratch,
+                        f"{package}=={version(package)}",
+                    ],
+                    check=True,
+                    timeout=TIMEOUT_S,
+                )
                 with tarfile.open(next(Path(scratch).glob("*.tar.gz"))) as archive:
                     for member in archive:
                         parts = member.name.split("/")[1:]  # the first one's spelling varies
@@ -80,42 +103,91 @@ def run_suite(package: str, url: str, directory: Path, skip: tuple[str, ...]) ->
     shutil.copy(Path(__file__).with_name("suites") / f"{package}_suite.py", directory)
     (directory / "pytest.ini").write_text("[pytest]\nfilterwarnings = ignore:Unknown pytest.mark\n")
     root = IMPORT_ROOTS[package]
-    paths = [*([] if root is None else [source(package) / root]), ROOT,
-             *([LOWEST] if str(LOWEST) in sys.path else [])]
-    environment = {name: value for name, value in os.environ.items()
-                   if not name.startswith(("DENGINE", "PYTEST"))}
-    environment |= {"PYTHONPATH": os.pathsep.join(map(str, paths)), "SUITE_URL": url,
-                    "SUITE_SKIP": " ".join(skip), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    paths = [
+        *([] if root is None else [source(package) / root]),
+        ROOT,
+        *([LOWEST] if str(LOWEST) in sys.path else []),
+    ]
+    environment = {
+        name: value
+        for name, value in os.environ.items()
+        if not name.startswith(("DENGINE", "PYTEST"))
+    }
+    environment |= {
+        "PYTHONPATH": os.pathsep.join(map(str, paths)),
+        "SUITE_URL": url,
+        "SUITE_SKIP": " ".join(skip),
+        "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+    }
     output = ""
     for _ in range(ATTEMPTS):
         done = subprocess.run(
-            [sys.executable, "-m", "pytest", "-q", "--tb=short", "--last-failed",
-             f"{package}_suite.py"],
-            cwd=directory, env=environment, text=True, timeout=TIMEOUT_S, stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT)
+            [
+                sys.executable,
+                "-m",
+                "pytest",
+                "-q",
+                "--tb=short",
+                "--last-failed",
+                f"{package}_suite.py",
+            ],
+            cwd=directory,
+            env=environment,
+            text=True,
+            timeout=TIMEOUT_S,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+        )
         output += done.stdout
         if done.returncode == 0:
             break
     return done.returncode == 0, output
 
 
-def run_all(setup: str, directory: Path, skip: tuple[str, ...] = (),
-            packages: tuple[str, ...] = tuple(IMPORT_ROOTS)) -> dict[str, tuple[bool, str]]:
+def run_all(
+    setup: str,
+    directory: Path,
+    skip: tuple[str, ...] = (),
+    packages: tuple[str, ...] = tuple(IMPORT_ROOTS),
+) -> dict[str, tuple[bool, str]]:
     """Run the suites at the same time, as they mostly sleep."""
     with url_of(setup, directory) as url, ThreadPoolExecutor(len(packages)) as pool:
-        return dict(zip(packages, pool.map(
-            lambda package: run_suite(package, url, directory / package, skip), packages),
-            strict=True))
+        return dict(
+            zip(
+                packages,
+                pool.map(
+                    lambda package: run_suite(package, url, directory / package, skip), packages
+                ),
+                strict=True,
+            )
+        )
 
 
 def use_lowest_versions() -> None:
     """Install them beside the environment, and put them first on the path."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    pins = [re.sub(r">=([\d.]+).*", r"==\1", requirement) for package in IMPORT_ROOTS
-            for requirement in project["optional-dependencies"][package]]
+    pins = [
+        re.sub(r">=([\d.]+).*", r"==\1", requirement)
+        for package in IMPORT_ROOTS
+        for requirement in project["optional-dependencies"][package]
+    ]
     shutil.rmtree(LOWEST, ignore_errors=True)
-    subprocess.run([sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--no-compile",
-                    "--target", LOWEST, *pins], check=True, timeout=TIMEOUT_S)
+    subprocess.run(
+        [
+            sys.executable,
+            "-m",
+            "pip",
+            "install",
+            "--quiet",
+            "--no-deps",
+            "--no-compile",
+            "--target",
+            LOWEST,
+            *pins,
+        ],
+        check=True,
+        timeout=TIMEOUT_S,
+    )
     sys.path.insert(0, str(LOWEST))
 
 
@@ -125,13 +197,23 @@ def main() -> int:
     failed = False
     for setup in [name for name in SETUPS if name in sys.argv] or SETUPS:
         with tempfile.TemporaryDirectory() as directory:
-            results = run_all(setup, Path(directory), packages=tuple(
-                name for name in IMPORT_ROOTS if name in sys.argv) or tuple(IMPORT_ROOTS))
+            results = run_all(
+                setup,
+                Path(directory),
+                packages=tuple(name for name in IMPORT_ROOTS if name in sys.argv)
+                or tuple(IMPORT_ROOTS),
+            )
         for package, (passed, output) in results.items():
-            summaries = [line for line in output.splitlines() if line[:1].isdigit() and (
-                " passed" in line or " failed" in line)]
-            print(f"{setup}: {package} {version(package)}: "
-                  f"{'; then '.join(summaries) if passed else output}", flush=True)
+            summaries = [
+                line
+                for line in output.splitlines()
+                if line[:1].isdigit() and (" passed" in line or " failed" in line)
+            ]
+            print(
+                f"{setup}: {package} {version(package)}: "
+                f"{'; then '.join(summaries) if passed else output}",
+                flush=True,
+            )
             failed |= not passed
     return failed
 

@@ -8,6 +8,7 @@ receives three writes: through Nginx on a pooled connection, through HAProxy, an
 connection of which only the SYN gets through. All are retried successfully through node 3 and then
 overwritten. The program prints, as JSON, the value of each key after the partition heals.
 """
+
 import contextlib
 import http.client
 import json
@@ -26,8 +27,8 @@ from tests.chaos.net import HOST, Network
 from tests.support.cluster import ROOT, START_S, eventually, shipped_with
 
 HTTP, HEALTH, RAFT, FRONT, BALANCER = 8081, 10001, 9081, 8080, 8090
-RETENTION_MS = 5000             # a tenth of the default; below the configurable minimum
-GUARDED, UNGUARDED, REACHABLE = 1, 2, 3    # node IDs
+RETENTION_MS = 5000  # a tenth of the default; below the configurable minimum
+GUARDED, UNGUARDED, REACHABLE = 1, 2, 3  # node IDs
 # Drop everything except the SYN of a connection.
 CUT = "tcp flags & (syn | ack) != syn drop"
 NODE = f"""
@@ -47,38 +48,63 @@ server.run(replace(c, http=replace(c.http, idempotency_retention_ms={RETENTION_M
 @contextlib.contextmanager
 def running(command: list[str], log: Path) -> Iterator[None]:
     with log.open("ab") as file:
-        process = subprocess.Popen(["setpriv", "--pdeathsig", "KILL", *command], stdout=file,
-                                   stderr=file, stdin=subprocess.DEVNULL, cwd=ROOT,
-                                   start_new_session=True)
+        process = subprocess.Popen(
+            ["setpriv", "--pdeathsig", "KILL", *command],
+            stdout=file,
+            stderr=file,
+            stdin=subprocess.DEVNULL,
+            cwd=ROOT,
+            start_new_session=True,
+        )
     try:
         yield
     finally:
-        os.killpg(process.pid, signal.SIGKILL)      # includes the Nginx workers
+        os.killpg(process.pid, signal.SIGKILL)  # includes the Nginx workers
         process.wait()
 
 
 def node(network: Network, root: Path, i: int) -> list[str]:
     path = root / f"n{i}.toml"
-    path.write_text(shipped_with({
-        "cluster.node_id": i, "cluster.listen_address": f"{network.address(i)}:{RAFT}",
-        "cluster.initial_cluster": [
-            {"id": n, "address": f"{network.address(n)}:{RAFT}"} for n in (1, 2, 3)],
-        "cluster.db_root_dir": str(root / f"db{i}"), "http.host": "0.0.0.0", "http.port": HTTP,
-        "http.health_port": HEALTH, "http.request_timeout_ms": 500}))
-    return [*network.enter(i), sys.executable, "-c", NODE, str(path),
-            "bare" if i == UNGUARDED else "shipped"]
+    path.write_text(
+        shipped_with(
+            {
+                "cluster.node_id": i,
+                "cluster.listen_address": f"{network.address(i)}:{RAFT}",
+                "cluster.initial_cluster": [
+                    {"id": n, "address": f"{network.address(n)}:{RAFT}"} for n in (1, 2, 3)
+                ],
+                "cluster.db_root_dir": str(root / f"db{i}"),
+                "http.host": "0.0.0.0",
+                "http.port": HTTP,
+                "http.health_port": HEALTH,
+                "http.request_timeout_ms": 500,
+            }
+        )
+    )
+    return [
+        *network.enter(i),
+        sys.executable,
+        "-c",
+        NODE,
+        str(path),
+        "bare" if i == UNGUARDED else "shipped",
+    ]
 
 
 def nginx(network: Network, root: Path, i: int) -> list[str]:
     """Return an Nginx command line, configured to try node i first and then node 3."""
     text = (ROOT / "config" / "nginx.conf").read_text()
-    for name, seconds in (("proxy_send_timeout", 0.6), ("proxy_read_timeout", 0.6),
-                          ("proxy_next_upstream_timeout", 1.3)):
+    for name, seconds in (
+        ("proxy_send_timeout", 0.6),
+        ("proxy_read_timeout", 0.6),
+        ("proxy_next_upstream_timeout", 1.3),
+    ):
         text = re.sub(rf"\b{name} [\d.]+s;", f"{name} {int(seconds * 1000)}ms;", text)
     text = re.sub(r" *server .* backup .*\n", "", text)
     text = re.sub(r"server 127.0.0.1:8081 ", f"server {network.address(i)}:{HTTP} ", text)
-    text = re.sub(r"server 127.0.0.1:8082 ", f"server {network.address(REACHABLE)}:{HTTP} backup ",
-                  text)
+    text = re.sub(
+        r"server 127.0.0.1:8082 ", f"server {network.address(REACHABLE)}:{HTTP} backup ", text
+    )
     text = re.sub(r" *server 127.0.0.1:8083 .*\n", "", text).replace("8080", str(FRONT + i))
     folder = root / f"nginx{i}"
     (folder / "logs").mkdir(parents=True)
@@ -90,8 +116,9 @@ def nginx(network: Network, root: Path, i: int) -> list[str]:
 
 def haproxy(network: Network, root: Path, i: int) -> list[str]:
     """Return an HAProxy command line, configured to treat node i as the leader."""
-    text = re.sub(r"timeout server \ds", "timeout server 600ms",
-                  (ROOT / "config" / "haproxy.cfg").read_text())
+    text = re.sub(
+        r"timeout server \ds", "timeout server 600ms", (ROOT / "config" / "haproxy.cfg").read_text()
+    )
     text = text.replace("GET /primary", "GET /health").replace("8090", str(BALANCER + i))
     for port, node in ((8081, i), (8082, REACHABLE), (8083, REACHABLE)):
         text = text.replace(f"127.0.0.1:{port}", f"{network.address(node)}:{HTTP}")
@@ -103,14 +130,19 @@ def haproxy(network: Network, root: Path, i: int) -> list[str]:
     return [binary, "-f", str(file)]
 
 
-def send(host: str, port: int, method: str, key: str, value: str | None = None,
-         idempotency_key: str = "") -> tuple[int, str]:
+def send(
+    host: str, port: int, method: str, key: str, value: str | None = None, idempotency_key: str = ""
+) -> tuple[int, str]:
     """Return the status (0 if there was no response) and the body."""
     connection = http.client.HTTPConnection(host, port, timeout=5)
     try:
-        connection.request(method, f"/kv/{key}", value,
-                           {"Accept": "application/octet-stream"}
-                           | ({"Idempotency-Key": idempotency_key} if idempotency_key else {}))
+        connection.request(
+            method,
+            f"/kv/{key}",
+            value,
+            {"Accept": "application/octet-stream"}
+            | ({"Idempotency-Key": idempotency_key} if idempotency_key else {}),
+        )
         response = connection.getresponse()
         return response.status, response.read().decode()
     except (OSError, http.client.HTTPException):
@@ -122,27 +154,34 @@ def send(host: str, port: int, method: str, key: str, value: str | None = None,
 def send_and_close(host: str, key: str) -> None:
     """Send a write and close immediately. The kernel keeps retransmitting it."""
     with socket.create_connection((host, HTTP), 5) as half:
-        half.sendall(f"PUT /kv/{key} HTTP/1.1\r\nHost: x\r\nIdempotency-Key: {key}\r\n"
-                     "Content-Length: 3\r\n\r\nold".encode())
+        half.sendall(
+            f"PUT /kv/{key} HTTP/1.1\r\nHost: x\r\nIdempotency-Key: {key}\r\n"
+            "Content-Length: 3\r\n\r\nold".encode()
+        )
 
 
 def unsent() -> int:
     """Count the closed connections in this namespace that still have unacknowledged data."""
     lines = Path("/proc/self/net/tcp").read_text().splitlines()[1:]
-    return sum(line.split()[3] in ("04", "0B") for line in lines)   # FIN-WAIT-1, CLOSING
+    return sum(line.split()[3] in ("04", "0B") for line in lines)  # FIN-WAIT-1, CLOSING
 
 
 def run_scenario(network: Network) -> dict[str, str]:
     reachable = network.address(REACHABLE)
-    for port in (FRONT, BALANCER):      # Nginx keeps the connection
+    for port in (FRONT, BALANCER):  # Nginx keeps the connection
         for i in (GUARDED, UNGUARDED):
-            eventually("a write through a proxy", lambda at=port + i: send(
-                "127.0.0.1", at, "PUT", "x", "x")[0] == 200, START_S)
+            eventually(
+                "a write through a proxy",
+                lambda at=port + i: send("127.0.0.1", at, "PUT", "x", "x")[0] == 200,
+                START_S,
+            )
     network.begin(1, [(HOST, GUARDED), (HOST, UNGUARDED)], CUT)
     with ThreadPoolExecutor() as pool:  # in parallel, before HAProxy notices the partition
-        sent = [pool.submit(send, "127.0.0.1", port + i, "PUT", f"{name}{i}", "old")
-                for port, name in ((FRONT, "nginx"), (BALANCER, "haproxy"))
-                for i in (GUARDED, UNGUARDED)]
+        sent = [
+            pool.submit(send, "127.0.0.1", port + i, "PUT", f"{name}{i}", "old")
+            for port, name in ((FRONT, "nginx"), (BALANCER, "haproxy"))
+            for i in (GUARDED, UNGUARDED)
+        ]
     assert {future.result()[0] for future in sent} == {200}, "retries through node 3 must succeed"
     for i in (GUARDED, UNGUARDED):
         send_and_close(network.address(i), f"new{i}")
@@ -152,8 +191,11 @@ def run_scenario(network: Network) -> dict[str, str]:
         assert send(reachable, HTTP, "PUT", key, "newer")[0] == 200
     first = send(reachable, HTTP, "PUT", "y", "y", idempotency_key="y")
     assert first[0] == 200
-    eventually("the idempotency results expire",
-               lambda: send(reachable, HTTP, "PUT", "y", "y", idempotency_key="y") != first, 30.0)
+    eventually(
+        "the idempotency results expire",
+        lambda: send(reachable, HTTP, "PUT", "y", "y", idempotency_key="y") != first,
+        30.0,
+    )
     assert unsent() >= 4, "all attempts except HAProxy's, which it resets, must be in flight"
     assert network.end(1) > 0
     eventually("all delayed attempts arrive", lambda: not unsent(), 60.0)
@@ -173,8 +215,11 @@ def main(root: Path) -> None:
         for i in (1, 2, 3):
             stack.enter_context(running(node(network, root, i), root / f"log{i}"))
         for i in (GUARDED, UNGUARDED):
-            eventually(f"node {i} serves, so that Nginx does not skip it", lambda i=i: send(
-                network.address(i), HTTP, "PUT", "x", "x")[0] == 200, START_S)
+            eventually(
+                f"node {i} serves, so that Nginx does not skip it",
+                lambda i=i: send(network.address(i), HTTP, "PUT", "x", "x")[0] == 200,
+                START_S,
+            )
             stack.enter_context(running(nginx(network, root, i), root / f"nginx{i}.log"))
             stack.enter_context(running(haproxy(network, root, i), root / f"haproxy{i}.log"))
         print(json.dumps(run_scenario(network)))

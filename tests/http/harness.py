@@ -2,6 +2,7 @@
 
 The node behind the server is a `FakeDriver`.
 """
+
 import asyncio
 import json
 import socket
@@ -19,7 +20,7 @@ from dengine._server.http.routes import Routes
 from dengine._server.route_table import client_routes
 from tests.sim.fake_driver import FakeDriver
 
-TIMEOUT_S = 10             # a test that waits longer fails
+TIMEOUT_S = 10  # a test that waits longer fails
 HOST = b"Host: x\r\n"
 
 
@@ -86,13 +87,16 @@ class Server:
         self.gate.attach(self.driver, asyncio.get_running_loop(), TIMEOUT_S, "eventual")
         # Tests can add their own handlers.
         self.table: dict[str, Mapping[str, Handler]] = {
-            **client_routes(self.gate, config.single("unused"))}
-        self.http = HttpServer(self.driver, find=Routes(self.table).find,
-                               **{"default_policy": 2, **limits})
+            **client_routes(self.gate, config.single("unused"))
+        }
+        self.http = HttpServer(
+            self.driver, find=Routes(self.table).find, **{"default_policy": 2, **limits}
+        )
         self.transports: list[asyncio.Transport] = []
         self.failures: list[dict[str, Any]] = []
         asyncio.get_running_loop().set_exception_handler(
-            lambda loop, context: self.failures.append(context))
+            lambda loop, context: self.failures.append(context)
+        )
 
     @asynccontextmanager
     async def client(self) -> AsyncIterator[Client]:
@@ -111,7 +115,7 @@ class Server:
     async def eventually(self, condition: Callable[[], bool]) -> None:
         """Run the event loop until the condition holds."""
         async with asyncio.timeout(TIMEOUT_S):
-            while not condition():          # noqa: ASYNC110 - polls once per loop iteration
+            while not condition():  # noqa: ASYNC110 - polls once per loop iteration
                 await asyncio.sleep(0)
 
 

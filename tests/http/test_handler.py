@@ -1,4 +1,5 @@
 """Python request handlers: complete and streamed responses, disconnects, and shutdown."""
+
 import asyncio
 import contextlib
 import socket
@@ -63,13 +64,22 @@ async def head(client: Client) -> bytes:
 def test_handler_receives_the_request_and_returns_a_response() -> None:
     async def echo(received: Request) -> Response:
         await asyncio.sleep(0)
-        return as_json([received.method, received.path, received.parameters("a", "b"),
-                        received.headers["x-one"], received.headers["x-two"],
-                        received.body.decode()])
+        return as_json(
+            [
+                received.method,
+                received.path,
+                received.parameters("a", "b"),
+                received.headers["x-one"],
+                received.headers["x-two"],
+                received.body.decode(),
+            ]
+        )
 
     async def test(server: Server) -> None:
-        server.table["/echo/"] = {"POST": echo,
-                                  "GET": lambda _: problem_response("no", "full", 503)}
+        server.table["/echo/"] = {
+            "POST": echo,
+            "GET": lambda _: problem_response("no", "full", 503),
+        }
         server.table["/kv"] = {"DELETE": echo, "GET": lambda _: Problem.NO_LEADER}
         async with server.client() as client:
             lines = b"X-One: 1", b"x-two: a", b"X-TWO:  b ", b"Transfer-Encoding: chunked"
@@ -77,7 +87,13 @@ def test_handler_receives_the_request_and_returns_a_response() -> None:
             for path in (b"/echo/7?a=1&b=%20", b"http://x/echo/7?a=1&b=%20"):
                 response = await client.fetch(request(b"POST", path, *lines) + chunks)
                 assert response.json == [
-                    "POST", "/echo/7", {"a": "1", "b": " "}, "1", "a, b", "body"]
+                    "POST",
+                    "/echo/7",
+                    {"a": "1", "b": " "},
+                    "1",
+                    "a, b",
+                    "body",
+                ]
                 assert "connection" not in response.headers
             response = await client.fetch(request(b"DELETE", b"/kv?a=1", *lines[:3]))
             assert response.json == ["DELETE", "/kv", {"a": "1"}, "1", "a, b", ""]
@@ -100,6 +116,7 @@ def test_handler_receives_the_request_and_returns_a_response() -> None:
 
 def test_every_status_has_a_reason_phrase() -> None:
     """Regression test: a missing phrase for 504 used to break the connection."""
+
     async def test(server: Server) -> None:
         async with server.client() as client:
             for status, reason in ((200, b"OK"), (400, b"Bad Request"), (504, b"Gateway Timeout")):
@@ -124,7 +141,7 @@ def test_handler_responses_stay_in_pipeline_order() -> None:
             assert await chunk(client) == b"first"
             await client.run_loop()
             assert server.driver.submitted == 0, "a write must wait for earlier responses"
-            for piece in (b"", b"second", None):            # an empty chunk is not the end
+            for piece in (b"", b"second", None):  # an empty chunk is not the end
                 stream.pieces.put_nowait(piece)
             assert await chunk(client) == b"second"
             assert await chunk(client) == b""
@@ -192,7 +209,7 @@ def test_disconnect_cancels_the_handler(endless: bool) -> None:
             client.send(get(b"/stream"))
             await server.eventually(lambda: stream.called)
             client.writer.transport.abort()
-            if not endless:             # the disconnect is only noticed on a write
+            if not endless:  # the disconnect is only noticed on a write
                 for _ in range(3):
                     stream.pieces.put_nowait(PIECE)
             assert await stream.end() == "cancelled"
@@ -218,6 +235,7 @@ def test_finite_response_completes_on_a_half_closed_connection() -> None:
 @pytest.mark.parametrize("early", [True, False])
 def test_endless_response_ends_on_a_half_closed_connection(early: bool) -> None:
     """A half-close cannot be distinguished from a client that has disconnected."""
+
     async def test(server: Server) -> None:
         stream = Stream(endless=True)
         server.table["/stream"] = {"GET": stream}
@@ -266,14 +284,21 @@ def test_head() -> None:
 
 
 def test_handler_exception_is_logged_and_fails_the_response(
-        caplog: pytest.LogCaptureFixture) -> None:
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     def fail(_: Request) -> Response:
         raise ValueError("injected")
 
     async def test(server: Server) -> None:
         early, late, short = Stream(), Stream(), Stream(size=9)
-        server.table.update({"/fail": {"GET": fail}, "/early": {"GET": early},
-                             "/late": {"GET": late}, "/short": {"GET": short}})
+        server.table.update(
+            {
+                "/fail": {"GET": fail},
+                "/early": {"GET": early},
+                "/late": {"GET": late},
+                "/short": {"GET": short},
+            }
+        )
         early.pieces.put_nowait(ValueError("injected"))
         for piece in (b"x", ValueError("injected")):
             late.pieces.put_nowait(piece)
@@ -317,11 +342,14 @@ def test_http_10_client_can_distinguish_a_failure_from_the_end(fails: bool) -> N
 def test_drain_ends_endless_streams_and_waits_for_finite_ones() -> None:
     async def test(server: Server) -> None:
         endless, finite, late = Stream(endless=True), Stream(), Stream(endless=True)
-        server.table.update({"/endless": {"GET": endless}, "/finite": {"GET": finite},
-                             "/late": {"GET": late}})
+        server.table.update(
+            {"/endless": {"GET": endless}, "/finite": {"GET": finite}, "/late": {"GET": late}}
+        )
         async with server.client() as watcher, server.client() as reader, server.client() as idle:
-            for client, path, stream in ((watcher, b"/endless", endless),
-                                         (reader, b"/finite", finite)):
+            for client, path, stream in (
+                (watcher, b"/endless", endless),
+                (reader, b"/finite", finite),
+            ):
                 client.send(get(path) + get(path))
                 stream.pieces.put_nowait(b"x")
                 await head(client)

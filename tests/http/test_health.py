@@ -1,4 +1,5 @@
 """The health port, and the startup and shutdown sequence of the server."""
+
 import asyncio
 import contextlib
 import os
@@ -27,7 +28,8 @@ from tests.support.cluster import free_ports
 
 class FakeNode:
     """A stub of the node interface that the health port uses."""
-    identity = None             # no TLS
+
+    identity = None  # no TLS
     directory = SimpleNamespace(owner=None, socket=None, socket_error="this node has no directory")
 
     def __init__(self, config: object = None, loop: object = None) -> None:
@@ -69,17 +71,38 @@ class FakeNode:
 
     def status(self) -> dict[str, object]:
         return {
-            "node_id": 1, "role": self.role, "term": 7, "leader": 1, "commit": 9, "applied": 8,
-            "first": 1, "last": 9, "snapshot": 0, "recovering": False, "disk_full": False,
+            "node_id": 1,
+            "role": self.role,
+            "term": 7,
+            "leader": 1,
+            "commit": 9,
+            "applied": 8,
+            "first": 1,
+            "last": 9,
+            "snapshot": 0,
+            "recovering": False,
+            "disk_full": False,
             "unavailable": None,
-            "memory_full": False, "memory_bytes": 300, "memory_limit_bytes": 500, "data_bytes": 90,
-            "revision": 5, "keys": 4, "diverged": False, "lease_ms": 400, "level": 1,
+            "memory_full": False,
+            "memory_bytes": 300,
+            "memory_limit_bytes": 500,
+            "data_bytes": 90,
+            "revision": 5,
+            "keys": 4,
+            "diverged": False,
+            "lease_ms": 400,
+            "level": 1,
             "level_kept_by": [{"id": 3, "why": "is not connected"}],
-            "connected": [2], "unreached": [{"id": 3, "why": "Connection refused"}],
-            "counters": (dict.fromkeys([*COUNTERS, *CURRENT], 0)
-                         | {"turns": 3, "sync_us": 1_500_000}),
-            "latency": {name: {"bounds_s": [0.5, 1.0], "counts": [2, 1, 4], "sum_s": 9.25}
-                        for name in LATENCY}}
+            "connected": [2],
+            "unreached": [{"id": 3, "why": "Connection refused"}],
+            "counters": (
+                dict.fromkeys([*COUNTERS, *CURRENT], 0) | {"turns": 3, "sync_us": 1_500_000}
+            ),
+            "latency": {
+                name: {"bounds_s": [0.5, 1.0], "counts": [2, 1, 4], "sum_s": 9.25}
+                for name in LATENCY
+            },
+        }
 
 
 async def connected(health: Health) -> Client:
@@ -91,7 +114,8 @@ async def connected(health: Health) -> Client:
 
 
 def test_admin_request_survives_a_half_close_and_its_connection_is_closed(
-        monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(health_module, "TIMEOUT_MS", 50)
 
     async def test(server: Server) -> None:
@@ -125,6 +149,7 @@ def test_idle_connections_do_not_block_health_checks() -> None:
 
 def test_check_during_close_gets_no_response() -> None:
     """A 503 would wrongly report the node as unhealthy."""
+
     async def test(server: Server) -> None:
         health = Health(FakeNode(), server.http)
         health.close()
@@ -133,15 +158,16 @@ def test_check_during_close_gets_no_response() -> None:
         received = b""
         with contextlib.suppress(ConnectionError):
             received = await client.reader.read(1)
-        client.writer.transport.abort()         # the harness waits for the close
+        client.writer.transport.abort()  # the harness waits for the close
         assert received == b""
 
     serving(test)
 
 
 @pytest.mark.parametrize("sent", [b"", b"GET /health HT"])
-def test_connection_times_out_without_a_complete_request(monkeypatch: pytest.MonkeyPatch,
-                                                         sent: bytes) -> None:
+def test_connection_times_out_without_a_complete_request(
+    monkeypatch: pytest.MonkeyPatch, sent: bytes
+) -> None:
     monkeypatch.setattr(health_module, "TIMEOUT_MS", 80)
 
     async def test(server: Server) -> None:
@@ -166,8 +192,9 @@ def test_newest_snapshot_is_streamed(monkeypatch: pytest.MonkeyPatch, tmp_path: 
         health = Health(FakeNode(), server.http)
         for method in (b"GET", b"HEAD"):
             client = await connected(health)
-            response = await client.fetch(request(method, b"/admin/snapshot"),
-                                          no_body=method == b"HEAD")
+            response = await client.fetch(
+                request(method, b"/admin/snapshot"), no_body=method == b"HEAD"
+            )
             assert response.headers["content-length"] == "1234567"
             assert response.headers["content-type"] == "application/octet-stream"
             assert response.body == (b"" if method == b"HEAD" else file.read_bytes())
@@ -180,15 +207,19 @@ def test_newest_snapshot_is_streamed(monkeypatch: pytest.MonkeyPatch, tmp_path: 
         serving(test)
 
 
-@pytest.mark.parametrize(("data", "code"), [
-    (request(b"POST", b"/x", b"Origin: http://evil.com", body=b""), "bad_origin"),
-    (request(b"POST", b"/x", b"Sec-Fetch-Site: cross-site", body=b""), "bad_origin"),
-    (request(b"POST", b"/x", b"Origin: http://x", body=b""), "not_found"),
-    (get(b"/x", b"Origin: http://evil.com"), "bad_origin"),
-    (get(b"/x", b"Sec-Fetch-Site: cross-site", b"Sec-Fetch-Mode: navigate"), "not_found"),
-    (b"GET /x HTTP/1.1\r\n\r\n", "bad_host"),
-    (b"GET /x HTTP/1.1\r\nHost: a\r\nHost: a\r\n\r\n", "bad_host"),
-    (b"GET /x HTTP/1.0\r\n\r\n", "not_found")])
+@pytest.mark.parametrize(
+    ("data", "code"),
+    [
+        (request(b"POST", b"/x", b"Origin: http://evil.com", body=b""), "bad_origin"),
+        (request(b"POST", b"/x", b"Sec-Fetch-Site: cross-site", body=b""), "bad_origin"),
+        (request(b"POST", b"/x", b"Origin: http://x", body=b""), "not_found"),
+        (get(b"/x", b"Origin: http://evil.com"), "bad_origin"),
+        (get(b"/x", b"Sec-Fetch-Site: cross-site", b"Sec-Fetch-Mode: navigate"), "not_found"),
+        (b"GET /x HTTP/1.1\r\n\r\n", "bad_host"),
+        (b"GET /x HTTP/1.1\r\nHost: a\r\nHost: a\r\n\r\n", "bad_host"),
+        (b"GET /x HTTP/1.0\r\n\r\n", "not_found"),
+    ],
+)
 def test_both_ports_apply_the_same_origin_and_host_checks(data: bytes, code: str) -> None:
     async def test(server: Server) -> None:
         health = Health(FakeNode(), server.http)
@@ -202,10 +233,12 @@ def test_both_ports_apply_the_same_origin_and_host_checks(data: bytes, code: str
     serving(test)
 
 
-@pytest.mark.parametrize(("files", "expected"), [
-    (2000, 1024), (1024, 512), (400, 100), (resource.RLIM_INFINITY, 1024)])
-def test_connection_limit_leaves_spare_file_descriptors(monkeypatch: pytest.MonkeyPatch, files: int,
-                                                        expected: int) -> None:
+@pytest.mark.parametrize(
+    ("files", "expected"), [(2000, 1024), (1024, 512), (400, 100), (resource.RLIM_INFINITY, 1024)]
+)
+def test_connection_limit_leaves_spare_file_descriptors(
+    monkeypatch: pytest.MonkeyPatch, files: int, expected: int
+) -> None:
     monkeypatch.setattr(service.resource, "getrlimit", lambda _: (files, files))
     assert service.connection_limit(1024) == expected
 
@@ -257,8 +290,13 @@ def test_routes() -> None:
         assert "dengine_sync_seconds_total 1.5\n" in metrics
         assert 'dengine_connected{node="2"} 1.0\n' in metrics
         assert 'dengine_connected{node="3"} 0.0\n' in metrics
-        for line in ('bucket{le="0.5"} 2.0', 'bucket{le="1.0"} 3.0', 'bucket{le="+Inf"} 7.0',
-                     "count 7.0", "sum 9.25"):       # buckets are cumulative
+        for line in (
+            'bucket{le="0.5"} 2.0',
+            'bucket{le="1.0"} 3.0',
+            'bucket{le="+Inf"} 7.0',
+            "count 7.0",
+            "sum 9.25",
+        ):  # buckets are cumulative
             assert f"dengine_read_duration_seconds_{line}\n" in metrics
         assert {"counters", "latency"} <= (await fetch(get(b"/admin/status"))).json.keys()
         body = (await fetch(get(b"/health"))).json
@@ -282,18 +320,39 @@ def test_routes() -> None:
 
 def configuration(port: int = 0) -> Any:
     return SimpleNamespace(
-        cluster=SimpleNamespace(node_id=1, me=SimpleNamespace(role=1), initial_cluster=[],
-                                peers=[], lock_timeout_ms=0, name="test", db_root_dir=os.devnull),
+        cluster=SimpleNamespace(
+            node_id=1,
+            me=SimpleNamespace(role=1),
+            initial_cluster=[],
+            peers=[],
+            lock_timeout_ms=0,
+            name="test",
+            db_root_dir=os.devnull,
+        ),
         raft=SimpleNamespace(read_consistency=SimpleNamespace(default_consistency="eventual")),
-        watch=SimpleNamespace(max_connections=10), machines={}, etcd=SimpleNamespace(port=0),
+        watch=SimpleNamespace(max_connections=10),
+        machines={},
+        etcd=SimpleNamespace(port=0),
         access=SimpleNamespace(required=False, audit_file=""),
         tracing=SimpleNamespace(enabled=False),
         limits=SimpleNamespace(key_bytes=4096, value_bytes=1 << 20, waiting_bytes=1 << 26),
         http=SimpleNamespace(
-            host="127.0.0.1", names=(), port=port, health_port=0, request_timeout_ms=5000,
-            idle_timeout_ms=60000, idempotency_retention_ms=55000, header_timeout_ms=10000,
-            max_connections=10, max_pipeline=64,
-            max_line_bytes=8192, max_header_bytes=8192, max_headers=64, max_body_bytes=1 << 20))
+            host="127.0.0.1",
+            names=(),
+            port=port,
+            health_port=0,
+            request_timeout_ms=5000,
+            idle_timeout_ms=60000,
+            idempotency_retention_ms=55000,
+            header_timeout_ms=10000,
+            max_connections=10,
+            max_pipeline=64,
+            max_line_bytes=8192,
+            max_header_bytes=8192,
+            max_headers=64,
+            max_body_bytes=1 << 20,
+        ),
+    )
 
 
 def test_configured_host_names_are_allowed_for_browsers() -> None:
@@ -330,15 +389,14 @@ def serve(monkeypatch: pytest.MonkeyPatch, act: Any, config: Any = None) -> tupl
     monkeypatch.setattr(ports, "hold", remember)
 
     async def connect(served: asyncio.Future[int]) -> Client:
-        while not served.done():            # poll until the server listens
+        while not served.done():  # poll until the server listens
             with contextlib.suppress(IndexError, ConnectionRefusedError):
                 return Client(*await asyncio.open_connection("127.0.0.1", bound[0]))
             await asyncio.sleep(0)
         raise AssertionError(served)
 
     async def run() -> int:
-        served = asyncio.ensure_future(service.serve(
-            config or configuration(*free_ports(1))))
+        served = asyncio.ensure_future(service.serve(config or configuration(*free_ports(1))))
         if act is not None:
             client = await connect(served)
             await act(nodes[0], client)
@@ -350,7 +408,7 @@ def serve(monkeypatch: pytest.MonkeyPatch, act: Any, config: Any = None) -> tupl
     try:
         return uvloop.run(run()), nodes[0] if nodes else None
     finally:
-        for number, handler in before:          # uvloop leaves its handlers installed
+        for number, handler in before:  # uvloop leaves its handlers installed
             signal.signal(number, handler)
 
 
@@ -359,7 +417,7 @@ def test_graceful_stop(monkeypatch: pytest.MonkeyPatch) -> None:
         assert (await client.fetch(request(b"PUT", b"/kv/k", body=b"v"))).json == {"revision": 1}
         node.driver.hold = True
         client.send(request(b"PUT", b"/kv/k", body=b"v"))
-        while not node.driver.submitted:      # noqa: ASYNC110 - polls once per loop iteration
+        while not node.driver.submitted:  # noqa: ASYNC110 - polls once per loop iteration
             await asyncio.sleep(0)
         os.kill(os.getpid(), signal.SIGTERM)
         await client.run_loop(20)
@@ -376,7 +434,7 @@ def test_second_signal_stops_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
         assert (await client.fetch(get(b"/kv/k"))).status == 404
         node.driver.hold = True
         client.send(request(b"PUT", b"/kv/k", body=b"v"))
-        while not node.driver.submitted:      # noqa: ASYNC110 - polls once per loop iteration
+        while not node.driver.submitted:  # noqa: ASYNC110 - polls once per loop iteration
             await asyncio.sleep(0)
         os.kill(os.getpid(), signal.SIGINT)
         await client.run_loop(20)
@@ -385,8 +443,9 @@ def test_second_signal_stops_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     assert serve(monkeypatch, act)[0] == 0
 
 
-def test_fatal_error_is_logged_once_and_exits_with_1(monkeypatch: pytest.MonkeyPatch,
-                                                     caplog: pytest.LogCaptureFixture) -> None:
+def test_fatal_error_is_logged_once_and_exits_with_1(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
     async def act(node: FakeNode, client: Client) -> None:
         assert (await client.fetch(get(b"/kv/k"))).status == 404
         node.failed.set_exception(StorageError("the disk failed a sync"))
@@ -396,8 +455,9 @@ def test_fatal_error_is_logged_once_and_exits_with_1(monkeypatch: pytest.MonkeyP
     assert lines == ["the disk failed a sync"]
 
 
-def test_port_in_use_exits_with_2(monkeypatch: pytest.MonkeyPatch,
-                                  caplog: pytest.LogCaptureFixture) -> None:
+def test_port_in_use_exits_with_2(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         assert serve(monkeypatch, None, configuration(port))[0] == 2

@@ -2,6 +2,7 @@
 
 The node measures its age from the last response on the connection, or from when it was opened.
 """
+
 import asyncio
 
 import pytest
@@ -75,13 +76,13 @@ def test_write_queued_behind_slowly_read_responses_is_stale() -> None:
     async def test(server: Server) -> None:
         server.driver.put(b"big", b"x" * (1 << 20))
         async with server.client() as client:
-            client.reader._transport.pause_reading()            # type: ignore[attr-defined]
+            client.reader._transport.pause_reading()  # type: ignore[attr-defined]
             client.send(get(b"/kv/big") * 8)
             await client.run_loop(50)
             client.send(KEYED)
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(asyncio.Event().wait(), 0.6)
-            client.reader._transport.resume_reading()           # type: ignore[attr-defined]
+            client.reader._transport.resume_reading()  # type: ignore[attr-defined]
             for _ in range(8):
                 assert (await client.response()).status == 200
             assert (await client.response()).code == "not_proposed"

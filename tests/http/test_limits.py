@@ -2,6 +2,7 @@
 
 Whatever a node accepts must also survive replication, snapshots, backup, restore and kill -9.
 """
+
 from __future__ import annotations
 
 import json
@@ -47,25 +48,33 @@ def routes(http: int, etcd: int) -> dict[str, Route]:
     token = request(http, "PUT", f"/kv/l/lock@{lease}", b"").json["revision"]
 
     def put(query: str, headers: Callable[[], dict[str, str]] = dict) -> Route:
-        return lambda key, value: request(http, "PUT", f"/kv/{key}{query}", value.encode(),
-                                          headers(), timeout=30)
+        return lambda key, value: request(
+            http, "PUT", f"/kv/{key}{query}", value.encode(), headers(), timeout=30
+        )
 
     def pair(key: str, value: str) -> dict[str, str]:
         return {"key": b64(key), "value": b64(value)}
 
     return {
         "put": put(""),
-        "all": put(f"?ttl=3600&lock=l&token={token}",
-                   lambda: {**idempotency_header(), "If-None-Match": "*"}),
+        "all": put(
+            f"?ttl=3600&lock=l&token={token}",
+            lambda: {**idempotency_header(), "If-None-Match": "*"},
+        ),
         "etcd": lambda key, value: post(etcd, "/v3/kv/put", {**pair(key, value), "lease": lease}),
         "fence": put(f"?ttl=3600&lock=l&token={token}", idempotency_header),
         "condition": put("", lambda: {**idempotency_header(), "If-None-Match": "*"}),
         "lease": put(f"?lease={lease}", idempotency_header),
         "post": lambda key, value: post(http, "/kv", {"key": key, "value": value, "ttl": 3600}),
-        "txn": lambda key, value: post(http, "/txn", {"then": [{"txn": {"then": [
-            {"put": {"key": key, "value": value}}]}}]}, **idempotency_header()),
-        "etcd txn": lambda key, value: post(etcd, "/v3/kv/txn", {"success": [
-            {"request_put": pair(key, value)}]}),
+        "txn": lambda key, value: post(
+            http,
+            "/txn",
+            {"then": [{"txn": {"then": [{"put": {"key": key, "value": value}}]}}]},
+            **idempotency_header(),
+        ),
+        "etcd txn": lambda key, value: post(
+            etcd, "/v3/kv/txn", {"success": [{"request_put": pair(key, value)}]}
+        ),
     }
 
 
@@ -112,15 +121,21 @@ def check_survives(cluster: Cluster, accepted: dict[bytes, int], directory: Path
         assert checksums(store) == accepted
 
 
-def largest_transaction(port: int, value_bytes: int, near: int,
-                        rejection_status: int) -> dict[bytes, int]:
+def largest_transaction(
+    port: int, value_bytes: int, near: int, rejection_status: int
+) -> dict[bytes, int]:
     """Send transactions with an Idempotency-Key around the maximum command size."""
     accepted, statuses = {}, []
     for size in (near + more for more in EDGE):
         values = {"e-first": "x" * value_bytes, f"e-{size:09}": "y" * size}
-        statuses.append(post(port, "/txn", {"then": [
-            {"put": {"key": key, "value": value}} for key, value in values.items()]},
-            **idempotency_header()).status)
+        statuses.append(
+            post(
+                port,
+                "/txn",
+                {"then": [{"put": {"key": key, "value": value}} for key, value in values.items()]},
+                **idempotency_header(),
+            ).status
+        )
         if statuses[-1] == 200:
             accepted |= {key.encode(): zlib.crc32(value.encode()) for key, value in values.items()}
     assert statuses == [200, 200, rejection_status]
@@ -143,8 +158,10 @@ class Nodes(Gateways):
     def _write_config(self, *arguments: Any) -> None:
         self.settings["limits.value_bytes"] = self.value_bytes
         if self.value_bytes > MIB:
-            self.settings |= {"raft.election.election_timeout_min_ms": 2000,
-                              "raft.election.election_timeout_max_ms": 3000}
+            self.settings |= {
+                "raft.election.election_timeout_min_ms": 2000,
+                "raft.election.election_timeout_max_ms": 3000,
+            }
         super()._write_config(*arguments)
 
     def follower(self) -> int:
@@ -158,7 +175,7 @@ def test_maximum_limits_through_a_follower(tmp_path: Path) -> None:
         i = cluster.follower()
         writers = routes(cluster.nodes[i].http, cluster.ports[i])
         accepted = write_at_edges({"all": writers["all"]}, 4096, 16 * MIB)
-        for more, status in zip(EDGE, (200, 200, 400), strict=True):    # replaced below
+        for more, status in zip(EDGE, (200, 200, 400), strict=True):  # replaced below
             assert writers["etcd"]("e-first", "v" * (16 * MIB + more)).status == status
         accepted |= largest_transaction(cluster.nodes[i].http, 16 * MIB, MIB // 2 - OVERHEAD, 413)
         check_survives(cluster, accepted, tmp_path)
@@ -178,8 +195,10 @@ def test_version_2_limits_in_a_mixed_version_cluster(tmp_path: Path) -> None:
         accepted = write_at_edges(writers, 4096, MIB)
         accepted |= largest_transaction(port, MIB, 4096 + 256 - OVERHEAD, 501)
         # Cluster version 2 rejects by estimated size, on every node.
-        operations = [{"put": {"key": "e-estimate", "value": "v" * 100_000}},
-                      *[{"get": {"key": "none"}}] * 200]
+        operations = [
+            {"put": {"key": "e-estimate", "value": "v" * 100_000}},
+            *[{"get": {"key": "none"}}] * 200,
+        ]
         assert post(port, "/txn", {"then": operations}).status == 413
         assert request(port, "GET", "/limits").json["level"] == 2
         check_survives(cluster, accepted, tmp_path)
@@ -187,8 +206,12 @@ def test_version_2_limits_in_a_mixed_version_cluster(tmp_path: Path) -> None:
 
 @pytest.fixture(scope="module")
 def small(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    settings = {"etcd.port": free_ports(1)[0], "limits.key_bytes": 100, "limits.value_bytes": 1000,
-                "http.max_body_bytes": MIB}
+    settings = {
+        "etcd.port": free_ports(1)[0],
+        "limits.key_bytes": 100,
+        "limits.value_bytes": 1000,
+        "http.max_body_bytes": MIB,
+    }
     with Cluster(tmp_path_factory.mktemp("small"), 1, settings=settings) as cluster:
         yield cluster
 
@@ -210,9 +233,15 @@ def test_limits_hold_with_access_control(tmp_path: Path) -> None:
     settings = {"access.required": True, "limits.key_bytes": 100}
     with Cluster(tmp_path, 1, settings=settings) as cluster:
         token = (cluster.nodes[1].data / ADMIN_TOKEN_FILE).read_text().strip()
-        assert [post(cluster.nodes[1].http, "/kv", {"key": "k" * size, "value": ""},
-                     Authorization=f"Bearer {token}").status
-                for size in (100, 101, 5000)] == [200, 413, 413]
+        assert [
+            post(
+                cluster.nodes[1].http,
+                "/kv",
+                {"key": "k" * size, "value": ""},
+                Authorization=f"Bearer {token}",
+            ).status
+            for size in (100, 101, 5000)
+        ] == [200, 413, 413]
 
 
 def test_long_results_are_streamed(small: Cluster) -> None:
@@ -236,9 +265,11 @@ def test_body_size_limit(small: Cluster) -> None:
 def test_deep_json_is_a_bad_request(small: Cluster, depth: int) -> None:
     http, etcd = ports(small)
     for port, path, opening, closing in (
-            (http, "/txn", '{"then":[{"txn":', "}]}"), (http, "/txn", '{"then":', "}"),
-            (etcd, "/v3/kv/range", '{"key":', "}"),
-            (etcd, "/v3/kv/txn", '{"success":[{"request_txn":', "}]}")):
+        (http, "/txn", '{"then":[{"txn":', "}]}"),
+        (http, "/txn", '{"then":', "}"),
+        (etcd, "/v3/kv/range", '{"key":', "}"),
+        (etcd, "/v3/kv/txn", '{"success":[{"request_txn":', "}]}"),
+    ):
         response = request(port, "POST", path, (opening * depth + "{}" + closing * depth).encode())
         expected = 501 if (path, depth) == ("/v3/kv/txn", 8) else 400
         assert response.status == expected, response.body
@@ -257,19 +288,37 @@ def test_no_response_may_be_cached(small: Cluster) -> None:
     http, etcd = ports(small)
     tag = request(http, "PUT", "/kv/c", b"v").headers["ETag"]
     for port, path, headers in (
-            (http, "/kv/c", {}), (http, "/kv/c", {"Accept": "application/octet-stream"}),
-            (http, "/kv/c", {"If-None-Match": tag}), (http, "/kv/c", {"If-Match": '"999999"'}),
-            (http, "/kv/missing", {}), (http, "/kv?prefix=c", {}), (http, "/item/c", {}),
-            (http, "/nothing", {}), (http, "/txn", {}), (http, "/kv/c?x", {}),
-            (etcd, "/health", {}), (etcd, "/nothing", {}), (etcd, "/health", {"Host": "a b"}),
-            *((small.nodes[1].health, path, {}) for path in ("/", "/primary", "/metrics", "/x"))):
+        (http, "/kv/c", {}),
+        (http, "/kv/c", {"Accept": "application/octet-stream"}),
+        (http, "/kv/c", {"If-None-Match": tag}),
+        (http, "/kv/c", {"If-Match": '"999999"'}),
+        (http, "/kv/missing", {}),
+        (http, "/kv?prefix=c", {}),
+        (http, "/item/c", {}),
+        (http, "/nothing", {}),
+        (http, "/txn", {}),
+        (http, "/kv/c?x", {}),
+        (etcd, "/health", {}),
+        (etcd, "/nothing", {}),
+        (etcd, "/health", {"Host": "a b"}),
+        *((small.nodes[1].health, path, {}) for path in ("/", "/primary", "/metrics", "/x")),
+    ):
         for method in ("GET", "HEAD"):
             assert request(port, method, path, None, headers).headers["Cache-Control"] == "no-store"
 
 
-@pytest.mark.parametrize(("host", "status"), [
-    ("[zz]", 400), ("[1.2.3.4]", 400), ("[:::]:80", 400), (f"[{'1:' * 40}:1]", 400),
-    ("[::1]:80", 200), ("[::ffff:1.2.3.4]", 200), ("[fe80::1%25eth0]", 200)])
+@pytest.mark.parametrize(
+    ("host", "status"),
+    [
+        ("[zz]", 400),
+        ("[1.2.3.4]", 400),
+        ("[:::]:80", 400),
+        (f"[{'1:' * 40}:1]", 400),
+        ("[::1]:80", 200),
+        ("[::ffff:1.2.3.4]", 200),
+        ("[fe80::1%25eth0]", 200),
+    ],
+)
 def test_bracketed_host_must_be_an_ipv6_address(small: Cluster, host: str, status: int) -> None:
     assert request(ports(small)[0], "GET", "/limits", None, {"Host": host}).status == status
 
@@ -283,13 +332,21 @@ def test_base64_may_have_line_breaks(small: Cluster) -> None:
 
 
 # ---------------------------------------------------------------------------------- transactions
-@pytest.mark.parametrize("removal", [{"delete": {"key": "q/1"}},
-                                     {"delete_range": {"prefix": "q/", "limit": 1}},
-                                     {"txn": {"then": [{"delete": {"key": "q/1"}}]}}])
+@pytest.mark.parametrize(
+    "removal",
+    [
+        {"delete": {"key": "q/1"}},
+        {"delete_range": {"prefix": "q/", "limit": 1}},
+        {"txn": {"then": [{"delete": {"key": "q/1"}}]}},
+    ],
+)
 def test_transaction_result_size_is_counted_exactly(tmp_path: Path, removal: Any) -> None:
     """The deletion moves a large value to the head of the range."""
-    operations = [removal, *[{"items": {"prefix": "q/", "limit": 1}}] * 33,
-                  {"get": {"key": "rest"}}]
+    operations = [
+        removal,
+        *[{"items": {"prefix": "q/", "limit": 1}}] * 33,
+        {"get": {"key": "rest"}},
+    ]
     with dengine.open(tmp_path, strategy="MemFirst") as store:
         for more in EDGE:
             store.update({"q/1": "small", "q/2": bytes(MIB - 4), "rest": bytes(33 + more)})
@@ -309,9 +366,13 @@ def test_transaction_within_the_limits_is_applied(tmp_path: Path) -> None:
     """The puts are outside all ranges that the transaction reads or deletes."""
     operations: list[Any] = []
     for i in range(2000):
-        operations += [{"put": {"key": f"p{i}", "value": bytes(4000)}}, {"get": {"key": f"p{i}"}},
-                       {"delete_range": {"prefix": "none"}}, {"count": {"prefix": "n"}},
-                       {"add": {"key": "n"}}]
+        operations += [
+            {"put": {"key": f"p{i}", "value": bytes(4000)}},
+            {"get": {"key": f"p{i}"}},
+            {"delete_range": {"prefix": "none"}},
+            {"count": {"prefix": "n"}},
+            {"add": {"key": "n"}},
+        ]
     with dengine.open(tmp_path, strategy="MemFirst") as store:
         assert (store.txn(then=operations).results or [])[-4:] == [bytes(4000), 0, 1, 2000]
         with pytest.raises(RequestError, match="not an integer"):
@@ -324,23 +385,41 @@ def test_version_2_uses_estimates_and_omits_huge_results(tmp_path: Path) -> None
         store.put("q/1", "small")
         store.put("q/2", bytes(MIB))
         with pytest.raises(TooLargeError):
-            store.txn(then=[{"put": {"key": "p", "value": bytes(MIB)}},
-                            *[{"get": {"key": "none"}}] * 17])
-        outcome = store.txn(then=[{"delete": {"key": "q/1"}},
-                                  *[{"items": {"prefix": "q/", "limit": 1}}] * 5000])
+            store.txn(
+                then=[{"put": {"key": "p", "value": bytes(MIB)}}, *[{"get": {"key": "none"}}] * 17]
+            )
+        outcome = store.txn(
+            then=[{"delete": {"key": "q/1"}}, *[{"items": {"prefix": "q/", "limit": 1}}] * 5000]
+        )
         assert (outcome.succeeded, outcome.results, "q/1" in store) == (True, None, False)
 
 
-@pytest.mark.parametrize("wrong", [
-    -2**63 - 1, 2**64, pytest.param(10**5000, id="huge"), float("nan"), float("inf"),
-    Decimal("NaN"), True, pytest.param("9" * 100_000, id="text"),
-    pytest.param([0] * 100_000, id="list")])
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        -(2**63) - 1,
+        2**64,
+        pytest.param(10**5000, id="huge"),
+        float("nan"),
+        float("inf"),
+        Decimal("NaN"),
+        True,
+        pytest.param("9" * 100_000, id="text"),
+        pytest.param([0] * 100_000, id="list"),
+    ],
+)
 def test_error_names_the_out_of_range_number(wrong: Any) -> None:
     put = {"key": "k", "value": "v"}
-    operations = {"ttl": {"put": {**put, "ttl": wrong}}, "lease": {"put": {**put, "lease": wrong}},
-                  "n": {"add": {"key": "k", "n": wrong}}, "limit": {"keys": {"limit": wrong}},
-                  **{name: {"txn": {"compare": [{"prefix": "k", name: {">": wrong}}]}}
-                for name in ("revision", "version", "created", "count", "newest")}}
+    operations = {
+        "ttl": {"put": {**put, "ttl": wrong}},
+        "lease": {"put": {**put, "lease": wrong}},
+        "n": {"add": {"key": "k", "n": wrong}},
+        "limit": {"keys": {"limit": wrong}},
+        **{
+            name: {"txn": {"compare": [{"prefix": "k", name: {">": wrong}}]}}
+            for name in ("revision", "version", "created", "count", "newest")
+        },
+    }
     tracemalloc.start()
     try:
         for name, operation in operations.items():

@@ -1,4 +1,5 @@
 """Value encoding, response order, back-pressure, and the mapping of outcomes to responses."""
+
 import asyncio
 import base64
 import contextlib
@@ -13,9 +14,22 @@ def put(key: bytes, value: bytes, *headers: bytes) -> bytes:
     return request(b"PUT", b"/kv/" + key, *headers, body=value)
 
 
-@pytest.mark.parametrize("value", [
-    b"", b"plain", b'"\\\b\f\n\r\t\x00\x1f\x7f/', "é€😀\u2028".encode(), b"x" * 100_000,
-    b"\x00" * 5000, b"\xff\xfe", b"\xc0\x80", b"\xed\xa0\x80", b"\xf4\x90\x80\x80", b"a\xe2\x82"])
+@pytest.mark.parametrize(
+    "value",
+    [
+        b"",
+        b"plain",
+        b'"\\\b\f\n\r\t\x00\x1f\x7f/',
+        "é€😀\u2028".encode(),
+        b"x" * 100_000,
+        b"\x00" * 5000,
+        b"\xff\xfe",
+        b"\xc0\x80",
+        b"\xed\xa0\x80",
+        b"\xf4\x90\x80\x80",
+        b"a\xe2\x82",
+    ],
+)
 def test_value_as_json_and_raw(value: bytes) -> None:
     async def test(server: Server) -> None:
         server.driver.put(b"v", value)
@@ -55,7 +69,9 @@ def test_writes() -> None:
             response = await client.fetch(request(b"DELETE", path, b"If-Match: *"))
             assert response.json == {"revision": 4, "deleted": 1}
             assert (await client.fetch(request(b"DELETE", path))).json == {
-                "revision": 4, "deleted": 0}
+                "revision": 4,
+                "deleted": 0,
+            }
             response = await client.fetch(request(b"PUT", path, b"If-None-Match: *", body=b"y"))
             assert response.json == {"revision": 5}
         assert server.http.requests()["delete", 200, "ok"] == 2
@@ -64,10 +80,16 @@ def test_writes() -> None:
     serving(test)
 
 
-@pytest.mark.parametrize(("status", "method", "expected"), [
-    (3, b"PUT", (503, "not_proposed")), (4, b"PUT", (504, "outcome_unknown")),
-    (6, b"DELETE", (503, "stopped")), (5, b"GET", (503, "unavailable")),
-    (7, b"PUT", (507, "no_space"))])
+@pytest.mark.parametrize(
+    ("status", "method", "expected"),
+    [
+        (3, b"PUT", (503, "not_proposed")),
+        (4, b"PUT", (504, "outcome_unknown")),
+        (6, b"DELETE", (503, "stopped")),
+        (5, b"GET", (503, "unavailable")),
+        (7, b"PUT", (507, "no_space")),
+    ],
+)
 def test_outcomes(status: int, method: bytes, expected: tuple[int, str]) -> None:
     async def test(server: Server) -> None:
         server.driver.hold = True
@@ -107,8 +129,9 @@ def test_lease_is_checked_again_after_the_copy() -> None:
 def test_pipeline_keeps_order_and_reads_its_writes() -> None:
     async def test(server: Server) -> None:
         async with server.client() as client:
-            client.send(b"".join(
-                put(b"k", b"%d" % i) + get(b"/kv/k") + get(b"/none") for i in range(500)))
+            client.send(
+                b"".join(put(b"k", b"%d" % i) + get(b"/kv/k") + get(b"/none") for i in range(500))
+            )
             for i in range(500):
                 assert (await client.response()).json == {"revision": i + 2}
                 assert (await client.response()).json == {"value": str(i)}
@@ -124,16 +147,17 @@ def test_reads_overlap_and_writes_wait() -> None:
         for i in range(3):
             driver.put(b"%d" % i, b"%d" % i)
         async with server.client() as client:
-            client.send(get(b"/kv/0") + get(b"/kv/1") + get(b"/kv/2") + put(b"1", b"new")
-                        + get(b"/kv/1"))
+            client.send(
+                get(b"/kv/0") + get(b"/kv/1") + get(b"/kv/2") + put(b"1", b"new") + get(b"/kv/1")
+            )
             await server.eventually(lambda: driver.submitted == 3)
-            driver.release([2, 1])                # completed out of order, so nothing is sent yet
+            driver.release([2, 1])  # completed out of order, so nothing is sent yet
             await client.run_loop()
             assert driver.submitted == 1
             driver.release()
             for i in range(3):
                 assert (await client.response()).json == {"value": str(i)}
-            await server.eventually(lambda: driver.submitted == 1)    # only the write
+            await server.eventually(lambda: driver.submitted == 1)  # only the write
             driver.release()
             assert (await client.response()).json == {"revision": 5}
             await server.eventually(lambda: driver.submitted == 1)
@@ -164,17 +188,17 @@ def test_pipeline_depth_is_bounded() -> None:
 @pytest.mark.parametrize("policy", [0, 2])
 def test_client_that_never_reads(policy: int) -> None:
     async def test(server: Server) -> None:
-        server.driver.put(b"big", b"\x01" * (1 << 20))            # 6 MiB as JSON
+        server.driver.put(b"big", b"\x01" * (1 << 20))  # 6 MiB as JSON
         async with server.client() as client:
-            client.reader._transport.pause_reading()            # type: ignore[attr-defined]
+            client.reader._transport.pause_reading()  # type: ignore[attr-defined]
             client.send(get(b"/kv/big") * 64)
             await server.eventually(lambda: any(server.http.requests().values()))
             await client.run_loop(200)
             completed = sum(server.http.requests().values())
-            assert completed <= 3                                # the rest is not even read
+            assert completed <= 3  # the rest is not even read
             async with server.client() as other:
                 assert (await other.fetch(get(b"/kv/a"))).status == 200
-            client.reader._transport.resume_reading()           # type: ignore[attr-defined]
+            client.reader._transport.resume_reading()  # type: ignore[attr-defined]
             for _ in range(64):
                 assert len((await client.response()).body) == 12 + 6 * (1 << 20)
 
@@ -183,13 +207,14 @@ def test_client_that_never_reads(policy: int) -> None:
 
 def test_clients_that_never_read_use_little_memory_and_block_no_one() -> None:
     """Large responses are encoded only as fast as the client reads them."""
+
     async def test(server: Server) -> None:
-        server.driver.put(b"big", b"\x01" * (1 << 20))            # 6 MiB as JSON
+        server.driver.put(b"big", b"\x01" * (1 << 20))  # 6 MiB as JSON
         async with contextlib.AsyncExitStack() as stack:
             stalled = [await stack.enter_async_context(server.client()) for _ in range(20)]
             other = await stack.enter_async_context(server.client())
             for client in stalled:
-                client.reader._transport.pause_reading()        # type: ignore[attr-defined]
+                client.reader._transport.pause_reading()  # type: ignore[attr-defined]
                 client.send(get(b"/kv/big") * 8)
             await client.run_loop(200)
             assert (await other.fetch(get(b"/kv/a"))).status == 200
@@ -219,6 +244,7 @@ def test_others_are_served_between_the_requests_of_a_long_pipeline() -> None:
 
 def test_slow_reader_gets_the_whole_response() -> None:
     """Reading takes several times the idle timeout."""
+
     async def test(server: Server) -> None:
         server.driver.put(b"big", b"x" * (2 << 20))
         async with server.client() as client:
@@ -240,7 +266,7 @@ def test_client_that_never_reads_is_dropped() -> None:
     async def test(server: Server) -> None:
         server.driver.put(b"big", b"\x01" * (1 << 20))
         async with server.client() as client:
-            client.reader._transport.pause_reading()            # type: ignore[attr-defined]
+            client.reader._transport.pause_reading()  # type: ignore[attr-defined]
             client.send(get(b"/kv/big") * 3)
             await server.eventually(lambda: any(server.http.requests().values()))
             await server.eventually(lambda: server.http.connections == 0)
@@ -261,7 +287,7 @@ def test_client_disconnects_with_requests_in_flight(broken: bool) -> None:
             await server.eventually(lambda: server.http.connections == 0)
         server.driver.release()
         await server.eventually(lambda: server.http.connections == 0)
-        assert server.driver.revision == 2                        # the write is still applied
+        assert server.driver.revision == 2  # the write is still applied
         assert server.driver.submitted == 0
 
     serving(test)
@@ -285,7 +311,7 @@ def test_continue() -> None:
             head = request(b"PUT", b"/kv/k", b"Expect: 100-continue", b"Content-Length: 1")
             assert (await client.fetch(head)).status == 100
             assert (await client.fetch(b"v")).json == {"revision": 2}
-            server.driver.hold = True                             # also behind an unfinished write
+            server.driver.hold = True  # also behind an unfinished write
             client.send(put(b"k", b"v") + head)
             await server.eventually(lambda: server.driver.submitted == 1)
             server.driver.hold = False
@@ -337,6 +363,7 @@ def test_last_response_has_connection_close_even_if_rejected() -> None:
 @pytest.mark.parametrize("sent", [b"", b"PUT /kv/k HTTP/1.1\r\nHo", put(b"k", b"v")[:-1]])
 def test_keep_alive_client_loses_no_request_during_shutdown(sent: bytes) -> None:
     """Whether idle or mid-request, the client gets a response with `Connection: close`."""
+
     async def test(server: Server) -> None:
         async with server.client() as client:
             assert "connection" not in (await client.fetch(get(b"/kv/a"))).headers
@@ -344,7 +371,7 @@ def test_keep_alive_client_loses_no_request_during_shutdown(sent: bytes) -> None
             await client.run_loop()
             drained = server.http.drain()
             await client.run_loop()
-            response = await client.fetch(put(b"k", b"v")[len(sent):])
+            response = await client.fetch(put(b"k", b"v")[len(sent) :])
             assert (response.json, response.headers["connection"]) == ({"revision": 2}, "close")
             assert await client.read_to_end() == b""
             await asyncio.wait_for(drained, 10)

@@ -3,6 +3,7 @@
 The last test needs Chromium (`apt install chromium`). It is skipped if that is missing, or fails if
 DENGINE_CI=1.
 """
+
 import asyncio
 import contextlib
 import logging
@@ -25,17 +26,52 @@ from tests.support.engines import run, until
 
 MARKUP = "<script>alert(1)</script> & <b data-text='x'>"
 STATE: dict[str, Any] = {
-    "node_id": 2, "cluster_id": "c0ffee", "term": 7, "leader": 1, "commit": 1000, "applied": 990,
-    "revision": 900, "keys": 12, "formed": True, "diverged": False, "disk_full": False,
-    "memory_full": False, "unavailable": None,
-    "recovering": False, "ready": True, "version": "1.2.3", "level": 2, "level_kept_by": [],
-    "cluster_name": "shop", "tls": None, "access_required": False,
-    "unreached": [], "events": [{"at": 0.0, "what": MARKUP}],
-    "members": [{"id": n, "address": f"10.0.0.{n}:9081", "role": "voter", "promoting": False,
-                 "connected": True, "match": None} for n in (1, 2, 3)],
+    "node_id": 2,
+    "cluster_id": "c0ffee",
+    "term": 7,
+    "leader": 1,
+    "commit": 1000,
+    "applied": 990,
+    "revision": 900,
+    "keys": 12,
+    "formed": True,
+    "diverged": False,
+    "disk_full": False,
+    "memory_full": False,
+    "unavailable": None,
+    "recovering": False,
+    "ready": True,
+    "version": "1.2.3",
+    "level": 2,
+    "level_kept_by": [],
+    "cluster_name": "shop",
+    "tls": None,
+    "access_required": False,
+    "unreached": [],
+    "events": [{"at": 0.0, "what": MARKUP}],
+    "members": [
+        {
+            "id": n,
+            "address": f"10.0.0.{n}:9081",
+            "role": "voter",
+            "promoting": False,
+            "connected": True,
+            "match": None,
+        }
+        for n in (1, 2, 3)
+    ],
     "disk": {"log_bytes": 3 << 20, "snapshot_bytes": 0, "free_bytes": 5 << 30, "busy_s": 0.0},
-    "counters": {"syncs": 10, "sync_us": 5000, "longest_sync_us": 1_500_000, "watches": 0,
-                 "writes_in_flight": 0, "writes_waiting": 0, "reads_waiting": 0, "leases": 0}}
+    "counters": {
+        "syncs": 10,
+        "sync_us": 5000,
+        "longest_sync_us": 1_500_000,
+        "watches": 0,
+        "writes_in_flight": 0,
+        "writes_waiting": 0,
+        "reads_waiting": 0,
+        "leases": 0,
+    },
+}
 UNREACHABLE = {"id": 3, "address": "10.0.0.3:9081", "why": "Connection refused", "for_s": 12.0}
 TLS = {"mixed": False, "expires_in_s": 90 * 86400, "expiring": []}
 LEADER = "Node 1 is the leader"
@@ -55,23 +91,46 @@ def test_follower_names_the_leader() -> None:
     assert [row["role"] for row in view["members"]] == ["leader", "voter", "voter"]
 
 
-@pytest.mark.parametrize(("changes", "verdict", "mark", "trouble"), [
-    ({"unreached": [UNREACHABLE]}, LEADER, "warn",
-     "10.0.0.3:9081 has been unreachable for 12 s: Connection refused"),
-    ({"disk_full": True}, LEADER, "bad", "The disk is full"),
-    ({"unavailable": "its disk is full", "disk_full": True},
-     "Node 2 is unavailable because its disk is full", "bad", "The disk is full"),
-    ({"memory_full": True}, LEADER, "bad", "Memory is full"),
-    ({"recovering": True}, LEADER, "warn", "its vote does not count"),
-    ({"disk": {**STATE["disk"], "busy_s": 3.0}}, LEADER, "warn", "has taken 3 s so far"),
-    ({"diverged": True}, "Node 2 must be replaced", "bad", "does not vote"),
-    ({"tls": {**TLS, "expiring": [{"file": "n2.crt", "in_s": 86400}]}}, LEADER, "warn",
-     "n2.crt expires in 24 h"),
-    ({"tls": {**TLS, "expiring": [{"file": "ca.crt", "in_s": -5}]}}, LEADER, "warn",
-     "ca.crt has expired"),
-    ({"level": 1, "level_kept_by": [{"id": 3, "why": "runs an older version"}]}, LEADER,
-     "warn", "stays at level 1: node 3 runs an older version."),
-])
+@pytest.mark.parametrize(
+    ("changes", "verdict", "mark", "trouble"),
+    [
+        (
+            {"unreached": [UNREACHABLE]},
+            LEADER,
+            "warn",
+            "10.0.0.3:9081 has been unreachable for 12 s: Connection refused",
+        ),
+        ({"disk_full": True}, LEADER, "bad", "The disk is full"),
+        (
+            {"unavailable": "its disk is full", "disk_full": True},
+            "Node 2 is unavailable because its disk is full",
+            "bad",
+            "The disk is full",
+        ),
+        ({"memory_full": True}, LEADER, "bad", "Memory is full"),
+        ({"recovering": True}, LEADER, "warn", "its vote does not count"),
+        ({"disk": {**STATE["disk"], "busy_s": 3.0}}, LEADER, "warn", "has taken 3 s so far"),
+        ({"diverged": True}, "Node 2 must be replaced", "bad", "does not vote"),
+        (
+            {"tls": {**TLS, "expiring": [{"file": "n2.crt", "in_s": 86400}]}},
+            LEADER,
+            "warn",
+            "n2.crt expires in 24 h",
+        ),
+        (
+            {"tls": {**TLS, "expiring": [{"file": "ca.crt", "in_s": -5}]}},
+            LEADER,
+            "warn",
+            "ca.crt has expired",
+        ),
+        (
+            {"level": 1, "level_kept_by": [{"id": 3, "why": "runs an older version"}]},
+            LEADER,
+            "warn",
+            "stays at level 1: node 3 runs an older version.",
+        ),
+    ],
+)
 def test_problem_is_shown(changes: dict[str, Any], verdict: str, mark: str, trouble: str) -> None:
     view = view_with(**changes)
     assert (view["verdict"], view["mark"]) == (verdict, mark)
@@ -83,8 +142,11 @@ def test_page_without_a_leader_shows_the_required_quorum() -> None:
     view = view_with(leader=0, members=members)
     assert (view["verdict"], view["mark"]) == ("No leader is known", "bad")
     assert "needs 2 of the 3 voters, and this node reaches 1" in view["standing"]
-    assert [row["link"] for row in view["members"]] == ["not connected", "this node",
-                                                        "not connected"]
+    assert [row["link"] for row in view["members"]] == [
+        "not connected",
+        "this node",
+        "not connected",
+    ]
 
 
 def test_verdict_before_formation_and_during_shutdown() -> None:
@@ -96,7 +158,8 @@ def test_verdict_before_formation_and_during_shutdown() -> None:
 def test_page_shows_cluster_name_and_security() -> None:
     assert (view_with()["name"], view_with()["security"]) == ("shop", "TLS off, no tokens required")
     assert view_with(tls=TLS, access_required=True)["security"] == (
-        "TLS on, valid for 90 days, tokens required")
+        "TLS on, valid for 90 days, tokens required"
+    )
     assert view_with(tls={**TLS, "mixed": True})["security"].startswith("TLS optional")
 
 
@@ -120,7 +183,7 @@ def test_initial_view_covers_the_last_five_minutes(monkeypatch: pytest.MonkeyPat
     assert {"name": "mean fsync", "value": "2 ms"} in view["disk"]
     for name in ("rate_line", "median_line", "most_line"):
         assert re.fullmatch(r"M0\.0,[^M]*L300\.0,[0-9.]+", view[name]), name
-    for writes in (800_000, 800_000, 800_000, 800_800):         # an idle period leaves a gap
+    for writes in (800_000, 800_000, 800_000, 800_800):  # an idle period leaves a gap
         history.add(state(writes))
         now += SAMPLE_S
     view = build_view(state(800_800), history)
@@ -170,12 +233,20 @@ def test_initial_state_is_rendered_and_escaped(tmp_path: Path) -> None:
             assert "TLS off, no tokens required" in text
             assert "&lt;script&gt;alert(1)&lt;/script&gt; &amp; &lt;b data-text=&#x27;x" in text
             assert not re.search(r"<script>|<style|\son\w+=|\sstyle=|https?:", text)
-            assert "default-src 'none'; script-src 'self'" in response.headers[
-                "Content-Security-Policy"]
+            assert (
+                "default-src 'none'; script-src 'self'"
+                in response.headers["Content-Security-Policy"]
+            )
             for name in re.findall(r'(?:src|href)="([^"]+)"', text):
                 assert (await get(port, f"/{name.removeprefix('./')}")).status == 200, name
-            for path in ("/page/", "/page/page.html", "/page/__init__.py", "/page/x/page.css",
-                         "/page/../page.js", "/x"):
+            for path in (
+                "/page/",
+                "/page/page.html",
+                "/page/__init__.py",
+                "/page/x/page.css",
+                "/page/../page.js",
+                "/x",
+            ):
                 assert (await get(port, path)).status == 404, path
 
     run(main())
@@ -226,8 +297,9 @@ TEXT = "document.querySelector('main').innerText"
 DRAWN = "[...document.querySelectorAll('.plot path')].every((path) => path.getTotalLength() > 0)"
 
 
-@pytest.mark.skipif(not PROGRAM and os.environ.get("DENGINE_CI") != "1",
-                    reason="chromium is not installed")
+@pytest.mark.skipif(
+    not PROGRAM and os.environ.get("DENGINE_CI") != "1", reason="chromium is not installed"
+)
 def test_page_updates_live_and_reconnects_after_a_restart(tmp_path: Path) -> None:
     def check_page(port: int) -> Any:
         still = browser.open(f"http://127.0.0.1:{port}/", script=False)

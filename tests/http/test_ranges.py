@@ -1,4 +1,5 @@
 """GET /kv: range reads compared with a model, invalid queries, and NDJSON streaming."""
+
 from __future__ import annotations
 
 import json
@@ -19,8 +20,11 @@ LINES = b"Accept: application/x-ndjson"
 
 
 def target(query: dict[str, Any]) -> bytes:
-    known = {name: int(value) if isinstance(value, bool) else value
-             for name, value in query.items() if value is not None}
+    known = {
+        name: int(value) if isinstance(value, bool) else value
+        for name, value in query.items()
+        if value is not None
+    }
     return b"/kv?" + urlencode(known).encode()
 
 
@@ -57,8 +61,8 @@ def dechunk(body: bytes) -> bytes:
     whole = b""
     while body:
         size, _, body = body.partition(b"\r\n")
-        whole += body[:int(size, 16)]
-        body = body[int(size, 16) + 2:]
+        whole += body[: int(size, 16)]
+        body = body[int(size, 16) + 2 :]
     return whole
 
 
@@ -88,7 +92,8 @@ def test_ranges_match_the_model() -> None:
                 assert response.json == {"count": len(expected), "revision": server.driver.revision}
                 response = await client.fetch(get(target({**query, "keys": 1})))
                 assert [field(item, "key") for item in response.json["items"]] == [
-                    key for key, _ in expected]
+                    key for key, _ in expected
+                ]
                 assert all(len(item) == 2 for item in response.json["items"])
 
     serving(test)
@@ -115,17 +120,21 @@ def test_pages_add_up_to_the_range() -> None:
 
 def test_response_format() -> None:
     async def test(server: Server) -> None:
-        server.driver.put(b"b\"\n", b"\xff")
+        server.driver.put(b'b"\n', b"\xff")
         server.driver.put(b"\xff", "ü".encode())
         async with server.client() as client:
             response = await client.fetch(get(b"/kv"))
             assert response.headers["content-type"] == "application/json"
             assert response.headers["vary"] == "accept"
-            assert response.body == (
-                '{"items":[{"key":"a","value":"one","revision":1},'
-                '{"key":"b\\"\\n","value_base64":"/w==","revision":2},'
-                '{"key_base64":"/w==","value":"ü","revision":3}],'
-                '"revision":3,"next":null}').encode()
+            assert (
+                response.body
+                == (
+                    '{"items":[{"key":"a","value":"one","revision":1},'
+                    '{"key":"b\\"\\n","value_base64":"/w==","revision":2},'
+                    '{"key_base64":"/w==","value":"ü","revision":3}],'
+                    '"revision":3,"next":null}'
+                ).encode()
+            )
             assert (await client.fetch(get(b"/kv?limit=2"))).json["next_base64"] == "/w=="
             head = await client.fetch(request(b"HEAD", b"/kv"), no_body=True)
             assert head.headers["content-length"] == str(len(response.body))
@@ -195,9 +204,13 @@ def test_range_read_honors_its_consistency() -> None:
                 server.driver.put(policy, b"written meanwhile")
                 server.driver.release()
                 assert policy.decode() in [
-                    item["key"] for item in (await client.response()).json["items"]]
-            for status, code in (("UNAVAILABLE", "unavailable"), ("OVERLOADED", "overloaded"),
-                                 ("STOPPED", "stopped")):
+                    item["key"] for item in (await client.response()).json["items"]
+                ]
+            for status, code in (
+                ("UNAVAILABLE", "unavailable"),
+                ("OVERLOADED", "overloaded"),
+                ("STOPPED", "stopped"),
+            ):
                 client.send(get(b"/kv?consistency=lease"))
                 await server.eventually(lambda: server.driver.submitted == 1)
                 server.driver.fail(Status[status])
@@ -221,7 +234,7 @@ def test_stream_matches_the_model() -> None:
                 *found, last = await lines(client, target(query))
             expected = select(model, **query)
             assert [pair(item) for item in found] == expected
-            rest = select(model, **{**query, "limit": None})[len(expected):]
+            rest = select(model, **{**query, "limit": None})[len(expected) :]
             assert last.pop("revision") == server.driver.revision
             assert (field(last, "next") is None) == (not rest)
 
@@ -249,6 +262,7 @@ def test_slow_reader_sees_a_single_revision() -> None:
 
 def test_stream_releases_its_snapshot_after_a_time_limit() -> None:
     """A slow reader gets the key to resume from, and misses nothing."""
+
     async def test(server: Server) -> None:
         keys = [b"%05d" % i for i in range(3000)]
         for key in keys:

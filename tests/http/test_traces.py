@@ -1,4 +1,5 @@
 """Server spans for client requests: their parents and attributes."""
+
 import asyncio
 from typing import Any
 
@@ -47,8 +48,9 @@ def test_request_span_is_a_child_of_its_traceparent() -> None:
         async with server.client() as client:
             assert (await client.fetch(get(b"/kv/a", TRACEPARENT))).status == 200
             (read,) = await traced.next(server)
-            assert (await client.fetch(
-                request(b"PUT", b"/kv/a?ttl=5", TRACEPARENT, body=b"v"))).status == 200
+            assert (
+                await client.fetch(request(b"PUT", b"/kv/a?ttl=5", TRACEPARENT, body=b"v"))
+            ).status == 200
             commit, write = await traced.next(server, 2)
         for span, name in ((read, "GET /kv/{key}"), (write, "PUT /kv/{key}")):
             assert (span.name, span.kind) == (name, SpanKind.SERVER)
@@ -58,9 +60,14 @@ def test_request_span_is_a_child_of_its_traceparent() -> None:
             assert f"{span.parent.span_id:016x}" == PARENT
             assert span.status.status_code == StatusCode.UNSET
         assert attributes_of(write) == {
-            "http.request.method": "PUT", "url.path": "/kv/a", "url.query": "ttl=5",
-            "url.scheme": "http", "http.route": "/kv/{key}", "http.response.status_code": 200,
-            "server.address": "x"}
+            "http.request.method": "PUT",
+            "url.path": "/kv/a",
+            "url.query": "ttl=5",
+            "url.scheme": "http",
+            "http.route": "/kv/{key}",
+            "http.response.status_code": 200,
+            "server.address": "x",
+        }
         assert commit.name == "commit"
         assert commit.parent == write.context
         times = write.start_time, commit.start_time, commit.end_time, write.end_time
@@ -76,19 +83,30 @@ def test_each_pipelined_request_gets_a_span() -> None:
     async def test(server: Server) -> None:
         server.driver.hold = True
         async with server.client() as client:
-            client.send(request(b"POST", b"/kv", body=b'{"key": "b", "value": "v"}')
-                        + get(b"/kv/b") + get(b"/kv?limit=1") + get(b"/none")
-                        + request(b"PUT", b"/kv/b", b"If-Match: x", body=b"") + b"nonsense\r\n\r\n")
+            client.send(
+                request(b"POST", b"/kv", body=b'{"key": "b", "value": "v"}')
+                + get(b"/kv/b")
+                + get(b"/kv?limit=1")
+                + get(b"/none")
+                + request(b"PUT", b"/kv/b", b"If-Match: x", body=b"")
+                + b"nonsense\r\n\r\n"
+            )
             await server.eventually(lambda: server.driver.submitted == 1)
             server.driver.hold = False
             server.driver.release()
             for status in (200, 200, 200, 404, 400, 400):
                 assert (await client.response()).status == status
             spans = await traced.next(server, 6)
-        assert {(span.name, attributes_of(span).get("http.response.status_code"))
-                for span in spans} == {
-            ("commit", None), ("POST /kv", 200), ("GET /kv/{key}", 200), ("GET /kv", 200),
-            ("GET", 404), ("PUT /kv/{key}", 400)}
+        assert {
+            (span.name, attributes_of(span).get("http.response.status_code")) for span in spans
+        } == {
+            ("commit", None),
+            ("POST /kv", 200),
+            ("GET /kv/{key}", 200),
+            ("GET /kv", 200),
+            ("GET", 404),
+            ("PUT /kv/{key}", 400),
+        }
 
     serving(test, trace=traced.spans)
 
@@ -109,12 +127,12 @@ def test_server_errors_and_disconnects_mark_the_span_as_failed() -> None:
         async with server.client() as client:
             client.send(request(b"DELETE", b"/kv/a"))
             await server.eventually(lambda: server.driver.submitted == 1)
-            server.driver.fail(3)                 # not proposed
+            server.driver.fail(3)  # not proposed
             assert (await client.response()).status == 503
             _, refused = await traced.next(server, 2)
             client.send(request(b"POST", b"/txn", body=b""))
             await started.wait()
-            server.transports[0].abort()        # as when the client resets the connection
+            server.transports[0].abort()  # as when the client resets the connection
             (left,) = await traced.next(server)
         assert attributes_of(refused)["error.type"] == "not_proposed"
         assert attributes_of(left)["error.type"] == "client_gone"
@@ -128,17 +146,21 @@ def test_every_path_maps_to_a_route_without_its_key() -> None:
     for start, template in TEMPLATES.items():
         path = start if start == template else f"{start}x"
         assert template_of(path) == route_of(f"{path}?y=/") == template
-    assert [template_of(path) for path in ("/kv/a%2Fb", "/kv/a/b", "/leases/renew", "/leases/7",
-                                           "/x", "/", "", "kv")] == [
-        "/kv/{key}", "/kv/{key}", "/leases/renew", "/leases/{id}", "", "", "", ""]
+    assert [
+        template_of(path)
+        for path in ("/kv/a%2Fb", "/kv/a/b", "/leases/renew", "/leases/7", "/x", "/", "", "kv")
+    ] == ["/kv/{key}", "/kv/{key}", "/leases/renew", "/leases/{id}", "", "", "", ""]
 
 
 def test_multiple_tracestate_headers_are_combined() -> None:
     traced = Traced()
-    fields = [tuple(line.split(b": ")) for line in (
-        TRACEPARENT, b"tracestate: a=1", b"Tracestate: b=2,c=3")]
-    traced.spans.add(1, b"GET", b"/kv/a", [(name, value) for name, value in fields], 2, 200, "ok",
-                     0, None, False)
+    fields = [
+        tuple(line.split(b": "))
+        for line in (TRACEPARENT, b"tracestate: a=1", b"Tracestate: b=2,c=3")
+    ]
+    traced.spans.add(
+        1, b"GET", b"/kv/a", [(name, value) for name, value in fields], 2, 200, "ok", 0, None, False
+    )
     (span,) = traced.take()
     assert span.context is not None
     assert span.context.trace_state.to_header() == "a=1,b=2,c=3"

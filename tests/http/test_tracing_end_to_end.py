@@ -1,4 +1,5 @@
 """Follow one trace from an application through its client and a node to an OTLP collector."""
+
 import os
 import re
 import socket
@@ -50,7 +51,7 @@ class Collector(ThreadingHTTPServer):
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), Export)
-        self.spans: dict[str, list[Span]] = {}      # by service
+        self.spans: dict[str, list[Span]] = {}  # by service
 
 
 class Export(BaseHTTPRequestHandler):
@@ -58,12 +59,15 @@ class Export(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         sent = ExportTraceServiceRequest.FromString(
-            self.rfile.read(int(self.headers["Content-Length"])))
+            self.rfile.read(int(self.headers["Content-Length"]))
+        )
         for part in sent.resource_spans:
-            service = next(a.value.string_value for a in part.resource.attributes
-                           if a.key == "service.name")
+            service = next(
+                a.value.string_value for a in part.resource.attributes if a.key == "service.name"
+            )
             self.server.spans.setdefault(service, []).extend(
-                span for scope in part.scope_spans for span in scope.spans)
+                span for scope in part.scope_spans for span in scope.spans
+            )
         self.send_response(200)
         self.end_headers()
 
@@ -103,9 +107,13 @@ def test_trace_spans_the_client_and_the_node(collector: Collector, tmp_path: Pat
     assert {span.parent_span_id for span in calls.values()} == {work.span_id}
     served = {span.span_id: span for span in node_spans if span.name != "commit"}
     assert sorted((calls[span.parent_span_id].name, span.name) for span in served.values()) == [
-        ("GET /kv/{key}",) * 2, ("PUT /kv/{key}",) * 2, ("PUT /kv/{key}",) * 2]
+        ("GET /kv/{key}",) * 2,
+        ("PUT /kv/{key}",) * 2,
+        ("PUT /kv/{key}",) * 2,
+    ]
     assert [served[span.parent_span_id].name for span in node_spans if span.name == "commit"] == [
-        "PUT /kv/{key}"] * 2
+        "PUT /kv/{key}"
+    ] * 2
     (conflict,) = (span for span in calls.values() if span.status.code == 2)
     attributes = {a.key: a.value for a in conflict.attributes}
     assert attributes["error.type"].string_value == "ConflictError"
@@ -113,30 +121,43 @@ def test_trace_spans_the_client_and_the_node(collector: Collector, tmp_path: Pat
     assert attributes["url.full"].string_value == f"{url}/kv/k"
 
 
-@pytest.mark.parametrize(("module", "propagators", "expected"), [
-    ("opentelemetry", "baggage",
-     r"tracing.enabled = true: no module named .*; pip install 'dengine\[tracing\]'"),
-    ("unrelated", "pigeon", "an OTEL_.* unknown component: .*pigeon")])
-def test_error_names_the_missing_tracing_component(tmp_path: Path, module: str, propagators: str,
-                                                   expected: str) -> None:
+@pytest.mark.parametrize(
+    ("module", "propagators", "expected"),
+    [
+        (
+            "opentelemetry",
+            "baggage",
+            r"tracing.enabled = true: no module named .*; pip install 'dengine\[tracing\]'",
+        ),
+        ("unrelated", "pigeon", "an OTEL_.* unknown component: .*pigeon"),
+    ],
+)
+def test_error_names_the_missing_tracing_component(
+    tmp_path: Path, module: str, propagators: str, expected: str
+) -> None:
     code = f"""if True:
         import contextlib, sys
         sys.modules[{module!r}] = None
         from dengine import config
         from dengine._server import service as server
         server.start_tracing(config.single("."), contextlib.ExitStack())"""
-    done = subprocess.run([sys.executable, "-c", code], text=True, capture_output=True,
-                          env={**os.environ, "OTEL_PROPAGATORS": propagators, "PYTHONPATH":
-                               str(ROOT)}, cwd=tmp_path)
+    done = subprocess.run(
+        [sys.executable, "-c", code],
+        text=True,
+        capture_output=True,
+        env={**os.environ, "OTEL_PROPAGATORS": propagators, "PYTHONPATH": str(ROOT)},
+        cwd=tmp_path,
+    )
     assert re.search(f"ConfigError: {expected}", done.stderr)
 
 
 def test_unreachable_collector_does_not_delay_shutdown(
-        monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     with socket.socket() as closed_port:
-        closed_port.bind(("127.0.0.1", 0))              # bound but not listening
+        closed_port.bind(("127.0.0.1", 0))  # bound but not listening
         send_to(closed_port.getsockname()[1], monkeypatch)
         with Cluster(tmp_path, 1, settings={"tracing.enabled": True}) as cluster:
             assert cluster.put(1, "k", "v").status == 200
-            assert cluster.terminate(1) == 0        # fails after 10 s
+            assert cluster.terminate(1) == 0  # fails after 10 s
             assert "spans: " in cluster.nodes[1].log.read_text()

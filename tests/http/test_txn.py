@@ -1,4 +1,5 @@
 """POST /txn, DELETE /kv, and the query parameters of single writes: responses and errors."""
+
 from __future__ import annotations
 
 import json
@@ -12,28 +13,58 @@ from tests.http.harness import Client, Response, Server, get, request, serving
 
 
 def txn(body: Any, *headers: bytes) -> bytes:
-    return request(b"POST", b"/txn", *headers,
-                   body=body if isinstance(body, bytes) else json.dumps(body).encode())
+    return request(
+        b"POST",
+        b"/txn",
+        *headers,
+        body=body if isinstance(body, bytes) else json.dumps(body).encode(),
+    )
 
 
 def test_response_format() -> None:
     async def test(server: Server) -> None:
         async with server.client() as client:
-            response = await client.fetch(txn({
-                "compare": [{"key": "a", "revision": 1}, {"prefix": "b/", "exists": False}],
-                "then": [{"put": {"key": "b/1", "value_base64": "/w=="}}, {"get": {"key": "b/1"}},
-                         {"add": {"key": "n", "n": -3}}, {"delete": {"key": "a"}},
-                         {"keys": {"prefix": "b"}}, {"count": {}}, {"get": {"key": "none"}},
-                         {"txn": {"compare": [{"key": "a", "version": {">": 1}}],
-                                  "otherwise": [{"delete_range": {"start": "b"}}]}}],
-                "otherwise": [{"get": {"key": "a"}}]}))
+            response = await client.fetch(
+                txn(
+                    {
+                        "compare": [{"key": "a", "revision": 1}, {"prefix": "b/", "exists": False}],
+                        "then": [
+                            {"put": {"key": "b/1", "value_base64": "/w=="}},
+                            {"get": {"key": "b/1"}},
+                            {"add": {"key": "n", "n": -3}},
+                            {"delete": {"key": "a"}},
+                            {"keys": {"prefix": "b"}},
+                            {"count": {}},
+                            {"get": {"key": "none"}},
+                            {
+                                "txn": {
+                                    "compare": [{"key": "a", "version": {">": 1}}],
+                                    "otherwise": [{"delete_range": {"start": "b"}}],
+                                }
+                            },
+                        ],
+                        "otherwise": [{"get": {"key": "a"}}],
+                    }
+                )
+            )
             assert response.headers["dengine-revision"] == "2"
             assert response.headers["content-type"] == "application/json"
             item = {"key": "b/1", "revision": 2, "created": 2, "version": 1}
-            assert response.json == {"succeeded": True, "revision": 2, "number": 2, "results": [
-                {"revision": 2}, {**item, "value_base64": "/w=="}, {"value": -3}, {"deleted": True},
-                {"items": [item]}, {"count": 2}, None,
-                {"succeeded": False, "results": [{"deleted": 2}]}]}
+            assert response.json == {
+                "succeeded": True,
+                "revision": 2,
+                "number": 2,
+                "results": [
+                    {"revision": 2},
+                    {**item, "value_base64": "/w=="},
+                    {"value": -3},
+                    {"deleted": True},
+                    {"items": [item]},
+                    {"count": 2},
+                    None,
+                    {"succeeded": False, "results": [{"deleted": 2}]},
+                ],
+            }
             response = await client.fetch(txn({"compare": [{"key": "a", "revision": 1}]}))
             assert response.json == {"succeeded": False, "revision": 2, "number": 0, "results": []}
 
@@ -96,6 +127,7 @@ def test_invalid_transaction_is_explained(body: bytes) -> None:
 
 def test_transaction_outcomes() -> None:
     """Covers the outcomes specific to transactions and those common to all writes."""
+
     async def test(server: Server) -> None:
         async with server.client() as client:
             text = {"then": [{"add": {"key": "a"}}]}
@@ -104,8 +136,11 @@ def test_transaction_outcomes() -> None:
             lease = {"then": [{"put": {"key": "a", "value": "", "lease": 7}}]}
             assert (await client.fetch(txn(lease))).code == "lease_gone"
             server.driver.hold = True
-            for status, code in (("TOO_MUCH", "transaction_too_large"),
-                                 ("UNKNOWN", "outcome_unknown"), ("NOT_PROPOSED", "not_proposed")):
+            for status, code in (
+                ("TOO_MUCH", "transaction_too_large"),
+                ("UNKNOWN", "outcome_unknown"),
+                ("NOT_PROPOSED", "not_proposed"),
+            ):
                 client.send(txn(text))
                 await server.eventually(lambda: server.driver.submitted == 1)
                 server.driver.fail(Status[status])
@@ -114,8 +149,9 @@ def test_transaction_outcomes() -> None:
     serving(test)
 
 
-async def send(client: Client, method: bytes, path: bytes, *headers: bytes,
-               body: bytes | None = None) -> Response:
+async def send(
+    client: Client, method: bytes, path: bytes, *headers: bytes, body: bytes | None = None
+) -> Response:
     return await client.fetch(request(method, path, *headers, body=body))
 
 
@@ -125,15 +161,22 @@ def test_range_delete() -> None:
             server.driver.put(b"r/%d" % i, b"")
         async with server.client() as client:
             assert (await send(client, b"DELETE", b"/kv?prefix=r/&limit=2")).json == {
-                "revision": 11, "deleted": 2}
+                "revision": 11,
+                "deleted": 2,
+            }
             assert (await send(client, b"DELETE", b"/kv?prefix=r/&limit=0")).json == {
-                "revision": 11, "deleted": 0}
+                "revision": 11,
+                "deleted": 0,
+            }
             assert (await send(client, b"DELETE", b"/kv?start=r/3&end=r/5")).json["deleted"] == 2
             assert (await send(client, b"DELETE", b"/kv?prefix=r/")).json["deleted"] == 5
             for query, expected in {
-                    b"": "A range without bounds", b"?prefix=": "A range without bounds",
-                    b"?limit=3": "A range without bounds", b"?prefx=a": "Unknown parameter",
-                    b"?prefix=a&limit=x": "The parameter limit=x", b"?start=b&end=a": "The range",
+                b"": "A range without bounds",
+                b"?prefix=": "A range without bounds",
+                b"?limit=3": "A range without bounds",
+                b"?prefx=a": "Unknown parameter",
+                b"?prefix=a&limit=x": "The parameter limit=x",
+                b"?start=b&end=a": "The range",
             }.items():
                 response = await send(client, b"DELETE", b"/kv" + query)
                 assert (response.status, response.code) == (400, "bad_query")
@@ -149,13 +192,22 @@ def test_range_delete() -> None:
 
 
 QUERIES: dict[bytes, str] = {
-    b"ttl=": "Ttl must be", b"ttl=x": "Ttl must be", b"ttl=0": "Ttl must be",
-    b"ttl=-1": "Ttl must be", b"ttl=nan": "Ttl must be", b"ttl=inf": "Ttl must be",
+    b"ttl=": "Ttl must be",
+    b"ttl=x": "Ttl must be",
+    b"ttl=0": "Ttl must be",
+    b"ttl=-1": "Ttl must be",
+    b"ttl=nan": "Ttl must be",
+    b"ttl=inf": "Ttl must be",
     b"ttl=1&ttl=2": "Invalid parameter ttl=2",
-    b"lease=x": "Lease must be", b"lease=0": "Lease must be", b"ttl=1&lease=2": "Ttl and lease",
-    b"lock=a": "Lock and token", b"token=3": "Lock and token",
-    b"lock=a&token=x": "Token must be", b"lock=a&token=-1": "Token must be an integer",
-    b"lock=%zz&token=1": "Invalid parameter lock=%zz", b"tll=3": "Invalid parameter tll=3",
+    b"lease=x": "Lease must be",
+    b"lease=0": "Lease must be",
+    b"ttl=1&lease=2": "Ttl and lease",
+    b"lock=a": "Lock and token",
+    b"token=3": "Lock and token",
+    b"lock=a&token=x": "Token must be",
+    b"lock=a&token=-1": "Token must be an integer",
+    b"lock=%zz&token=1": "Invalid parameter lock=%zz",
+    b"tll=3": "Invalid parameter tll=3",
     b"consistency=lease": "Invalid parameter consistency=lease",
 }
 
@@ -174,6 +226,7 @@ def test_invalid_write_query_is_explained(query: bytes) -> None:
 
 def test_writes_under_a_lock() -> None:
     """The waiter with the lowest create revision holds the lock."""
+
     async def test(server: Server) -> None:
         server.driver.put(b"x/lock@1", b"")
         server.driver.put(b"x/lock@0", b"")

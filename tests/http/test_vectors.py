@@ -1,4 +1,5 @@
 """HTTP parsing and limits: each input's status, problem code, and effect on the connection."""
+
 import asyncio
 import contextlib
 
@@ -16,7 +17,7 @@ def test_vector(name: str, piece: int) -> None:
     async def test(server: Server) -> None:
         async with server.client() as client:
             for at in range(0, len(data), piece):
-                client.send(data[at:at + piece])
+                client.send(data[at : at + piece])
                 await asyncio.sleep(0)
             response = await client.response()
             assert (response.status, response.code) == (status, code)
@@ -43,8 +44,10 @@ def test_too_many_connections() -> None:
     serving(test, max_connections=1)
 
 
-@pytest.mark.parametrize("data", [
-    b"G", b"GET /kv/a HTTP/1.1\r\nHost", request(b"PUT", b"/kv/k", b"Content-Length: 3") + b"x"])
+@pytest.mark.parametrize(
+    "data",
+    [b"G", b"GET /kv/a HTTP/1.1\r\nHost", request(b"PUT", b"/kv/k", b"Content-Length: 3") + b"x"],
+)
 def test_slow_client(data: bytes) -> None:
     async def test(server: Server) -> None:
         async with server.client() as client:
@@ -90,6 +93,7 @@ def test_incomplete_bodies_count_against_the_write_memory_limit() -> None:
 
 def test_queued_writes_count_against_the_write_memory_limit() -> None:
     """Each connection buffers little, but together they exceed the limit."""
+
     async def test(server: Server) -> None:
         server.driver.hold = True
         large = request(b"PUT", b"/kv/k", body=b"x" * 30_000)
@@ -97,8 +101,9 @@ def test_queued_writes_count_against_the_write_memory_limit() -> None:
             many = [await stack.enter_async_context(server.client()) for _ in range(12)]
             for client in many:
                 client.send(request(b"PUT", b"/kv/k", body=b"") + large)
-            await server.eventually(lambda: server.http.requests().get(
-                ("other", 503, "overloaded"), 0) >= 6)
+            await server.eventually(
+                lambda: server.http.requests().get(("other", 503, "overloaded"), 0) >= 6
+            )
             server.driver.hold = False
             server.driver.release()
             assert [(await client.response()).status for client in many] == [200] * 12

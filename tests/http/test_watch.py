@@ -1,4 +1,5 @@
 """GET /watch: the event stream, when it ends, and invalid requests."""
+
 from __future__ import annotations
 
 import asyncio
@@ -18,7 +19,7 @@ from dengine._server.http.routes import Routes
 from dengine._server.http.watch import WatchHandler
 from tests.http.harness import TIMEOUT_S, Client, Server, get, request
 
-MAX_WATCHES = 3                    # concurrent watches
+MAX_WATCHES = 3  # concurrent watches
 
 
 class Node(Server):
@@ -27,8 +28,12 @@ class Node(Server):
     def __init__(self, engine: Engine, heartbeat_s: float, **limits: int) -> None:
         self.engine = engine
         self.watching = WatchHandler(engine, MAX_WATCHES, heartbeat_s)
-        self.http = HttpServer(engine.driver, find=Routes({"/watch": {"GET": self.watching}}).find,
-                               default_policy=2, **limits)
+        self.http = HttpServer(
+            engine.driver,
+            find=Routes({"/watch": {"GET": self.watching}}).find,
+            default_policy=2,
+            **limits,
+        )
         self.transports = []
 
     @property
@@ -53,8 +58,12 @@ class Stream:
         async with asyncio.timeout(TIMEOUT_S):
             head = (await self.client.reader.readuntil(b"\r\n\r\n")).decode().lower()
         assert head.startswith("http/1.1 200 ")
-        for line in ("content-type: text/event-stream", "x-accel-buffering: no",
-                     "cache-control: no-store", "connection: close"):
+        for line in (
+            "content-type: text/event-stream",
+            "x-accel-buffering: no",
+            "cache-control: no-store",
+            "connection: close",
+        ):
             assert f"\r\n{line}\r\n" in head
         return self
 
@@ -70,11 +79,19 @@ class Stream:
         return event
 
 
-def serving(folder: Path, test: Callable[[Node], Awaitable[None]], heartbeat_s: float = 3.0,
-            history: int = 16 << 20, **limits: int) -> None:
+def serving(
+    folder: Path,
+    test: Callable[[Node], Awaitable[None]],
+    heartbeat_s: float = 3.0,
+    history: int = 16 << 20,
+    **limits: int,
+) -> None:
     async def run() -> None:
-        async with Engine.open(folder / "n", loop="current", overrides={
-                "watch.history_bytes": history, "raft.persistence.strategy": "MemFirst"}) as engine:
+        async with Engine.open(
+            folder / "n",
+            loop="current",
+            overrides={"watch.history_bytes": history, "raft.persistence.strategy": "MemFirst"},
+        ) as engine:
             node = Node(engine, heartbeat_s, **limits)
             try:
                 await test(node)
@@ -100,7 +117,8 @@ def test_event_format(tmp_path: Path) -> None:
             assert [await all_.next() for _ in range(2)] == [
                 b'id: 1\ndata: [{"key":"a","value":"one\\n\\"","revision":1,"previous":null}]',
                 b'id: 3\ndata: [{"key":"a","value":null,"revision":3,"previous":"one\\n\\""},'
-                b'{"key_base64":"Yf8=","value_base64":"AP8=","revision":3,"previous":null}]']
+                b'{"key_base64":"Yf8=","value_base64":"AP8=","revision":3,"previous":null}]',
+            ]
             assert await new.next() == b'id: 3\ndata: [{"key":"a","value":null,"revision":3}]'
 
     serving(tmp_path, test)
@@ -148,6 +166,7 @@ def test_compaction_ends_the_stream_and_its_connection(tmp_path: Path) -> None:
 
 def test_slow_reader_is_not_buffered_and_gets_compacted(tmp_path: Path) -> None:
     """Unread events stay in the shared history until they are evicted."""
+
     async def test(node: Node) -> None:
         async with node.watch() as slow, node.watch() as fast:
             for n in range(1, 200):
@@ -166,16 +185,25 @@ def test_slow_reader_is_not_buffered_and_gets_compacted(tmp_path: Path) -> None:
     serving(tmp_path, test, history=1 << 20)
 
 
-@pytest.mark.parametrize(("query", "expected"), [
-    (b"key=a&prefix=a", "cannot be combined"), (b"since=-1", "a number from 0"),
-    (b"since=1e9", "a number from 0"), (b"previous=2", "must be 1 or 0"),
-    (b"since=1&since=2", "given 2 times"), (b"keys=1", "unknown parameter keys"),
-    (b"start=b&end=a", "end is below start"), (b"prefix=a&start=b", "start is above all keys"),
-    (b"since=7", "revision 7 is in the future, the store is at 0"), (b"key=%zz", "invalid escape")])
+@pytest.mark.parametrize(
+    ("query", "expected"),
+    [
+        (b"key=a&prefix=a", "cannot be combined"),
+        (b"since=-1", "a number from 0"),
+        (b"since=1e9", "a number from 0"),
+        (b"previous=2", "must be 1 or 0"),
+        (b"since=1&since=2", "given 2 times"),
+        (b"keys=1", "unknown parameter keys"),
+        (b"start=b&end=a", "end is below start"),
+        (b"prefix=a&start=b", "start is above all keys"),
+        (b"since=7", "revision 7 is in the future, the store is at 0"),
+        (b"key=%zz", "invalid escape"),
+    ],
+)
 def test_invalid_query_is_explained(query: bytes, expected: str, tmp_path: Path) -> None:
     async def test(node: Node) -> None:
         async with node.client() as client:
-            for _ in range(2):                          # the connection stays open
+            for _ in range(2):  # the connection stays open
                 response = await client.fetch(get(b"/watch?" + query))
                 assert (response.status, response.code) == (400, "bad_query")
                 assert expected.lower() in response.json["detail"].lower()

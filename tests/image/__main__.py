@@ -39,10 +39,19 @@ class Container:
     def __init__(self, image: Image, volume: Path, **settings: str) -> None:
         self.image = image
         words = image.instructions["ENTRYPOINT"].words + image.instructions["CMD"].words
-        inside = ["sh", "-c", PREPARE, "sh", str(image.root), str(volume),
-                  image.instructions["VOLUME"].text, *image.command(*words, **settings)]
-        self.outer = subprocess.Popen(["unshare", "--mount", "--pid", "--net", "--fork",
-                                       "--kill-child", *inside])
+        inside = [
+            "sh",
+            "-c",
+            PREPARE,
+            "sh",
+            str(image.root),
+            str(volume),
+            image.instructions["VOLUME"].text,
+            *image.command(*words, **settings),
+        ]
+        self.outer = subprocess.Popen(
+            ["unshare", "--mount", "--pid", "--net", "--fork", "--kill-child", *inside]
+        )
         self.settings = settings
 
     @property
@@ -54,8 +63,12 @@ class Container:
     def run(self, *words: str) -> "subprocess.CompletedProcess[str]":
         """Run a command in the container, like `docker exec`."""
         enter = ["nsenter", f"--target={self.node}", "--mount", "--net", "--pid"]
-        return subprocess.run([*enter, *self.image.command(*words, **self.settings)], text=True,
-                              capture_output=True, timeout=START_S)
+        return subprocess.run(
+            [*enter, *self.image.command(*words, **self.settings)],
+            text=True,
+            capture_output=True,
+            timeout=START_S,
+        )
 
     def healthy(self) -> bool:
         assert self.outer.poll() is None, f"the node exited with status {self.outer.returncode}"
@@ -94,12 +107,23 @@ def use(image: Image, volume: Path) -> None:
 def inspect_image(image: Image, debian: Path) -> None:
     """Check that the image has no compiler and no pip, and print its size over the base image."""
     for tool in ("cc", "gcc", "pip"):
-        found = subprocess.run([*unshared(image), *image.command("sh", "-c", f"command -v {tool}")],
-                               capture_output=True, text=True).stdout
+        found = subprocess.run(
+            [*unshared(image), *image.command("sh", "-c", f"command -v {tool}")],
+            capture_output=True,
+            text=True,
+        ).stdout
         assert not found, f"{tool} is in the image: {found}"
-    sizes = [int(subprocess.run(["du", "--summarize", "--block-size=1M", str(root)], check=True,
-                                capture_output=True, text=True).stdout.split()[0])
-             for root in (image.root, debian)]
+    sizes = [
+        int(
+            subprocess.run(
+                ["du", "--summarize", "--block-size=1M", str(root)],
+                check=True,
+                capture_output=True,
+                text=True,
+            ).stdout.split()[0]
+        )
+        for root in (image.root, debian)
+    ]
     print(f"{sizes[0] - sizes[1]} MiB more than the base image")
 
 
@@ -117,9 +141,11 @@ def main() -> None:
         debian = base(options.base or scratch / "debian")
         image = build(ROOT, debian, scratch, {"PACKAGE": options.package})
         inspect_image(image, debian)
-        volume = scratch / "volume"     # a new volume starts as a copy of its mount point
-        subprocess.run(["cp", "--archive", f"{image.root}{image.instructions['VOLUME'].text}",
-                        str(volume)], check=True)
+        volume = scratch / "volume"  # a new volume starts as a copy of its mount point
+        subprocess.run(
+            ["cp", "--archive", f"{image.root}{image.instructions['VOLUME'].text}", str(volume)],
+            check=True,
+        )
         use(image, volume)
     print("the image works")
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from tests.image.dockerfile import Step, context, expand, steps
 
 DEBIAN = "bookworm"
-PACKAGES = "ca-certificates,libpython3-dev,python3-venv"        # as in python:slim
+PACKAGES = "ca-certificates,libpython3-dev,python3-venv"  # as in python:slim
 # Network settings passed through from the host, like the build arguments of a container engine.
 NETWORK = ("http_proxy", "https_proxy", "no_proxy", "PIP_INDEX_URL", "PIP_DEFAULT_TIMEOUT")
 CERTIFICATES = "/etc/ssl/certs/ca-certificates.crt"
@@ -26,21 +26,33 @@ class Image:
     environment: dict[str, str] = field(default_factory=lambda: {"PATH": PATH})
     folder: str = "/"
     user: str = "0:0"
-    instructions: dict[str, Step] = field(default_factory=dict)     # CMD, ENTRYPOINT, EXPOSE, ...
+    instructions: dict[str, Step] = field(default_factory=dict)  # CMD, ENTRYPOINT, EXPOSE, ...
 
     def command(self, *words: str, **more: str) -> list[str]:
         """Return the command that runs `words` in this root with its user and environment."""
         variables = [f"{name}={value}" for name, value in {**self.environment, **more}.items()]
-        return ["chroot", f"--userspec={self.user}", "--groups=", str(self.root),
-                "env", "--ignore-environment", f"--chdir={self.folder}", *variables, *words]
+        return [
+            "chroot",
+            f"--userspec={self.user}",
+            "--groups=",
+            str(self.root),
+            "env",
+            "--ignore-environment",
+            f"--chdir={self.folder}",
+            *variables,
+            *words,
+        ]
 
 
 def base(folder: Path) -> Path:
     """Create the base image in `folder` unless it exists, and return its path."""
     if not (folder / "usr").exists():
         print(f"-- debootstrap {DEBIAN}", flush=True)
-        subprocess.run(["debootstrap", "--variant=minbase", f"--include={PACKAGES}", DEBIAN,
-                        str(folder)], check=True, stdout=subprocess.DEVNULL)
+        subprocess.run(
+            ["debootstrap", "--variant=minbase", f"--include={PACKAGES}", DEBIAN, str(folder)],
+            check=True,
+            stdout=subprocess.DEVNULL,
+        )
         shutil.copy(CERTIFICATES, f"{folder}{CERTIFICATES}")
     return folder
 
@@ -55,8 +67,9 @@ def build(checkout: Path, debian: Path, scratch: Path, arguments: dict[str, str]
         if step.name == "FROM":
             name = step.words[-1] if "AS" in step.words else "last"
             image = stages[name] = Image(scratch / name)
-            subprocess.run(["cp", "--archive", "--reflink=auto", str(debian), str(image.root)],
-                           check=True)
+            subprocess.run(
+                ["cp", "--archive", "--reflink=auto", str(debian), str(image.root)], check=True
+            )
         elif step.name == "ARG":
             name, _, default = step.text.partition("=")
             given[name] = arguments.get(name, default)
@@ -78,8 +91,15 @@ def run(image: Image, text: str, given: dict[str, str]) -> None:
 
 def unshared(image: Image, *more: str) -> list[str]:
     """Return the prefix that runs a command in new PID and mount namespaces."""
-    return ["unshare", "--mount", "--pid", "--fork", "--kill-child", *more,
-            f"--mount-proc={image.root}/proc"]
+    return [
+        "unshare",
+        "--mount",
+        "--pid",
+        "--fork",
+        "--kill-child",
+        *more,
+        f"--mount-proc={image.root}/proc",
+    ]
 
 
 def copy(image: Image, step: Step, checkout: Path, stages: dict[str, Image]) -> None:

@@ -7,8 +7,21 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-KNOWN = ("ARG", "CMD", "COPY", "ENTRYPOINT", "ENV", "EXPOSE", "FROM", "HEALTHCHECK", "RUN",
-         "STOPSIGNAL", "USER", "VOLUME", "WORKDIR")
+KNOWN = (
+    "ARG",
+    "CMD",
+    "COPY",
+    "ENTRYPOINT",
+    "ENV",
+    "EXPOSE",
+    "FROM",
+    "HEALTHCHECK",
+    "RUN",
+    "STOPSIGNAL",
+    "USER",
+    "VOLUME",
+    "WORKDIR",
+)
 
 
 class Step(NamedTuple):
@@ -45,10 +58,13 @@ def expand(text: str, values: Mapping[str, str]) -> str:
 def context(folder: Path) -> Iterator[Path]:
     """Yield the files of the build context. The last matching .dockerignore rule wins."""
     lines = (folder / ".dockerignore").read_text().splitlines()
-    rules = [(not line.startswith("!"), pattern(line.removeprefix("!")))
-             for line in lines if line and not line.startswith("#")]
+    rules = [
+        (not line.startswith("!"), pattern(line.removeprefix("!")))
+        for line in lines
+        if line and not line.startswith("#")
+    ]
     for top in sorted(folder.iterdir()):
-        if top.name.startswith(".") or top.name == "build":     # large, and ignored by `*`
+        if top.name.startswith(".") or top.name == "build":  # large, and ignored by `*`
             continue
         for path in [top] if top.is_file() else top.rglob("*"):
             name = str(path.relative_to(folder))

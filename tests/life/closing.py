@@ -5,6 +5,7 @@
 No request may fail or be lost. The campaign then revokes tokens and measures how long each node
 keeps accepting them. The exit status is 1 if a request failed or a node took longer than a second.
 """
+
 from __future__ import annotations
 
 import argparse
@@ -22,8 +23,8 @@ from dengine._security.ca import CertSpec, write_certificates
 from tests.support import evidence
 from tests.support.cluster import CONTEXTS, Cluster, request
 
-REST_S = 1.0                # duration of steady load between steps
-SOON_S = 1.0                # a revoked token must be rejected within this time
+REST_S = 1.0  # duration of steady load between steps
+SOON_S = 1.0  # a revoked token must be rejected within this time
 HOST = "127.0.0.1"
 
 
@@ -40,8 +41,10 @@ class Load:
         self.threads = [threading.Thread(target=self.run, args=(i,)) for i in range(writers)]
 
     def client(self) -> Client:
-        return Client([f"{self.scheme}://{HOST}:{node.http}"
-                       for node in self.cluster.nodes.values()], **self.login)
+        return Client(
+            [f"{self.scheme}://{HOST}:{node.http}" for node in self.cluster.nodes.values()],
+            **self.login,
+        )
 
     def run(self, number: int) -> None:
         login, client = self.login, self.client()
@@ -63,8 +66,10 @@ class Load:
 
 def roll(cluster: Cluster) -> None:
     """Restart each node with its new configuration, and only then use TLS to reach it."""
-    contexts = {node.id: {port: CONTEXTS.pop(port) for port in (node.http, node.health)
-                          if port in CONTEXTS} for node in cluster.nodes.values()}
+    contexts = {
+        node.id: {port: CONTEXTS.pop(port) for port in (node.http, node.health) if port in CONTEXTS}
+        for node in cluster.nodes.values()
+    }
     for i in cluster.nodes:
         assert cluster.terminate(i) == 0
         CONTEXTS.update(contexts[i])
@@ -73,10 +78,16 @@ def roll(cluster: Cluster) -> None:
     time.sleep(REST_S)
 
 
-def token_request(port: int, method: str, name: str, token: str = "",
-                  body: bytes | None = None) -> Any:
-    response = request(port, method, f"/admin/tokens/{name}", body,
-                       {"Authorization": f"Bearer {token}"} if token else {})
+def token_request(
+    port: int, method: str, name: str, token: str = "", body: bytes | None = None
+) -> Any:
+    response = request(
+        port,
+        method,
+        f"/admin/tokens/{name}",
+        body,
+        {"Authorization": f"Bearer {token}"} if token else {},
+    )
     assert response.status == 200, response
     return response.json
 
@@ -85,8 +96,10 @@ def refused_after(port: int, token: str, begun: threading.Event) -> float:
     """Return the seconds from the token's revocation until the node rejects it."""
     begun.wait()
     since = time.monotonic()
-    while request(port, "GET", "/kv/app%2Fcount",
-                  headers={"Authorization": f"Bearer {token}"}).status != 401:
+    while (
+        request(port, "GET", "/kv/app%2Fcount", headers={"Authorization": f"Bearer {token}"}).status
+        != 401
+    ):
         if time.monotonic() > since + 10 * SOON_S:
             break
     return time.monotonic() - since
@@ -105,8 +118,9 @@ def campaign(root: Path, writers: int, revoked: int) -> dict[str, Any]:
             roll(cluster)
             health = cluster.nodes[1].health
             admin = token_request(health, "PUT", "admin", body=b'{"rights": ["admin"]}')["token"]
-            web = token_request(health, "PUT", "web", body=b'{"rights": ["read", "write"], '
-                                                           b'"prefixes": ["app/"]}')["token"]
+            web = token_request(
+                health, "PUT", "web", body=b'{"rights": ["read", "write"], "prefixes": ["app/"]}'
+            )["token"]
             load.scheme, load.login = "https", {"ca": root / "certs" / "ca.crt", "token": web}
             time.sleep(REST_S)
             cluster.encrypt(root / "certs", access__required=True)
@@ -116,8 +130,10 @@ def campaign(root: Path, writers: int, revoked: int) -> dict[str, Any]:
                 token = token_request(health, "PUT", name, admin, b'{"rights": ["read"]}')["token"]
                 deleted = threading.Event()
                 with ThreadPoolExecutor(3) as pool:
-                    waits = [pool.submit(refused_after, node.http, token, deleted)
-                             for node in cluster.nodes.values()]
+                    waits = [
+                        pool.submit(refused_after, node.http, token, deleted)
+                        for node in cluster.nodes.values()
+                    ]
                     token_request(health, "DELETE", name, admin)
                     deleted.set()
                     took += [each.result() for each in waits]
@@ -136,13 +152,19 @@ def campaign(root: Path, writers: int, revoked: int) -> dict[str, Any]:
     if (count, kept) != (writes, writes):
         violations.append(f"{writes} writes succeeded, but {kept} keys exist and {count} counted")
     violations += [f"a revoked token was accepted for {s:.2f} s" for s in took if s > SOON_S]
-    return {"requests": 3 * writes, "restarts": 6, "tokens revoked": revoked,
-            "refused within ms": round(max(took, default=0) * 1000), "violations": violations}
+    return {
+        "requests": 3 * writes,
+        "restarts": 6,
+        "tokens revoked": revoked,
+        "refused within ms": round(max(took, default=0) * 1000),
+        "violations": violations,
+    }
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser("python -m tests.life.closing",
-                                     description=__doc__.split("\n")[0])
+    parser = argparse.ArgumentParser(
+        "python -m tests.life.closing", description=__doc__.split("\n")[0]
+    )
     parser.add_argument("--writers", type=int, default=8)
     parser.add_argument("--revoked", type=int, default=20, help="number of tokens to revoke")
     parser.add_argument("--evidence", type=Path, help="add the results to this file")

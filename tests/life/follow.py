@@ -6,6 +6,7 @@ Writers put and delete keys inside and outside the prefix, sometimes two at one 
 change includes the previous value, which exposes missing, duplicated and reordered changes. The
 exit status is 1 if there was such a change, or if an acknowledged write was delivered incorrectly.
 """
+
 from __future__ import annotations
 
 import argparse
@@ -26,8 +27,8 @@ from tests.support.stats import quantile
 PREFIX = b"followed/"
 MARK, END = PREFIX + b"mark", PREFIX + b"the end"
 WRITERS = 4
-PAUSE_S = 0.002             # throttles the writers, because all changes are kept in memory
-WITHIN_S = 20.0             # timeout for seeing a write made under the next leader
+PAUSE_S = 0.002  # throttles the writers, because all changes are kept in memory
+WITHIN_S = 20.0  # timeout for seeing a write made under the next leader
 
 
 class Writers:
@@ -69,16 +70,21 @@ class Campaign:
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
-        first = cluster.wait_leader()           # the watch starts there, so the first kill hits it
+        first = cluster.wait_leader()  # the watch starts there, so the first kill hits it
         health = cluster.nodes[first].health
-        eventually("all nodes are connected, which batches require",
-                   lambda: request(health, "POST", "/admin/upgrade").status == 200, WITHIN_S)
-        self.urls = [f"http://127.0.0.1:{cluster.nodes[i].http}"
-                     for i in sorted(cluster.nodes, key=lambda i: i != first)]
+        eventually(
+            "all nodes are connected, which batches require",
+            lambda: request(health, "POST", "/admin/upgrade").status == 200,
+            WITHIN_S,
+        )
+        self.urls = [
+            f"http://127.0.0.1:{cluster.nodes[i].http}"
+            for i in sorted(cluster.nodes, key=lambda i: i != first)
+        ]
         self.writers = Writers(self.urls)
         self.log = WatchLog(PREFIX)
         self.waits: list[float] = []
-        self.moved = 0                          # kills of the node that served the watch
+        self.moved = 0  # kills of the node that served the watch
 
     def kill(self, client: Client) -> None:
         """Kill the leader, and restart it once the watch delivers a write under its successor."""
@@ -97,15 +103,17 @@ class Campaign:
 
     def run(self, kills: int) -> list[str]:
         """Run the campaign and return the violations."""
-        with (Client(self.urls) as client, ThreadPoolExecutor() as pool,
-              client.watch(prefix=PREFIX, previous=True, timeout=WITHIN_S) as watch):
+        with (
+            Client(self.urls) as client,
+            ThreadPoolExecutor() as pool,
+            client.watch(prefix=PREFIX, previous=True, timeout=WITHIN_S) as watch,
+        ):
             following = pool.submit(self.follow, watch)
             writing = [pool.submit(self.writers.write, n) for n in range(WRITERS)]
             try:
                 for n in range(kills):
                     self.kill(client)
-                    print(f"\r{n + 1} of {kills}: {self.waits[-1]:.1f} s ", end="",
-                          file=sys.stderr)
+                    print(f"\r{n + 1} of {kills}: {self.waits[-1]:.1f} s ", end="", file=sys.stderr)
             finally:
                 self.writers.stopping.set()
                 print(file=sys.stderr)
@@ -132,17 +140,25 @@ def campaign(root: Path, kills: int) -> dict[str, Any]:
         race = Campaign(cluster)
         violations = race.run(kills)
     ordered = sorted(race.waits)
-    return {"leaders killed under a watch": kills, "which told it": race.moved,
-            "events": len(race.log.changes), "acknowledged": len(race.writers.acked),
-            "writes without an answer": race.writers.unknown,
-            "next change after s": {name: round(quantile(ordered, q), 2) for name, q in (
-                ("p50", 0.5), ("p99", 0.99), ("max", 1))},
-            "seconds": round(time.monotonic() - begun), "violations": violations}
+    return {
+        "leaders killed under a watch": kills,
+        "which told it": race.moved,
+        "events": len(race.log.changes),
+        "acknowledged": len(race.writers.acked),
+        "writes without an answer": race.writers.unknown,
+        "next change after s": {
+            name: round(quantile(ordered, q), 2)
+            for name, q in (("p50", 0.5), ("p99", 0.99), ("max", 1))
+        },
+        "seconds": round(time.monotonic() - begun),
+        "violations": violations,
+    }
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser("python -m tests.life.follow",
-                                     description=__doc__.split("\n")[0])
+    parser = argparse.ArgumentParser(
+        "python -m tests.life.follow", description=__doc__.split("\n")[0]
+    )
     parser.add_argument("--kills", type=int, default=100, help="number of leaders to kill -9")
     parser.add_argument("--evidence", type=Path, help="add the result to this file")
     a = parser.parse_args()

@@ -6,6 +6,7 @@ Clients write continuously through the two followers. The gap is the longest tim
 acknowledgements, starting just before the signal. The exit status is 1 if a write failed or a node
 exited with an error on SIGTERM. Timings depend on the machine, so they are reported, not checked.
 """
+
 from __future__ import annotations
 
 import argparse
@@ -23,9 +24,9 @@ from tests.support.cluster import Cluster
 from tests.support.stats import quantile
 
 CLIENTS = 16
-KEYS = 1000                 # per client, so that restarts do not load an ever larger store
-BEFORE_S = 0.3              # duration of steady writes before each signal
-AFTER_S = 0.7               # duration of writes under the next leader
+KEYS = 1000  # per client, so that restarts do not load an ever larger store
+BEFORE_S = 0.3  # duration of steady writes before each signal
+AFTER_S = 0.7  # duration of writes under the next leader
 
 
 def gap_ms(results: Results, since: float) -> float:
@@ -68,16 +69,25 @@ async def campaign(root: Path, strategy: str, how: str, count: int) -> dict[str,
             results = await clients.stop()
     print(file=sys.stderr)
     ordered = sorted(gaps)
-    return {"how": how, "strategy": strategy, "blows": count, "writes": len(results.revisions),
-            "gap ms": {name: round(quantile(ordered, q), 1) for name, q in (
-                ("min", 0), ("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("max", 1))},
-            "repeated": results.retries, "own node died": len(results.unknown),
-            "violations": [f"{n} writes failed with {what}" for what, n in results.failed.items()]}
+    return {
+        "how": how,
+        "strategy": strategy,
+        "blows": count,
+        "writes": len(results.revisions),
+        "gap ms": {
+            name: round(quantile(ordered, q), 1)
+            for name, q in (("min", 0), ("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("max", 1))
+        },
+        "repeated": results.retries,
+        "own node died": len(results.unknown),
+        "violations": [f"{n} writes failed with {what}" for what, n in results.failed.items()],
+    }
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser("python -m tests.life.handover",
-                                     description=__doc__.split("\n")[0])
+    parser = argparse.ArgumentParser(
+        "python -m tests.life.handover", description=__doc__.split("\n")[0]
+    )
     parser.add_argument("--stops", type=int, default=200, help="number of leaders to SIGTERM")
     parser.add_argument("--kills", type=int, default=100, help="number of leaders to kill -9")
     parser.add_argument("--strategy", choices=["MemFirst", "DiskFirst"], default="MemFirst")

@@ -6,6 +6,7 @@ Each node has its own network namespace. All packets between the leader and the 
 while every node's `/primary` is polled every 5 ms from outside. As in tests/chaos/watch.py, seeing
 a primary of an older term after one of a newer term is a violation.
 """
+
 from __future__ import annotations
 
 import argparse
@@ -26,8 +27,8 @@ from tests.support.stats import quantile
 
 FORM_S = 20.0
 NEXT_S = 10.0
-STEADY_S = 1.0              # time with full connectivity between isolations
-ALONE_S = 0.5               # how long the isolation continues after the failover
+STEADY_S = 1.0  # time with full connectivity between isolations
+ALONE_S = 0.5  # how long the isolation continues after the failover
 
 
 async def until(what: str, seconds: float, probe: Callable[[], Any]) -> Any:
@@ -49,8 +50,9 @@ async def primary(nodes: dict[int, Node], other_than: int = 0) -> int:
 async def is_healthy(nodes: dict[int, Node]) -> bool:
     """Return whether one node is the leader and all others follow it."""
     leader = await primary(nodes)
-    statuses = [(await request(n.host, n.health, "/replica"))[0] for i, n in nodes.items()
-                if i != leader]
+    statuses = [
+        (await request(n.host, n.health, "/replica"))[0] for i, n in nodes.items() if i != leader
+    ]
     return bool(leader) and set(statuses) == {200}
 
 
@@ -81,8 +83,9 @@ async def campaign(root: Path, times: int) -> dict[str, Any]:
         nodes = build(Plan(1, 3, "MemFirst", 0, {}), root, network)
         for node in nodes.values():
             node.start()
-        watching = [asyncio.create_task(follow(watch, i, n.host, n.health, end))
-                    for i, n in nodes.items()]
+        watching = [
+            asyncio.create_task(follow(watch, i, n.host, n.health, end)) for i, n in nodes.items()
+        ]
         for n in range(times):
             waits.append(await isolate(network, nodes, n))
             print(f"\r{n + 1} of {times}: {waits[-1] * 1e3:.0f} ms ", end="", file=sys.stderr)
@@ -95,16 +98,22 @@ async def campaign(root: Path, times: int) -> dict[str, Any]:
                 node.kill()
         network.close()
     ordered = sorted(waits)
-    return {"isolations": times, "next primary after ms": {
-        name: round(quantile(ordered, q) * 1e3) for name, q in (
-            ("min", 0), ("p50", 0.5), ("p99", 0.99), ("max", 1))},
-        "samples": watch.samples, "terms with a primary": len(watch.owners),
-        "violations": watch.violations}
+    return {
+        "isolations": times,
+        "next primary after ms": {
+            name: round(quantile(ordered, q) * 1e3)
+            for name, q in (("min", 0), ("p50", 0.5), ("p99", 0.99), ("max", 1))
+        },
+        "samples": watch.samples,
+        "terms with a primary": len(watch.owners),
+        "violations": watch.violations,
+    }
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser("python -m tests.life.isolate",
-                                     description=__doc__.split("\n")[0])
+    parser = argparse.ArgumentParser(
+        "python -m tests.life.isolate", description=__doc__.split("\n")[0]
+    )
     parser.add_argument("--times", type=int, default=50)
     parser.add_argument("--evidence", type=Path, help="add the result to this file")
     a = parser.parse_args()

@@ -1,4 +1,5 @@
 """Closed-loop writers that record the outcome and time of every write."""
+
 from __future__ import annotations
 
 import asyncio
@@ -11,7 +12,7 @@ from dataclasses import dataclass, field
 from tests.chaos.http import Connection, NotSent, Response
 
 HOST = "127.0.0.1"
-DEADLINE_S = 7.0        # longer than the nodes' 5 s timeout, so that their response comes first
+DEADLINE_S = 7.0  # longer than the nodes' 5 s timeout, so that their response comes first
 
 
 @dataclass
@@ -19,8 +20,8 @@ class Results:
     """The outcomes of all writes."""
 
     revisions: list[int] = field(default_factory=list)  # of acknowledged writes
-    times: list[float] = field(default_factory=list)    # when each was acknowledged
-    unknown: list[str] = field(default_factory=list)   # keys whose connection broke mid-request
+    times: list[float] = field(default_factory=list)  # when each was acknowledged
+    unknown: list[str] = field(default_factory=list)  # keys whose connection broke mid-request
     failed: Counter[str] = field(default_factory=Counter)
     retries: int = 0
 
@@ -33,8 +34,14 @@ class Clients:
     `keys` sets the number of keys that each writer cycles through.
     """
 
-    def __init__(self, count: int, ports: Callable[[], list[int]], *, keyed: bool = False,
-                 keys: int | None = None) -> None:
+    def __init__(
+        self,
+        count: int,
+        ports: Callable[[], list[int]],
+        *,
+        keyed: bool = False,
+        keys: int | None = None,
+    ) -> None:
         self.count, self.ports, self.keyed, self.keys = count, ports, keyed, keys
         self.results = Results()
         self.stopping = asyncio.Event()
@@ -68,8 +75,9 @@ class Clients:
             port = ports[attempt % len(ports)]
             connection = connections.setdefault(port, Connection(HOST, port))
             try:
-                response = await connection.request("PUT", f"/kv/{key}", b"v", headers,
-                                                    within_s=DEADLINE_S)
+                response = await connection.request(
+                    "PUT", f"/kv/{key}", b"v", headers, within_s=DEADLINE_S
+                )
             except NotSent:
                 await asyncio.sleep(0.01)
                 continue
@@ -86,8 +94,9 @@ class Clients:
 
     def should_retry(self, response: Response) -> bool:
         code = code_of(response)
-        again = code == "not_proposed" or (      # stopped: removed with writes in flight
-            self.keyed and (response.status in (502, 504) or code == "stopped"))
+        again = code == "not_proposed" or (  # stopped: removed with writes in flight
+            self.keyed and (response.status in (502, 504) or code == "stopped")
+        )
         self.results.retries += again
         return again
 

@@ -7,6 +7,7 @@ fenced write, and logs the times at which it was sure to hold the lock. The cloc
 contenders and the three nodes differ by up to 9 %. The exit status is 1 if the logs or the written
 tokens show two holders at once.
 """
+
 from __future__ import annotations
 
 import argparse
@@ -33,7 +34,7 @@ CONTENDERS = 6
 RATES = ("1.0", "1.045", "1.09")
 FAULTS = {"nothing": 8, "holder pauses": 5, "holder dies": 3, "leader dies": 3, "leader pauses": 1}
 PAUSES_S = (0.5, 3.0)
-WITHIN_S = 20.0             # timeout for the lock to change holders
+WITHIN_S = 20.0  # timeout for the lock to change holders
 HOLDER = """
 import random, sys, time
 from dengine import Client, errors
@@ -70,9 +71,14 @@ class Campaign:
         notes = self.cluster.root / f"notes-{len(self.contenders)}"
         environment = {**os.environ, "DRIFT": self.rng.choice(RATES), "PYTHONPATH": str(ROOT)}
         with notes.with_suffix(".log").open("wb") as log:
-            self.contenders.append(subprocess.Popen(
-                [sys.executable, "-c", HOLDER, ",".join(self.urls), str(notes)], env=environment,
-                stdout=log, stderr=log))
+            self.contenders.append(
+                subprocess.Popen(
+                    [sys.executable, "-c", HOLDER, ",".join(self.urls), str(notes)],
+                    env=environment,
+                    stdout=log,
+                    stderr=log,
+                )
+            )
 
     def holder(self, client: Client) -> tuple[int, int]:
         """Return the holder's token and process ID, or zeros if the lock is free."""
@@ -96,7 +102,7 @@ class Campaign:
         what = self.rng.choices([*FAULTS], [*FAULTS.values()])[0]
         token, pid = eventually("a holder writes", lambda: self.active_holder(client), WITHIN_S)
         begun = time.monotonic()
-        again: tuple[float, int] | None = None          # when to resume which process
+        again: tuple[float, int] | None = None  # when to resume which process
         dead = 0
         if what == "holder dies":
             os.kill(pid, signal.SIGKILL)
@@ -188,20 +194,31 @@ def campaign(root: Path, times: int, seed: int, contenders: int = CONTENDERS) ->
         cluster.stop()
         os.environ.clear()
         os.environ.update(before)
-    lines = [line for notes in cluster.root.glob("notes-*[0-9]")
-             for line in notes.read_text().split("\n")]
-    notes = [(int(token), float(at)) for token, _, at in
-             (line.partition(" ") for line in lines) if at]
+    lines = [
+        line
+        for notes in cluster.root.glob("notes-*[0-9]")
+        for line in notes.read_text().split("\n")
+    ]
+    notes = [
+        (int(token), float(at)) for token, _, at in (line.partition(" ") for line in lines) if at
+    ]
     ordered = sorted(race.waits)
     return {
-        "hand-overs of a lock": times, "tokens": len({token for token, _ in notes}), "seed": seed,
-        "faults": dict(race.faults), "clocks apart": "9 %" if library else "0 %: no compiler",
-        "next holder after s": {name: round(quantile(ordered, q), 2) for name, q in (
-            ("p50", 0.5), ("p99", 0.99), ("max", 1))},
+        "hand-overs of a lock": times,
+        "tokens": len({token for token, _ in notes}),
+        "seed": seed,
+        "faults": dict(race.faults),
+        "clocks apart": "9 %" if library else "0 %: no compiler",
+        "next holder after s": {
+            name: round(quantile(ordered, q), 2)
+            for name, q in (("p50", 0.5), ("p99", 0.99), ("max", 1))
+        },
         "longest s": race.longest,
-        "told that it was lost": lines.count("lost"), "writes": len(tokens),
+        "told that it was lost": lines.count("lost"),
+        "writes": len(tokens),
         "seconds": round(time.monotonic() - begun),
-        "violations": overlaps(notes) + decreasing_tokens(tokens)}
+        "violations": overlaps(notes) + decreasing_tokens(tokens),
+    }
 
 
 def build_drift_library(root: Path) -> Path | None:
@@ -210,14 +227,26 @@ def build_drift_library(root: Path) -> Path | None:
     if compiler is None:
         return None
     target = root / "drift.so"
-    subprocess.run([compiler, "-shared", "-fPIC", "-O1", "-o", str(target),
-                    str(Path(__file__).with_name("drift.c")), "-ldl"], check=True)
+    subprocess.run(
+        [
+            compiler,
+            "-shared",
+            "-fPIC",
+            "-O1",
+            "-o",
+            str(target),
+            str(Path(__file__).with_name("drift.c")),
+            "-ldl",
+        ],
+        check=True,
+    )
     return target
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser("python -m tests.life.locks",
-                                     description=__doc__.split("\n")[0])
+    parser = argparse.ArgumentParser(
+        "python -m tests.life.locks", description=__doc__.split("\n")[0]
+    )
     parser.add_argument("--times", type=int, default=100, help="number of holder changes")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--evidence", type=Path, help="add the result to this file")

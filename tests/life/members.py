@@ -6,6 +6,7 @@ Clients write through all members throughout, each write with a new key and an I
 write may fail, be lost or be applied twice, so the final revision must equal the number of writes.
 The exit status is 1 otherwise.
 """
+
 from __future__ import annotations
 
 import argparse
@@ -24,8 +25,8 @@ from tests.support import evidence
 from tests.support.cluster import Cluster
 
 CLIENTS = 16
-WITHIN_S = 60.0             # timeout of one change
-PAUSE_S = 1.0               # between changes
+WITHIN_S = 60.0  # timeout of one change
+PAUSE_S = 1.0  # between changes
 
 
 class Life:
@@ -38,8 +39,9 @@ class Life:
 
     @property
     def health(self) -> str:
-        return ",".join(f"http://127.0.0.1:{n.health}" for n in self.cluster.nodes.values()
-                        if n.alive)
+        return ",".join(
+            f"http://127.0.0.1:{n.health}" for n in self.cluster.nodes.values() if n.alive
+        )
 
     def change(self, what: str, node: int, **more: object) -> None:
         change(what, self.health, WITHIN_S, id=node, **more)
@@ -48,7 +50,7 @@ class Life:
 
     def add(self, node: int) -> None:
         joining = self.cluster.join(node)
-        joining.process = self.cluster.spawn(node)      # it waits until it is added
+        joining.process = self.cluster.spawn(node)  # it waits until it is added
         self.change("add", node, address=f"127.0.0.1:{joining.raft}", promote=1)
         wait_for_voter(node, self.health, WITHIN_S)
         self.ports.append(joining.http)
@@ -75,17 +77,22 @@ class Life:
 
 
 async def campaign(root: Path, strategy: str, pause_s: float) -> dict[str, Any]:
-    with Cluster(root / "nodes", n=1, strategy=strategy,
-                 settings={"raft.snapshot.entries": 20_000,
-                           "raft.snapshot.keep_bytes": 1 << 20}) as cluster:
+    with Cluster(
+        root / "nodes",
+        n=1,
+        strategy=strategy,
+        settings={"raft.snapshot.entries": 20_000, "raft.snapshot.keep_bytes": 1 << 20},
+    ) as cluster:
         life = Life(cluster)
         clients = Clients(CLIENTS, lambda: life.ports, keyed=True)
         begun = time.monotonic()
         clients.start()
         try:
-            for what, node in [*[(life.add, n) for n in (2, 3, 4, 5)],
-                               *[(life.replace, n) for n in (1, 2, 3, 4, 5)],
-                               *[(life.remove, n) for n in (5, 4)]]:
+            for what, node in [
+                *[(life.add, n) for n in (2, 3, 4, 5)],
+                *[(life.replace, n) for n in (1, 2, 3, 4, 5)],
+                *[(life.remove, n) for n in (5, 4)],
+            ]:
                 await asyncio.sleep(pause_s)
                 await asyncio.to_thread(what, node)
             await asyncio.sleep(pause_s)
@@ -97,14 +104,21 @@ async def campaign(root: Path, strategy: str, pause_s: float) -> dict[str, Any]:
         rows = members(life.health, WITHIN_S)
         if [(row["id"], row["role"]) for row in rows] != [(n, "voter") for n in (1, 2, 3)]:
             wrong.append(f"the members are {rows}")
-        return {"strategy": strategy, "changes": life.changes, "leader": leader,
-                "acknowledged": len(results.revisions), "repeated": results.retries,
-                "seconds": round(time.monotonic() - begun), "violations": wrong}
+        return {
+            "strategy": strategy,
+            "changes": life.changes,
+            "leader": leader,
+            "acknowledged": len(results.revisions),
+            "repeated": results.retries,
+            "seconds": round(time.monotonic() - begun),
+            "violations": wrong,
+        }
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser("python -m tests.life.members",
-                                     description=__doc__.split("\n")[0])
+    parser = argparse.ArgumentParser(
+        "python -m tests.life.members", description=__doc__.split("\n")[0]
+    )
     parser.add_argument("--strategy", choices=["MemFirst", "DiskFirst"], default="MemFirst")
     parser.add_argument("--pause", type=float, default=PAUSE_S, help="seconds between two changes")
     parser.add_argument("--evidence", type=Path, help="add the result to this file")

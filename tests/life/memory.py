@@ -6,6 +6,7 @@ Each refill uses the next value size, while a follower that holds the old data i
 a snapshot. The nodes' anonymous memory must stay below the limit throughout, and every node must
 have exactly the acknowledged data. The exit status is 1 otherwise.
 """
+
 from __future__ import annotations
 
 import argparse
@@ -30,11 +31,11 @@ from dengine import Client
 from tests.support import evidence
 from tests.support.cluster import Answer, Cluster, eventually, request
 
-WRITERS = 24                    # threads, spread over the running nodes
-GROUP_BYTES, GROUP_KEYS = 1_000_000, 1000   # the most that one transaction writes
+WRITERS = 24  # threads, spread over the running nodes
+GROUP_BYTES, GROUP_KEYS = 1_000_000, 1000  # the most that one transaction writes
 SAMPLE_S = 0.002
 WAIT_S = 120.0
-TEXT = base64.b64encode(random.Random(1).randbytes(3 << 20)).decode()   # LZ4 cannot compress it
+TEXT = base64.b64encode(random.Random(1).randbytes(3 << 20)).decode()  # LZ4 cannot compress it
 
 
 class Sampler:
@@ -65,7 +66,7 @@ def sample(pids: Any, peak: Any) -> None:
     while os.getppid() == parent:
         time.sleep(SAMPLE_S)
         for pid in pids[:]:
-            with suppress(OSError), open(f"/proc/{pid}/statm") as file:     # it may be down
+            with suppress(OSError), open(f"/proc/{pid}/statm") as file:  # it may be down
                 resident, shared = map(int, file.read().split()[1:3])
                 with peak.get_lock():
                     peak.value = max(peak.value, (resident - shared) * resource.getpagesize())
@@ -77,8 +78,8 @@ class Run:
     def __init__(self, cluster: Cluster, limit: int, sampler: Sampler) -> None:
         self.cluster, self.limit = cluster, limit
         self.size = 0
-        self.versions: dict[int, int] = {}      # acknowledged, by group
-        self.numbers = itertools.count()        # for groups and versions
+        self.versions: dict[int, int] = {}  # acknowledged, by group
+        self.numbers = itertools.count()  # for groups and versions
         self.sampler = sampler
         self.phases: dict[str, str] = {}
         self.violations: list[str] = []
@@ -113,12 +114,13 @@ class Run:
         peak = self.sampler.take_peak()
         self.phases[f"{len(self.phases) + 1} {name}"] = (
             f"peak {peak >> 20} MiB; {keys[0]} keys of {self.size} bytes; "
-            f"{time.monotonic() - began:.0f} s")
+            f"{time.monotonic() - began:.0f} s"
+        )
         if not 0 < peak < self.limit:
             self.violations.append(f"{name}: a node used {peak >> 20} MiB")
 
     def start(self, *ids: int) -> None:
-        for i in ids:                           # sample from the first moment
+        for i in ids:  # sample from the first moment
             self.cluster.nodes[i].process = self.cluster.spawn(i)
         self.sampler.watch(self.cluster)
         for i in ids:
@@ -127,17 +129,25 @@ class Run:
     # ---------------------------------------------------------------------------------- phases
     def fill(self) -> None:
         """Add groups until every writer is refused at once."""
+
         def add(node: int) -> None:
             while self.write(node, next(self.numbers)):
                 if len(self.versions) * self.size * self.group_keys > self.limit:
                     raise AssertionError("the nodes never refuse")
 
         before = -1
-        while before < len(self.versions):      # a snapshot in progress may have caused the refusal
+        while before < len(self.versions):  # a snapshot in progress may have caused the refusal
             before = len(self.versions)
-            eventually("no snapshot is being written", lambda: not any(
-                any(self.cluster.nodes[i].data.glob("snapshot/*.new"))
-                for i in self.cluster.alive()), WAIT_S)
+            eventually(
+                "no snapshot is being written",
+                lambda: (
+                    not any(
+                        any(self.cluster.nodes[i].data.glob("snapshot/*.new"))
+                        for i in self.cluster.alive()
+                    )
+                ),
+                WAIT_S,
+            )
             self.in_parallel(add)
         stored = len(self.versions) * self.group_keys * (self.size + 100)
         if stored < self.limit // 2 - (48 << 20):
@@ -163,7 +173,7 @@ class Run:
         self.in_parallel(delete)
 
     def transfer(self, follower: int) -> None:
-        for _ in range(2):                      # the log is kept back to the older snapshot
+        for _ in range(2):  # the log is kept back to the older snapshot
             self.delete([max(self.versions)])
             for node in self.cluster.alive():
                 self.cluster.wait_caught_up(node, WAIT_S)
@@ -171,14 +181,18 @@ class Run:
         self.start(follower)
         self.cluster.wait_caught_up(follower, WAIT_S)
         if not eventually("metrics", lambda: self.cluster.metrics(follower), WAIT_S)[
-                "snapshots_installed"]:
+            "snapshots_installed"
+        ]:
             self.violations.append("the follower caught up without a snapshot")
 
     def verify(self, node: int) -> int:
         """Compare the node's own copy with the acknowledged writes. Return the number of keys."""
         self.cluster.wait_caught_up(node, WAIT_S)
-        expected = ((key.encode(), value.encode()) for group in sorted(self.versions)
-                    for key, value in self.items(group, self.versions[group]))
+        expected = (
+            (key.encode(), value.encode())
+            for group in sorted(self.versions)
+            for key, value in self.items(group, self.versions[group])
+        )
         with Client(f"127.0.0.1:{self.cluster.nodes[node].http}", timeout=WAIT_S) as client:
             found = client.items(consistency="eventual")
             if wrong := sum(a != b for a, b in itertools.zip_longest(found, expected)):
@@ -189,8 +203,10 @@ class Run:
     def write(self, node: int, group: int) -> bool:
         """Write a new version of the group. Return False if it is refused for lack of memory."""
         version = next(self.numbers)
-        answer = self.txn(node, [{"put": {"key": key, "value": value}}
-                                 for key, value in self.items(group, version)])
+        answer = self.txn(
+            node,
+            [{"put": {"key": key, "value": value}} for key, value in self.items(group, version)],
+        )
         if answer.status == 200:
             self.versions[group] = version
         else:
@@ -212,11 +228,17 @@ class Run:
 
         answer = eventually("an outcome", attempt, WAIT_S)
         assert answer is not None
-        if is_unknown and answer.status != 200:     # an earlier attempt may have been applied
+        if is_unknown and answer.status != 200:  # an earlier attempt may have been applied
             first = operations[0]["put"]
-            stored = eventually("a read", lambda: (
-                (read := self.cluster.get(node, first["key"], "linearizable")).status in (200, 404)
-                and read), WAIT_S)
+            stored = eventually(
+                "a read",
+                lambda: (
+                    (read := self.cluster.get(node, first["key"], "linearizable")).status
+                    in (200, 404)
+                    and read
+                ),
+                WAIT_S,
+            )
             if stored and stored.body == first["value"].encode():
                 return stored
         return answer
@@ -240,13 +262,16 @@ class Run:
     def items(self, group: int, version: int) -> Iterator[tuple[str, str]]:
         at = version * 7919 % (len(TEXT) - GROUP_BYTES)
         for key in self.keys(group):
-            yield key, TEXT[at:at + self.size]
+            yield key, TEXT[at : at + self.size]
             at += self.size
 
 
 def campaign(root: Path, limit: int, sizes: Sequence[int]) -> dict[str, Any]:
-    settings = {"limits.memory_bytes": limit, "raft.snapshot.keep_bytes": 0,
-                "log.segment_bytes": (64 if limit >= 512 << 20 else 16) << 20}
+    settings = {
+        "limits.memory_bytes": limit,
+        "raft.snapshot.keep_bytes": 0,
+        "log.segment_bytes": (64 if limit >= 512 << 20 else 16) << 20,
+    }
     with closing(Sampler()) as sampler, Cluster(root, settings=settings) as cluster:
         sampler.watch(cluster)
         run = Run(cluster, limit, sampler)
@@ -257,8 +282,11 @@ def campaign(root: Path, limit: int, sizes: Sequence[int]) -> dict[str, Any]:
 def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n")[0])
     parser.add_argument("--limit-mib", type=int, default=512)
-    parser.add_argument("--sizes", default="1000000,200,1000000",
-                        help="value sizes of the successive fills, in bytes; at most 1000000")
+    parser.add_argument(
+        "--sizes",
+        default="1000000,200,1000000",
+        help="value sizes of the successive fills, in bytes; at most 1000000",
+    )
     parser.add_argument("--evidence", type=Path)
     options = parser.parse_args()
     root = Path(tempfile.mkdtemp(prefix="dengine-memory-"))

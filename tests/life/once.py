@@ -7,6 +7,7 @@ and no revision may be returned twice. Without Nginx, clients use only followers
 a leader's death. A write whose own node died is looked up at the end. Through Nginx, every request
 must succeed. The exit status is 1 on any violation.
 """
+
 from __future__ import annotations
 
 import argparse
@@ -24,7 +25,7 @@ from tests.support.cluster import Cluster
 from tests.support.proxies import proxy
 
 CLIENTS = 32
-BETWEEN_S = 0.3             # from restarting one leader to killing the next
+BETWEEN_S = 0.3  # from restarting one leader to killing the next
 
 
 def violations(cluster: Cluster, results: Results, nginx: bool) -> tuple[list[str], int]:
@@ -38,13 +39,16 @@ def violations(cluster: Cluster, results: Results, nginx: bool) -> tuple[list[st
         wrong.append(f"{len(results.revisions) - len(set(results.revisions))} duplicate revisions")
     state = cluster.health(leader) or {}
     if state.get("revision") != len(results.revisions) + found:
-        wrong.append(f"the store is at revision {state.get('revision')}, {len(results.revisions)} "
-                     f"writes were acknowledged and {found} others applied")
+        wrong.append(
+            f"the store is at revision {state.get('revision')}, {len(results.revisions)} "
+            f"writes were acknowledged and {found} others applied"
+        )
     return wrong, found
 
 
-async def kill_leaders(cluster: Cluster, followers: list[int], kills: int, writes: int,
-                       results: Results) -> int:
+async def kill_leaders(
+    cluster: Cluster, followers: list[int], kills: int, writes: int, results: Results
+) -> int:
     """Kill leaders until both `kills` and `writes` are reached. Return the number killed."""
     died = 0
     while died < kills or len(results.revisions) < writes:
@@ -58,18 +62,23 @@ async def kill_leaders(cluster: Cluster, followers: list[int], kills: int, write
         await asyncio.to_thread(cluster.wait_leader, 15.0, [leader])
         await asyncio.to_thread(cluster.start, leader)
         await asyncio.to_thread(cluster.wait_caught_up, leader)
-        print(f"\r{died} leaders killed, {len(results.revisions):,} writes, "
-              f"{results.retries:,} retries", end="", file=sys.stderr, flush=True)
+        print(
+            f"\r{died} leaders killed, {len(results.revisions):,} writes, "
+            f"{results.retries:,} retries",
+            end="",
+            file=sys.stderr,
+            flush=True,
+        )
     print(file=sys.stderr)
     return died
 
 
-async def campaign(root: Path, strategy: str, writes: int, kills: int,
-                   nginx: bool) -> dict[str, Any]:
+async def campaign(
+    root: Path, strategy: str, writes: int, kills: int, nginx: bool
+) -> dict[str, Any]:
     settings = {"raft.snapshot.entries": 20_000, "raft.snapshot.keep_bytes": 1 << 20}
     with ExitStack() as stack:
-        cluster = stack.enter_context(Cluster(root / "nodes", strategy=strategy,
-                                              settings=settings))
+        cluster = stack.enter_context(Cluster(root / "nodes", strategy=strategy, settings=settings))
         nodes = cluster.nodes.values()
         leader = cluster.wait_leader()
         ports = [n.http for i, n in cluster.nodes.items() if i != leader]
@@ -86,16 +95,23 @@ async def campaign(root: Path, strategy: str, writes: int, kills: int,
         finally:
             results = await clients.stop()
         wrong, found = await asyncio.to_thread(violations, cluster, results, nginx)
-        return {"through": "nginx" if nginx else "followers", "strategy": strategy,
-                "leaders killed": died, "acknowledged": len(results.revisions),
-                "own node died": len(results.unknown), "of these applied": found,
-                "not proposed, repeated": results.retries,
-                "seconds": round(time.monotonic() - begun), "violations": wrong}
+        return {
+            "through": "nginx" if nginx else "followers",
+            "strategy": strategy,
+            "leaders killed": died,
+            "acknowledged": len(results.revisions),
+            "own node died": len(results.unknown),
+            "of these applied": found,
+            "not proposed, repeated": results.retries,
+            "seconds": round(time.monotonic() - begun),
+            "violations": wrong,
+        }
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser("python -m tests.life.once",
-                                     description=__doc__.split("\n")[0])
+    parser = argparse.ArgumentParser(
+        "python -m tests.life.once", description=__doc__.split("\n")[0]
+    )
     parser.add_argument("--writes", type=int, default=200_000, help="minimum number of writes")
     parser.add_argument("--kills", type=int, default=100, help="minimum number of leaders to kill")
     parser.add_argument("--strategy", choices=["MemFirst", "DiskFirst"], default="MemFirst")

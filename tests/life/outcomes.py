@@ -7,6 +7,7 @@ program on one or two of them is broken, also while they run. At the end, all no
 right program. Every result, refusal, failure and query must match their state, or the exit status
 is 1.
 """
+
 from __future__ import annotations
 
 import argparse
@@ -28,14 +29,23 @@ from tests.support import evidence
 from tests.support.cluster import Cluster, eventually, request
 
 WAIT_S = 60.0
-PAUSE_S = 1.5                   # long enough for another node to record the outcomes
-FAULTS = {"break one": 3, "kill the leader": 1, "break two": 3, "pause": 3, "kill all": 1,
-          "stop": 1}            # with their weights
+PAUSE_S = 1.5  # long enough for another node to record the outcomes
+FAULTS = {
+    "break one": 3,
+    "kill the leader": 1,
+    "break two": 3,
+    "pause": 3,
+    "kill all": 1,
+    "stop": 1,
+}  # with their weights
 # Broken nodes rejoin after a second instead of a minute, and so disagree much more often.
-PROGRAM = Path(journal.__file__).read_text() + """
+PROGRAM = (
+    Path(journal.__file__).read_text()
+    + """
 import dengine._machines.agreement
 dengine._machines.agreement.COPY_S = 1
 """
+)
 
 
 def journals(root: Path, trees: dict[int, Path] | None = None) -> Mixed:
@@ -50,12 +60,14 @@ class Callers:
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster, self.entries, self.done = cluster, count(1), threading.Event()
-        self.results: dict[int, int] = {}           # entry -> checksum
-        self.errors: dict[int, int] = {}            # entry -> HTTP status
-        self.reads: list[tuple[int, int]] = []      # a checksum acknowledged before, the one read
+        self.results: dict[int, int] = {}  # entry -> checksum
+        self.errors: dict[int, int] = {}  # entry -> HTTP status
+        self.reads: list[tuple[int, int]] = []  # a checksum acknowledged before, the one read
         self.newest = 0
-        self.threads = [threading.Thread(target=self.call, args=(node.http,))
-                        for node in [*cluster.nodes.values()] * 2]
+        self.threads = [
+            threading.Thread(target=self.call, args=(node.http,))
+            for node in [*cluster.nodes.values()] * 2
+        ]
 
     def __enter__(self) -> Self:
         for thread in self.threads:
@@ -70,9 +82,13 @@ class Callers:
     def call(self, port: int) -> None:
         while not self.done.is_set():
             entry = next(self.entries)
-            response = request(port, "POST", "/machines/journal/add",
-                               json.dumps([entry, entry % 5 == 0]).encode(),
-                               {"Idempotency-Key": str(entry)} if entry % 2 else {})
+            response = request(
+                port,
+                "POST",
+                "/machines/journal/add",
+                json.dumps([entry, entry % 5 == 0]).encode(),
+                {"Idempotency-Key": str(entry)} if entry % 2 else {},
+            )
             if response.status == 200:
                 self.results[entry] = self.newest = response.json["result"]
             else:
@@ -97,12 +113,22 @@ class Callers:
         return [
             *(["the nodes differ"] if any(each != entries for each in others) else []),
             *(["a command was applied twice"] if len(applied) < len(entries) else []),
-            *(f"{entry} returned {result}, but has {applied.get(entry)}"
-              for entry, result in self.results.items() if applied.get(entry) != result),
-            *(f"{entry} got status {status}, but was applied" for entry, status
-              in self.errors.items() if entry in applied and status not in (0, 504)),
-            *(f"a query saw {seen}, which was stale or taken back" for before, seen in self.reads
-              if position.get(seen, -1) < position.get(before, 0))]
+            *(
+                f"{entry} returned {result}, but has {applied.get(entry)}"
+                for entry, result in self.results.items()
+                if applied.get(entry) != result
+            ),
+            *(
+                f"{entry} got status {status}, but was applied"
+                for entry, status in self.errors.items()
+                if entry in applied and status not in (0, 504)
+            ),
+            *(
+                f"a query saw {seen}, which was stale or taken back"
+                for before, seen in self.reads
+                if position.get(seen, -1) < position.get(before, 0)
+            ),
+        ]
 
 
 def entries_of(cluster: Cluster, node: int) -> Any:
@@ -153,10 +179,16 @@ def campaign(root: Path, faults: int, seed: int) -> dict[str, Any]:
             repair(cluster, i)
         cluster.start(*cluster.nodes)
         statuses = Counter(callers.errors.values())
-        return {"faults": dict(Counter(plan)), "succeeded": len(callers.results),
-                "refused": statuses[406], "failed": statuses[400], "unavailable": statuses[503],
-                "of unknown outcome": statuses[504], "queries": len(callers.reads),
-                "violations": callers.violations()}
+        return {
+            "faults": dict(Counter(plan)),
+            "succeeded": len(callers.results),
+            "refused": statuses[406],
+            "failed": statuses[400],
+            "unavailable": statuses[503],
+            "of unknown outcome": statuses[504],
+            "queries": len(callers.reads),
+            "violations": callers.violations(),
+        }
 
 
 def main() -> int:

@@ -6,6 +6,7 @@ Each run takes a lock, overwrites some data and adds a key with a TTL. No key ma
 outlive its TTL, nor may the lock of a killed run, and the log must stay within the manual's bound.
 The exit status is 1 otherwise.
 """
+
 from __future__ import annotations
 
 import argparse
@@ -52,9 +53,16 @@ def campaign(directory: Path, runs: int, kib: int) -> dict[str, object]:
         was_killed, killed = killed, draw.random() < 0.1
         kills += killed
         done = subprocess.run(
-            [sys.executable, "-c", SCRIPT,
-             json.dumps([str(directory), run, draw.random() < 0.3, killed, kib, TTL_S])],
-            stdout=subprocess.PIPE, timeout=120, check=False)
+            [
+                sys.executable,
+                "-c",
+                SCRIPT,
+                json.dumps([str(directory), run, draw.random() < 0.3, killed, kib, TTL_S]),
+            ],
+            stdout=subprocess.PIPE,
+            timeout=120,
+            check=False,
+        )
         assert done.returncode == (-signal.SIGKILL if killed else 0), done
         seen = json.loads(done.stdout)
         for earlier, (before, after) in enumerate(puts):
@@ -68,14 +76,20 @@ def campaign(directory: Path, runs: int, kib: int) -> dict[str, object]:
         largest = max(largest, size_of(directory / "log"))
     if largest > LOG_BOUND:
         violations.append("the log exceeded its bound")
-    return {"short scripts": runs, "killed": kills, "written MiB": runs * kib >> 10,
-            "largest log MiB": largest >> 20, "directory MiB": size_of(directory) >> 20,
-            "violations": violations}
+    return {
+        "short scripts": runs,
+        "killed": kills,
+        "written MiB": runs * kib >> 10,
+        "largest log MiB": largest >> 20,
+        "directory MiB": size_of(directory) >> 20,
+        "violations": violations,
+    }
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser("python -m tests.life.scripts",
-                                     description=__doc__.split("\n")[0])
+    parser = argparse.ArgumentParser(
+        "python -m tests.life.scripts", description=__doc__.split("\n")[0]
+    )
     parser.add_argument("--runs", type=int, default=300)
     parser.add_argument("--kib", type=int, default=4096, help="what each run overwrites")
     parser.add_argument("--evidence", type=Path, help="add the result to this file")

@@ -1,4 +1,5 @@
 """Short runs of the life cycle campaigns."""
+
 from __future__ import annotations
 
 import asyncio
@@ -79,14 +80,25 @@ def test_users_of_leases_locks_and_watches(tmp_path: Path) -> None:
     spec, used = tmp_path / "spec", tmp_path / "used"
     with Cluster(tmp_path / "nodes") as cluster:
         leader = cluster.wait_leader()
-        eventually("all nodes are connected", lambda: request(
-            cluster.nodes[leader].health, "POST", "/admin/upgrade").status == 200, 15)
-        spec.write_text(json.dumps({"seed": 1, "used": str(used), "nodes": {
-            i: ("127.0.0.1", node.http) for i, node in cluster.nodes.items()}}))
+        eventually(
+            "all nodes are connected",
+            lambda: request(cluster.nodes[leader].health, "POST", "/admin/upgrade").status == 200,
+            15,
+        )
+        spec.write_text(
+            json.dumps(
+                {
+                    "seed": 1,
+                    "used": str(used),
+                    "nodes": {i: ("127.0.0.1", node.http) for i, node in cluster.nodes.items()},
+                }
+            )
+        )
         users = subprocess.Popen([sys.executable, "-m", "tests.chaos.users", str(spec)], cwd=ROOT)
         try:
-            eventually("the lock is held", lambda: cluster.get(leader, "user/held").status == 200,
-                       15)
+            eventually(
+                "the lock is held", lambda: cluster.get(leader, "user/held").status == 200, 15
+            )
             cluster.kill(leader)
             cluster.wait_leader(other_than=[leader])
             cluster.start(leader)
@@ -99,8 +111,14 @@ def test_users_of_leases_locks_and_watches(tmp_path: Path) -> None:
     found = json.loads(used.read_text())
     assert found["violations"] == found["late"] == []
     assert found["whole"]
-    for name in ("watch events", "last states compared", "keys that ended", "lock holders",
-                 "looks at a held lease", "late writes refused"):
+    for name in (
+        "watch events",
+        "last states compared",
+        "keys that ended",
+        "lock holders",
+        "looks at a held lease",
+        "late writes refused",
+    ):
         assert found["count"][name]
 
 
@@ -108,7 +126,13 @@ def test_users_of_leases_locks_and_watches(tmp_path: Path) -> None:
 @pytest.mark.skipif(bool(missing()) and not CI, reason=missing() or "supported")
 def test_isolate() -> None:
     """Use a subprocess, because the campaign enters new namespaces."""
-    done = subprocess.run([sys.executable, "-m", "tests.life.isolate", "--times", "1"], cwd=ROOT,
-                          capture_output=True, text=True, timeout=60, check=False)
+    done = subprocess.run(
+        [sys.executable, "-m", "tests.life.isolate", "--times", "1"],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
     assert done.returncode == 0, done.stdout + done.stderr
     assert "violations               []" in done.stdout

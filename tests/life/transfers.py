@@ -6,6 +6,7 @@ Each node has its own clients, which move one coin at a time between accounts. T
 unchanged, every acknowledged transfer must happen exactly once, and every transfer with an unknown
 outcome at most once. The exit status is 1 otherwise.
 """
+
 from __future__ import annotations
 
 import argparse
@@ -24,8 +25,8 @@ from tests.support import evidence
 from tests.support.cluster import Cluster
 from tests.support.stats import quantile
 
-TASKS = 30                      # per node
-RISEN_S = 1.0                   # minimum time from a restart to the next kill
+TASKS = 30  # per node
+RISEN_S = 1.0  # minimum time from a restart to the next kill
 MACHINES = {"machines": {"ledger": "tests.machines.ledger:Ledger"}}
 
 
@@ -33,10 +34,10 @@ class Run:
     def __init__(self, cluster: Cluster, transfers: int, kills: int) -> None:
         self.cluster, self.transfers, self.kills = cluster, transfers, kills
         self.begun = self.done = self.due = 0
-        self.reached = asyncio.Event()          # set when `done` reaches `due`
-        self.moved: Counter[int] = Counter()    # acknowledged transfers by account
+        self.reached = asyncio.Event()  # set when `done` reaches `due`
+        self.moved: Counter[int] = Counter()  # acknowledged transfers by account
         self.unknown: Counter[int] = Counter()
-        self.waits: list[float] = []            # latency of each transfer, in seconds
+        self.waits: list[float] = []  # latency of each transfer, in seconds
 
     async def move(self, account: int, client: AsyncClient) -> None:
         ledger = client.machine("ledger")
@@ -72,18 +73,23 @@ class Run:
         clients = [AsyncClient([*urls[i:], *urls[:i]], timeout=20) for i in range(len(urls))]
         begun = time.monotonic()
         killing = asyncio.create_task(self.kill())
-        await asyncio.gather(*(self.move(i, clients[i % len(clients)])
-                               for i in range(TASKS * len(clients))))
+        await asyncio.gather(
+            *(self.move(i, clients[i % len(clients)]) for i in range(TASKS * len(clients)))
+        )
         await killing
         seconds = time.monotonic() - begun
         wrong = [await self.compare(client) for client in clients]
         for client in clients:
             await client.close()
-        return {"transfers": self.moved.total(), "of unknown outcome": self.unknown.total(),
-                "leaders killed": self.kills, "seconds": round(seconds, 1),
-                "longest ms": round(1e3 * max(self.waits)),
-                "p99 ms": round(1e3 * quantile(sorted(self.waits), 0.99), 1),
-                "wrong": [each for found in wrong for each in found]}
+        return {
+            "transfers": self.moved.total(),
+            "of unknown outcome": self.unknown.total(),
+            "leaders killed": self.kills,
+            "seconds": round(seconds, 1),
+            "longest ms": round(1e3 * max(self.waits)),
+            "p99 ms": round(1e3 * quantile(sorted(self.waits), 0.99), 1),
+            "wrong": [each for found in wrong for each in found],
+        }
 
     async def compare(self, client: AsyncClient) -> list[str]:
         ledger, wrong = client.machine("ledger"), []

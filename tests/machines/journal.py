@@ -1,4 +1,5 @@
 """A state machine whose program can be broken on single nodes. Release 0.3 can run it too."""
+
 from __future__ import annotations
 
 import os
@@ -6,7 +7,7 @@ from zlib import crc32
 
 import dengine
 
-BROKEN = "broken"               # while this file is in a node's directory, fragile commands fail
+BROKEN = "broken"  # while this file is in a node's directory, fragile commands fail
 
 
 class Journal(dengine.Machine):

@@ -1,4 +1,5 @@
 """A state machine for tests: accounts and transfers between them."""
+
 from __future__ import annotations
 
 import threading

@@ -1,4 +1,5 @@
 """Clusters whose nodes run different versions of a program."""
+
 import textwrap
 
 from tests.support.cluster import Cluster

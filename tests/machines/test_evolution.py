@@ -1,4 +1,5 @@
 """Five changes to a program, each deployed by a rolling restart of a cluster under load."""
+
 import threading
 from collections import Counter
 
@@ -34,13 +35,21 @@ class Bank(dengine.Machine):
         return self.accounts
 """
 CHANGES = {
-    "a bug fixed": ("        self.accounts[account] += payment.amount",
-                    "        self.accounts.setdefault(account, 0)\n"
-                    "        self.accounts[account] += payment.amount"),
-    "an argument added": ("Payment) -> int:\n", "Payment, times: int = 1) -> int:\n"
-                          "        payment.amount *= times\n"),
-    "a field added": ("    amount: int\n", "    amount: int\n    fee: int = 0\n",
-                      "+= payment.amount", "+= payment.amount - payment.fee"),
+    "a bug fixed": (
+        "        self.accounts[account] += payment.amount",
+        "        self.accounts.setdefault(account, 0)\n"
+        "        self.accounts[account] += payment.amount",
+    ),
+    "an argument added": (
+        "Payment) -> int:\n",
+        "Payment, times: int = 1) -> int:\n        payment.amount *= times\n",
+    ),
+    "a field added": (
+        "    amount: int\n",
+        "    amount: int\n    fee: int = 0\n",
+        "+= payment.amount",
+        "+= payment.amount - payment.fee",
+    ),
     "a command renamed": ("command\n    def pay_in", 'command(formerly="pay_in")\n    def deposit'),
     "a command retired": ("command\n    def bonus", "command(retired=True)\n    def bonus"),
 }
@@ -62,12 +71,13 @@ class Customer(threading.Thread):
             self.rounds += 1
             new = f"{self.name}{self.rounds % 50}"
             for what, account, amount, call in (
-                    ("plain", "ann", 5, lambda a: bank.pay_in(a, {"amount": 5})),
-                    ("a bug fixed", new, 7, lambda a: bank.pay_in(a, {"amount": 7})),
-                    ("an argument added", "ann", 6, lambda a: bank.pay_in(a, {"amount": 2}, 3)),
-                    ("a field added", "ann", 8, lambda a: bank.pay_in(a, {"amount": 9, "fee": 1})),
-                    ("a command renamed", "ann", 4, lambda a: bank.deposit(a, {"amount": 4})),
-                    ("bonus", "ann", 1, bank.bonus)):
+                ("plain", "ann", 5, lambda a: bank.pay_in(a, {"amount": 5})),
+                ("a bug fixed", new, 7, lambda a: bank.pay_in(a, {"amount": 7})),
+                ("an argument added", "ann", 6, lambda a: bank.pay_in(a, {"amount": 2}, 3)),
+                ("a field added", "ann", 8, lambda a: bank.pay_in(a, {"amount": 9, "fee": 1})),
+                ("a command renamed", "ann", 4, lambda a: bank.deposit(a, {"amount": 4})),
+                ("bonus", "ann", 1, bank.bonus),
+            ):
                 try:
                     call(account)
                 except errors.RequestError:
@@ -118,7 +128,8 @@ def test_balances_are_correct_after_five_rolling_upgrades(tmp_path):
         for url in urls:
             with Client(url, timeout=WAIT_S) as client:
                 assert client.machine("bank").balances(consistency="linearizable") == (
-                    customers[0].balances + customers[1].balances)
+                    customers[0].balances + customers[1].balances
+                )
 
 
 @pytest.mark.long

@@ -1,4 +1,5 @@
 """Faulty state machines and failures around them lose no data and leave no caller hanging."""
+
 from __future__ import annotations
 
 import asyncio
@@ -33,7 +34,7 @@ class InsufficientFunds(dengine.Refused):
 class Notes(dengine.Machine):
     """Records the random numbers that its commands draw, and can be made to fail."""
 
-    other: Any = None               # a proxy for another machine
+    other: Any = None  # a proxy for another machine
     save_fails = interrupted = False
 
     def __init__(self) -> None:
@@ -116,8 +117,10 @@ def test_unserializable_result_fails_only_its_caller(tmp_path: Path, what: str) 
 
 
 def test_subclass_of_refused_is_a_refusal(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    with (opened(tmp_path / "s", notes=Notes()) as store,
-          pytest.raises(dengine.Refused, match=r"^no money$")):
+    with (
+        opened(tmp_path / "s", notes=Notes()) as store,
+        pytest.raises(dengine.Refused, match=r"^no money$"),
+    ):
         store.machine("notes").refuse()
     assert not caplog.records
 
@@ -181,7 +184,8 @@ def test_forked_save_finishes_while_a_command_fails(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("quick", [True, False])
 def test_failing_save_is_logged_rarely_and_commands_continue(
-        tmp_path: Path, quick: bool, caplog: pytest.LogCaptureFixture) -> None:
+    tmp_path: Path, quick: bool, caplog: pytest.LogCaptureFixture
+) -> None:
     """Saving fails in this process or in a forked child."""
     notes = Notes()
     with opened(tmp_path / "s", notes=notes) as store:
@@ -196,7 +200,7 @@ def test_failing_save_is_logged_rarely_and_commands_continue(
             called.fail()
         assert called.count() == 51
     lines = [each.message for each in caplog.records if "could not be saved" in each.message]
-    assert len(lines) == 2                       # after the first command and the failed one
+    assert len(lines) == 2  # after the first command and the failed one
     assert all("saving is disabled" in each for each in lines)
     with opened(tmp_path / "s", notes=Notes()) as store:
         assert store.machine("notes").count() == 51
@@ -228,7 +232,11 @@ def test_commands_after_a_failed_one_get_their_results(tmp_path: Path) -> None:
             calls = [notes.draw(), notes.break_down(), notes.refuse(), notes.draw()]
             results = await asyncio.gather(*calls, return_exceptions=True)
             assert [type(each) for each in results] == [
-                float, errors.RequestError, InsufficientFunds, float]
+                float,
+                errors.RequestError,
+                InsufficientFunds,
+                float,
+            ]
             assert await notes.all() == [results[0], results[3]]
 
     run(main())
@@ -254,8 +262,9 @@ def test_waiting_callers_fail_when_the_runner_stops_the_node(tmp_path: Path) -> 
         logging.disable(logging.NOTSET)
 
 
-def test_commands_are_refused_while_too_many_cannot_be_saved(tmp_path: Path,
-                                                             monkeypatch: Any) -> None:
+def test_commands_are_refused_while_too_many_cannot_be_saved(
+    tmp_path: Path, monkeypatch: Any
+) -> None:
     monkeypatch.setattr("dengine._machines.runner.UNSAVED_BYTES", 10_000)
     # Always save in this process. If the failed attempt were slow, the retry would fork, and the
     # last command would race with the child.
@@ -273,8 +282,9 @@ def test_commands_are_refused_while_too_many_cannot_be_saved(tmp_path: Path,
 
 
 def test_order_of_machines_does_not_affect_the_saved_state() -> None:
-    assert (Runner({"a": Notes(), "b": Ledger()}).dump()
-            == Runner({"b": Ledger(), "a": Notes()}).dump())
+    assert (
+        Runner({"a": Notes(), "b": Ledger()}).dump() == Runner({"b": Ledger(), "a": Notes()}).dump()
+    )
 
 
 def test_reserved_parameter_names_are_refused() -> None:
@@ -289,6 +299,7 @@ def test_reserved_parameter_names_are_refused() -> None:
 
 def test_members_agree_on_the_newest_common_command_version() -> None:
     """Node 1 runs this program, and the others announce their versions one by one."""
+
     class New(Ledger):
         @dengine.command(version=3)
         def draw(self) -> int:
@@ -309,7 +320,7 @@ def test_members_agree_on_the_newest_common_command_version() -> None:
         found = runner.versions.agree(1, [1, 2, 3])
         return found["new.draw"], found["new.extra"], found["new.pay_in"]
 
-    assert agreed() == (2, 1, 1)                # no announcements: the oldest versions
+    assert agreed() == (2, 1, 1)  # no announcements: the oldest versions
     runner.versions.record(2, versions)
     assert runner.versions.agreed == {}
     runner.versions.record(3, {"new.draw": [1, 2], "new.pay_in": [1]})

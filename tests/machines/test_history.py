@@ -1,4 +1,5 @@
 """Editing a program between runs never changes the outcomes that callers have already seen."""
+
 import asyncio
 import os
 import pickle
@@ -77,9 +78,13 @@ class Without(Till):
 def opened(request, tmp_path):
     """Return a function that opens the same directory with a given machine class."""
     with loop_in_thread() as loop:
-        yield lambda kind: (
-            dengine.open(tmp_path, machines={"till": kind()}) if request.param == "Store" else
-            Blocking(dengine.Engine.open(tmp_path, machines={"till": kind()}), loop))
+        yield (
+            lambda kind: (
+                dengine.open(tmp_path, machines={"till": kind()})
+                if request.param == "Store"
+                else Blocking(dengine.Engine.open(tmp_path, machines={"till": kind()}), loop)
+            )
+        )
 
 
 def pay(db, *amounts):
@@ -95,8 +100,12 @@ def pay(db, *amounts):
 
 def test_failures_and_refusals_are_not_replayed_as_successes(opened):
     with opened(Till) as db:
-        assert pay(db, 1, 0, -1, 2, -2, 0) == [errors.RequestError, dengine.Refused,
-                                               dengine.Refused, errors.RequestError]
+        assert pay(db, 1, 0, -1, 2, -2, 0) == [
+            errors.RequestError,
+            dengine.Refused,
+            dengine.Refused,
+            errors.RequestError,
+        ]
     for _ in range(2):
         with opened(Lenient) as db:
             assert db.machine("till").all() == [100, 50]
@@ -123,10 +132,14 @@ def test_verdict_read_after_its_command_has_run(tmp_path):
             assert db.machine("till").all() == [100] * 3000
 
 
-@pytest.mark.parametrize(("kind", "message"), [
-    (Strict, r"till.pay/1 \[1\] has succeeded according to the log, .* Refused: closed"),
-    (Retyped, r"cannot decode the arguments of till.pay/1 \[1\]"),
-    (Without, r"till.pay/1, which this program lacks")])
+@pytest.mark.parametrize(
+    ("kind", "message"),
+    [
+        (Strict, r"till.pay/1 \[1\] has succeeded according to the log, .* Refused: closed"),
+        (Retyped, r"cannot decode the arguments of till.pay/1 \[1\]"),
+        (Without, r"till.pay/1, which this program lacks"),
+    ],
+)
 def test_unreplayable_history_is_refused_and_names_the_command(opened, kind, message):
     with opened(Till) as db:
         pay(db, 1)
@@ -179,19 +192,24 @@ def test_first_refusals_of_a_new_cluster_are_recorded(tmp_path):
         return await asyncio.gather(*[use(file, kind, call, done) for file in files])
 
     assert {*map(type, run(on_all(Till, lambda till: till.pay(-1, timeout=15))))} == {
-        dengine.Refused}
+        dengine.Refused
+    }
     assert run(on_all(Lenient, lambda till: till.all(timeout=15))) == [[]] * 3
 
 
 def test_concurrent_refusals_on_all_nodes(tmp_path):
     async def main():
         async with three(tmp_path, machines=lambda: {"till": Till()}) as engines:
-            results = await asyncio.gather(*[
-                engines[n % 3].machine("till").pay([1, -1, 1, -1, 0][n % 5]) for n in range(500)],
-                return_exceptions=True)
+            results = await asyncio.gather(
+                *[engines[n % 3].machine("till").pay([1, -1, 1, -1, 0][n % 5]) for n in range(500)],
+                return_exceptions=True,
+            )
             assert sorted(each for each in results if type(each) is int) == [*range(1, 201)]
-            assert Counter(map(type, results)) == {int: 200, dengine.Refused: 200,
-                                                   errors.RequestError: 100}
+            assert Counter(map(type, results)) == {
+                int: 200,
+                dengine.Refused: 200,
+                errors.RequestError: 100,
+            }
             await engines[0].close()
             await engines[1].wait_leader()
             with pytest.raises(dengine.Refused):
@@ -211,19 +229,31 @@ class Seat:
 
 def test_plain_attributes_keep_their_types():
     shared = [1]
-    state = {"a": {1: Decimal("1.10"), (2, 3): {Seat(1), Seat(2)}}, "c": shared,
-             "b": defaultdict(list, x=shared), "d": datetime.now(UTC), "e": 10**30,
-             "f": Counter("aab")}
+    state = {
+        "a": {1: Decimal("1.10"), (2, 3): {Seat(1), Seat(2)}},
+        "c": shared,
+        "b": defaultdict(list, x=shared),
+        "d": datetime.now(UTC),
+        "e": 10**30,
+        "f": Counter("aab"),
+    }
     loaded = serialization.loads(serialization.dumps(state))
     assert loaded == state
     assert [type(each) for each in loaded.values()] == [type(each) for each in state.values()]
     assert loaded["b"]["x"] is loaded["c"]
 
 
-@pytest.mark.parametrize("define", [
-    make_dataclass, partial(make_dataclass, slots=True), msgspec.defstruct,
-    lambda name, fields: namedtuple(name, [each[0] for each in fields],
-                                    defaults=[each[2] for each in fields])])
+@pytest.mark.parametrize(
+    "define",
+    [
+        make_dataclass,
+        partial(make_dataclass, slots=True),
+        msgspec.defstruct,
+        lambda name, fields: namedtuple(
+            name, [each[0] for each in fields], defaults=[each[2] for each in fields]
+        ),
+    ],
+)
 def test_new_field_of_a_saved_object_gets_its_default(define, monkeypatch):
     def defined(*names):
         kind = define("Row", [(name, int, 5) for name in names])
@@ -243,7 +273,7 @@ def test_state_in_a_class_attribute_is_refused(tmp_path):
 
 def test_equal_attributes_have_equal_digests():
     def digest(**state):
-        return serialization.dumps(state)[:serialization.DIGEST]
+        return serialization.dumps(state)[: serialization.DIGEST]
 
     word = "".join(["a", "b"])
     assert digest(s={0, 8, 16}, t=["ab", "ab"]) == digest(t=["ab", word], s={16, 8, 0})

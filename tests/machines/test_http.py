@@ -1,4 +1,5 @@
 """State machines over HTTP: JSON arguments and results, and retries of a command."""
+
 from __future__ import annotations
 
 import json
@@ -22,8 +23,13 @@ def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
 
 def call(port: int, name: str, arguments: Any = None, **headers: str) -> Answer:
     body = b"" if arguments is None else json.dumps(arguments).encode()
-    return request(port, "POST", f"/machines/{name}", body, headers={
-        name.replace("_", "-"): value for name, value in headers.items()})
+    return request(
+        port,
+        "POST",
+        f"/machines/{name}",
+        body,
+        headers={name.replace("_", "-"): value for name, value in headers.items()},
+    )
 
 
 def test_named_and_positional_arguments(port: int) -> None:
@@ -54,19 +60,23 @@ def test_retry_gets_the_original_response(port: int) -> None:
 
 def test_retry_of_a_running_command_waits_for_it(port: int) -> None:
     with ThreadPoolExecutor(5) as pool:
-        responses = pool.map(lambda _: call(port, "ledger/sleep", [0.5], Idempotency_Key="slow"),
-                             range(5))
+        responses = pool.map(
+            lambda _: call(port, "ledger/sleep", [0.5], Idempotency_Key="slow"), range(5)
+        )
     assert [response.json for response in responses] == [{"result": None}] * 5
 
 
-@pytest.mark.parametrize(("name", "arguments", "message"), [
-    ("ledger/pay_in", "text", "neither an object nor a list"),
-    ("ledger/pay_in", {"account": "a"}, "amount is missing"),
-    ("ledger/pay_in", {"account": "a", "amount": "5"}, "Expected `int`"),
-    ("ledger/pay_out", ["a", 5], "has no command 'pay_out'"),
-    ("book/pay_in", ["a", 5], "'book' has no command"),
-    ("ledger/balance?consistency=none", ["a"], "must be linearizable"),
-])
+@pytest.mark.parametrize(
+    ("name", "arguments", "message"),
+    [
+        ("ledger/pay_in", "text", "neither an object nor a list"),
+        ("ledger/pay_in", {"account": "a"}, "amount is missing"),
+        ("ledger/pay_in", {"account": "a", "amount": "5"}, "Expected `int`"),
+        ("ledger/pay_out", ["a", 5], "has no command 'pay_out'"),
+        ("book/pay_in", ["a", 5], "'book' has no command"),
+        ("ledger/balance?consistency=none", ["a"], "must be linearizable"),
+    ],
+)
 def test_invalid_request_is_refused(port: int, name: str, arguments: Any, message: str) -> None:
     response = call(port, name, arguments)
     assert (response.status, response.json["code"]) == (400, "bad_call")

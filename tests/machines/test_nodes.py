@@ -1,4 +1,5 @@
 """State machines on several nodes in one process: agreement and divergence detection."""
+
 from __future__ import annotations
 
 import asyncio
@@ -30,14 +31,32 @@ class Nondeterministic(Ledger):
         self.accounts[account] = time.perf_counter_ns()
 
 
-async def three(stack: AsyncExitStack, directory: Path, kind: type[Ledger] = Ledger,
-                settings: Mapping[str, object] | None = None) -> list[Engine]:
+async def three(
+    stack: AsyncExitStack,
+    directory: Path,
+    kind: type[Ledger] = Ledger,
+    settings: Mapping[str, object] | None = None,
+) -> list[Engine]:
     ports = free_ports(3)
     members = [{"id": i, "address": f"127.0.0.1:{port}"} for i, port in enumerate(ports, 1)]
-    engines = [Engine.open(config.loads(shipped_with({
-        "cluster.node_id": i, "cluster.listen_address": members[i - 1]["address"],
-        "cluster.initial_cluster": members, "cluster.db_root_dir": str(directory / f"n{i}"),
-        **(settings or {})}), f"n{i}"), machines={"ledger": kind()}) for i in (1, 2, 3)]
+    engines = [
+        Engine.open(
+            config.loads(
+                shipped_with(
+                    {
+                        "cluster.node_id": i,
+                        "cluster.listen_address": members[i - 1]["address"],
+                        "cluster.initial_cluster": members,
+                        "cluster.db_root_dir": str(directory / f"n{i}"),
+                        **(settings or {}),
+                    }
+                ),
+                f"n{i}",
+            ),
+            machines={"ledger": kind()},
+        )
+        for i in (1, 2, 3)
+    ]
     for engine in engines:
         await stack.enter_async_context(engine)
     await engines[0].wait_leader(timeout=WAIT_S)
@@ -49,8 +68,9 @@ def test_all_nodes_accept_commands_and_reach_the_same_state(tmp_path: Path) -> N
         async with AsyncExitStack() as stack:
             machines = [e.machine("ledger") for e in await three(stack, tmp_path)]
             await machines[0].pay_in("a", 300)
-            await asyncio.gather(*(machine.transfer("a", "b", 1)
-                                   for machine in machines for _ in range(100)))
+            await asyncio.gather(
+                *(machine.transfer("a", "b", 1) for machine in machines for _ in range(100))
+            )
             for machine in machines:
                 assert await machine.total(consistency="linearizable") == (300, 300)
                 assert await machine.balance("b", consistency="linearizable") == 300
@@ -60,8 +80,9 @@ def test_all_nodes_accept_commands_and_reach_the_same_state(tmp_path: Path) -> N
     run(main())
 
 
-def test_non_deterministic_command_is_reported(tmp_path: Path,
-                                               caplog: pytest.LogCaptureFixture) -> None:
+def test_non_deterministic_command_is_reported(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     async def main() -> None:
         async with AsyncExitStack() as stack:
             engines = await three(stack, tmp_path, Nondeterministic)
@@ -77,8 +98,10 @@ def test_non_deterministic_command_is_reported(tmp_path: Path,
                 if i == 270:
                     with pytest.raises(RequestError, match="ZeroDivisionError"):
                         await machine.fail(0)
-            await until("the command is named", lambda: any(
-                "differ since" in each.message for each in caplog.records))
+            await until(
+                "the command is named",
+                lambda: any("differ since" in each.message for each in caplog.records),
+            )
 
     with caplog.at_level(logging.ERROR, "dengine.machines"):
         run(main())
@@ -87,7 +110,8 @@ def test_non_deterministic_command_is_reported(tmp_path: Path,
 
 
 def test_single_node_starts_comparing_states_when_a_member_joins(
-        tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     def opened(file: Path) -> Engine:
         return Engine.open(file, machines={"ledger": Nondeterministic()})
 
@@ -108,8 +132,10 @@ def test_single_node_starts_comparing_states_when_a_member_joins(
             await first.change_members("add", 2, f"127.0.0.1:{new.raft}")
             async with opened(new.config) as second:
                 compare_at_each_command(second)
-                await until("both have announced their commands",
-                            lambda: 2 in detector.runner.versions.known)
+                await until(
+                    "both have announced their commands",
+                    lambda: 2 in detector.runner.versions.known,
+                )
                 await machine.pay_in(long, 1)
                 await machine.stamp(long)
                 await until("the command is named", lambda: "ledger.stamp" in caplog.text)
@@ -134,7 +160,7 @@ def test_command_that_did_not_run_before_close_has_an_unknown_outcome(tmp_path: 
             ledger, runner = engine.machine("ledger"), engine._runner
             await ledger.pay_in("a", 1)
             assert runner is not None
-            runner.step = lambda: None          # as if it were never scheduled
+            runner.step = lambda: None  # as if it were never scheduled
             late = ledger.pay_in("a", 1)
             await until("it is in the log", lambda: runner.results)
         with pytest.raises(OutcomeUnknownError, match="exactly once on every node"):

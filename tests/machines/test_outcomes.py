@@ -1,4 +1,5 @@
 """An outcome is recorded before a caller learns it, also when the nodes' programs disagree."""
+
 import asyncio
 import os
 from contextlib import asynccontextmanager, contextmanager
@@ -55,14 +56,16 @@ async def nodes(directory, *kinds):
     """Yield three engines with the given programs, once they have exchanged their announcements."""
     programs = iter(kinds)
     async with three(directory, machines=lambda: {"stock": next(programs)()}) as engines:
-        await until("all have announced",
-                    lambda: all(each._runner.announcing.done() for each in engines))
+        await until(
+            "all have announced", lambda: all(each._runner.announcing.done() for each in engines)
+        )
         yield engines
 
 
 @contextmanager
 def delayed(engine):
     """Hold back the records of this engine, like a slow network, and send them afterwards."""
+
     def delay(record):
         records.append(record)
         return asyncio.Future()
@@ -86,8 +89,11 @@ def test_success_is_durable_once_reported(tmp_path):
             os._exit(await engine.machine("stock").add() - 1)
 
     in_fork(lambda: asyncio.run(add_and_die()))
-    in_fork(lambda: os._exit(
-        dengine.open(tmp_path / "store", machines={"stock": Stock()}).machine("stock").add() - 1))
+    in_fork(
+        lambda: os._exit(
+            dengine.open(tmp_path / "store", machines={"stock": Stock()}).machine("stock").add() - 1
+        )
+    )
     for directory in (tmp_path / "engine", tmp_path / "store"):
         with pytest.raises(errors.FormatError, match=r"stock\.add/1 \[\] has succeeded"):
             dengine.open(directory, machines={"stock": Broken()})
@@ -107,7 +113,7 @@ def test_single_command_costs_two_entries_and_many_share_a_record(tmp_path, monk
             await asyncio.gather(*[stock.add() for _ in range(1000)])
             assert logged(tmp_path, b"@outcomes") < 500
 
-    monkeypatch.setattr("dengine._machines.async_runner.TICK_S", 60)    # no node seems silent
+    monkeypatch.setattr("dengine._machines.async_runner.TICK_S", 60)  # no node seems silent
     run(main())
 
 
@@ -127,6 +133,7 @@ def test_late_success_loses_to_a_recorded_failure(tmp_path):
 
 def test_query_does_not_report_an_effect_that_is_taken_back(tmp_path):
     """The command runs after the queries have caught up with the log, but before they run."""
+
     async def main():
         async def in_loop(function):
             waiting.append(function)
@@ -152,8 +159,10 @@ def test_broken_node_copies_the_state_rarely_and_recovers(tmp_path, monkeypatch)
             good, _, bad = [each.machine("stock") for each in engines]
             runner = engines[2]._runner
             assert [await good.add(), await bad.count()] == [1, 1]
-            await until("the transfers have ended",
-                        lambda: not any(each._runner.agreement.transfer for each in engines))
+            await until(
+                "the transfers have ended",
+                lambda: not any(each._runner.agreement.transfer for each in engines),
+            )
             assert [await good.add() for _ in range(3)] == [2, 3, 4]
             for consistency in ("linearizable", "eventual"):
                 with pytest.raises(errors.UnavailableError, match="waiting for the other nodes"):
@@ -166,12 +175,13 @@ def test_broken_node_copies_the_state_rarely_and_recovers(tmp_path, monkeypatch)
             await until("it has recovered", lambda: not runner.refusing)
             assert await bad.count() == 4
 
-    monkeypatch.setattr(agreement, "SILENT_S", 60)      # the broken node never records first
+    monkeypatch.setattr(agreement, "SILENT_S", 60)  # the broken node never records first
     run(main())
 
 
 def test_program_that_breaks_while_it_runs_copies_the_state(tmp_path):
     """The rollback of the second command cannot replay the first."""
+
     async def main():
         class Breaking(Stock):
             pass
@@ -196,18 +206,25 @@ def test_queries_continue_without_space_for_an_outcome(tmp_path, monkeypatch):
             stock = engine.machine("stock")
             assert await stock.count() == 1
             with monkeypatch.context() as patch:
-                patch.setattr(engine._runner.agreement, "append",
-                              lambda _: asyncio.get_running_loop().run_in_executor(None, refuse))
+                patch.setattr(
+                    engine._runner.agreement,
+                    "append",
+                    lambda _: asyncio.get_running_loop().run_in_executor(None, refuse),
+                )
                 added = stock.add()
                 await until("it is in the log", lambda: engine._runner.results)
                 assert await stock.count() == 1
             assert [await added, await stock.count()] == [2, 2]
 
-    with (dengine.open(tmp_path, machines={"stock": Stock()}) as store,
-          monkeypatch.context() as full):
+    with (
+        dengine.open(tmp_path, machines={"stock": Stock()}) as store,
+        monkeypatch.context() as full,
+    ):
         propose = dengine._machines.sync_runner.propose_sync
-        full.setattr("dengine._machines.sync_runner.propose_sync",
-                     lambda to, data: (refuse if b"@outcomes" in data else propose)(to, data))
+        full.setattr(
+            "dengine._machines.sync_runner.propose_sync",
+            lambda to, data: (refuse if b"@outcomes" in data else propose)(to, data),
+        )
         with pytest.raises(errors.OutcomeUnknownError):
             store.machine("stock").add()
         assert store.machine("stock").count() == 0

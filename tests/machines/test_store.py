@@ -1,4 +1,5 @@
 """State machines in a Store: results, durability and invalid calls."""
+
 from __future__ import annotations
 
 import logging
@@ -20,8 +21,9 @@ from tests.support.cluster import ROOT
 
 
 def opened(directory: Path, machine: Any = None, **settings: Any) -> Store:
-    return dengine.open(directory, strategy="MemFirst", machines={"ledger": machine or Ledger()},
-                        **settings)
+    return dengine.open(
+        directory, strategy="MemFirst", machines={"ledger": machine or Ledger()}, **settings
+    )
 
 
 @pytest.fixture
@@ -38,7 +40,7 @@ def test_command_returns_its_result(store: Store) -> None:
     with pytest.raises(dengine.Refused, match=r"^not enough money$"):
         ledger.transfer("ann", "bob", 7)
     assert ledger.total() == (10, 1)
-    assert store.revision == 0                  # commands do not change the revision
+    assert store.revision == 0  # commands do not change the revision
 
 
 def test_failed_command_is_rolled_back(store: Store, caplog: pytest.LogCaptureFixture) -> None:
@@ -52,17 +54,20 @@ def test_failed_command_is_rolled_back(store: Store, caplog: pytest.LogCaptureFi
     assert ledger.balance("half") == 1
 
 
-@pytest.mark.parametrize(("call", "message"), [
-    (lambda m: m.pay_in("ann", "10"), "Expected `int`, got `str`"),
-    (lambda m: m.pay_in("ann"), "amount is missing"),
-    (lambda m: m.pay_in("ann", 1, 2), "invalid arguments for"),
-    (lambda m: m.pay_in("ann", 1, amount=2), "invalid arguments for"),
-    (lambda m: m.pay_in("ann", amounts=2), "amount is missing"),
-    (lambda m: m.pay_in("ann", 2**70), "invalid arguments for"),
-    (lambda m: m.pay_in("ann", object()), "invalid arguments for"),
-    (lambda m: m.pay_out("ann", 1), "has no command 'pay_out'"),
-    (lambda m: m.pay_in("a" * 2**21, 1), "the limit is"),
-])
+@pytest.mark.parametrize(
+    ("call", "message"),
+    [
+        (lambda m: m.pay_in("ann", "10"), "Expected `int`, got `str`"),
+        (lambda m: m.pay_in("ann"), "amount is missing"),
+        (lambda m: m.pay_in("ann", 1, 2), "invalid arguments for"),
+        (lambda m: m.pay_in("ann", 1, amount=2), "invalid arguments for"),
+        (lambda m: m.pay_in("ann", amounts=2), "amount is missing"),
+        (lambda m: m.pay_in("ann", 2**70), "invalid arguments for"),
+        (lambda m: m.pay_in("ann", object()), "invalid arguments for"),
+        (lambda m: m.pay_out("ann", 1), "has no command 'pay_out'"),
+        (lambda m: m.pay_in("a" * 2**21, 1), "the limit is"),
+    ],
+)
 def test_invalid_call_is_refused_before_it_is_logged(store: Store, call: Any, message: str) -> None:
     with pytest.raises(errors.RequestError, match=message):
         call(store.machine("ledger"))
@@ -77,8 +82,10 @@ def test_invalid_or_unknown_machine_is_refused(tmp_path: Path) -> None:
     for wrong, message in ((Forgetful(), "has no save"), (Ledger, "derived from dengine.Machine")):
         with pytest.raises(errors.ConfigError, match=message):
             opened(tmp_path / "wrong", wrong)
-    with (opened(tmp_path / "s") as store,
-          pytest.raises(errors.RequestError, match="available: ledger")):
+    with (
+        opened(tmp_path / "s") as store,
+        pytest.raises(errors.RequestError, match="available: ledger"),
+    ):
         store.machine("book")
 
 
@@ -144,7 +151,7 @@ def test_commands_get_a_clock_and_random_numbers(store: Store) -> None:
     (one, then), (two, later) = ledger.draw(), ledger.draw()
     assert one != two
     assert then <= later
-    alone = Ledger()                            # as in an application's unit test
+    alone = Ledger()  # as in an application's unit test
     assert 0 <= alone.draw()[0] < 1
     assert alone.pay_in("ann", 1) == 1
 
@@ -166,8 +173,13 @@ with dengine.open(sys.argv[1], machines={"ledger": Late()}) as s:
     except dengine.Refused as refused:
         print(refused)
 """
-    done = subprocess.run([sys.executable, "-X", "dev", "-W", "ignore", "-c", program,
-                           str(tmp_path / "s")], cwd=ROOT, capture_output=True, text=True,
-                          timeout=30, check=True)
+    done = subprocess.run(
+        [sys.executable, "-X", "dev", "-W", "ignore", "-c", program, str(tmp_path / "s")],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=30,
+        check=True,
+    )
     assert done.stdout == "too late\n"
     assert "changed the state before" in done.stderr

@@ -1,4 +1,5 @@
 """Rolling upgrades to a new version of a program and of its commands."""
+
 from __future__ import annotations
 
 from pathlib import Path
@@ -33,11 +34,13 @@ class Book(dengine.Machine):
     def load(self, data: bytes) -> None:
         self.lines = json.loads(data)
 """
-NEW = OLD.replace("""    @dengine.command
+NEW = OLD.replace(
+    """    @dengine.command
     def write(self, line: str) -> int:
         self.lines.append(line)
         return len(self.lines)
-""", """    @dengine.command(version=2)
+""",
+    """    @dengine.command(version=2)
     def write(self, line: str, by: str = "") -> int:
         self.lines.append(f"{line}, by {by}" if by else line)
         return len(self.lines)
@@ -50,7 +53,8 @@ NEW = OLD.replace("""    @dengine.command
     def strike(self) -> int:
         self.lines.pop()
         return len(self.lines)
-""")
+""",
+)
 
 
 def try_new_write(client: Client, line: str) -> int:
@@ -85,8 +89,9 @@ def test_rolling_upgrade(tmp_path: Path) -> None:
             cluster.wait_leader()
             written += [book.write(f"node {i} is new, line {j}") for j in range(4)]
 
-        written.append(eventually(
-            "the new version is usable", lambda: try_new_write(client, "last"), WAIT_S))
+        written.append(
+            eventually("the new version is usable", lambda: try_new_write(client, "last"), WAIT_S)
+        )
         assert written == [*range(1, 78)]
         lines = book.read(consistency="linearizable")
         assert (len(lines), lines[-1]) == (77, "last, by ann")

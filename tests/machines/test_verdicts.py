@@ -1,4 +1,5 @@
 """Which records of outcomes count, and when the votes of cluster version 3 do."""
+
 from dengine._machines.base import ENCODER
 from dengine._machines.verdicts import OUTCOMES, VOTE, Verdicts
 
@@ -11,7 +12,7 @@ def record(verdicts, first, last, failed=()):
 def test_record_that_assumes_other_outcomes_does_not_count():
     verdicts = Verdicts(0)
     assert record(verdicts, 1, 1, [1]) == (1, [1])
-    assert record(verdicts, 1, 3, [3]) == (1, [1])      # its node ran 2 and 3 after a success of 1
+    assert record(verdicts, 1, 3, [3]) == (1, [1])  # its node ran 2 and 3 after a success of 1
     assert record(verdicts, 2, 3, [2]) == (3, [1, 2])
 
 
@@ -36,8 +37,11 @@ def test_failure_is_final_when_all_needed_nodes_have_voted():
 
 def test_later_vote_can_exclude_a_silent_node():
     verdicts = Verdicts(0)
-    assert [vote(verdicts, 1, [1, 2, 3]), vote(verdicts, 2, [1, 2, 3]),
-            vote(verdicts, 1, [1, 2])] == [False, False, True]
+    assert [
+        vote(verdicts, 1, [1, 2, 3]),
+        vote(verdicts, 2, [1, 2, 3]),
+        vote(verdicts, 1, [1, 2]),
+    ] == [False, False, True]
 
 
 def test_success_confirmed_first_is_final():

@@ -12,6 +12,7 @@ that were slow in the last campaign.
 
 The exit status is 1 if fewer than 95% are killed, or if a survivor has no explanation.
 """
+
 from __future__ import annotations
 
 import argparse
@@ -33,14 +34,20 @@ from tests.support.evidence import commit, core, load, save
 
 MIN_KILL_RATE = 0.95
 TIMEOUT_S = 900.0
-QUICK_S = 10.0                  # Some mutants take minutes, which is too slow for CI.
+QUICK_S = 10.0  # Some mutants take minutes, which is too slow for CI.
 EVIDENCE = ROOT / "tests" / "evidence" / "mutants.json"
 
 
 def python(mutant: int, *arguments: str) -> subprocess.CompletedProcess[str]:
     env = {**os.environ, "DENGINE_MUTANT": str(mutant), "PYTHONHASHSEED": "0"}
-    return subprocess.run([sys.executable, *arguments], cwd=PLANTED, env=env, text=True,
-                          capture_output=True, timeout=TIMEOUT_S)
+    return subprocess.run(
+        [sys.executable, *arguments],
+        cwd=PLANTED,
+        env=env,
+        text=True,
+        capture_output=True,
+        timeout=TIMEOUT_S,
+    )
 
 
 def simulate(mutant: int, seeds: int) -> dict[str, Any]:
@@ -70,9 +77,12 @@ def run_tests(mutant: int, tests: Sequence[str]) -> str:
     """Run the tests. Return the id of the first that fails, or "" if all pass."""
     proc = python(mutant, "-m", "pytest", "-q", "-x", "-p", "no:cacheprovider", *tests)
     # A mutant may already fail during collection, since some test modules run the core on import.
-    named = [line for line in proc.stdout.splitlines()
-             if line.startswith(("FAILED tests", "ERROR tests"))]
-    if proc.returncode > 1 and (mutant == 0 or not named):      # for example, an unknown test
+    named = [
+        line
+        for line in proc.stdout.splitlines()
+        if line.startswith(("FAILED tests", "ERROR tests"))
+    ]
+    if proc.returncode > 1 and (mutant == 0 or not named):  # for example, an unknown test
         raise SystemExit(f"pytest for mutant {mutant} exited with {proc.returncode}\n{proc.stdout}")
     if named:
         return named[0].split(" - ")[0].split(" ", 1)[1]
@@ -84,7 +94,7 @@ def killing_tests(rows: dict[int, dict[str, Any]]) -> Iterator[str]:
     for number, row in rows.items():
         if row["check"].startswith("tests/"):
             yield row["check"]
-        elif row["seeds"] is None:              # The process crashed without naming a test.
+        elif row["seeds"] is None:  # The process crashed without naming a test.
             yield from MUTANTS[number].tests
 
 
@@ -97,27 +107,53 @@ def format_row(number: int, result: dict[str, Any]) -> str:
 def load_results(file: Path | None) -> dict[int, dict[str, Any]]:
     """Return the mutants that the evidence file records as killed for this version of the core."""
     campaigns = load(file)["campaigns"] if file else []
-    return {int(n): row for c in campaigns if c["core"] == core()
-            for n, row in c["mutants"].items() if row["check"]}
+    return {
+        int(n): row
+        for c in campaigns
+        if c["core"] == core()
+        for n, row in c["mutants"].items()
+        if row["check"]
+    }
 
 
 def pick(count: int, file: Path = EVIDENCE) -> list[int]:
     """Pick `count` mutants that can be tested in a debug build and are not known to be slow."""
-    slow = {int(n) for c in load(file)["campaigns"] for n, row in c["mutants"].items()
-            if row["seconds"] > QUICK_S}
-    eligible = [n for n, mutant in sorted(MUTANTS.items()) if n not in slow
-                and (not mutant.tests or any(test.startswith(DEBUGGED) for test in mutant.tests))]
+    slow = {
+        int(n)
+        for c in load(file)["campaigns"]
+        for n, row in c["mutants"].items()
+        if row["seconds"] > QUICK_S
+    }
+    eligible = [
+        n
+        for n, mutant in sorted(MUTANTS.items())
+        if n not in slow
+        and (not mutant.tests or any(test.startswith(DEBUGGED) for test in mutant.tests))
+    ]
     return sorted(random.Random(commit(".")).sample(eligible, min(count, len(eligible))))
 
 
 def save_results(file: Path, rows: dict[int, dict[str, Any]]) -> None:
     others = [c for c in load(file)["campaigns"] if c["core"] != core()]
-    named = {str(n): {"name": MUTANTS[n].name, "rule": MUTANTS[n].rule, **r}
-             for n, r in rows.items()}
+    named = {
+        str(n): {"name": MUTANTS[n].name, "rule": MUTANTS[n].rule, **r} for n, r in rows.items()
+    }
     killed = sum(bool(r["check"]) for r in rows.values())
-    save(file, {"campaigns": [*others, {
-        "core": core(), "commit": commit("."), "planted": len(rows), "noticed": killed,
-        "mutants": named}]})
+    save(
+        file,
+        {
+            "campaigns": [
+                *others,
+                {
+                    "core": core(),
+                    "commit": commit("."),
+                    "planted": len(rows),
+                    "noticed": killed,
+                    "mutants": named,
+                },
+            ]
+        },
+    )
 
 
 def main() -> int:

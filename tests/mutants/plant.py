@@ -8,6 +8,7 @@ begins with a line `@@`. Its lines begin with a space, a minus or a plus, as in 
 are no line numbers. A hunk must match exactly once; comments are ignored. A mutant is active only
 where `MUTANT(n)` is true: see mutant.h.
 """
+
 from __future__ import annotations
 
 import re
@@ -59,8 +60,11 @@ def is_python(patch: Path) -> bool:
 
 def code(lines: list[str], marker: int = 0) -> list[str]:
     """Return the lines without their comments. The first `marker` characters are not code."""
-    return [line[:marker] + COMMENT.sub("", line[marker:]) for line in lines
-            if not COMMENT.match(line[marker:])]
+    return [
+        line[:marker] + COMMENT.sub("", line[marker:])
+        for line in lines
+        if not COMMENT.match(line[marker:])
+    ]
 
 
 def planted(text: str, patch: Path) -> str:
@@ -81,15 +85,19 @@ def hunks(patch: Path) -> list[list[str]]:
 def change(clean: list[str], hunk: list[str], patch: Path) -> tuple[int, int, list[str]]:
     """Return the range of lines that a hunk replaces, and their replacement."""
     old = [line[1:] for line in hunk if line[0] in " -"]
-    found = [i for i in range(len(clean)) if clean[i:i + len(old)] == old]
+    found = [i for i in range(len(clean)) if clean[i : i + len(old)] == old]
     if len(found) != 1:
-        raise DoesNotFit(f"{patch.parent.name}/{patch.name}: this hunk matches {len(found)} "
-                         "times instead of once; update it for the current source:\n"
-                         + "\n".join(hunk))
+        raise DoesNotFit(
+            f"{patch.parent.name}/{patch.name}: this hunk matches {len(found)} "
+            "times instead of once; update it for the current source:\n" + "\n".join(hunk)
+        )
     before = next(i for i, line in enumerate(hunk) if line[0] != " ")
     after = next(i for i, line in enumerate(reversed(hunk)) if line[0] != " ")
-    return (found[0] + before, found[0] + len(old) - after,
-            [line[1:] for line in hunk[before:len(hunk) - after] if line[0] in " +"])
+    return (
+        found[0] + before,
+        found[0] + len(old) - after,
+        [line[1:] for line in hunk[before : len(hunk) - after] if line[0] in " +"],
+    )
 
 
 def plant(tree: Path) -> None:

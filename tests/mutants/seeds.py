@@ -1,5 +1,6 @@
 """Runs simulator seeds until one fails, and prints the seed, the step count and the error as
 JSON."""
+
 import json
 import re
 import sys

@@ -1,4 +1,5 @@
 """The mutant patches and table match the source, and failpoints cost nothing in a release build."""
+
 import ast
 import json
 import re
@@ -16,8 +17,9 @@ from tests.mutants.table import MUTANTS
 ROOT = Path(__file__).resolve().parents[2]
 CORE = ROOT / "dengine" / "_core"
 SITE = re.compile(r"MUTANT\((\d+)\)")
-FAILPOINT = re.compile(r" or FAILPOINT\([^)]+\)|FAILPOINT\([^)]+\) or |^ +FAILPOINT\([^)]+\)$",
-                       re.MULTILINE)
+FAILPOINT = re.compile(
+    r" or FAILPOINT\([^)]+\)|FAILPOINT\([^)]+\) or |^ +FAILPOINT\([^)]+\)$", re.MULTILINE
+)
 BUILD_S = 120.0
 
 
@@ -43,8 +45,11 @@ def test_every_test_in_the_table_exists() -> None:
 
 
 def function_names(path: Path) -> set[str]:
-    return {node.name for node in ast.parse(path.read_text()).body
-            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)}
+    return {
+        node.name
+        for node in ast.parse(path.read_text()).body
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
+    }
 
 
 def test_outdated_patch_is_rejected(tmp_path: Path) -> None:
@@ -52,7 +57,8 @@ def test_outdated_patch_is_rejected(tmp_path: Path) -> None:
     patch.write_text("@@\n     b = 1\n+    b += MUTANT(1)\n@@\n-    c = 1\n+    c = MUTANT(2)\n")
     text = "def f():\n    b = 1\n    c = 1\n"
     assert plant.planted(text, patch).startswith(
-        "def f():\n    b = 1\n    b += MUTANT(1)\n    c = MUTANT(2)\n")
+        "def f():\n    b = 1\n    b += MUTANT(1)\n    c = MUTANT(2)\n"
+    )
     for other in (text.replace("c = 1", "c = 2"), text + "    c = 1\n"):
         with pytest.raises(plant.DoesNotFit, match=r"module.diff: .* [02] times"):
             plant.planted(other, patch)
@@ -62,16 +68,22 @@ def test_short_form_skips_slow_mutants(tmp_path: Path) -> None:
     evidence = tmp_path / "mutants.json"
     every = pick(len(MUTANTS), evidence)
     assert {1, 2} < set(every)
-    evidence.write_text(json.dumps({"campaigns": [
-        {"mutants": {"1": {"seconds": 0.5}, "2": {"seconds": 60.0}}}]}))
+    evidence.write_text(
+        json.dumps({"campaigns": [{"mutants": {"1": {"seconds": 0.5}, "2": {"seconds": 60.0}}}]})
+    )
     assert pick(len(MUTANTS), evidence) == [n for n in every if n != 2]
 
 
 def test_short_form_uses_the_killing_tests_as_its_baseline() -> None:
-    assert list(killing_tests({1: {"seeds": 3, "check": "Violation: two leaders"},
-                               2: {"seeds": None, "check": "tests/test_a.py::test_b"},
-                               10: {"seeds": None, "check": "pytest exited with -6"}})) == [
-        "tests/test_a.py::test_b", *MUTANTS[10].tests]
+    assert list(
+        killing_tests(
+            {
+                1: {"seeds": 3, "check": "Violation: two leaders"},
+                2: {"seeds": None, "check": "tests/test_a.py::test_b"},
+                10: {"seeds": None, "check": "pytest exited with -6"},
+            }
+        )
+    ) == ["tests/test_a.py::test_b", *MUTANTS[10].tests]
 
 
 def machine_code(source: str, name: str, directory: Path) -> bytes:
@@ -79,13 +91,39 @@ def machine_code(source: str, name: str, directory: Path) -> bytes:
     (directory / "module.pyx").write_text(source)
     directives = "boundscheck=False,wraparound=False,initializedcheck=False,cdivision=True"
     commands = [
-        [sys.executable, "-m", "cython", "-3", "-X", directives, "-I", str(ROOT), "--module-name",
-         f"dengine._core.{name.replace('/', '.')}", "module.pyx", "-o", "module.c"],
-        ["gcc", "-std=gnu11", "-O2", "-g0", "-fPIC", "-DCYTHON_WITHOUT_ASSERTIONS=1",
-         "-D__LINE__=0", "-Wno-builtin-macro-redefined",        # C line numbers in tracebacks
-         f"-I{CORE / 'base'}", f"-I{sysconfig.get_path('include')}", "-c", "module.c",
-         "-o", "module.o"],
-        ["objcopy", "-O", "binary", "--only-section=.text", "module.o", "text"]]
+        [
+            sys.executable,
+            "-m",
+            "cython",
+            "-3",
+            "-X",
+            directives,
+            "-I",
+            str(ROOT),
+            "--module-name",
+            f"dengine._core.{name.replace('/', '.')}",
+            "module.pyx",
+            "-o",
+            "module.c",
+        ],
+        [
+            "gcc",
+            "-std=gnu11",
+            "-O2",
+            "-g0",
+            "-fPIC",
+            "-DCYTHON_WITHOUT_ASSERTIONS=1",
+            "-D__LINE__=0",
+            "-Wno-builtin-macro-redefined",  # C line numbers in tracebacks
+            f"-I{CORE / 'base'}",
+            f"-I{sysconfig.get_path('include')}",
+            "-c",
+            "module.c",
+            "-o",
+            "module.o",
+        ],
+        ["objcopy", "-O", "binary", "--only-section=.text", "module.o", "text"],
+    ]
     for command in commands:
         subprocess.run(command, cwd=directory, check=True, timeout=BUILD_S)
     return (directory / "text").read_bytes()

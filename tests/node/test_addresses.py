@@ -1,4 +1,5 @@
 """The member list shows where each node is, whether the log or `initial_cluster` is newer."""
+
 import shutil
 from pathlib import Path
 
@@ -18,8 +19,14 @@ def move(node: Node, *informed: Node) -> None:
 def wait_for_addresses(cluster: Cluster) -> None:
     expected = [f"127.0.0.1:{node.raft}" for node in cluster.nodes.values()]
     for node in cluster.nodes.values():
-        eventually(f"node {node.id} lists {expected}", lambda node=node: expected == [
-            row["address"] for row in request(node.health, "GET", "/admin/members").json], 20)
+        eventually(
+            f"node {node.id} lists {expected}",
+            lambda node=node: (
+                expected
+                == [row["address"] for row in request(node.health, "GET", "/admin/members").json]
+            ),
+            20,
+        )
 
 
 def test_addresses_edited_in_the_configuration_are_listed(tmp_path: Path) -> None:
@@ -44,6 +51,10 @@ def test_outdated_configuration_does_not_hide_the_address_of_an_added_node(tmp_p
         shutil.rmtree(node.data)
         move(node, node)
         cluster.start(1)
-        assert dengine("member", "add", 1, f"127.0.0.1:{node.raft}", "--promote", "--health",
-                       health).exit_code == 0
+        assert (
+            dengine(
+                "member", "add", 1, f"127.0.0.1:{node.raft}", "--promote", "--health", health
+            ).exit_code
+            == 0
+        )
         wait_for_addresses(cluster)

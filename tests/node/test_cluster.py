@@ -19,7 +19,7 @@ from tests.support.cluster import Answer, Cluster, eventually, put, request
 
 IDS = (1, 2, 3)
 FAILOVER_S = 2.0
-DEADLINE_MS = 1000                          # request timeout in tests that wait for it to expire
+DEADLINE_MS = 1000  # request timeout in tests that wait for it to expire
 CYCLES = int(os.environ.get("DENGINE_CRASH_CYCLES", "3"))
 SEED = int(os.environ.get("DENGINE_SEED", "1"))
 WRITERS = 6
@@ -29,7 +29,7 @@ WRITERS = 6
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     with Cluster(tmp_path) as started:
         yield started
-        started.print_logs()                # captured: shown only if the test failed
+        started.print_logs()  # captured: shown only if the test failed
 
 
 def code(response: Answer) -> str:
@@ -158,8 +158,10 @@ class Load:
     def __init__(self, cluster: Cluster, prefix: str) -> None:
         self.acknowledged: dict[str, int] = {}
         self.end = Event()
-        self.threads = [Thread(target=self._write, args=(cluster, f"{prefix}-{w}", w % 3 + 1))
-                        for w in range(WRITERS)]
+        self.threads = [
+            Thread(target=self._write, args=(cluster, f"{prefix}-{w}", w % 3 + 1))
+            for w in range(WRITERS)
+        ]
 
     def _write(self, cluster: Cluster, prefix: str, i: int) -> None:
         n = 0
@@ -202,12 +204,16 @@ def lost(cluster: Cluster, written: dict[str, int]) -> list[str]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("strategy", ["MemFirst", "DiskFirst"])
-def test_no_acknowledged_write_is_lost_when_all_nodes_are_killed(strategy: str,
-                                                                 tmp_path: Path) -> None:
+def test_no_acknowledged_write_is_lost_when_all_nodes_are_killed(
+    strategy: str, tmp_path: Path
+) -> None:
     seeded = random.Random(SEED)
     everything: dict[str, int] = {}
-    small = {"raft.snapshot.entries": 300, "raft.snapshot.keep_bytes": 0,
-             "log.segment_bytes": 1 << 20}
+    small = {
+        "raft.snapshot.entries": 300,
+        "raft.snapshot.keep_bytes": 0,
+        "log.segment_bytes": 1 << 20,
+    }
     with Cluster(tmp_path, strategy=strategy, settings=small) as cluster:
         for cycle in range(CYCLES):
             with Load(cluster, f"c{cycle}") as load:
@@ -249,7 +255,7 @@ def refused(cluster: Cluster, i: int) -> str:
 @pytest.mark.long
 def test_second_process_on_a_directory_is_refused(cluster: Cluster) -> None:
     node = cluster.nodes[1]
-    free = Cluster(node.directory / "other").nodes[1]       # other ports, the same directory
+    free = Cluster(node.directory / "other").nodes[1]  # other ports, the same directory
     node.config.write_text(
         node.config.read_text()
         .replace(str(node.http), str(free.http))

@@ -1,4 +1,5 @@
 """Warnings that a node logs about its peers and its disk. All nodes run in this process."""
+
 from __future__ import annotations
 
 import asyncio
@@ -23,7 +24,8 @@ def node_of(engine: Engine) -> Node:
 
 
 def test_unreachable_peer_is_reported_with_address_and_reason(
-        tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(diagnostics, "GRACE_S", 0.5)
     cluster = Cluster(tmp_path)
     named = f"127.0.0.1:{cluster.nodes[3].raft}"
@@ -31,8 +33,10 @@ def test_unreachable_peer_is_reported_with_address_and_reason(
     async def main() -> None:
         engines = [Engine.open(cluster.nodes[i].config) for i in (1, 2)]
         await asyncio.gather(*[e.start() for e in engines])
-        await until("it is logged", lambda: caplog.text.count(
-            f"node 3 is unreachable at {named}: Connection refused") == 2)
+        await until(
+            "it is logged",
+            lambda: caplog.text.count(f"node 3 is unreachable at {named}: Connection refused") == 2,
+        )
         assert "the cluster starts when" in caplog.text
         (peer,) = node_of(engines[0]).status()["unreached"]
         assert (peer["id"], peer["address"], peer["why"]) == (3, named, "Connection refused")
@@ -78,33 +82,44 @@ def test_removed_member_is_not_reported_as_unreachable(tmp_path: Path) -> None:
 
 
 def test_foreign_cluster_and_foreign_program_are_reported(
-        tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(diagnostics, "GRACE_S", 0.5)
     cluster = Cluster(tmp_path)
     file = cluster.nodes[2].config
     file.write_text(file.read_text().replace('name = "dengine"', 'name = "other"'))
 
     async def main() -> None:
-        closes = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1",
-                                            cluster.nodes[3].raft)
+        closes = await asyncio.start_server(
+            lambda _, writer: writer.close(), "127.0.0.1", cluster.nodes[3].raft
+        )
         engines = [Engine.open(cluster.nodes[i].config) for i in (1, 2)]
         await asyncio.gather(*[e.start() for e in engines])
-        await until("both are logged", lambda: "may not be a dengine node" in caplog.text and
-                    "the peer reported: peer belongs to another cluster" in caplog.text)
+        await until(
+            "both are logged",
+            lambda: (
+                "may not be a dengine node" in caplog.text
+                and "the peer reported: peer belongs to another cluster" in caplog.text
+            ),
+        )
         reasons = {peer["id"]: peer["why"] for peer in node_of(engines[0]).status()["unreached"]}
         assert "check cluster.name" in reasons[2]
         await asyncio.gather(*[e.close() for e in engines])
         closes.close()
 
     run(main())
-    lines = [record.getMessage().partition("(")[0] for record in caplog.records
-             if "is not connected" in record.getMessage()]
+    lines = [
+        record.getMessage().partition("(")[0]
+        for record in caplog.records
+        if "is not connected" in record.getMessage()
+    ]
     assert lines
-    assert len(lines) == len({*lines})              # one per node
+    assert len(lines) == len({*lines})  # one per node
 
 
-def test_repeated_non_peer_connections_are_logged_once(tmp_path: Path,
-                                                       caplog: pytest.LogCaptureFixture) -> None:
+def test_repeated_non_peer_connections_are_logged_once(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     async def main() -> None:
         async with three(tmp_path) as engines:
             host, port = node_of(engines[0]).config.cluster.listen_address.split(":")
@@ -118,8 +133,9 @@ def test_repeated_non_peer_connections_are_logged_once(tmp_path: Path,
     assert caplog.text.count("not a dengine peer") == 1
 
 
-def test_failure_to_listen_later_is_logged_once(tmp_path: Path, caplog: pytest.LogCaptureFixture,
-                                                monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failure_to_listen_later_is_logged_once(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A single-node cluster gains a second member, but its Raft port is in use."""
     monkeypatch.setattr("dengine._node.node.LISTEN_RETRY_S", 0.01)
     cluster = Cluster(tmp_path, n=1)
@@ -138,8 +154,9 @@ def test_failure_to_listen_later_is_logged_once(tmp_path: Path, caplog: pytest.L
     assert caplog.text.count("no other node can reach this one: port") == 1
 
 
-def test_slow_disk_and_pause_are_reported(caplog: pytest.LogCaptureFixture,
-                                          monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_disk_and_pause_are_reported(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
     now = [100.0]
     monkeypatch.setattr(diagnostics.time, "monotonic", lambda: now[0])
     monitor = Diagnostics()
@@ -166,8 +183,9 @@ def test_pause_is_not_blamed_on_the_disk(monkeypatch: pytest.MonkeyPatch) -> Non
     assert "was paused" in what
 
 
-def test_slow_startup_is_logged_while_it_runs(caplog: pytest.LogCaptureFixture,
-                                              monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_startup_is_logged_while_it_runs(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(diagnostics, "GRACE_S", 0.01)
     with diagnostics.opening("/data/n1"):
         eventually("it is logged", lambda: "still opening /data/n1" in caplog.text, 10)

@@ -44,8 +44,14 @@ pytestmark = pytest.mark.skipif(bool(why_not()), reason=why_not())
 def write(directory: Path, strategy: str, count: int, failpoint: str) -> tuple[int, int, str]:
     """Run WRITER with a failpoint. Return its exit status, acknowledged writes and stderr."""
     env = {**os.environ, "PYTHONPATH": str(FAILING), "DENGINE_FAILPOINT": failpoint}
-    done = subprocess.run([sys.executable, "-c", WRITER, str(directory), strategy, str(count)],
-                          env=env, cwd=FAILING, capture_output=True, text=True, timeout=WAIT_S)
+    done = subprocess.run(
+        [sys.executable, "-c", WRITER, str(directory), strategy, str(count)],
+        env=env,
+        cwd=FAILING,
+        capture_output=True,
+        text=True,
+        timeout=WAIT_S,
+    )
     return done.returncode, len(done.stdout.split()), done.stderr
 
 
@@ -57,23 +63,45 @@ def kept(directory: Path) -> int:
     return count
 
 
-@pytest.mark.parametrize(("strategy", "failpoint", "least"), [
-    ("DiskFirst", "flush.write:9", 1), ("DiskFirst", "flush.sync:9", 1),
-    ("DiskFirst", "flush.synced:9", 1), ("MemFirst", "log.write:9", 1),
-    ("MemFirst", "flush.sync:3", 1), ("DiskFirst", "turn.apply:9", 1),
-    ("MemFirst", "turn.apply:9", 1), ("DiskFirst", "turn.tell:99", 1),
-    ("DiskFirst", "meta.slot:1", 0), ("DiskFirst", "meta.slot:2", 0),
-    ("DiskFirst", "flush.name:1", 0), ("MemFirst", "flush.name:1", 0),
-    ("DiskFirst", "prepare.renamed:1", 0), ("MemFirst", "prepare.renamed:8", 100),
-    ("MemFirst", "recovery.tidy:1", 0),
-    ("DiskFirst", "prepare.write:2", 0), ("MemFirst", "prepare.write:90", 0),
-    *((strategy, f"{point}:{nth}", least) for strategy in ("DiskFirst", "MemFirst")
-      for point, nth, least in (
-          ("snapshot.create", 2, 30), ("snapshot.write", 5, 20), ("snapshot.sync", 2, 30),
-          ("snapshot.read", 2, 30), ("snapshot.rename", 2, 30), ("snapshot.renamed", 2, 30),
-          ("snapshot.named", 3, 50), ("log.remove", 5, 100)))])
-def test_killed_process_loses_no_acknowledged_write(tmp_path: Path, strategy: str, failpoint: str,
-                                                    least: int) -> None:
+@pytest.mark.parametrize(
+    ("strategy", "failpoint", "least"),
+    [
+        ("DiskFirst", "flush.write:9", 1),
+        ("DiskFirst", "flush.sync:9", 1),
+        ("DiskFirst", "flush.synced:9", 1),
+        ("MemFirst", "log.write:9", 1),
+        ("MemFirst", "flush.sync:3", 1),
+        ("DiskFirst", "turn.apply:9", 1),
+        ("MemFirst", "turn.apply:9", 1),
+        ("DiskFirst", "turn.tell:99", 1),
+        ("DiskFirst", "meta.slot:1", 0),
+        ("DiskFirst", "meta.slot:2", 0),
+        ("DiskFirst", "flush.name:1", 0),
+        ("MemFirst", "flush.name:1", 0),
+        ("DiskFirst", "prepare.renamed:1", 0),
+        ("MemFirst", "prepare.renamed:8", 100),
+        ("MemFirst", "recovery.tidy:1", 0),
+        ("DiskFirst", "prepare.write:2", 0),
+        ("MemFirst", "prepare.write:90", 0),
+        *(
+            (strategy, f"{point}:{nth}", least)
+            for strategy in ("DiskFirst", "MemFirst")
+            for point, nth, least in (
+                ("snapshot.create", 2, 30),
+                ("snapshot.write", 5, 20),
+                ("snapshot.sync", 2, 30),
+                ("snapshot.read", 2, 30),
+                ("snapshot.rename", 2, 30),
+                ("snapshot.renamed", 2, 30),
+                ("snapshot.named", 3, 50),
+                ("log.remove", 5, 100),
+            )
+        ),
+    ],
+)
+def test_killed_process_loses_no_acknowledged_write(
+    tmp_path: Path, strategy: str, failpoint: str, least: int
+) -> None:
     status, acknowledged, stderr = write(tmp_path / "s", strategy, 1200, failpoint + ":kill")
     assert status == -signal.SIGKILL, stderr
     assert acknowledged >= least
@@ -81,8 +109,9 @@ def test_killed_process_loses_no_acknowledged_write(tmp_path: Path, strategy: st
 
 
 @pytest.mark.parametrize("failpoint", ["flush.write:9", "flush.sync:9", "flush.synced:9"])
-def test_disk_error_stops_the_node_and_loses_no_acknowledged_write(tmp_path: Path,
-                                                                   failpoint: str) -> None:
+def test_disk_error_stops_the_node_and_loses_no_acknowledged_write(
+    tmp_path: Path, failpoint: str
+) -> None:
     status, acknowledged, stderr = write(tmp_path / "s", "DiskFirst", 300, failpoint + ":eio")
     assert status == 1
     assert "StorageError" in stderr
@@ -103,9 +132,15 @@ print(counted["turns_blocked"], counted["longest_turn_us"])
 
 def test_step_that_stalls_in_a_write_is_counted_as_blocked(tmp_path: Path) -> None:
     env = {**os.environ, "PYTHONPATH": str(FAILING), "DENGINE_FAILPOINT": "log.write:9:pause"}
-    blocked, longest_us = map(int, subprocess.check_output(
-        [sys.executable, "-c", COUNTER, str(tmp_path / "s")], env=env, cwd=FAILING,
-        timeout=WAIT_S).split())
+    blocked, longest_us = map(
+        int,
+        subprocess.check_output(
+            [sys.executable, "-c", COUNTER, str(tmp_path / "s")],
+            env=env,
+            cwd=FAILING,
+            timeout=WAIT_S,
+        ).split(),
+    )
     assert blocked >= 1
     assert longest_us >= 900_000
 
@@ -128,13 +163,20 @@ with dengine.open(sys.argv[1]) as store:
 def test_threads_wait_for_a_stalled_disk(tmp_path: Path) -> None:
     """A Store's writers may exceed the limit on waiting bytes, since its threads bound them."""
     env = {**os.environ, "PYTHONPATH": str(FAILING), "DENGINE_FAILPOINT": "flush.sync:3:pause"}
-    done = subprocess.run([sys.executable, "-c", CROWD, str(tmp_path / "s")], env=env, cwd=FAILING,
-                          capture_output=True, text=True, timeout=WAIT_S)
+    done = subprocess.run(
+        [sys.executable, "-c", CROWD, str(tmp_path / "s")],
+        env=env,
+        cwd=FAILING,
+        capture_output=True,
+        text=True,
+        timeout=WAIT_S,
+    )
     assert (done.stdout, done.stderr) == ("151\n", "")
 
 
-def test_follower_killed_before_it_acknowledges(tmp_path: Path,
-                                                monkeypatch: pytest.MonkeyPatch) -> None:
+def test_follower_killed_before_it_acknowledges(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The other follower is down, so this one must have every write the leader acknowledged."""
     monkeypatch.setattr(cluster, "ROOT", FAILING)
     with Cluster(tmp_path) as three:
@@ -158,29 +200,51 @@ def test_follower_killed_before_it_acknowledges(tmp_path: Path,
         assert [three.get(killed, k, "linearizable").json["value"] for k in written] == written
 
 
-@pytest.mark.parametrize("failpoint", [
-    "transfer.write:1", "transfer.rename:1", "transfer.renamed:1", "install.log:1",
-    "install.done:1"])
-def test_follower_killed_while_receiving_a_snapshot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch,
-                                                    failpoint: str) -> None:
+@pytest.mark.parametrize(
+    "failpoint",
+    [
+        "transfer.write:1",
+        "transfer.rename:1",
+        "transfer.renamed:1",
+        "install.log:1",
+        "install.done:1",
+    ],
+)
+def test_follower_killed_while_receiving_a_snapshot(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failpoint: str
+) -> None:
     monkeypatch.setattr(cluster, "ROOT", FAILING)
-    with Cluster(tmp_path, settings={"raft.snapshot.entries": 200, "raft.snapshot.keep_bytes": 0,
-                                     "log.segment_bytes": 1 << 20}) as three:
+    with Cluster(
+        tmp_path,
+        settings={
+            "raft.snapshot.entries": 200,
+            "raft.snapshot.keep_bytes": 0,
+            "log.segment_bytes": 1 << 20,
+        },
+    ) as three:
         leader = three.wait_leader()
         away = next(i for i in three.nodes if i != leader)
         three.kill(away)
         for n in range(900):
             assert three.put(leader, f"k{n % 50}", f"{n}" + "v" * 3000).status == 200
-        eventually("the log is compacted",
-                   lambda: (three.health(leader) or {"first": 0})["first"] > 1, 20.0)
+        eventually(
+            "the log is compacted",
+            lambda: (three.health(leader) or {"first": 0})["first"] > 1,
+            20.0,
+        )
         monkeypatch.setenv("DENGINE_FAILPOINT", failpoint + ":kill")
         three.nodes[away].process = three.spawn(away)
         monkeypatch.delenv("DENGINE_FAILPOINT")
         eventually("the failpoint", lambda: not three.nodes[away].alive, 30.0)
         three.start(away)
-        eventually("it has caught up", lambda: three.get(away, "k49", "eventual").body
-                   and three.get(away, "k49", "eventual").json.get("value") == "899" + "v" * 3000,
-                   30.0)
+        eventually(
+            "it has caught up",
+            lambda: (
+                three.get(away, "k49", "eventual").body
+                and three.get(away, "k49", "eventual").json.get("value") == "899" + "v" * 3000
+            ),
+            30.0,
+        )
         assert three.put(away, "k0", "more").status == 200
 
 

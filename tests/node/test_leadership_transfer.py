@@ -1,4 +1,5 @@
 """Leadership transfer between real nodes: on request, on SIGTERM, and when an Engine closes."""
+
 from __future__ import annotations
 
 import asyncio
@@ -15,7 +16,7 @@ from dengine.errors import RequestError, UnavailableError
 from tests.support.cluster import START_S, Cluster, eventually, request
 from tests.support.engines import Loop, leader_of, others, run, three, until
 
-STEP_S = 0.5            # timeout for what takes a few milliseconds
+STEP_S = 0.5  # timeout for what takes a few milliseconds
 
 
 class Writer(threading.Thread):
@@ -57,12 +58,16 @@ def test_transfer_to_each_node_in_turn(tmp_path: Path) -> None:
             for node in cluster.nodes:
                 if node != cluster.wait_leader():
                     assert transfer(cluster, "--to", str(node)) == (
-                        0, f"node {node} is now the leader\n")
+                        0,
+                        f"node {node} is now the leader\n",
+                    )
                     assert cluster.wait_leader(STEP_S) == node
         before = cluster.wait_leader()
         code, output = transfer(cluster)
         assert (code, output) == (
-            0, f"node {cluster.wait_leader(STEP_S, [before])} is now the leader\n")
+            0,
+            f"node {cluster.wait_leader(STEP_S, [before])} is now the leader\n",
+        )
         statuses = [status for writer in writers for status in writer.stop()]
         assert set(statuses) == {200}
         state = cluster.health(cluster.wait_leader())
@@ -92,10 +97,13 @@ def test_leader_transfers_leadership_on_sigterm(tmp_path: Path) -> None:
     """Another node leads before the process exits, and no write to the other nodes fails."""
     with Cluster(tmp_path) as cluster:
         leader = cluster.wait_leader()
-        term = cluster.health(leader)["term"]       # type: ignore[index]
+        term = cluster.health(leader)["term"]  # type: ignore[index]
         a, b = (i for i in cluster.nodes if i != leader)
-        eventually("the followers are connected",
-                   lambda: f"connected to node {b}" in cluster.nodes[a].log.read_text(), START_S)
+        eventually(
+            "the followers are connected",
+            lambda: f"connected to node {b}" in cluster.nodes[a].log.read_text(),
+            START_S,
+        )
         writers = [Writer(cluster, i) for i in (a, b)]
         for writer in writers:
             writer.start()
@@ -103,8 +111,8 @@ def test_leader_transfers_leadership_on_sigterm(tmp_path: Path) -> None:
         assert cluster.terminate(leader) == 0
         took = time.monotonic() - begun
         assert "leader" in [cluster.health(i)["role"] for i in (a, b)], "no successor yet"
-        successor = cluster.wait_leader(STEP_S)     # once its first entry is committed
-        assert cluster.health(successor)["term"] == term + 1    # type: ignore[index]
+        successor = cluster.wait_leader(STEP_S)  # once its first entry is committed
+        assert cluster.health(successor)["term"] == term + 1  # type: ignore[index]
         assert {status for writer in writers for status in writer.stop()} == {200}
         assert took < 5
 

@@ -1,4 +1,5 @@
 """Membership changes with real processes: a short campaign, and the `member` commands."""
+
 from __future__ import annotations
 
 import asyncio
@@ -92,7 +93,8 @@ def test_store_grows_into_a_cluster(tmp_path: Path) -> None:
         assert cluster.get(3, "a").json == {"value": "of the store"}
         rows = json.loads(run(cluster, "list", "--json").output)
         assert [row["address"] for row in rows] == [
-            f"127.0.0.1:{cluster.nodes[i].raft}" for i in (1, 2, 3)]
+            f"127.0.0.1:{cluster.nodes[i].raft}" for i in (1, 2, 3)
+        ]
         cluster.kill(1)
         cluster.wait_leader(other_than=[1])
         eventually("writes resume", lambda: cluster.put(2, "b", "2").status == 200, SETTLE_S)

@@ -1,4 +1,5 @@
 """Nodes of a cluster at their memory limit. A limit of 1 MiB makes a node full from its start."""
+
 import tomllib
 from pathlib import Path
 
@@ -20,8 +21,9 @@ def restart_full(cluster: Cluster, *ids: int) -> None:
         cluster.terminate(i)
         settings = tomllib.loads(cluster.nodes[i].config.read_text())
         settings.setdefault("limits", {})["memory_bytes"] = TINY
-        cluster.nodes[i].config.write_text("".join(
-            f"{section} = {toml(table)}\n" for section, table in settings.items()))
+        cluster.nodes[i].config.write_text(
+            "".join(f"{section} = {toml(table)}\n" for section, table in settings.items())
+        )
     cluster.start(*ids)
     for i in cluster.nodes:
         eventually("it is ready", lambda i=i: cluster.check(i, "/ready") == 200, 15)
@@ -40,8 +42,10 @@ def test_full_cluster_refuses_data_and_accepts_deletes_through_any_node(tmp_path
             assert cluster.get(i, f"k{i}").status == 404
             assert cluster.metrics(i)["memory_full"] == 1
             log = cluster.nodes[i].log
-            assert eventually("a log line", lambda log=log: log.read_text().count("memory is full"),
-                              5) == 1
+            assert (
+                eventually("a log line", lambda log=log: log.read_text().count("memory is full"), 5)
+                == 1
+            )
 
 
 def test_only_a_full_majority_refuses_data(tmp_path: Path) -> None:
@@ -58,8 +62,9 @@ def test_only_a_full_majority_refuses_data(tmp_path: Path) -> None:
 def test_history_cannot_fill_the_memory(tmp_path: Path) -> None:
     """With the etcd port, the history is 256 MiB by default."""
     limit = 192 << 20
-    with Cluster(tmp_path, 1, settings={"limits.memory_bytes": limit,
-                                        "watch.history_bytes": 256 << 20}) as cluster:
+    with Cluster(
+        tmp_path, 1, settings={"limits.memory_bytes": limit, "watch.history_bytes": 256 << 20}
+    ) as cluster:
         assert {cluster.put(1, "k", "x" * 500_000).status for _ in range(250)} == {200}
         assert limit // 16 < cluster.metrics(1)["history_bytes"] <= limit // 8
 
@@ -84,10 +89,12 @@ def test_helper_of_a_shared_store_has_the_limit(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_engine_never_reads_a_gap_while_it_loads_a_snapshot_in_place(
-        tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     async def follow(cluster: Cluster, follower: int) -> None:
         config = cluster.nodes[follower].config
         async with dengine.Engine.open(config, overrides={"limits.memory_bytes": TINY}) as engine:
+
             def has_new_data() -> bool:
                 try:
                     assert engine.get_eventual("old") == b"v"
@@ -100,8 +107,9 @@ def test_engine_never_reads_a_gap_while_it_loads_a_snapshot_in_place(
             assert await engine.count() == 42
             await until("it is logged", lambda: "in place of the old data" in caplog.text)
 
-    with Cluster(tmp_path, settings={"raft.snapshot.keep_bytes": 0,
-                                     "log.segment_bytes": 1 << 20}) as cluster:
+    with Cluster(
+        tmp_path, settings={"raft.snapshot.keep_bytes": 0, "log.segment_bytes": 1 << 20}
+    ) as cluster:
         leader = cluster.wait_leader()
         follower = leader % 3 + 1
         assert cluster.put(follower, "old", "v").status == 200
@@ -110,6 +118,7 @@ def test_engine_never_reads_a_gap_while_it_loads_a_snapshot_in_place(
         for key in [*range(40), "new"]:
             assert cluster.put(leader, f"{key}", "x" * 500_000).status == 200
             if key in (38, "new"):
-                assert request(cluster.nodes[leader].health, "POST",
-                               "/admin/snapshot").status == 200
+                assert (
+                    request(cluster.nodes[leader].health, "POST", "/admin/snapshot").status == 200
+                )
         run(follow(cluster, follower))

@@ -2,6 +2,7 @@
 
 One node of three runs in this process, and the tests speak the peer protocol over a raw socket.
 """
+
 import asyncio
 import logging
 import random
@@ -27,14 +28,16 @@ WAIT_S = 5.0
 
 
 def settings(tmp_path: Path, ports: list[int]) -> str:
-    members = ",".join(f'{{ id = {i}, address = "127.0.0.1:{p}", role = 1, status = 3 }}'
-                       for i, p in zip((1, 2, 3), ports, strict=False))
+    members = ",".join(
+        f'{{ id = {i}, address = "127.0.0.1:{p}", role = 1, status = 3 }}'
+        for i, p in zip((1, 2, 3), ports, strict=False)
+    )
     return f"""
 [cluster]
 name = "strangers"
 node_id = 3
 initial_cluster = [{members}]
-db_root_dir = "{tmp_path / 'n3'}"
+db_root_dir = "{tmp_path / "n3"}"
 [http]
 port = {ports[3]}
 health_port = {ports[4]}
@@ -48,8 +51,9 @@ async def node(tmp_path: Path) -> AsyncIterator[tuple[Engine, int]]:
         yield engine, ports[2]
 
 
-def hello(*, protocol: int = 1, cluster: int | None = None, node: int = 1, to: int = 3,
-          flags: int = 0) -> bytes:
+def hello(
+    *, protocol: int = 1, cluster: int | None = None, node: int = 1, to: int = 3, flags: int = 0
+) -> bytes:
     cluster = cluster_id("strangers", [1, 2, 3]) if cluster is None else cluster
     body = struct.pack("<HQQQQQQQQ", protocol, cluster, node, 77, to, 0, 1, 1, 0)
     return views.build_frame(HELLO, flags, 0, body)
@@ -89,27 +93,39 @@ INVALID_TRAFFIC = {
     "unknown kind": ((hello(), views.build_frame(99, 0, 0, b"")), "not supported"),
     "a snapshot on the first connection": (
         (hello(), views.build_frame(FETCH, 0, 1, struct.pack("<QIQ", 1, 2, 0))),
-        "wrong connection"),
+        "wrong connection",
+    ),
     "an append on the second": (
         (hello(flags=BULK), views.build_frame(VOTE, 0, 9, struct.pack("<QQ", 0, 0))),
-        "wrong connection"),
+        "wrong connection",
+    ),
     "short fetch": ((hello(flags=BULK), views.build_frame(FETCH, 0, 1, b"abc")), "malformed"),
     "short piece": ((hello(flags=BULK), views.build_frame(PIECE, 0, 1, b"abc")), "malformed"),
     "short offer": ((hello(), views.build_frame(OFFER, 0, 1, b"abc")), "malformed"),
     "unknown flag": ((hello(flags=2),), "no handshake"),
     "second hello": ((hello(), hello()), "second handshake"),
     "short vote": ((hello(), views.build_frame(VOTE, 0, 9, b"abc")), "malformed"),
-    "forwarded garbage": ((hello(), views.build_frame(FORWARD, 0, 1, struct.pack(
-        "<II", 1, 3) + b"abc")), "not a valid command"),
-    "append without its records": ((hello(), views.build_frame(APPEND, 0, 1, struct.pack(
-        "<QQIQQQI", 0, 0, 0, 0, 1, 3, 3) + b"abcdefgh")), "does not continue"),
+    "forwarded garbage": (
+        (hello(), views.build_frame(FORWARD, 0, 1, struct.pack("<II", 1, 3) + b"abc")),
+        "not a valid command",
+    ),
+    "append without its records": (
+        (
+            hello(),
+            views.build_frame(
+                APPEND, 0, 1, struct.pack("<QQIQQQI", 0, 0, 0, 0, 1, 3, 3) + b"abcdefgh"
+            ),
+        ),
+        "does not continue",
+    ),
     "goodbye": ((hello(), views.build_frame(BYE, 0, 0, b"see you")), "see you"),
 }
 
 
 @pytest.mark.parametrize("name", INVALID_TRAFFIC)
-def test_invalid_traffic_is_rejected_with_a_reason(name: str, tmp_path: Path,
-                                                   caplog: pytest.LogCaptureFixture) -> None:
+def test_invalid_traffic_is_rejected_with_a_reason(
+    name: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     pieces, reason = INVALID_TRAFFIC[name]
 
     async def run() -> None:
@@ -127,6 +143,7 @@ def test_invalid_traffic_is_rejected_with_a_reason(name: str, tmp_path: Path,
 
 def test_discovery_returns_the_cluster_id(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """The sender need not be a member yet, and nothing is recorded or logged about it."""
+
     async def run() -> None:
         async with node(tmp_path) as (_, port):
             received = await talk(port, encode_discovery(9, 3))
@@ -164,10 +181,16 @@ def test_random_bytes_never_stop_the_node(tmp_path: Path) -> None:
             for _ in range(150):
                 kind, flags = seeded.randrange(1, 13), seeded.randrange(256)
                 if kind == BYE:
-                    flags &= ~OUTDATED          # from a member, this flag stops the node
-                good = bytearray(hello() + views.build_frame(
-                    kind, flags, seeded.randrange(1 << 60),
-                    seeded.randbytes(seeded.randrange(80))))
+                    flags &= ~OUTDATED  # from a member, this flag stops the node
+                good = bytearray(
+                    hello()
+                    + views.build_frame(
+                        kind,
+                        flags,
+                        seeded.randrange(1 << 60),
+                        seeded.randbytes(seeded.randrange(80)),
+                    )
+                )
                 if seeded.random() < 0.3:
                     good[seeded.randrange(len(good))] ^= 1 << seeded.randrange(8)
                 reader, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -187,6 +210,7 @@ def test_random_bytes_never_stop_the_node(tmp_path: Path) -> None:
 
 def test_connection_aborted_before_connection_made_is_closed() -> None:
     """There is no transport between accept and connection_made, when the node may be closing."""
+
     class Transport(asyncio.Transport):
         aborted = 0
 
@@ -210,7 +234,7 @@ def test_idle_connections_without_a_handshake_are_limited(tmp_path: Path) -> Non
             async with asyncio.timeout(WAIT_S):
                 for reader, writer in clients[:100]:
                     with pytest.raises((ConnectionResetError, asyncio.IncompleteReadError)):
-                        await reader.readexactly(1)     # the oldest are closed first
+                        await reader.readexactly(1)  # the oldest are closed first
                     writer.close()
             assert engine.get_eventual(b"k") is None
             for _, writer in clients:

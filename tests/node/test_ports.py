@@ -1,4 +1,5 @@
 """A node holds its ports exclusively, and each bind error says how to fix it."""
+
 from __future__ import annotations
 
 import asyncio
@@ -24,11 +25,14 @@ LOOPBACK = "127.0.0.1"
 
 def settings(host: str = LOOPBACK, listen: str = "127.0.0.1:9081") -> Config:
     http, health = free_ports(2)
-    return loads(f"""
+    return loads(
+        f"""
         cluster = {{ node_id = 1, db_root_dir = "db", listen_address = "{listen}",
             initial_cluster = [{{ id = 1, address = "{listen}" }}, {{ id = 2, address = "b:1" }}] }}
         http = {{ host = "{host}", port = {http}, health_port = {health} }}
-        """.replace("\n            ", " "), "test")
+        """.replace("\n            ", " "),
+        "test",
+    )
 
 
 @contextmanager
@@ -49,15 +53,20 @@ def test_port_is_reserved_before_listening_and_refuses_connections() -> None:
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection((LOOPBACK, port.number))
         message = bind_error(port)
-        for word in (f"port {port.number}", "already in use", "http.port of node 1", "--port",
-                     "$DENGINE__HTTP__PORT"):
+        for word in (
+            f"port {port.number}",
+            "already in use",
+            "http.port of node 1",
+            "--port",
+            "$DENGINE__HTTP__PORT",
+        ):
             assert word in message
         ports.ready(own)
         own.listen()
         with socket.create_connection((LOOPBACK, port.number)):
             assert "already in use" in bind_error(port)
-            own.accept()[0].close()             # closing first leaves TIME_WAIT here
-    with held(port) as (own,):                  # which does not prevent binding again
+            own.accept()[0].close()  # closing first leaves TIME_WAIT here
+    with held(port) as (own,):  # which does not prevent binding again
         ports.ready(own)
         own.listen()
 
@@ -88,7 +97,8 @@ def test_ipv6_wildcard_includes_ipv4(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_non_local_address_is_skipped_if_the_name_has_others(
-        monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def found(_: str) -> list[str]:
         return ["192.0.2.7", LOOPBACK]
 
@@ -101,8 +111,10 @@ def test_non_local_address_is_skipped_if_the_name_has_others(
 
 def test_non_local_address_is_reported() -> None:
     config = settings("192.0.2.7", "192.0.2.7:9081")
-    for port, key in ((ports.http_ports(config)[1], "http.host"),
-                      (ports.raft_port(config), "cluster.listen_address")):
+    for port, key in (
+        (ports.http_ports(config)[1], "http.host"),
+        (ports.raft_port(config), "cluster.listen_address"),
+    ):
         message = bind_error(port)
         assert f"{key} = 192.0.2.7: this machine has no address 192.0.2.7" in message
         assert "0.0.0.0" in message
@@ -112,10 +124,16 @@ def test_non_local_address_is_reported() -> None:
 def test_missing_address_exits_with_a_status_that_allows_restarts(tmp_path: Path) -> None:
     (tmp_path / "n.toml").write_text(
         'cluster = { node_id = 1, db_root_dir = "db", initial_cluster = [{ id = 1, address = '
-        '"a:1" }] }\nhttp.host = "192.0.2.7"')
-    done = subprocess.run([sys.executable, "-m", "dengine", "serve", "n.toml"], cwd=tmp_path,
-                          capture_output=True, text=True, timeout=20,
-                          env={**os.environ, "PYTHONPATH": str(ROOT)})
+        '"a:1" }] }\nhttp.host = "192.0.2.7"'
+    )
+    done = subprocess.run(
+        [sys.executable, "-m", "dengine", "serve", "n.toml"],
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
+        timeout=20,
+        env={**os.environ, "PYTHONPATH": str(ROOT)},
+    )
     assert (done.returncode, "no address 192.0.2.7" in done.stderr) == (1, True)
 
 
@@ -127,8 +145,9 @@ def test_privileged_port_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "ports below 1024 require root" in bind_error(ports.http_ports(settings())[0])
 
 
-def test_name_resolution_is_retried(monkeypatch: pytest.MonkeyPatch,
-                                    caplog: pytest.LogCaptureFixture) -> None:
+def test_name_resolution_is_retried(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
     lookups: list[str] = []
 
     async def found(host: str) -> list[str]:
@@ -180,14 +199,19 @@ def test_all_addresses_of_a_name_are_tried(monkeypatch: pytest.MonkeyPatch) -> N
     run(main())
 
 
-@pytest.mark.parametrize(("error", "words"), [
-    (ConnectionRefusedError(errno.ECONNREFUSED, "Connect call failed ('127.0.0.1', 1)"),
-     "Connection refused"),
-    (TimeoutError(), "timed out"),
-    (OSError(errno.EHOSTUNREACH, "x"), "No route to host"),
-    (socket.gaierror(socket.EAI_NONAME, "Name or service not known"), "host name not known"),
-    (UnicodeError("label too long"), "invalid host name"),
-    (ValueError("no dengine peer"), "no dengine peer"),
-])
+@pytest.mark.parametrize(
+    ("error", "words"),
+    [
+        (
+            ConnectionRefusedError(errno.ECONNREFUSED, "Connect call failed ('127.0.0.1', 1)"),
+            "Connection refused",
+        ),
+        (TimeoutError(), "timed out"),
+        (OSError(errno.EHOSTUNREACH, "x"), "No route to host"),
+        (socket.gaierror(socket.EAI_NONAME, "Name or service not known"), "host name not known"),
+        (UnicodeError("label too long"), "invalid host name"),
+        (ValueError("no dengine peer"), "no dengine peer"),
+    ],
+)
 def test_connection_errors_are_described_in_plain_words(error: Exception, words: str) -> None:
     assert words in resolver.reason(error)

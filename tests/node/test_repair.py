@@ -3,6 +3,7 @@
 The node starts with the intact part and fetches the rest from the leader. Until then, its vote
 does not count towards a quorum.
 """
+
 from __future__ import annotations
 
 import shutil
@@ -17,7 +18,7 @@ from tests.support.cluster import Cluster, eventually
 
 KEYS = 60
 SETTLE_S = 5.0
-ELECTION_S = 3.0        # more than twice the maximum election timeout
+ELECTION_S = 3.0  # more than twice the maximum election timeout
 Damage = Callable[[Path, int], None]
 
 
@@ -58,8 +59,9 @@ def beginning_gone(directory: Path, _: int) -> None:
     """Zero the header and first record of each segment, since either one identifies it."""
     for file in (directory / "log").glob("*.seg"):
         data = file.read_bytes()
-        file.write_bytes(bytes(512) + data[512:SEGMENT_DATA] + bytes(512)
-                         + data[SEGMENT_DATA + 512:])
+        file.write_bytes(
+            bytes(512) + data[512:SEGMENT_DATA] + bytes(512) + data[SEGMENT_DATA + 512 :]
+        )
 
 
 def log_gone(directory: Path, _: int) -> None:
@@ -81,9 +83,14 @@ def has_recovered(cluster: Cluster, node: int) -> bool:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("damage", "share"), [
-    *((damage, share) for damage in (flipped, cut_short) for share in (0.0, 0.5, 1.0)),
-    (beginning_gone, 0.0), (log_gone, 0.0)])
+@pytest.mark.parametrize(
+    ("damage", "share"),
+    [
+        *((damage, share) for damage in (flipped, cut_short) for share in (0.0, 0.5, 1.0)),
+        (beginning_gone, 0.0),
+        (log_gone, 0.0),
+    ],
+)
 def test_damaged_node_refetches_its_log(cluster: Cluster, damage: Damage, share: float) -> None:
     """`share` is the position of the damage in the log. It is unused if all of it is damaged."""
     leader = cluster.wait_leader()
@@ -101,11 +108,11 @@ def test_damaged_node_refetches_its_log(cluster: Cluster, damage: Damage, share:
     assert "will be fetched from the leader" in cluster.nodes[victim].log.read_text()
     kept = list((cluster.nodes[victim].data / "log").glob("*.seg.corrupt"))
     assert bool(kept) == (damage is beginning_gone), "only unreadable segments are set aside"
-    cluster.kill(leader)                        # its vote counts again towards the quorum
+    cluster.kill(leader)  # its vote counts again towards the quorum
     write(cluster, cluster.wait_leader(other_than=[leader]), 0, 3)
     cluster.start(leader)
     cluster.wait_caught_up(leader)
-    assert cluster.terminate(victim) == 0       # and it restarts normally
+    assert cluster.terminate(victim) == 0  # and it restarts normally
     assert not scan_directory(str(cluster.nodes[victim].data)).verdict
     cluster.start(victim)
     cluster.wait_caught_up(victim)

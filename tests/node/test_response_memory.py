@@ -1,4 +1,5 @@
 """One bound on the memory of responses, whichever port their slow readers use."""
+
 from __future__ import annotations
 
 import asyncio
@@ -24,7 +25,7 @@ pytestmark = [needs_grpc, pytest.mark.skipif(sys.platform != "linux", reason="re
 MIB = 1 << 20
 BOUND = 8 * MIB
 READERS = 60
-VALUE = b"v" * 2 * MIB      # so that the readers ask for at least 15 times the bound
+VALUE = b"v" * 2 * MIB  # so that the readers ask for at least 15 times the bound
 GETS = [{"get": {"key": "big"}}] * 2
 SPAN = {"key": b"big", "range_end": b"bih"}
 WAIT_S = 60
@@ -48,13 +49,16 @@ class Node(Gateways):
         """Send a request, and leave its response unread."""
         link = stack.enter_context(socket.socket())
         link.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 64 << 10)
-        link.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))   # to reset
+        link.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # to reset
         link.settimeout(WAIT_S)
         link.connect(("127.0.0.1", self.ports[1] if "/v3/" in path else self.nodes[1].http))
         data = b"" if body is None else msgspec.json.encode(body)
         accept = "application/x-ndjson" if "prefix=" in path else "*/*"
-        link.sendall(f"{method} {path} HTTP/1.1\r\nHost: a\r\nAccept: {accept}\r\n"
-                     f"Content-Length: {len(data)}\r\n\r\n".encode() + data)
+        link.sendall(
+            f"{method} {path} HTTP/1.1\r\nHost: a\r\nAccept: {accept}\r\n"
+            f"Content-Length: {len(data)}\r\n\r\n".encode()
+            + data
+        )
         return link
 
     def settle(self) -> None:
@@ -67,9 +71,10 @@ class Node(Gateways):
 @pytest.fixture(scope="module")
 def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("MALLOC_MMAP_THRESHOLD_", "65536")         # freed memory leaves the process
-        with Node(tmp_path_factory.mktemp("memory"), 1,
-                  settings={"limits.value_bytes": len(VALUE)}) as node:
+        patch.setenv("MALLOC_MMAP_THRESHOLD_", "65536")  # freed memory leaves the process
+        with Node(
+            tmp_path_factory.mktemp("memory"), 1, settings={"limits.value_bytes": len(VALUE)}
+        ) as node:
             assert node.write("big") == 1
             node.write("big/leader")
             yield node
@@ -79,7 +84,7 @@ def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
 @pytest.fixture
 def node(started: Node) -> Iterator[Node]:
     """The node. Its peak memory must stay near the bound, and all of it must be released."""
-    (started.proc / "clear_refs").write_text("5")               # resets the peak
+    (started.proc / "clear_refs").write_text("5")  # resets the peak
     before = started.kilobytes("VmHWM")
     yield started
     assert started.kilobytes("VmHWM") - before < 8 * BOUND >> 10
@@ -92,16 +97,24 @@ def response(link: socket.socket) -> tuple[int, Any]:
         return found.status, json.load(found)
 
 
-@pytest.mark.parametrize(("method", "path", "body"), [
-    ("POST", "/txn", {"then": GETS}), ("POST", "/txn", {"then": [{"items": {}}]}),
-    ("GET", "/item/big", None), ("GET", "/kv", None), ("GET", "/kv?prefix=big", None),
-    ("GET", "/watch?since=0", None),
-    ("POST", "/v3/kv/range", {"key": b"big"}), ("POST", "/v3/kv/range", SPAN),
-    ("POST", "/v3/kv/range", {**SPAN, "sort_target": "VALUE"}),
-    ("POST", "/v3/kv/txn", {"success": [{"request_range": SPAN}]}),
-    ("POST", "/v3/kv/txn", {"success": [{"request_range": {**SPAN, "revision": 2}}]}),
-    ("POST", "/v3/watch", {"create_request": {**SPAN, "start_revision": 1}}),
-    ("POST", "/v3/election/observe", {"name": b"big"})])
+@pytest.mark.parametrize(
+    ("method", "path", "body"),
+    [
+        ("POST", "/txn", {"then": GETS}),
+        ("POST", "/txn", {"then": [{"items": {}}]}),
+        ("GET", "/item/big", None),
+        ("GET", "/kv", None),
+        ("GET", "/kv?prefix=big", None),
+        ("GET", "/watch?since=0", None),
+        ("POST", "/v3/kv/range", {"key": b"big"}),
+        ("POST", "/v3/kv/range", SPAN),
+        ("POST", "/v3/kv/range", {**SPAN, "sort_target": "VALUE"}),
+        ("POST", "/v3/kv/txn", {"success": [{"request_range": SPAN}]}),
+        ("POST", "/v3/kv/txn", {"success": [{"request_range": {**SPAN, "revision": 2}}]}),
+        ("POST", "/v3/watch", {"create_request": {**SPAN, "start_revision": 1}}),
+        ("POST", "/v3/election/observe", {"name": b"big"}),
+    ],
+)
 def test_slow_http_readers(node: Node, method: str, path: str, body: Any) -> None:
     with ExitStack() as stack:
         for _ in range(READERS):
@@ -110,9 +123,15 @@ def test_slow_http_readers(node: Node, method: str, path: str, body: Any) -> Non
         assert node.metrics(1)["response_bytes"] >= len(VALUE)
 
 
-@pytest.mark.parametrize(("method", "fields"), [
-    ("Range", SPAN), ("Txn", {"success": [{"request_range": SPAN}]}), ("Observe", {"name": b"big"}),
-    ("Watch", {"create_request": {**SPAN, "start_revision": 1}})])
+@pytest.mark.parametrize(
+    ("method", "fields"),
+    [
+        ("Range", SPAN),
+        ("Txn", {"success": [{"request_range": SPAN}]}),
+        ("Observe", {"name": b"big"}),
+        ("Watch", {"create_request": {**SPAN, "start_revision": 1}}),
+    ],
+)
 def test_slow_grpc_readers(node: Node, method: str, fields: dict[str, Any]) -> None:
     with Channel(node.ports[1]) as channel:
         for _ in range(READERS):
@@ -126,8 +145,12 @@ def test_callers_of_other_ports_wait_or_are_told_to_retry(node: Node) -> None:
         slow = node.send(stack, "POST", "/txn", {"then": GETS})
         node.settle()
         waiting = channel.start("Range", key=b"big")
-        refused = request(node.nodes[1].http, "POST", "/txn", json.dumps(
-            {"then": [*GETS, {"put": {"key": "refused", "value": ""}}]}).encode())
+        refused = request(
+            node.nodes[1].http,
+            "POST",
+            "/txn",
+            json.dumps({"then": [*GETS, {"put": {"key": "refused", "value": ""}}]}).encode(),
+        )
         assert (refused.status, refused.json["code"]) == (503, "overloaded")
         assert channel("Range", key=b"refused").count == 0
         assert not waiting.headers
@@ -148,8 +171,9 @@ def test_waiting_write_is_applied_once(node: Node) -> None:
 
 def test_results_that_outgrow_their_estimate_are_dropped_at_the_bound(node: Node) -> None:
     key = {"key": "grows"}
-    txn = {"then": [{"put": {**key, "value": "v" * 30_000}}, *[{"get": key}] * 100,
-                    {"delete": key}]}
+    txn = {
+        "then": [{"put": {**key, "value": "v" * 30_000}}, *[{"get": key}] * 100, {"delete": key}]
+    }
     with ExitStack() as stack:
         links = [node.send(stack, "POST", "/txn", txn) for _ in range(READERS)]
         node.settle()
@@ -167,9 +191,16 @@ def test_value_counts_once_until_it_is_replaced(node: Node) -> None:
         assert statuses == [200, 200, 200, 503]
 
 
-@pytest.mark.parametrize("read", [
-    lambda db: db.get("big"), lambda db: db.get_many(["big"]), lambda db: db.item("big"),
-    lambda db: db.txn([], GETS[:1])], ids=["get", "get_many", "item", "txn"])
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda db: db.get("big"),
+        lambda db: db.get_many(["big"]),
+        lambda db: db.item("big"),
+        lambda db: db.txn([], GETS[:1]),
+    ],
+    ids=["get", "get_many", "item", "txn"],
+)
 def test_attached_process_waits_for_memory(node: Node, read: Callable[[Any], Any]) -> None:
     async def main() -> None:
         async with dengine.Engine.open(node.nodes[1].config, shared=True) as db:
@@ -191,6 +222,9 @@ def test_attached_process_that_stops_reading_holds_up_no_other(node: Node) -> No
         revision = node.write("unread")
         node.settle()
         assert BOUND <= node.metrics(1)["response_bytes"] < BOUND + len(VALUE)
-        eventually("a large read succeeds", lambda: request(
-            node.nodes[1].http, "GET", "/item/big").status == 200, WAIT_S)
+        eventually(
+            "a large read succeeds",
+            lambda: request(node.nodes[1].http, "GET", "/item/big").status == 200,
+            WAIT_S,
+        )
         assert {next(watch).revision for watch in watches} == {revision}

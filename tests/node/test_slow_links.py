@@ -1,4 +1,5 @@
 """A value whose transfer takes longer than an election timeout causes no election."""
+
 import subprocess
 import sys
 
@@ -7,8 +8,9 @@ import pytest
 from tests.support.cluster import ROOT
 from tests.support.volumes import RUN_S, needs_mounts
 
-SLOW_LOOPBACK = ("ip link set lo up mtu 1500; "
-                 "tc qdisc add dev lo root tbf rate 32mbit burst 64k latency 20ms")
+SLOW_LOOPBACK = (
+    "ip link set lo up mtu 1500; tc qdisc add dev lo root tbf rate 32mbit burst 64k latency 20ms"
+)
 PROGRAM = """
 import sys
 from pathlib import Path
@@ -33,6 +35,21 @@ with Cluster(Path(sys.argv[1]), settings=settings) as cluster:
 @pytest.mark.long
 def test_long_frame_causes_no_election(tmp_path):
     done = subprocess.run(
-        ["unshare", "--net", "sh", "-ec", f'{SLOW_LOOPBACK}; exec "$@"', "sh", sys.executable, "-c",
-         PROGRAM, tmp_path], cwd=ROOT, text=True, capture_output=True, timeout=RUN_S)
+        [
+            "unshare",
+            "--net",
+            "sh",
+            "-ec",
+            f'{SLOW_LOOPBACK}; exec "$@"',
+            "sh",
+            sys.executable,
+            "-c",
+            PROGRAM,
+            tmp_path,
+        ],
+        cwd=ROOT,
+        text=True,
+        capture_output=True,
+        timeout=RUN_S,
+    )
     assert done.returncode == 0, done.stdout + done.stderr

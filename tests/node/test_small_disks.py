@@ -1,4 +1,5 @@
 """Small volumes never fill up with old data, and can be emptied when full of live data."""
+
 from pathlib import Path
 
 import pytest
@@ -6,7 +7,7 @@ import pytest
 from tests.support.volumes import needs_mounts, run_on_volume
 
 KEYS, SIZE = 10, 100_000
-REFUSED_S = 10.0                # longest time that writes may fail while a snapshot frees space
+REFUSED_S = 10.0  # longest time that writes may fail while a snapshot frees space
 PROGRAM = f"""
 import sys, time, dengine
 
@@ -203,18 +204,22 @@ pytestmark = needs_mounts
 
 @pytest.mark.long
 @pytest.mark.parametrize("strategy", ["DiskFirst", "MemFirst"])
-@pytest.mark.parametrize(("kind", "megabytes"),
-                         [("tmpfs", 32), ("ext4", 32), ("xfs", 300), ("btrfs", 128)])
-def test_volume_accepts_more_writes_than_its_size(tmp_path: Path, kind: str, megabytes: int,
-                                                  strategy: str) -> None:
+@pytest.mark.parametrize(
+    ("kind", "megabytes"), [("tmpfs", 32), ("ext4", 32), ("xfs", 300), ("btrfs", 128)]
+)
+def test_volume_accepts_more_writes_than_its_size(
+    tmp_path: Path, kind: str, megabytes: int, strategy: str
+) -> None:
     writes = 3 * (megabytes << 20) // (2 * SIZE)
     run_on_volume(tmp_path, kind, megabytes, PROGRAM, strategy, str(writes))
 
 
-@pytest.mark.parametrize(("kind", "megabytes"),
-                         [("ext4", 32), ("btrfs", 128), ("btrfs --mixed", 64)])
-def test_free_space_reflects_file_changes_immediately(tmp_path: Path, kind: str,
-                                                      megabytes: int) -> None:
+@pytest.mark.parametrize(
+    ("kind", "megabytes"), [("ext4", 32), ("btrfs", 128), ("btrfs --mixed", 64)]
+)
+def test_free_space_reflects_file_changes_immediately(
+    tmp_path: Path, kind: str, megabytes: int
+) -> None:
     """The log's space budget relies on this, although statfs on btrfs lags by up to 30 s.
 
     XFS is excluded because it frees files in a kernel thread shortly after they are closed.
@@ -222,10 +227,18 @@ def test_free_space_reflects_file_changes_immediately(tmp_path: Path, kind: str,
     run_on_volume(tmp_path, kind, megabytes, COUNTED)
 
 
-@pytest.mark.parametrize(("kind", "strategy", "how"), [
-    ("tmpfs", "MemFirst", "delete"), ("tmpfs", "DiskFirst", "clear"), ("ext4", "MemFirst", "lease"),
-    ("tmpfs", "MemFirst", "expiry"), ("ext4", "DiskFirst", "restart"),
-    ("tmpfs", "MemFirst", "tiny"), ("xfs", "MemFirst", "shared")])
+@pytest.mark.parametrize(
+    ("kind", "strategy", "how"),
+    [
+        ("tmpfs", "MemFirst", "delete"),
+        ("tmpfs", "DiskFirst", "clear"),
+        ("ext4", "MemFirst", "lease"),
+        ("tmpfs", "MemFirst", "expiry"),
+        ("ext4", "DiskFirst", "restart"),
+        ("tmpfs", "MemFirst", "tiny"),
+        ("xfs", "MemFirst", "shared"),
+    ],
+)
 def test_volume_full_of_live_data_can_be_emptied(tmp_path, kind, strategy, how):
     run_on_volume(tmp_path, kind, 300 if kind == "xfs" else 32, EMPTIED, strategy, how)
 
@@ -246,7 +259,9 @@ def test_full_btrfs_with_a_snapshot_refuses_writes(tmp_path, strategy, mmap):
     run_on_volume(tmp_path, "btrfs", 128, SHARED_BLOCKS, strategy, mmap)
 
 
-@pytest.mark.parametrize("command", ["chattr +c VOLUME", "chattr +m VOLUME",
-                                     "btrfs property set VOLUME compression zstd"])
+@pytest.mark.parametrize(
+    "command",
+    ["chattr +c VOLUME", "chattr +m VOLUME", "btrfs property set VOLUME compression zstd"],
+)
 def test_full_btrfs_with_a_compression_flag_accepts_deletes(tmp_path: Path, command: str) -> None:
     run_on_volume(tmp_path, "btrfs", 128, COMPRESSED, command)

@@ -1,4 +1,5 @@
 """Snapshot transfer between real processes, to a node that is behind the compacted log."""
+
 from __future__ import annotations
 
 from collections.abc import Iterator
@@ -12,8 +13,11 @@ from tests.support.cluster import Cluster, eventually
 
 SETTLE_S = 20.0
 VALUE = "v" * 2000
-SETTINGS = {"log.segment_bytes": 1 << 20, "raft.snapshot.entries": 1000,
-            "raft.snapshot.keep_bytes": 0}
+SETTINGS = {
+    "log.segment_bytes": 1 << 20,
+    "raft.snapshot.entries": 1000,
+    "raft.snapshot.keep_bytes": 0,
+}
 
 
 @pytest.fixture(params=["MemFirst", "DiskFirst"])
@@ -45,17 +49,25 @@ def test_lagging_node_receives_a_snapshot(cluster: Cluster) -> None:
     eventually("the log is compacted", lambda: counters(cluster, leader)["first"] > 1, SETTLE_S)
     assert cluster.put(leader, "k0", "last").status == 200
     cluster.start(away)
-    eventually("the snapshot is installed",
-               lambda: counters(cluster, away).get("snapshots_installed"), SETTLE_S)
-    eventually("it has caught up", lambda: cluster.get(away, "k0", "eventual").json["value"]
-               == "last", SETTLE_S)
+    eventually(
+        "the snapshot is installed",
+        lambda: counters(cluster, away).get("snapshots_installed"),
+        SETTLE_S,
+    )
+    eventually(
+        "it has caught up",
+        lambda: cluster.get(away, "k0", "eventual").json["value"] == "last",
+        SETTLE_S,
+    )
     assert cluster.get(away, "k49", "linearizable").json["value"] == f"3499{VALUE}"
     assert cluster.put(away, "k1", "through it").status == 200
     cluster.kill(away)
     cluster.start(away)
-    eventually("it restarts from the snapshot",
-               lambda: cluster.get(away, "k1", "eventual").json.get("value") == "through it",
-               SETTLE_S)
+    eventually(
+        "it restarts from the snapshot",
+        lambda: cluster.get(away, "k1", "eventual").json.get("value") == "through it",
+        SETTLE_S,
+    )
     for node in (1, 2, 3):
         assert cluster.terminate(node) == 0
         found = scan_directory(str(cluster.nodes[node].data))

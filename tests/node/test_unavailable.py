@@ -1,4 +1,5 @@
 """A real node without a quorum: what its callers and its operator see."""
+
 from __future__ import annotations
 
 import asyncio
@@ -16,17 +17,23 @@ from tests.support.engines import others, run, three, until
 
 SOON_S = 20.0
 # With this timeout, a request that the node held would fail its test.
-SETTINGS = {"http.request_timeout_ms": 60_000, "http.idempotency_retention_ms": 240_000,
-            "machines": {"ledger": "tests.machines.ledger:Ledger"}}
-REFUSED = [("PUT", "/kv/k", b"v", "not_proposed"), ("DELETE", "/kv/k", None, "not_proposed"),
-           ("POST", "/txn", b'{"then": [{"put": {"key": "k", "value": "v"}}]}', "not_proposed"),
-           ("POST", "/leases", b'{"ttl": 5}', "not_proposed"),
-           ("POST", "/machines/ledger/pay_in", b'["a", 1]', "not_proposed"),
-           ("POST", "/machines/ledger/balance?consistency=linearizable", b'["a"]', "unavailable"),
-           ("GET", "/kv/k?consistency=lease", None, "unavailable"),
-           ("GET", "/kv?consistency=linearizable", None, "unavailable"),
-           ("POST", "/leases/renew", b'{"ids": [1]}', "unavailable"),
-           ("GET", "/watch", None, "unavailable")]
+SETTINGS = {
+    "http.request_timeout_ms": 60_000,
+    "http.idempotency_retention_ms": 240_000,
+    "machines": {"ledger": "tests.machines.ledger:Ledger"},
+}
+REFUSED = [
+    ("PUT", "/kv/k", b"v", "not_proposed"),
+    ("DELETE", "/kv/k", None, "not_proposed"),
+    ("POST", "/txn", b'{"then": [{"put": {"key": "k", "value": "v"}}]}', "not_proposed"),
+    ("POST", "/leases", b'{"ttl": 5}', "not_proposed"),
+    ("POST", "/machines/ledger/pay_in", b'["a", 1]', "not_proposed"),
+    ("POST", "/machines/ledger/balance?consistency=linearizable", b'["a"]', "unavailable"),
+    ("GET", "/kv/k?consistency=lease", None, "unavailable"),
+    ("GET", "/kv?consistency=linearizable", None, "unavailable"),
+    ("POST", "/leases/renew", b'{"ids": [1]}', "unavailable"),
+    ("GET", "/watch", None, "unavailable"),
+]
 
 
 @pytest.fixture
@@ -56,11 +63,16 @@ def test_node_refuses_at_once_and_says_why(cluster: Cluster) -> None:
                 assert (response.status, response.json["code"]) == (503, code), path
             assert cluster.get(1, "k", "eventual").json == {"value": "old"}
             assert [cluster.check(1, path) for path in ("/ready", "/replica", "/health")] == [
-                503, 503, 200]
+                503,
+                503,
+                200,
+            ]
             assert cluster.health(1)["unavailable"] == "it has no leader"
             assert cluster.metrics(1)["unavailable"] == 1
-            with Client(f"127.0.0.1:{node.http}", timeout=0.5) as client, pytest.raises(
-                    errors.NotProposedError, match="because it has no leader"):
+            with (
+                Client(f"127.0.0.1:{node.http}", timeout=0.5) as client,
+                pytest.raises(errors.NotProposedError, match="because it has no leader"),
+            ):
                 client.put("k", "v")
             eventually("a warning", lambda: "is unavailable" in node.log.read_text(), SOON_S)
         finally:
@@ -103,7 +115,7 @@ def test_lead_resumes_after_an_outage_without_waiting_for_its_old_lease(cluster:
     campaigns: list[dengine.Lock] = []
     with Client(f"127.0.0.1:{cluster.nodes[1].http}", timeout=3) as client:
         client.lock = new_lock
-        client._renewer.renewals.release_later = lambda *_: False       # as after a long outage
+        client._renewer.renewals.release_later = lambda *_: False  # as after a long outage
         (helper := threading.Thread(target=end_outage)).start()
         assert client.lead("scheduler", main, ttl=600) == "resumed"
         helper.join()
@@ -119,8 +131,9 @@ def test_lead_raises_an_error_from_another_cluster(tmp_path: Path) -> None:
 
 def test_lock_timeout_covers_requests_without_a_quorum(tmp_path: Path) -> None:
     async def main() -> None:
-        async with three(tmp_path, http__request_timeout_ms=60_000,
-                         http__idempotency_retention_ms=240_000) as engines:
+        async with three(
+            tmp_path, http__request_timeout_ms=60_000, http__idempotency_retention_ms=240_000
+        ) as engines:
             engine: Engine = others(engines)[0]
             await asyncio.gather(*(each.close() for each in engines if each is not engine))
             await until("the leader steps down", lambda: not engine.is_leader)

@@ -2,6 +2,7 @@
 
 docs/reference/metrics.md describes each of them.
 """
+
 import asyncio
 import re
 import threading
@@ -78,7 +79,7 @@ def test_syncs_report_their_duration_and_bytes(tmp_path: Path) -> None:
 def test_write_that_waits_for_space_counts_as_a_stall(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "s", strategy="MemFirst") as store:
         assert counters(store)["log_stalls"] == 0
-        for _ in range(6):                      # 1 MiB each, as large as the early segments
+        for _ in range(6):  # 1 MiB each, as large as the early segments
             store.put(b"k", b"v" * (MIB - 100))
         now = counters(store)
     assert now["log_stalls"] >= 1

@@ -7,6 +7,7 @@
 
 Every wait has a deadline.
 """
+
 import base64
 import fcntl
 import json
@@ -25,28 +26,44 @@ from tests.support.cluster import eventually
 WAIT_S = 20.0
 PROGRAM = shutil.which("chromium") or ""
 # The --disable flags also keep Chromium from contacting its vendor's hosts at startup.
-FLAGS = ["--headless", "--disable-gpu", "--no-first-run", "--disable-background-networking",
-         "--disable-component-update", "--disable-sync", "--disable-quic", "--hide-scrollbars",
-         "--remote-debugging-pipe"]
-MIN_FD = 10                      # lowest descriptor of our pipes; Chromium gets 3 and 4
+FLAGS = [
+    "--headless",
+    "--disable-gpu",
+    "--no-first-run",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-sync",
+    "--disable-quic",
+    "--hide-scrollbars",
+    "--remote-debugging-pipe",
+]
+MIN_FD = 10  # lowest descriptor of our pipes; Chromium gets 3 and 4
 
 
 class Browser:
     def __enter__(self) -> Self:
-        self.profile = tempfile.TemporaryDirectory(prefix="dengine-browser-",
-                                                   ignore_cleanup_errors=True)
+        self.profile = tempfile.TemporaryDirectory(
+            prefix="dengine-browser-", ignore_cleanup_errors=True
+        )
         (child_in, ours_out), (ours_in, child_out) = pipe(), pipe()
         self.input, self.output = ours_in, ours_out
         flags = [*FLAGS, f"--user-data-dir={self.profile.name}"]
         if os.geteuid() == 0:
-            flags.append("--no-sandbox")        # required when running as root
+            flags.append("--no-sandbox")  # required when running as root
         null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
         # Chromium has its own allocator, and hangs if the sanitizers' runtime is preloaded.
         env = {name: value for name, value in os.environ.items() if name != "LD_PRELOAD"}
         self.process = os.posix_spawn(
-            PROGRAM, [PROGRAM, *flags], env, setpgroup=0, file_actions=[
+            PROGRAM,
+            [PROGRAM, *flags],
+            env,
+            setpgroup=0,
+            file_actions=[
                 *((os.POSIX_SPAWN_DUP2, null, stream) for stream in (0, 1, 2)),
-                (os.POSIX_SPAWN_DUP2, child_in, 3), (os.POSIX_SPAWN_DUP2, child_out, 4)])
+                (os.POSIX_SPAWN_DUP2, child_in, 3),
+                (os.POSIX_SPAWN_DUP2, child_out, 4),
+            ],
+        )
         for end in (null, child_in, child_out):
             os.close(end)
         self.buffer = b""
@@ -54,8 +71,12 @@ class Browser:
         self.events: list[dict[str, Any]] = []
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None,
-                 trace: TracebackType | None) -> None:
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
         os.killpg(self.process, signal.SIGKILL)
         os.waitpid(self.process, 0)
         os.close(self.input)
@@ -87,24 +108,44 @@ class Browser:
         received: dict[str, Any] = json.loads(message)
         return received
 
-    def open(self, url: str, *, width: int = 1280, height: int = 800, dark: bool = False,
-             still: bool = False, script: bool = True) -> "Tab":
+    def open(
+        self,
+        url: str,
+        *,
+        width: int = 1280,
+        height: int = 800,
+        dark: bool = False,
+        still: bool = False,
+        script: bool = True,
+    ) -> "Tab":
         """Load a page. `still` requests reduced motion, and `script` enables JavaScript."""
         target = self.ask("Target.createTarget", url="about:blank")["targetId"]
         session = self.ask("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
         tab = Tab(self, session)
         for domain in ("Page", "Runtime", "Log", "Network"):
             tab.ask(f"{domain}.enable")
-        tab.ask("Emulation.setFocusEmulationEnabled", enabled=True)    # treat it as visible
-        tab.ask("Emulation.setDeviceMetricsOverride", width=width, height=height,
-                deviceScaleFactor=1, mobile=width < 600)
-        tab.ask("Emulation.setEmulatedMedia", features=[
-            {"name": "prefers-color-scheme", "value": "dark" if dark else "light"},
-            {"name": "prefers-reduced-motion", "value": "reduce" if still else "no-preference"}])
+        tab.ask("Emulation.setFocusEmulationEnabled", enabled=True)  # treat it as visible
+        tab.ask(
+            "Emulation.setDeviceMetricsOverride",
+            width=width,
+            height=height,
+            deviceScaleFactor=1,
+            mobile=width < 600,
+        )
+        tab.ask(
+            "Emulation.setEmulatedMedia",
+            features=[
+                {"name": "prefers-color-scheme", "value": "dark" if dark else "light"},
+                {"name": "prefers-reduced-motion", "value": "reduce" if still else "no-preference"},
+            ],
+        )
         tab.ask("Emulation.setScriptExecutionDisabled", value=not script)
         tab.ask("Page.navigate", url=url)
-        eventually("the page is loaded", lambda: tab.run(
-            "document.URL != 'about:blank' && document.readyState") == "complete", WAIT_S)
+        eventually(
+            "the page is loaded",
+            lambda: tab.run("document.URL != 'about:blank' && document.readyState") == "complete",
+            WAIT_S,
+        )
         return tab
 
 
@@ -118,8 +159,9 @@ class Tab:
 
     def run(self, script: str) -> Any:
         """Evaluate an expression and return its JSON value, awaiting it if it is a promise."""
-        done = self.ask("Runtime.evaluate", expression=script, returnByValue=True,
-                        awaitPromise=True)
+        done = self.ask(
+            "Runtime.evaluate", expression=script, returnByValue=True, awaitPromise=True
+        )
         assert "exceptionDetails" not in done, done["exceptionDetails"]
         return done["result"].get("value")
 
@@ -129,7 +171,7 @@ class Tab:
 
     def errors(self) -> list[str]:
         """Return all console messages and uncaught exceptions of this tab."""
-        self.run("0")                           # flushes pending events
+        self.run("0")  # flushes pending events
         found = []
         for event in self.browser.events:
             if event.get("sessionId") != self.session:

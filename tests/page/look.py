@@ -5,6 +5,7 @@ and dark screenshots from Chromium and runs the accessibility checker axe-core, 
 It fails on axe violations, console messages or horizontal overflow. `--evidence FILE` saves the
 findings.
 """
+
 import json
 import shutil
 import subprocess
@@ -31,11 +32,11 @@ axe.run({runOnly: ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa", "best
     undecided: found.incomplete.map((rule) => rule.id),
   }))"""
 DESK, PHONE = {"width": 1120}, {"width": 390, "height": 844}
-SECONDS = 280                   # of writes before the first screenshot, to fill the charts
-PLOTTED = "document.querySelector('.plot path').getBBox().width"        # seconds
-PAUSE_S = 0.003                 # between writes
-SMALLER = shutil.which("pngquant")      # optional; shrinks the files to a third
-GONE = "net::ERR_"              # Chromium's error for an unreachable node
+SECONDS = 280  # of writes before the first screenshot, to fill the charts
+PLOTTED = "document.querySelector('.plot path').getBBox().width"  # seconds
+PAUSE_S = 0.003  # between writes
+SMALLER = shutil.which("pngquant")  # optional; shrinks the files to a third
+GONE = "net::ERR_"  # Chromium's error for an unreachable node
 
 
 def main() -> int:
@@ -51,8 +52,13 @@ def main() -> int:
             audit.all(cluster, browser, options.seconds)
     if options.evidence:
         options.evidence.write_text(json.dumps(audit.found, indent=1) + "\n")
-    return 1 if any(look["faults"] or look["console"] or look["too wide"]
-                    for look in audit.found.values()) else 0
+    return (
+        1
+        if any(
+            look["faults"] or look["console"] or look["too wide"] for look in audit.found.values()
+        )
+        else 0
+    )
 
 
 class Audit:
@@ -77,8 +83,10 @@ class Audit:
         cluster.kill(leader)
         cluster.kill(another)
         for tab in alone:
-            tab.until("document.querySelector('h1').textContent == 'No leader is known'"
-                      " && document.querySelectorAll('.troubles li').length == 2")
+            tab.until(
+                "document.querySelector('h1').textContent == 'No leader is known'"
+                " && document.querySelectorAll('.troubles li').length == 2"
+            )
         self.at("no-leader", alone)
         cluster.kill(one)
         for tab in alone:
@@ -94,10 +102,17 @@ class Audit:
             console = [line for line in tab.errors() if GONE not in line]
             tab.run(self.axe)
             look = self.found[name] = {
-                **tab.run(CHECK), "console": console,
-                "too wide": tab.run("document.documentElement.scrollWidth > innerWidth")}
-            print(f"{name}: {look['passed']} axe rules passed", *look["faults"], *console,
-                  sep="\n  ", flush=True)
+                **tab.run(CHECK),
+                "console": console,
+                "too wide": tab.run("document.documentElement.scrollWidth > innerWidth"),
+            }
+            print(
+                f"{name}: {look['passed']} axe rules passed",
+                *look["faults"],
+                *console,
+                sep="\n  ",
+                flush=True,
+            )
 
 
 def open_themes(browser: Browser, port: int, window: dict[str, int]) -> tuple[Tab, Tab]:

@@ -31,7 +31,8 @@ def complete_run(machine: str = "Intel(R) Xeon(R) Processor @ 2.60GHz, 2 cores, 
         run.versions[figure.peer] = "1.2.3"
         ours, theirs = {"s": (0.0123, 0.00456), "/s": (123e3, 456e3), "B": (5e7, 2e7)}[figure.unit]
         run.measurements.setdefault(figure.measurement, {}).update(
-            {"dengine": [ours, ours * 1.1], figure.peer: [theirs, theirs]})
+            {"dengine": [ours, ours * 1.1], figure.peer: [theirs, theirs]}
+        )
     return run
 
 
@@ -42,7 +43,13 @@ def saved(path: Path, run: Run) -> Path:
 
 def test_quantile_uses_the_nearest_rank() -> None:
     assert [quantile([10, 20, 30, 40], q) for q in (0.0, 0.25, 0.5, 0.51, 0.99, 1.0)] == [
-        10, 10, 20, 30, 40, 40]
+        10,
+        10,
+        20,
+        30,
+        40,
+        40,
+    ]
     assert math.isnan(quantile([], 0.5))
 
 
@@ -66,8 +73,14 @@ async def drive_fake_server(status: bytes, seconds: float, warmup: float) -> tup
             self.transport.write(b"HTTP/1.1 %s\r\nContent-Length: 2\r\n\r\nok" % status)
 
     async with await asyncio.get_running_loop().create_server(Server, "127.0.0.1", 0) as server:
-        round = await drive(server.sockets[0].getsockname()[1], Connection,
-                            cycle([Connection.encode_get("k")]), 2, seconds, warmup)
+        round = await drive(
+            server.sockets[0].getsockname()[1],
+            Connection,
+            cycle([Connection.encode_get("k")]),
+            2,
+            seconds,
+            warmup,
+        )
     return responses, len(round.latencies_ns)
 
 
@@ -89,15 +102,35 @@ def test_an_embedded_node_reports_samples_and_errors(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("rows", "measured"), [("client,async", "Client"),
-                                                ("shared,attach,memory", "shared")])
+@pytest.mark.parametrize(
+    ("rows", "measured"), [("client,async", "Client"), ("shared,attach,memory", "shared")]
+)
 def test_processes_measures_its_figures(tmp_path: Path, rows: str, measured: str) -> None:
-    subprocess.run([sys.executable, "-m", "benchmarks.processes", "--only", rows, "--rounds", "1",
-                    "--seconds", "0.01", "--keys", "10", "--store-mb", "1", "--json",
-                    tmp_path / "json"], cwd=ROOT, check=True, timeout=120)
+    subprocess.run(
+        [
+            sys.executable,
+            "-m",
+            "benchmarks.processes",
+            "--only",
+            rows,
+            "--rounds",
+            "1",
+            "--seconds",
+            "0.01",
+            "--keys",
+            "10",
+            "--store-mb",
+            "1",
+            "--json",
+            tmp_path / "json",
+        ],
+        cwd=ROOT,
+        check=True,
+        timeout=120,
+    )
     results = json.loads((tmp_path / "json").read_text())["measurements"]
     assert set(results) == {f.measurement for f in FIGURES if measured in f.measurement}
-    assert all(value > 0 for systems in results.values() for value, in systems.values())
+    assert all(value > 0 for systems in results.values() for (value,) in systems.values())
 
 
 @pytest.fixture
@@ -110,13 +143,21 @@ def no_etcd(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("no_etcd")
-@pytest.mark.parametrize(("on_path", "in_variable", "expected"), [
-    (["3.4.23", "3.10.0", "3.5.9"], "3.6.1", "3.10.0"),
-    (["3.4.23"], "3.6.1", "3.6.1"),
-    (["3.6.0"], "3.6.0-rc.1", "3.6.0"),
-])
-def test_the_newest_etcd_is_used(monkeypatch: pytest.MonkeyPatch, tmp_path: Path,
-                                 on_path: list[str], in_variable: str, expected: str) -> None:
+@pytest.mark.parametrize(
+    ("on_path", "in_variable", "expected"),
+    [
+        (["3.4.23", "3.10.0", "3.5.9"], "3.6.1", "3.10.0"),
+        (["3.4.23"], "3.6.1", "3.6.1"),
+        (["3.6.0"], "3.6.0-rc.1", "3.6.0"),
+    ],
+)
+def test_the_newest_etcd_is_used(
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
+    on_path: list[str],
+    in_variable: str,
+    expected: str,
+) -> None:
     for version in [*on_path, in_variable]:
         binary = tmp_path / version / "etcd"
         binary.parent.mkdir()
@@ -136,19 +177,29 @@ def test_etcd_is_optional_unless_it_was_named(monkeypatch: pytest.MonkeyPatch) -
         etcd.newest()
 
 
-@pytest.mark.parametrize(("unit", "ours", "ratio", "met"), [
-    ("/s", [1.0, 8.0, 90.0], 2.0, True), ("/s", [1.0, 7.0, 90.0], 1.75, False),
-    ("s", [1.0, 2.0, 90.0], 2.0, True), ("B", [1.0, 8.0, 9.0], 0.5, False),
-])
-def test_the_ratio_of_medians_decides(unit: Unit, ours: list[float], ratio: float,
-                                      met: bool) -> None:
+@pytest.mark.parametrize(
+    ("unit", "ours", "ratio", "met"),
+    [
+        ("/s", [1.0, 8.0, 90.0], 2.0, True),
+        ("/s", [1.0, 7.0, 90.0], 1.75, False),
+        ("s", [1.0, 2.0, 90.0], 2.0, True),
+        ("B", [1.0, 8.0, 9.0], 0.5, False),
+    ],
+)
+def test_the_ratio_of_medians_decides(
+    unit: Unit, ours: list[float], ratio: float, met: bool
+) -> None:
     row = Row(Figure("", "", "", unit, "peer", goal=2), ours, [4.0] * 3)
     assert (row.ratio, row.is_met) == (ratio, met)
 
 
 def test_amounts_have_three_digits() -> None:
-    assert [amount(115_072, "/s"), amount(0.000855, "s"), amount(4.3e-6, "s"),
-            amount(40 << 20, "B")] == ["115,000/s", "0.855 ms", "4.3 µs", "40 MiB"]
+    assert [
+        amount(115_072, "/s"),
+        amount(0.000855, "s"),
+        amount(4.3e-6, "s"),
+        amount(40 << 20, "B"),
+    ] == ["115,000/s", "0.855 ms", "4.3 µs", "40 MiB"]
 
 
 def test_the_summary_fits_on_one_screen() -> None:
@@ -188,7 +239,8 @@ def test_only_the_text_between_the_markers_is_replaced(tmp_path: Path) -> None:
     path = tmp_path / "README.md"
     path.write_text("a\n<!-- figures -->\nold\n<!-- /figures -->\nb\n")
     assert page.replaced(path, page.HEADLINES, "new\n") == (
-        "a\n<!-- figures -->\n\nnew\n\n<!-- /figures -->\nb\n")
+        "a\n<!-- figures -->\n\nnew\n\n<!-- /figures -->\nb\n"
+    )
     with pytest.raises(ValueError, match="lacks the markers"):
         page.replaced(path, page.TABLE, "")
 

@@ -25,16 +25,40 @@ from tests.support.cluster import ROOT, eventually, free_ports, request
 
 DOCS = ROOT / "docs"
 README = ROOT / "README.md"
-RUNNABLE = [README, *(DOCS / f"{name}.md" for name in (
-    "frameworks", "http", "leases", "locks", "machines", "processes", "proxies", "pytest",
-    "python", "ranges", "transactions", "tutorial", "watches", "backends", "values"))]
+RUNNABLE = [
+    README,
+    *(
+        DOCS / f"{name}.md"
+        for name in (
+            "frameworks",
+            "http",
+            "leases",
+            "locks",
+            "machines",
+            "processes",
+            "proxies",
+            "pytest",
+            "python",
+            "ranges",
+            "transactions",
+            "tutorial",
+            "watches",
+            "backends",
+            "values",
+        )
+    ),
+]
 PAGES = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md")])
 HTTP_PORTS, HEALTH_PORTS = (8081, 8082, 8083), (10001, 10002, 10003)
 PORTS = (*HTTP_PORTS, *HEALTH_PORTS, 9081, 9082, 9083, 8080, 8090)
 SKIPPED = ("pip install .", "make test")
 # Commands that keep running, and the ports on which they respond once they are up.
-SERVERS = {"make start-cluster": HEALTH_PORTS, "make start-nginx": (8080,), "haproxy -f": (8090,),
-           "dengine serve": (10001,)}
+SERVERS = {
+    "make start-cluster": HEALTH_PORTS,
+    "make start-nginx": (8080,),
+    "haproxy -f": (8090,),
+    "dengine serve": (10001,),
+}
 PATH = f"{os.environ['PATH']}:/usr/sbin:/usr/local/sbin"
 FENCED = re.compile(r"^```(\w*)\n(.*?)\n```$", re.MULTILINE | re.DOTALL)
 TIMEOUT_S = 60.0
@@ -48,7 +72,7 @@ def name_of(page: Path) -> str:
 class Block(NamedTuple):
     language: str
     code: str
-    output: str | None      # None if the page does not show it
+    output: str | None  # None if the page does not show it
 
 
 def blocks(page: Path) -> list[Block]:
@@ -77,12 +101,18 @@ class Shell:
             script = directory / "bin" / name
             script.write_text(f'#!/bin/sh\nexec {sys.executable} {options} "$@"\n')
             script.chmod(0o755)
-        self.environment = {name: value for name, value in os.environ.items()
-                            if not name.startswith(("DENGINE", "MAKE", "PYTEST"))}
-        self.environment |= {"PATH": f"{directory / 'bin'}:{PATH}", "PYTHONPATH": str(ROOT),
-                             "PYTEST_DEBUG_TEMPROOT": str(directory),
-                             "DENGINE_ENDPOINT": self.urls(HTTP_PORTS),
-                             "DENGINE_HEALTH": self.urls(HEALTH_PORTS)}
+        self.environment = {
+            name: value
+            for name, value in os.environ.items()
+            if not name.startswith(("DENGINE", "MAKE", "PYTEST"))
+        }
+        self.environment |= {
+            "PATH": f"{directory / 'bin'}:{PATH}",
+            "PYTHONPATH": str(ROOT),
+            "PYTEST_DEBUG_TEMPROOT": str(directory),
+            "DENGINE_ENDPOINT": self.urls(HTTP_PORTS),
+            "DENGINE_HEALTH": self.urls(HEALTH_PORTS),
+        }
 
     def urls(self, ports: tuple[int, ...]) -> str:
         return ",".join(f"http://127.0.0.1:{self.ports[port]}" for port in ports)
@@ -92,10 +122,17 @@ class Shell:
 
     def run(self, *command: str, stdin: str = "") -> str:
         """Return the output of a command, which must succeed without warnings."""
-        done = subprocess.run(command, cwd=self.directory, env=self.environment, text=True,
-                              input=stdin, capture_output=True, timeout=TIMEOUT_S)
+        done = subprocess.run(
+            command,
+            cwd=self.directory,
+            env=self.environment,
+            text=True,
+            input=stdin,
+            capture_output=True,
+            timeout=TIMEOUT_S,
+        )
         assert done.returncode == 0, (stdin, done)
-        assert not done.stderr or "dengine run" in stdin, (stdin, done)     # it logs to stderr
+        assert not done.stderr or "dengine run" in stdin, (stdin, done)  # it logs to stderr
         return done.stdout.rstrip("\n")
 
     def execute(self, block: Block) -> str:
@@ -122,13 +159,24 @@ class Shell:
         elif command[0] == "make":
             command[1:1] = ["-f", str(ROOT / "Makefile")]
         with (self.directory / f"server{len(self.servers)}.log").open("wb") as log:
-            self.servers.append(subprocess.Popen(
-                command, cwd=self.directory, env=self.environment, stdin=subprocess.DEVNULL,
-                stdout=log, stderr=log, start_new_session=True))
+            self.servers.append(
+                subprocess.Popen(
+                    command,
+                    cwd=self.directory,
+                    env=self.environment,
+                    stdin=subprocess.DEVNULL,
+                    stdout=log,
+                    stderr=log,
+                    start_new_session=True,
+                )
+            )
         for port in ports:
             path = "/ready" if port in HEALTH_PORTS else "/limits"
-            eventually(f"{command} serves on {port}", lambda port=port, path=path: request(
-                self.ports[port], "GET", path).status == 200, TIMEOUT_S)
+            eventually(
+                f"{command} serves on {port}",
+                lambda port=port, path=path: request(self.ports[port], "GET", path).status == 200,
+                TIMEOUT_S,
+            )
 
     def close(self) -> None:
         """Terminate the servers. Kill any that do not stop, along with their nodes."""
@@ -148,8 +196,12 @@ class Shell:
     def node_pids(self) -> list[int]:
         """Return the running nodes. A killed node's PID may have been reused, so check its cwd."""
         pids = [int(lock.read_text()) for lock in self.directory.glob("db/*/lock")]
-        return [pid for pid in pids if Path(f"/proc/{pid}").exists()
-                and Path(f"/proc/{pid}/cwd").readlink() == self.directory]
+        return [
+            pid
+            for pid in pids
+            if Path(f"/proc/{pid}").exists()
+            and Path(f"/proc/{pid}/cwd").readlink() == self.directory
+        ]
 
 
 @pytest.fixture
@@ -183,8 +235,11 @@ def test_the_readme_has_the_setup_commands() -> None:
 
 
 def test_the_reference_is_current(tmp_path: Path) -> None:
-    subprocess.run([sys.executable, ROOT / "site" / "reference.py", tmp_path], check=True,
-                   timeout=2 * TIMEOUT_S)
+    subprocess.run(
+        [sys.executable, ROOT / "site" / "reference.py", tmp_path],
+        check=True,
+        timeout=2 * TIMEOUT_S,
+    )
     generated = {page.name: page.read_text() for page in tmp_path.iterdir()}
     committed = {page.name: page.read_text() for page in (DOCS / "reference").iterdir()}
     assert generated == committed, "run `make docs`"
@@ -225,7 +280,11 @@ def test_names_in_the_internals_exist_in_the_code(name: str) -> None:
 
 
 def test_lines_are_short() -> None:
-    long = [f"{name_of(page)}:{number}" for page in PAGES if page.parent.name != "reference"
-            for number, line in enumerate(page.read_text().splitlines(), 1)
-            if len(line) > 120 and not line.startswith("|")]
+    long = [
+        f"{name_of(page)}:{number}"
+        for page in PAGES
+        if page.parent.name != "reference"
+        for number, line in enumerate(page.read_text().splitlines(), 1)
+        if len(line) > 120 and not line.startswith("|")
+    ]
     assert not long

@@ -36,8 +36,12 @@ class Example:
         with self.output.open("wb") as output:
             self.process = subprocess.Popen(
                 [sys.executable, str(ROOT / "examples" / name), *map(str, arguments)],
-                cwd=folder, env=environment, stdout=output, stderr=output,
-                preexec_fn=restore_sigint)
+                cwd=folder,
+                env=environment,
+                stdout=output,
+                stderr=output,
+                preexec_fn=restore_sigint,
+            )
 
     @property
     def lines(self) -> list[str]:
@@ -45,10 +49,12 @@ class Example:
 
     def wait_for(self, pattern: str, seconds: float = START_S) -> str:
         """Wait for a matching line of output and return it."""
+
         def find() -> str | None:
             found = next((line for line in self.lines if re.search(pattern, line)), None)
             assert found or self.process.poll() is None, self.output.read_text()
             return found
+
         return str(eventually(f"a line like {pattern!r}", find, seconds))
 
     def stop(self, number: int = signal.SIGINT) -> int:
@@ -74,7 +80,11 @@ def test_store(tmp_path: Path) -> None:
     example = Example(tmp_path, "store.py", tmp_path / "data")
     assert example.process.wait(START_S) == 0, example.lines
     assert example.lines == [
-        "10 words at revision 12", "word/the = 3", "False", "9 words, word/fox = 1"]
+        "10 words at revision 12",
+        "word/the = 3",
+        "False",
+        "9 words, word/fox = 1",
+    ]
 
 
 def test_an_application_with_an_engine(tmp_path: Path, running: list[Example]) -> None:
@@ -88,10 +98,8 @@ def test_an_application_with_an_engine(tmp_path: Path, running: list[Example]) -
     assert request(port, "PUT", "/page").status == 405
 
 
-def test_three_applications_count_every_visit_once(
-    tmp_path: Path, running: list[Example]
-) -> None:
-    cluster = Cluster(tmp_path)             # only its configurations are used
+def test_three_applications_count_every_visit_once(tmp_path: Path, running: list[Example]) -> None:
+    cluster = Cluster(tmp_path)  # only its configurations are used
     ports = free_ports(3)
     for node, port in zip(cluster.nodes.values(), ports, strict=True):
         running.append(Example(node.directory, "engine_fastapi_free.py", node.config, port))
@@ -117,7 +125,7 @@ def test_the_task_moves_with_the_leader(tmp_path: Path, running: list[Example]) 
     others = [example for example in running if example is not first]
     second = eventually("a tick from another process", lambda: holder(others), FAILOVER_S)
     resumed = next(int(x.split()[1]) for x in second.lines if x.startswith("tick"))
-    assert last <= resumed - 1 <= last + 1    # one may have been written but not printed
+    assert last <= resumed - 1 <= last + 1  # one may have been written but not printed
     assert sum(any("runs the task" in line for line in e.lines) for e in others) == 1
     for example in others:
         assert example.stop() == 0, example.lines
@@ -134,13 +142,13 @@ def test_the_ledger_survives_a_leader_crash(tmp_path: Path, running: list[Exampl
     assert request(ports[1], "POST", "/ann/bob/101").body == b"not enough money\n"
     assert request(ports[1], "POST", "/ann/bob/x").status == 400
     balance = 100
-    for victim in range(3):                     # one of them is the leader
+    for victim in range(3):  # one of them is the leader
         assert running[victim].stop(signal.SIGKILL) == -signal.SIGKILL
         port = ports[(victim + 1) % 3]
 
         def transfer(port: int = port) -> bytes:
             response = request(port, "POST", "/ann/bob/1")
-            assert response.status in (0, 200, 503), response       # never 504
+            assert response.status in (0, 200, 503), response  # never 504
             return response.body if response.status == 200 else b""
 
         balance -= 1
@@ -155,17 +163,27 @@ def test_from_etcd_copies_keys_without_a_lease(tmp_path: Path) -> None:
     keys = [{"key": "YQ==", "value": "MQ=="}, {"key": "Yg=="}, {"key": "Yw==", "lease": 7}]
     with Cluster(tmp_path, 1) as cluster:
         url = f"127.0.0.1:{cluster.nodes[1].http}"
-        subprocess.run([sys.executable, "-m", "examples.from_etcd", url], cwd=ROOT, check=True,
-                       input=json.dumps({"kvs": keys}).encode(), timeout=START_S)
+        subprocess.run(
+            [sys.executable, "-m", "examples.from_etcd", url],
+            cwd=ROOT,
+            check=True,
+            input=json.dumps({"kvs": keys}).encode(),
+            timeout=START_S,
+        )
         assert [cluster.get(1, key).json.get("value") for key in "abc"] == ["1", "", None]
 
 
 def test_from_etcd_never_lowers_a_revision_and_reports_large_keys(tmp_path: Path) -> None:
     def failure(revision: int) -> str:
         dump = {"header": {"revision": revision}, "kvs": [{"key": "eHh4" * 1400}, {"key": "YQ=="}]}
-        done = subprocess.run([sys.executable, "-m", "examples.from_etcd", url], cwd=ROOT,
-                              input=json.dumps(dump), text=True, capture_output=True,
-                              timeout=START_S)
+        done = subprocess.run(
+            [sys.executable, "-m", "examples.from_etcd", url],
+            cwd=ROOT,
+            input=json.dumps(dump),
+            text=True,
+            capture_output=True,
+            timeout=START_S,
+        )
         assert done.returncode == 1
         assert "Traceback" not in done.stderr
         return done.stderr

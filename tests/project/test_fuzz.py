@@ -1,4 +1,5 @@
 """Run a few rounds of the fuzzer. `make fuzz` runs it for longer."""
+
 from collections import Counter
 
 import pytest

@@ -1,4 +1,5 @@
 """The instruction count guard detects an injected slowdown and a missing operation."""
+
 import json
 import sys
 from pathlib import Path
@@ -36,14 +37,26 @@ def test_regressions_and_unmatched_operations_fail() -> None:
 
 
 def test_cost_is_the_difference_between_3n_and_n_iterations() -> None:
-    parts = {1: 999, 2: 150, 3: 350, 4: 999, 5: 30, 6: 50, 7: 999, 8: 35, 9: 1000, 10: 999, 11: 30,
-             12: 52}
+    parts = {
+        1: 999,
+        2: 150,
+        3: 350,
+        4: 999,
+        5: 30,
+        6: 50,
+        7: 999,
+        8: 35,
+        9: 1000,
+        10: 999,
+        11: 30,
+        12: 52,
+    }
     assert guard.figures("one\t10\ntwo\t1\ntwo\t1\ntwo\t1\n", parts) == {"one": 10.0, "two": 11.0}
 
 
 def test_guard_is_skipped_with_a_different_toolchain(
-        tmp_path: Path, monkeypatch: pytest.MonkeyPatch,
-        capsys: pytest.CaptureFixture[str]) -> None:
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     data = json.loads(guard.FILE.read_text())
     data["tools"]["compiler"] = "another"
     monkeypatch.setattr(guard, "FILE", tmp_path / "guard.json")

@@ -15,9 +15,13 @@ HEAVY = {"uvloop", "asyncio", "http.client", "email", "ssl", "msgspec", "prometh
 
 
 def loaded(code: str) -> set[str]:
-    done = subprocess.run([sys.executable, "-c", f"{code}\nimport json, sys\n"
-                           "print(json.dumps([*sys.modules]))"], cwd=ROOT, check=True, text=True,
-                          capture_output=True)
+    done = subprocess.run(
+        [sys.executable, "-c", f"{code}\nimport json, sys\nprint(json.dumps([*sys.modules]))"],
+        cwd=ROOT,
+        check=True,
+        text=True,
+        capture_output=True,
+    )
     return set(json.loads(done.stdout.splitlines()[-1]))
 
 
@@ -25,12 +29,15 @@ def core(modules: set[str]) -> set[str]:
     return {name for name in modules if name.startswith("dengine._core")}
 
 
-@pytest.mark.parametrize("code", [
-    "import dengine; dir(dengine); dengine.errors.Error; dengine.__version__",
-    "from dengine import Change, Entry, Event",
-    "from dengine.client import Client; Client('localhost:1').close()",
-    "from dengine.cli import root; root.get_command(None, 'put')",
-])
+@pytest.mark.parametrize(
+    "code",
+    [
+        "import dengine; dir(dengine); dengine.errors.Error; dengine.__version__",
+        "from dengine import Change, Entry, Event",
+        "from dengine.client import Client; Client('localhost:1').close()",
+        "from dengine.cli import root; root.get_command(None, 'put')",
+    ],
+)
 def test_client_does_not_load_the_engine(code: str) -> None:
     modules = loaded(code)
     assert not core(modules)
@@ -39,10 +46,12 @@ def test_client_does_not_load_the_engine(code: str) -> None:
 
 def test_public_names_are_loaded_on_demand() -> None:
     """This includes submodules that were attributes when the package imported them eagerly."""
-    for code in ("from dengine import *; Store, Engine, Leadership, Entry; assert open is not None",
-                 "import dengine; dengine.open; dengine.Engine.open; dengine.config.load",
-                 "import dengine; dengine.store.Store is dengine.Store or 1 / 0",
-                 "import dengine.engine; dengine.Store"):
+    for code in (
+        "from dengine import *; Store, Engine, Leadership, Entry; assert open is not None",
+        "import dengine; dengine.open; dengine.Engine.open; dengine.config.load",
+        "import dengine; dengine.store.Store is dengine.Store or 1 / 0",
+        "import dengine.engine; dengine.Store",
+    ):
         assert "dengine._core.node.driver" in loaded(code)
     assert set(dengine.__all__) <= set(dir(dengine))
     assert dengine.Entry.__module__ == "dengine"

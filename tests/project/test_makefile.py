@@ -21,8 +21,9 @@ TARGETS = [
 def make(*arguments: str, directory: Path = ROOT) -> str:
     command = ["make", "--no-print-directory", "-f", str(ROOT / "Makefile"), *arguments]
     environment = {"PATH": os.environ["PATH"]}  # these tests may run inside make
-    return subprocess.run(command, cwd=directory, env=environment, text=True, check=True,
-                          capture_output=True).stdout
+    return subprocess.run(
+        command, cwd=directory, env=environment, text=True, check=True, capture_output=True
+    ).stdout
 
 
 def test_help_is_the_default_and_names_every_target():

@@ -15,42 +15,63 @@ from tests.image.dockerfile import context, steps
 from tests.support.cluster import ROOT
 
 GENERATED = shutil.ignore_patterns("*.c", "*.so", "*.html", "__pycache__", "db", "logs")
-EXTRA_FILES = ("CHANGELOG.md", "Dockerfile", "LICENSE", "README.md", "SECURITY.md",
-               "tests/project/wheel_check.py")
+EXTRA_FILES = (
+    "CHANGELOG.md",
+    "Dockerfile",
+    "LICENSE",
+    "README.md",
+    "SECURITY.md",
+    "tests/project/wheel_check.py",
+)
 
 
 def build(tmp_path: Path, **environment: str) -> "subprocess.CompletedProcess[str]":
     """Build a wheel from a minimal copy of the sources, as pip does for an sdist."""
     for name in ("setup.py", "pyproject.toml", "README.md", "LICENSE"):
         (tmp_path / name).write_text((ROOT / name).read_text())
-    for name in ("dengine/__init__.py", "dengine/errors.py", "dengine/version.py",
-                 "dengine/_core/base/crc.pyx"):
+    for name in (
+        "dengine/__init__.py",
+        "dengine/errors.py",
+        "dengine/version.py",
+        "dengine/_core/base/crc.pyx",
+    ):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text((ROOT / name).read_text())
     command = [sys.executable, "setup.py", "-q", "bdist_wheel"]
-    return subprocess.run(command, cwd=tmp_path, text=True,
-                          capture_output=True, timeout=60, env={**os.environ, **environment})
+    return subprocess.run(
+        command,
+        cwd=tmp_path,
+        text=True,
+        capture_output=True,
+        timeout=60,
+        env={**os.environ, **environment},
+    )
 
 
-@pytest.mark.parametrize(("compiler", "expected"), [
-    ("no-such-cc -pthread", "there is no C compiler: no-such-cc was not found"),
-    ("./cc", "./cc does not compile: a.c:1: fatal error: stdio.h: No such file or directory"),
-])
+@pytest.mark.parametrize(
+    ("compiler", "expected"),
+    [
+        ("no-such-cc -pthread", "there is no C compiler: no-such-cc was not found"),
+        ("./cc", "./cc does not compile: a.c:1: fatal error: stdio.h: No such file or directory"),
+    ],
+)
 def test_build_reports_a_missing_compiler(tmp_path: Path, compiler: str, expected: str) -> None:
-    (tmp_path / "cc").write_text("#!/bin/sh\necho 'a.c:1: fatal error: stdio.h: No such file or "
-                                 "directory' >&2\nexit 1\n")
+    (tmp_path / "cc").write_text(
+        "#!/bin/sh\necho 'a.c:1: fatal error: stdio.h: No such file or directory' >&2\nexit 1\n"
+    )
     (tmp_path / "cc").chmod(0o755)
     done = build(tmp_path, CC=compiler)
     assert done.returncode == 1
     assert f"dengine cannot be built here, {expected}. Nothing was installed." in done.stderr
     assert "apt install gcc libc6-dev python3-dev" in done.stderr
-    assert (done.stdout, done.stderr.count("\n")) == ("", 8)        # nothing else
+    assert (done.stdout, done.stderr.count("\n")) == ("", 8)  # nothing else
     assert not (tmp_path / "build").exists(), "the build must not have started"
 
 
 def test_build_reports_missing_python_headers(tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text(
-        "import sysconfig\nsysconfig.get_path = lambda *_, **__: '/nowhere'\n")
+        "import sysconfig\nsysconfig.get_path = lambda *_, **__: '/nowhere'\n"
+    )
     done = build(tmp_path, PYTHONPATH=str(tmp_path))
     assert done.returncode == 1
     assert "the C headers of this Python" in done.stderr
@@ -58,9 +79,14 @@ def test_build_reports_missing_python_headers(tmp_path: Path) -> None:
 
 def source_files(root: Path, *folders: str) -> set[str]:
     """Return the source files in these directories, excluding build products."""
-    return {str(path.relative_to(root)) for folder in folders for path in (root / folder).rglob("*")
-            if path.is_file() and path.name not in GENERATED(str(path.parent), [path.name])
-            and "__pycache__" not in path.parts}
+    return {
+        str(path.relative_to(root))
+        for folder in folders
+        for path in (root / folder).rglob("*")
+        if path.is_file()
+        and path.name not in GENERATED(str(path.parent), [path.name])
+        and "__pycache__" not in path.parts
+    }
 
 
 def test_sdist_contains_all_sources_and_documents(tmp_path: Path) -> None:
@@ -69,8 +95,14 @@ def test_sdist_contains_all_sources_and_documents(tmp_path: Path) -> None:
     for folder in ("config", "dengine", "docs", "examples"):
         shutil.copytree(ROOT / folder, checkout / folder, ignore=GENERATED)
     (checkout / "tests" / "project").mkdir(parents=True)
-    for name in (*EXTRA_FILES, ".dockerignore", "MANIFEST.in", "pyproject.toml", "setup.py",
-                 "tests/project/test_packages.py"):
+    for name in (
+        *EXTRA_FILES,
+        ".dockerignore",
+        "MANIFEST.in",
+        "pyproject.toml",
+        "setup.py",
+        "tests/project/test_packages.py",
+    ):
         shutil.copy(ROOT / name, checkout / name)
     command = [sys.executable, "setup.py", "-q", "sdist", "--dist-dir", str(tmp_path)]
     subprocess.run(command, cwd=checkout, check=True, capture_output=True, timeout=60)
@@ -86,7 +118,8 @@ def test_wheels_cover_every_supported_python() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     named = re.findall(r"Python :: 3\.(\d+)\b", " ".join(project["project"]["classifiers"]))
     assert project["tool"]["cibuildwheel"]["build"] == (
-        f"cp3{{{','.join(named)}}}-{{manylinux,musllinux,macosx}}*")
+        f"cp3{{{','.join(named)}}}-{{manylinux,musllinux,macosx}}*"
+    )
     assert project["project"]["requires-python"] == f">=3.{named[0]}"
 
 

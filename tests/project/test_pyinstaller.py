@@ -1,4 +1,5 @@
 """The PyInstaller hook lists everything that only compiled modules import."""
+
 import re
 import runpy
 import sys
@@ -14,9 +15,13 @@ OPTIONAL = {"gevent"}
 def test_the_hook_lists_the_imports_of_compiled_modules():
     [directory] = hook_directories()
     listed = runpy.run_path(str(Path(directory, "hook-dengine.py")))["hiddenimports"]
-    imported = {module or package for source in ROOT.glob("dengine/_core/*/*.pyx")
-                for module, package in re.findall(r"(?m)^ *(?:from (\S+) import|import ([\w.]+))",
-                                                  source.read_text())}
+    imported = {
+        module or package
+        for source in ROOT.glob("dengine/_core/*/*.pyx")
+        for module, package in re.findall(
+            r"(?m)^ *(?:from (\S+) import|import ([\w.]+))", source.read_text()
+        )
+    }
     missing = imported - {*listed} - FOUND_ANYWAY - OPTIONAL
     assert not {name for name in missing if not name.startswith("dengine._core")}
     assert "dengine._core.base.cython_runtime" in listed

@@ -10,23 +10,39 @@ import pytest
 from tests import release
 from tests.pure.wheel import TAG
 
-PACKED = {"CHANGELOG.md": "## 1.2.3\n\n## 1.2.2\n", "dengine/version.py": "VERSION = '1.2.3'",
-          "dengine/core.pyx": ""}
+PACKED = {
+    "CHANGELOG.md": "## 1.2.3\n\n## 1.2.2\n",
+    "dengine/version.py": "VERSION = '1.2.3'",
+    "dengine/core.pyx": "",
+}
 OTHERS = {".gitignore": "dist\nbuild\n*.key", "build/site/index.html": "", "dengine/n1.key": ""}
 WHEEL = "dist/dengine-1.2.3-cp311-cp311-manylinux_2_34_x86_64.whl"
 PURE_WHEEL = f"dist/dengine-1.2.3-{TAG}.whl"
-INSTALLED = ["dengine/core.cpython-311-x86_64-linux-gnu.so", "dengine/version.py",
-             "dengine-1.2.3.dist-info/licenses/LICENSE"]
+INSTALLED = [
+    "dengine/core.cpython-311-x86_64-linux-gnu.so",
+    "dengine/version.py",
+    "dengine-1.2.3.dist-info/licenses/LICENSE",
+]
 
 
 def commit(root: Path) -> None:
     release.git(root, "add", ".")
-    release.git(root, "-c", "user.name=test", "-c", "user.email=", "commit", "--allow-empty",
-                "--no-gpg-sign", "--message=test")
+    release.git(
+        root,
+        "-c",
+        "user.name=test",
+        "-c",
+        "user.email=",
+        "commit",
+        "--allow-empty",
+        "--no-gpg-sign",
+        "--message=test",
+    )
 
 
-def pack(root: Path, sources: list[str], installed: list[str],
-         pure: list[str] = INSTALLED[1:]) -> None:
+def pack(
+    root: Path, sources: list[str], installed: list[str], pure: list[str] = INSTALLED[1:]
+) -> None:
     (root / "dist").mkdir()
     with tarfile.open(root / "dist/dengine-1.2.3.tar.gz", "w:gz") as sdist:
         for name in sources:
@@ -48,7 +64,7 @@ def root(tmp_path: Path) -> Path:
 
 
 def test_valid_release_gets_checksums(root: Path) -> None:
-    runtime = "dengine/_core/base/cython_runtime.cpython-311-x86_64-linux-gnu.so"   # has no source
+    runtime = "dengine/_core/base/cython_runtime.cpython-311-x86_64-linux-gnu.so"  # has no source
     pack(root, [*PACKED], [*INSTALLED, runtime])
     for _ in range(2):
         assert not [*release.faults_of_sources(root), *release.faults_of_packages(root)]
@@ -98,8 +114,9 @@ def test_pure_wheel_is_required_and_has_no_core(root: Path) -> None:
     assert "run make wheels" in next(release.faults_of_packages(root))
 
 
-@pytest.mark.parametrize("incompatible",
-                         [WHEEL.replace("311", "313"), WHEEL.replace("2_34", "2_39")])
+@pytest.mark.parametrize(
+    "incompatible", [WHEEL.replace("311", "313"), WHEEL.replace("2_34", "2_39")]
+)
 def test_image_uses_only_a_compatible_wheel(root: Path, incompatible: str) -> None:
     pack(root, [], [])
     assert release.package_for_image(root) == WHEEL

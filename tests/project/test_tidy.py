@@ -18,8 +18,18 @@ ROOT = Path(__file__).resolve().parents[2]
 CORE = ROOT / "dengine" / "_core"
 
 # The packages of the core, lowest layer first. Each may import only from earlier ones.
-CORE_LAYERS = ["base", "raft", "disk", "store", "snapshot", "node", "http", "calls", "shared",
-               "inspect"]
+CORE_LAYERS = [
+    "base",
+    "raft",
+    "disk",
+    "store",
+    "snapshot",
+    "node",
+    "http",
+    "calls",
+    "shared",
+    "inspect",
+]
 # The packages of dengine. Each may import only from the lines above its own.
 LAYERS = """
     _pyinstaller errors version
@@ -36,16 +46,22 @@ LAYERS = """
     cli contrib
     __main__
 """
-HEIGHT = {name: height for height, line in enumerate(LAYERS.strip().splitlines())
-          for name in line.split()}
+HEIGHT = {
+    name: height for height, line in enumerate(LAYERS.strip().splitlines()) for name in line.split()
+}
 
 FUNCTION, COLUMNS = 70, 100
 LONG_FUNCTIONS: dict[str, str] = {}
 
-PYTHON = sorted(p for d in ("dengine", "tests", "benchmarks", "examples")
-                for p in (ROOT / d).rglob("*.py"))
-CYTHON = sorted(p for d in ("dengine", "tests") for suffix in ("*.pyx", "*.pxd")
-                for p in (ROOT / d).rglob(suffix))
+PYTHON = sorted(
+    p for d in ("dengine", "tests", "benchmarks", "examples") for p in (ROOT / d).rglob("*.py")
+)
+CYTHON = sorted(
+    p
+    for d in ("dengine", "tests")
+    for suffix in ("*.pyx", "*.pxd")
+    for p in (ROOT / d).rglob(suffix)
+)
 STUBS = sorted(CORE.rglob("*.pyi"))
 
 
@@ -64,8 +80,11 @@ def module_of(path: Path) -> str:
 @cache
 def nodes_of(path: Path) -> list[ast.AST]:
     """Return the syntax tree nodes that the checks in this file need."""
-    return [node for node in ast.walk(ast.parse(path.read_text()))
-            if isinstance(node, (ast.stmt, ast.ExceptHandler, ast.Call))]
+    return [
+        node
+        for node in ast.walk(ast.parse(path.read_text()))
+        if isinstance(node, (ast.stmt, ast.ExceptHandler, ast.Call))
+    ]
 
 
 def imported_by_python(path: Path) -> Iterator[str]:
@@ -102,8 +121,11 @@ MODULES = {module_of(path) for path in SOURCES}
 def used_by(path: Path) -> set[str]:
     """Return the other dengine modules that a file imports."""
     found = imported_by_python(path) if path.suffix == ".py" else imported_by_cython(path)
-    names = {name.removeprefix("dengine.") if name != "dengine" else "__init__"
-             for name in found if name.split(".")[0] == "dengine"}
+    names = {
+        name.removeprefix("dengine.") if name != "dengine" else "__init__"
+        for name in found
+        if name.split(".")[0] == "dengine"
+    }
     return names - {module_of(path), "_core"}
 
 
@@ -122,7 +144,7 @@ def test_modules_import_each_other_without_cycles() -> None:
     graph: dict[str, set[str]] = {}
     for path in SOURCES:
         graph.setdefault(module_of(path), set()).update(used_by(path))
-    graphlib.TopologicalSorter(graph).prepare()         # raises CycleError, listing the modules
+    graphlib.TopologicalSorter(graph).prepare()  # raises CycleError, listing the modules
 
 
 def test_every_package_has_a_layer() -> None:
@@ -162,22 +184,31 @@ DEFINITION = re.compile(r"\s*(?:def|cdef|cpdef)\s(?!class\b)[^(=#]*?(\w+)\(")
 
 
 def test_functions_are_short() -> None:
-    found = {f"{name_of(path)}: {name}": size for path in [*PYTHON, *CYTHON]
-             for name, size in functions(path) if size > FUNCTION}
+    found = {
+        f"{name_of(path)}: {name}": size
+        for path in [*PYTHON, *CYTHON]
+        for name, size in functions(path)
+        if size > FUNCTION
+    }
     check_exemptions(found, LONG_FUNCTIONS, FUNCTION)
 
 
 def test_lines_are_short() -> None:
-    long = [f"{name_of(path)}:{number}" for path in [*PYTHON, *CYTHON, *STUBS]
-            for number, line in enumerate(path.read_text().splitlines(), 1)
-            if len(line) > COLUMNS]
+    long = [
+        f"{name_of(path)}:{number}"
+        for path in [*PYTHON, *CYTHON, *STUBS]
+        for number, line in enumerate(path.read_text().splitlines(), 1)
+        if len(line) > COLUMNS
+    ]
     assert not long
 
 
 # --------------------------------------------------------------------------------------- contracts
 CDEF = re.compile(
     r"^[ \t]*cp?def\s+(?!class\b|extern\b|enum\b|struct\b|packed\b|union\b)(?:inline\s+)?"
-    r"([^\n(=]*?)(\*?\w+)\(((?:[^()]|\([^()]*\))*)\)([^\n:]*)", re.MULTILINE)
+    r"([^\n(=]*?)(\*?\w+)\(((?:[^()]|\([^()]*\))*)\)([^\n:]*)",
+    re.MULTILINE,
+)
 EXTERN = re.compile(r"^cdef extern.*?(?=^\S)", re.MULTILINE | re.DOTALL)
 PYTHON_TYPES = re.compile(r"^(object|bytes|str|list|dict|tuple|set|[A-Z]\w*)\s*$")
 
@@ -211,23 +242,31 @@ BANNED = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b")
 
 def test_no_todo_markers() -> None:
     texts = [*PYTHON, *CYTHON, *STUBS, ROOT / "setup.py", ROOT / "Makefile"]
-    found = [f"{name_of(path)}:{number}" for path in texts if path != Path(__file__).resolve()
-             for number, line in enumerate(path.read_text().splitlines(), 1) if BANNED.search(line)]
+    found = [
+        f"{name_of(path)}:{number}"
+        for path in texts
+        if path != Path(__file__).resolve()
+        for number, line in enumerate(path.read_text().splitlines(), 1)
+        if BANNED.search(line)
+    ]
     assert not found
 
 
 # Former project jargon. Use mutant, single-node cluster, paused, repair, transfer target,
 # LogRateLimiter and LockTimeout, and name the subject instead of "whoever" or "nobody".
-RETIRED = re.compile(r"\b(?:(?i:planted\s+bugs?|nodes?\s+alone|stood\s+still|mend(?:s|ed|ing)?"
-                     r"|heirs?|whoever|nobody)|Seldom|Patience)\b")
+RETIRED = re.compile(
+    r"\b(?:(?i:planted\s+bugs?|nodes?\s+alone|stood\s+still|mend(?:s|ed|ing)?"
+    r"|heirs?|whoever|nobody)|Seldom|Patience)\b"
+)
 OTHER_TEXT = (".h", ".yml", ".yaml", ".json", ".js", ".cfg", ".conf", ".service")
 
 
 def test_retired_terms_do_not_return() -> None:
     others = [path for path in (ROOT / "dengine").rglob("*") if path.suffix in OTHER_TEXT]
     paths = [*SOURCES, *others, ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
-    found = [f"{name_of(path)}: {term}" for path in paths
-             for term in RETIRED.findall(path.read_text())]
+    found = [
+        f"{name_of(path)}: {term}" for path in paths for term in RETIRED.findall(path.read_text())
+    ]
     assert not found
 
 
@@ -246,8 +285,11 @@ def test_no_error_is_swallowed() -> None:
                 caught = [node.type]
             elif isinstance(node, ast.Call) and ast.unparse(node.func).endswith("suppress"):
                 caught = [*node.args]
-            found += [f"{name_of(path)}: {ast.unparse(node)}" for c in caught
-                      if c is None or ast.unparse(c) in ("Exception", "BaseException")]
+            found += [
+                f"{name_of(path)}: {ast.unparse(node)}"
+                for c in caught
+                if c is None or ast.unparse(c) in ("Exception", "BaseException")
+            ]
     for path in CYTHON:
         found += re.findall(r"except(?: (?:Base)?Exception)?:\s*pass\b", path.read_text())
     assert not found

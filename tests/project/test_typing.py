@@ -18,8 +18,16 @@ STUBS = sorted((ROOT / "dengine" / "_core").rglob("*.pyi"))
 PUBLIC_DUNDERS = {"__init__", "__iter__", "__next__", "__len__", "__getitem__", "__setitem__",
                   "__delitem__", "__contains__", "__call__"}  # fmt: skip
 # Internal names that the stubs may omit.
-INTERNAL = {"Call", "Mailbox", "Mailboxes", "AsyncCall", "PinCall", "Failure", "ReadGroup",
-            "run_callbacks"}
+INTERNAL = {
+    "Call",
+    "Mailbox",
+    "Mailboxes",
+    "AsyncCall",
+    "PinCall",
+    "Failure",
+    "ReadGroup",
+    "run_callbacks",
+}
 CYTHON_ADDED = {"__reduce_cython__", "__setstate_cython__", "__pyx_vtable__", "__test__"}
 
 
@@ -32,8 +40,9 @@ def test_the_typed_program_runs(tmp_path: Path, capsys: pytest.CaptureFixture[st
 def test_mypy_accepts_the_typed_program() -> None:
     pytest.importorskip("mypy")
     files = ["dengine", "tests/project/typed_program.py", "tests/project/wheel_check.py"]
-    done = subprocess.run([sys.executable, "-m", "mypy", "--strict", *files], cwd=ROOT, text=True,
-                          capture_output=True)
+    done = subprocess.run(
+        [sys.executable, "-m", "mypy", "--strict", *files], cwd=ROOT, text=True, capture_output=True
+    )
     assert done.returncode == 0, done.stdout + done.stderr
 
 
@@ -58,8 +67,12 @@ def present(module: Any) -> Iterator[str]:
                 is_public = attribute in PUBLIC_DUNDERS or not attribute.startswith("_")
                 if is_public and attribute not in CYTHON_ADDED:
                     yield f"{name}.{attribute}"
-        elif (inspect.isroutine(value) and value.__module__ == module.__name__
-                and name not in CYTHON_ADDED and not name.startswith("__pyx_")):
+        elif (
+            inspect.isroutine(value)
+            and value.__module__ == module.__name__
+            and name not in CYTHON_ADDED
+            and not name.startswith("__pyx_")
+        ):
             yield name
 
 
@@ -73,8 +86,18 @@ def test_stub_declares_only_existing_names(stub: Path) -> None:
             value = getattr(value, part)
 
 
-@pytest.mark.parametrize("name", ["calls.store", "calls.engine", "store.kv", "node.open",
-                                  "node.status", "node.control", "base.crc"])
+@pytest.mark.parametrize(
+    "name",
+    [
+        "calls.store",
+        "calls.engine",
+        "store.kv",
+        "node.open",
+        "node.status",
+        "node.control",
+        "base.crc",
+    ],
+)
 def test_stub_declares_every_public_name(name: str) -> None:
     module = importlib.import_module(f"dengine._core.{name}")
     stub = ROOT / "dengine" / "_core" / f"{name.replace('.', '/')}.pyi"

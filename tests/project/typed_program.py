@@ -63,8 +63,11 @@ def with_a_store(directory: Path) -> None:
         store["k"] = "late"
     except errors.ClosedError as error:
         assert_type(error, errors.ClosedError)
-    memory: Store = dengine.open(str(directory), strategy="MemFirst",
-                                 flush_policy={"Batch": {"threshold": 10, "interval_ms": 5}})
+    memory: Store = dengine.open(
+        str(directory),
+        strategy="MemFirst",
+        flush_policy={"Batch": {"threshold": 10, "interval_ms": 5}},
+    )
     memory.close()
 
 
@@ -152,8 +155,9 @@ class Till(dengine.Machine):
         return amount
 
 
-async def with_machines(store: Store, engine: Engine, client: Client,
-                        awaited: dengine.AsyncClient) -> None:
+async def with_machines(
+    store: Store, engine: Engine, client: Client, awaited: dengine.AsyncClient
+) -> None:
     assert_type(store.machine("till", Till).take(Decimal(1)), Decimal)
     assert_type(client.machine("till", Till).take(Decimal(1), timeout=1), Decimal)
     assert_type(await engine.machine("till", Till).take(Decimal(1), note="x"), Decimal)

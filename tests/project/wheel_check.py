@@ -53,9 +53,13 @@ def server(directory: Path) -> None:
     (directory / "node.toml").write_text(
         f'[cluster]\nnode_id = 1\ndb_root_dir = "{directory}/db"\n'
         f'initial_cluster = [{{ id = 1, address = "127.0.0.1:{raft}" }}]\n'
-        f'[http]\nport = {http}\nhealth_port = {health}\n')
-    with subprocess.Popen([sys.executable, "-m", "dengine", "serve", "--config-path",
-                           directory / "node.toml"], stderr=subprocess.PIPE, text=True) as node:
+        f"[http]\nport = {http}\nhealth_port = {health}\n"
+    )
+    with subprocess.Popen(
+        [sys.executable, "-m", "dengine", "serve", "--config-path", directory / "node.toml"],
+        stderr=subprocess.PIPE,
+        text=True,
+    ) as node:
         watchdog = threading.Timer(60, node.kill)
         watchdog.start()
         assert node.stderr is not None
@@ -75,15 +79,25 @@ if __name__ == "__main__":
     assert not (package.parent / "setup.py").exists(), f"this is a checkout: {package.parent}"
     assert (package / "py.typed").exists(), "the types are not in the wheel"
     assert (package / "monitoring" / "alerts.yml").exists(), "the alerts are not in the wheel"
-    output = subprocess.run([sys.executable, "-m", "dengine", "--version"], check=True, text=True,
-                            capture_output=True).stdout
+    output = subprocess.run(
+        [sys.executable, "-m", "dengine", "--version"], check=True, text=True, capture_output=True
+    ).stdout
     assert output == f"dengine {dengine.__version__}\n", output
-    subprocess.run([sys.executable, "-c", "import dengine.client, sys; "
-                    "assert 'dengine._core' not in sys.modules"], check=True)
+    subprocess.run(
+        [
+            sys.executable,
+            "-c",
+            "import dengine.client, sys; assert 'dengine._core' not in sys.modules",
+        ],
+        check=True,
+    )
     with tempfile.TemporaryDirectory() as scratch:
         flags = "--force --for systemd --for compose --for kubernetes --proxy nginx --proxy haproxy"
-        subprocess.run([sys.executable, "-m", "dengine", "init", scratch, *flags.split()],
-                       check=True, stdout=subprocess.DEVNULL)
+        subprocess.run(
+            [sys.executable, "-m", "dengine", "init", scratch, *flags.split()],
+            check=True,
+            stdout=subprocess.DEVNULL,
+        )
         store(Path(scratch, "store"))
         asyncio.run(engine(Path(scratch, "engine")))
         server(Path(scratch, "server"))

@@ -1,4 +1,5 @@
 """Uses each framework backend once, with the URL of a cluster as the argument."""
+
 import sys
 from datetime import UTC, datetime
 
@@ -23,8 +24,9 @@ result = queue.task(name="double")(lambda n: 2 * n)(21)
 queue.execute(queue.dequeue())
 assert result.get() == 42
 
-scheduler = BackgroundScheduler(jobstores={"default": apscheduler.DengineJobStore(url)},
-                                timezone=UTC)
+scheduler = BackgroundScheduler(
+    jobstores={"default": apscheduler.DengineJobStore(url)}, timezone=UTC
+)
 scheduler.start(paused=True)
 scheduler.add_job(print, "date", run_date=datetime(2100, 1, 1, tzinfo=UTC), id="later")
 assert [job.id for job in scheduler.get_jobs()] == ["later"]

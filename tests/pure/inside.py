@@ -2,6 +2,7 @@
 
 test_wheel.py starts the nodes, and passes the arguments of a client in $DENGINE_LOGINS.
 """
+
 import asyncio
 import importlib
 import json
@@ -55,7 +56,7 @@ def test_every_module_can_be_imported():
     names = [each.name for each in pkgutil.walk_packages(dengine.__path__, "dengine.")]
     assert {"dengine.cli.status", "dengine.contrib.huey"} <= {*names}
     skipped = ("dengine.contrib.",)
-    if not hasattr(socket, "AF_UNIX"):          # clients need it only for Unix sockets
+    if not hasattr(socket, "AF_UNIX"):  # clients need it only for Unix sockets
         skipped += ("dengine._system.backend",)
     for name in names:
         if not name.startswith(skipped):
@@ -64,9 +65,16 @@ def test_every_module_can_be_imported():
         getattr(dengine, name)
 
 
-@pytest.mark.parametrize("call", [
-    lambda: dengine.open("data"), lambda: dengine.Store(), lambda: dengine.Engine.open("data"),
-    lambda: dengine.connect("data"), lambda: dengine.connect_async(os.path.abspath("data"))])
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda: dengine.open("data"),
+        lambda: dengine.Store(),
+        lambda: dengine.Engine.open("data"),
+        lambda: dengine.connect("data"),
+        lambda: dengine.connect_async(os.path.abspath("data")),
+    ],
+)
 def test_embedded_store_says_what_is_missing(call):
     with pytest.raises(errors.ConfigError, match=f"{MISSING}.*; .*connect to them with a URL"):
         call()
@@ -76,7 +84,10 @@ def test_embedded_store_says_what_is_missing(call):
 def test_pickles_of_an_embedded_store_load():
     entry, event = pickle.loads(bytes.fromhex(os.environ["DENGINE_PICKLE"]))
     assert (type(entry), type(event), type(event.changes[0])) == (
-        dengine.Entry, dengine.Event, dengine.Change)
+        dengine.Entry,
+        dengine.Event,
+        dengine.Change,
+    )
     assert entry.value == event.changes[0].value == b"v"
 
 
@@ -87,7 +98,7 @@ def test_refused_connection_is_reported_as_such(kind, scheme):
         closed = stack.enter_context(socket.socket())
         closed.bind(("127.0.0.1", 0))
         client = client_of(stack, kind, endpoints=f"{scheme}://127.0.0.1:{closed.getsockname()[1]}")
-        for timeout in (0.1, 1, 10):            # it takes longer on Windows, or on a busy machine
+        for timeout in (0.1, 1, 10):  # it takes longer on Windows, or on a busy machine
             with pytest.raises(errors.NotProposedError) as raised:
                 client.put("k", "v", timeout=timeout)
             if "refused" in str(raised.value):
@@ -99,8 +110,10 @@ def test_refused_connection_is_reported_as_such(kind, scheme):
 def test_client_fails_over_from_a_silent_node_to_a_host_name(kind):
     with ExitStack() as stack:
         silent = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-        endpoints = [f"http://127.0.0.1:{silent.getsockname()[1]}",
-                     LOGINS["plain"]["endpoints"].replace("127.0.0.1", "localhost")]
+        endpoints = [
+            f"http://127.0.0.1:{silent.getsockname()[1]}",
+            LOGINS["plain"]["endpoints"].replace("127.0.0.1", "localhost"),
+        ]
         client = client_of(stack, kind, endpoints=endpoints, timeout=20)
         client.put("large", value := os.urandom(1 << 20))
         assert client.get("large") == value
@@ -126,16 +139,26 @@ def test_more_watches_than_one_select_takes(monkeypatch):
                 await watch.aclose()
 
     asyncio.run(main())
-    eventually("the polling threads end", lambda: all(
-        thread.name != "dengine-poller" for thread in threading.enumerate()), 20)
+    eventually(
+        "the polling threads end",
+        lambda: all(thread.name != "dengine-poller" for thread in threading.enumerate()),
+        20,
+    )
 
 
 def cli(*arguments, status=0):
     """Run a command with the encoding that a pipe has on Windows."""
-    done = subprocess.run([sys.executable, "-m", "dengine", *arguments], capture_output=True,
-                          stdin=subprocess.DEVNULL, timeout=60,
-                          env={**os.environ, "DENGINE_ENDPOINT": LOGINS["plain"]["endpoints"],
-                               "PYTHONIOENCODING": "cp1252:surrogateescape"})
+    done = subprocess.run(
+        [sys.executable, "-m", "dengine", *arguments],
+        capture_output=True,
+        stdin=subprocess.DEVNULL,
+        timeout=60,
+        env={
+            **os.environ,
+            "DENGINE_ENDPOINT": LOGINS["plain"]["endpoints"],
+            "PYTHONIOENCODING": "cp1252:surrogateescape",
+        },
+    )
     assert done.returncode == status, done.stderr
     return (done.stderr if status else done.stdout).decode(errors="replace")
 
@@ -157,7 +180,18 @@ def test_cli_has_the_client_commands():
 def test_cli_says_what_is_missing():
     rows = [line.split(None, 1) for line in cli("--help").partition("Commands:")[2].splitlines()]
     assert [row[0] for row in rows if row and not row[1].startswith("Not available")] == [
-        "delete", "get", "lease", "list", "member", "put", "snapshot", "status", "token",
-        "transfer", "version", "watch"]
+        "delete",
+        "get",
+        "lease",
+        "list",
+        "member",
+        "put",
+        "snapshot",
+        "status",
+        "token",
+        "transfer",
+        "version",
+        "watch",
+    ]
     assert f"`dengine serve` {MISSING}" in cli("serve", "--config-path", "n1.toml", status=2)
     assert f"--dir {MISSING}" in cli("get", "k", "--dir", ".", status=2)

@@ -3,6 +3,7 @@
 The environment of the pure wheel imports this file at startup, and $DENGINE_LIKE names the
 system. It removes names and modules from the standard library; `sys.platform` does not change.
 """
+
 import errno
 import os
 import sys
@@ -11,16 +12,16 @@ import sys
 LINUX = {
     "select": "epoll poll POLL.* EPOLL.*",
     "os": "eventfd.* EFD_.* O_PATH O_DIRECT O_TMPFILE pipe2 fdatasync posix_fa.* waitid "
-          "memfd_create pidfd_open getrandom splice .*xattr",
+    "memfd_create pidfd_open getrandom splice .*xattr",
     "_socket": "SOCK_NONBLOCK SOCK_CLOEXEC MSG_NOSIGNAL MSG_MORE TCP_USER_TIMEOUT TCP_CORK "
-               "TCP_QUICKACK TCP_KEEPIDLE SO_PEERCRED",
+    "TCP_QUICKACK TCP_KEEPIDLE SO_PEERCRED",
     "time": "CLOCK_BOOTTIME",
 }
 # Windows also lacks these. Without socketpair, the socket module connects a pair over TCP.
 UNIX = {
     "os": "fork.* register_at_fork O_CLOEXEC O_NONBLOCK O_NOCTTY O_DIRECTORY O_NOFOLLOW getuid "
-          "gete[ug]id getgid killpg setsid p?(read|write)v pread pwrite f?chown fchmod mkfifo "
-          "statvfs uname [gs]et_blocking",
+    "gete[ug]id getgid killpg setsid p?(read|write)v pread pwrite f?chown fchmod mkfifo "
+    "statvfs uname [gs]et_blocking",
     "_socket": "AF_UNIX socketpair MSG_DONTWAIT SO_REUSEPORT SCM_RIGHTS",
     "_signal": "SIG(HUP|KILL|PIPE|ALRM|CHLD|QUIT|STOP|CONT|USR.|WINCH) alarm setitimer pthread_.*",
     "time": "clock_.* CLOCK_.* tzset",
@@ -54,7 +55,7 @@ def connect_like_bsd():
         if self in connecting:
             connecting.remove(self)
             raise OSError(errno.ENOTCONN, os.strerror(errno.ENOTCONN))
-        self.getpeername()                      # raises ENOTCONN too
+        self.getpeername()  # raises ENOTCONN too
         return send(self, *arguments)
 
     socket.socket.connect, socket.socket.send = begin, checked_send

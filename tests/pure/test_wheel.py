@@ -3,6 +3,7 @@
 $DENGINE_PURE_WHEEL names a wheel to test instead of a new one. $DENGINE_WINE adds a run under Wine:
 it names a script that starts Python for Windows, with the wheel and pytest installed.
 """
+
 import json
 import os
 import pickle
@@ -25,11 +26,17 @@ from tests.contract.conftest import cluster, plain, secure  # noqa: F401 - fixtu
 from tests.pure.wheel import DEPENDENCIES, ROOT, build
 
 WINE = os.environ.get("DENGINE_WINE")
-SUITE = [f"tests/contract/test_{name}.py"
-         for name in ("exports", "keys", "locks", "machines", "values")]
-SUPPORT = ["tests/__init__.py", "tests/model.py", "tests/pure/inside.py", "tests/pure/backends.py",
-           *(f"tests/contract/{name}.py" for name in ("__init__", "bank", "blocking")),
-           *(f"tests/support/{name}.py" for name in ("cluster", "evidence", "range_model"))]
+SUITE = [
+    f"tests/contract/test_{name}.py" for name in ("exports", "keys", "locks", "machines", "values")
+]
+SUPPORT = [
+    "tests/__init__.py",
+    "tests/model.py",
+    "tests/pure/inside.py",
+    "tests/pure/backends.py",
+    *(f"tests/contract/{name}.py" for name in ("__init__", "bank", "blocking")),
+    *(f"tests/support/{name}.py" for name in ("cluster", "evidence", "range_model")),
+]
 
 
 @pytest.fixture(scope="module")
@@ -40,8 +47,11 @@ def wheel(tmp_path_factory):
 
 def required(requirements, **environment):
     """Return the names of those requirements that apply, without any extra."""
-    return {each.name for each in map(Requirement, requirements or ())
-            if each.marker is None or each.marker.evaluate({"extra": "", **environment})}
+    return {
+        each.name
+        for each in map(Requirement, requirements or ())
+        if each.marker is None or each.marker.evaluate({"extra": "", **environment})
+    }
 
 
 def link(names, site):
@@ -59,8 +69,23 @@ def home(wheel, tmp_path_factory):
     home = tmp_path_factory.mktemp("home")
     venv.create(home / "venv", symlinks=True)
     site = Path(sysconfig.get_path("purelib", "venv", {"base": home / "venv"}))
-    subprocess.run([sys.executable, "-m", "pip", "install", "--quiet", "--no-index", "--no-deps",
-                    "--platform", "win_amd64", "--target", site, wheel], check=True)
+    subprocess.run(
+        [
+            sys.executable,
+            "-m",
+            "pip",
+            "install",
+            "--quiet",
+            "--no-index",
+            "--no-deps",
+            "--platform",
+            "win_amd64",
+            "--target",
+            site,
+            wheel,
+        ],
+        check=True,
+    )
     link([*DEPENDENCIES, "pytest"], site)
     shutil.copy(ROOT / "tests/pure/systems.py", site / "other_system.py")
     (site / "other_system.pth").write_text("import other_system\n")
@@ -74,10 +99,21 @@ def python(home, system, *arguments, **environment):
     """Run the environment's Python with an empty PATH, so that there is no compiler either."""
     program = WINE if system == "wine" else home / "venv/bin/python"
     done = subprocess.run(
-        [program, "-W", "error", *arguments], cwd=home, timeout=300, errors="replace",
-        env={"PATH": "", "HOME": str(home), "LANG": "C.UTF-8", "DENGINE_LIKE": system,
-             **environment},
-        stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+        [program, "-W", "error", *arguments],
+        cwd=home,
+        timeout=300,
+        errors="replace",
+        env={
+            "PATH": "",
+            "HOME": str(home),
+            "LANG": "C.UTF-8",
+            "DENGINE_LIKE": system,
+            **environment,
+        },
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+    )
     print(done.stdout)
     assert done.returncode == 0
     return done.stdout
@@ -96,10 +132,20 @@ def test_contract_suite(home, system, embedded_pickle, request):
     transports = ["plain"] if system in ("linux", "macos") else ["plain", "secure"]
     logins = {name: request.getfixturevalue(name) for name in transports}
     nodes = request.getfixturevalue("cluster").nodes.values()
-    python(home, system, "-m", "pytest", "-qx", "-p", "tests.pure.inside", *SUITE,
-           "tests/pure/inside.py", DENGINE_LOGINS=json.dumps(logins, default=str),
-           DENGINE_HEALTH=",".join(f"127.0.0.1:{node.health}" for node in nodes),
-           DENGINE_PICKLE=embedded_pickle)
+    python(
+        home,
+        system,
+        "-m",
+        "pytest",
+        "-qx",
+        "-p",
+        "tests.pure.inside",
+        *SUITE,
+        "tests/pure/inside.py",
+        DENGINE_LOGINS=json.dumps(logins, default=str),
+        DENGINE_HEALTH=",".join(f"127.0.0.1:{node.health}" for node in nodes),
+        DENGINE_PICKLE=embedded_pickle,
+    )
 
 
 def test_standard_library_lacks_what_the_system_lacks(home):
@@ -115,23 +161,29 @@ def test_standard_library_lacks_what_the_system_lacks(home):
         loop.close()"""
     for system, absent in {"linux": 0, "macos": 5, "windows": 9}.items():
         assert python(home, system, "-c", program).split() == (
-            ["False"] * absent + ["True"] * (9 - absent))
+            ["False"] * absent + ["True"] * (9 - absent)
+        )
 
 
 @pytest.mark.long
 def test_backends_work_with_their_frameworks(home, plain, tmp_path):  # noqa: F811
     link(["django", "cachelib", "limits", "huey", "apscheduler"], tmp_path)
-    python(home, "windows", "-m", "tests.pure.backends", plain["endpoints"],
-           PYTHONPATH=str(tmp_path))
+    python(
+        home, "windows", "-m", "tests.pure.backends", plain["endpoints"], PYTHONPATH=str(tmp_path)
+    )
 
 
 def test_wheel_is_for_windows_and_macos_only(wheel):
     own = parse_wheel_filename(wheel.name)[3]
     assert not own & {*tags.sys_tags()}
-    for platforms in (["win_amd64"], ["win_arm64"], ["win32"],
-                      [*tags.mac_platforms((11, 0), "arm64")],
-                      [*tags.mac_platforms((10, 13), "x86_64")]):
-        compiled = [*tags.cpython_tags(platforms=platforms)]    # pip prefers these
+    for platforms in (
+        ["win_amd64"],
+        ["win_arm64"],
+        ["win32"],
+        [*tags.mac_platforms((11, 0), "arm64")],
+        [*tags.mac_platforms((10, 13), "x86_64")],
+    ):
+        compiled = [*tags.cpython_tags(platforms=platforms)]  # pip prefers these
         assert not own & {*compiled}
         assert own & {*tags.compatible_tags(platforms=platforms)}
 
@@ -141,4 +193,4 @@ def test_wheel_has_four_dependencies(wheel):
     requires = metadata.PathDistribution(info).requires
     for system in ("win32", "darwin"):
         assert required(requires, sys_platform=system) == {"click", "httptools", "msgspec", "rich"}
-    assert "uvloop" in required(requires, sys_platform="linux")     # for lock files
+    assert "uvloop" in required(requires, sys_platform="linux")  # for lock files

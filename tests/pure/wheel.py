@@ -15,7 +15,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 TAG = "py3-none-macosx_10_9_universal2.win32.win_amd64.win_arm64"
 DEPENDENCIES = ("click", "httptools", "msgspec", "rich")
-INCLUDED = re.compile(r"""dengine/(py\.typed | (
+INCLUDED = re.compile(
+    r"""dengine/(py\.typed | (
     __init__ | __main__ | _connect | _digest | errors | version
     | (_model | _recipes | cache | client | contrib | typed)/.*
     | _machines/(__init__ | base | serialization)
@@ -23,7 +24,9 @@ INCLUDED = re.compile(r"""dengine/(py\.typed | (
     | _system/(__init__ | backend | clock | fork_hooks | stdio | tls_errors | unix)
     | cli/(__init__ | admin | arguments | attach | credentials | output
            | kv | lease | listing | member | snapshot | status | token | transfer | watch)
-    )\.py)""", re.VERBOSE)
+    )\.py)""",
+    re.VERBOSE,
+)
 SETUP = f"""
 from setuptools import setup
 from setuptools.command.bdist_wheel import bdist_wheel
@@ -50,7 +53,8 @@ def for_clients(pyproject: str) -> str:
     for requirement in tomllib.loads(pyproject)["project"]["dependencies"]:
         if re.split(r"[^\w-]", requirement)[0] not in DEPENDENCIES:
             pyproject = pyproject.replace(
-                f'"{requirement}"', f"\"{requirement.partition(';')[0]}; sys_platform == 'linux'\"")
+                f'"{requirement}"', f"\"{requirement.partition(';')[0]}; sys_platform == 'linux'\""
+            )
     return pyproject
 
 
@@ -64,8 +68,13 @@ def build(source: Path, out: Path) -> Path:
             shutil.copy(source / name, copy / name)
         (copy / "pyproject.toml").write_text(for_clients((source / "pyproject.toml").read_text()))
         (copy / "setup.py").write_text(SETUP)
-        done = subprocess.run([sys.executable, "-c", BUILD, "dist"], cwd=copy, text=True,
-                              stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+        done = subprocess.run(
+            [sys.executable, "-c", BUILD, "dist"],
+            cwd=copy,
+            text=True,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+        )
         if done.returncode:
             sys.exit(done.stdout)
         out.mkdir(exist_ok=True)

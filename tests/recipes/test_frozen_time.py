@@ -1,4 +1,5 @@
 """Timeouts keep running in an application's tests that freeze the time."""
+
 import subprocess
 import sys
 
@@ -28,7 +29,16 @@ fails(lambda: dengine.Client(sys.argv[2], timeout=0.05).get("k"))
 
 def test_timeouts_end_under_freezegun(tmp_path):
     [port] = free_ports(1)
-    done = subprocess.run([sys.executable, "-c", PROGRAM, tmp_path, f"127.0.0.1:{port}"],
-                          stdout=subprocess.PIPE, text=True, timeout=60, check=True)
+    done = subprocess.run(
+        [sys.executable, "-c", PROGRAM, tmp_path, f"127.0.0.1:{port}"],
+        stdout=subprocess.PIPE,
+        text=True,
+        timeout=60,
+        check=True,
+    )
     assert done.stdout.split() == 2 * [
-        "TimeoutError", "TimeoutError", "ConflictError", "LockedError"] + ["UnavailableError"]
+        "TimeoutError",
+        "TimeoutError",
+        "ConflictError",
+        "LockedError",
+    ] + ["UnavailableError"]

@@ -2,6 +2,7 @@
 
 Each mutant removes one rule from a copy of the module, and the checks must detect it.
 """
+
 # ruff: noqa: PT012 - only leaving the `with` block may raise
 from __future__ import annotations
 
@@ -18,11 +19,14 @@ SOURCE = Path(leases.__file__).read_text()
 MUTANTS = {
     "counts from the response": (
         "self._begin(self._backend._grant(self.ttl, self._timeout), sent)",
-        "self._begin(self._backend._grant(self.ttl, self._timeout), now())"),
+        "self._begin(self._backend._grant(self.ttl, self._timeout), now())",
+    ),
     "has no safety margin": ("SAFE_FRACTION = 0.8", "SAFE_FRACTION = 1.0"),
     "ignores time in suspend": ("time.CLOCK_BOOTTIME", "time.CLOCK_MONOTONIC"),
     "can be revived": (
-        'self._lose(f"it was not renewed for {SAFE_FRACTION * self.ttl:g} s")', "return 0.0"),
+        'self._lose(f"it was not renewed for {SAFE_FRACTION * self.ttl:g} s")',
+        "return 0.0",
+    ),
     "is not checked on use": ("        if self.lost:\n", "        if self._why:\n"),
     "exits silently": ("        if lost and kind is None:\n", "        if False:\n"),
 }
@@ -53,23 +57,25 @@ def module_of(source: str) -> tuple[ModuleType, Clock]:
 
 def lease_of(module: ModuleType, clock: Clock, latency_s: float = 0.0) -> Any:
     """Return a lease with a TTL of 10 s whose grant takes `latency_s`."""
+
     def grant(ttl: float, timeout: float | None) -> int:
         clock.advance(latency_s)
         return 7
 
     renewer = SimpleNamespace(hold=lambda *_: None, drop=lambda *_: None)
-    return module.Lease(SimpleNamespace(
-        _grant=grant, _renewer=renewer, _revoke=lambda *_: True), 10, None)
+    return module.Lease(
+        SimpleNamespace(_grant=grant, _renewer=renewer, _revoke=lambda *_: True), 10, None
+    )
 
 
 def check(module: ModuleType, clock: Clock) -> None:
     """Check every rule."""
     lease = lease_of(module, clock, latency_s=3)
     with pytest.raises(LeaseLostError), lease:
-        clock.advance(4.9)                         # 7.9 s after the request was sent
+        clock.advance(4.9)  # 7.9 s after the request was sent
         assert (lease.id, lease.lost) == (7, False)
         clock.advance(0.2)
-        with pytest.raises(LeaseLostError):     # every use checks the deadline
+        with pytest.raises(LeaseLostError):  # every use checks the deadline
             print(lease.id)
 
     lease = lease_of(module, clock)
@@ -82,12 +88,12 @@ def check(module: ModuleType, clock: Clock) -> None:
         lease.check()
         clock.advance(0.2)
         assert lease.lost
-        lease._confirm(module.now())             # too late
+        lease._confirm(module.now())  # too late
         assert lease.lost
 
     lease = lease_of(module, clock)
     with pytest.raises(LeaseLostError), lease:
-        clock.advance(9, asleep=True)              # leaving the block checks it too
+        clock.advance(9, asleep=True)  # leaving the block checks it too
 
 
 def test_lease_is_valid_for_a_fraction_of_its_ttl() -> None:

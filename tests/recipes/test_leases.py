@@ -1,4 +1,5 @@
 """Leases and keys with a TTL, through Store, Engine, HTTP, both clients and the CLI."""
+
 # ruff: noqa: PT012 - only leaving the `with` block may raise
 from __future__ import annotations
 
@@ -55,7 +56,7 @@ def test_keys_attach_to_and_detach_from_a_lease(store: Store) -> None:
     with store.lease() as lease:
         store.put("a", "1", lease=lease)
         store.put("b", "2", lease=lease)
-        store.put("b", "3")                     # detaches the key from the lease
+        store.put("b", "3")  # detaches the key from the lease
         assert lease.keys() == [b"a"]
         found = store.item("a")
         assert found == (b"1", 2, 2, 1, lease.id, found and found.remaining)
@@ -149,8 +150,13 @@ def test_forked_child_does_not_inherit_a_lease(store: Store) -> None:
 
 
 def test_process_exits_cleanly_while_holding_leases(tmp_path: Path) -> None:
-    done = subprocess.run([sys.executable, "-W", "error", "-c", EXIT, str(tmp_path / "s")],
-                          cwd=ROOT, capture_output=True, text=True, timeout=20)
+    done = subprocess.run(
+        [sys.executable, "-W", "error", "-c", EXIT, str(tmp_path / "s")],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=20,
+    )
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
 
 
@@ -164,7 +170,7 @@ def test_closed_store_loses_its_leases(tmp_path: Path) -> None:
 def test_invalid_ttl_and_use_outside_with(store: Store) -> None:
     for ttl in (0, -1, 0.5, 2e9, float("nan"), float("inf"), "10", None, True):
         with pytest.raises(RequestError, match="ttl must be a number"):
-            store.lease(ttl)                    # type: ignore[arg-type]
+            store.lease(ttl)  # type: ignore[arg-type]
     with pytest.raises(RuntimeError, match="use `with`"):
         print(store.lease().id)
 
@@ -185,7 +191,7 @@ def test_body_is_cancelled_when_its_lease_is_lost(tmp_path: Path) -> None:
             with pytest.raises(LeaseLostError):
                 async with e.lease(1) as lease:
                     lease._lose("the test expired it")
-                    for _ in range(2):      # the timer and the renewer notice at the same time
+                    for _ in range(2):  # the timer and the renewer notice at the same time
                         lease._check_lost()
                     await asyncio.sleep(60)
             task = asyncio.create_task(hold(e))
@@ -224,7 +230,7 @@ class FakeCluster:
         if self.slow:
             await until("the lease runs out", lambda: self.leases[1].lost)
         self.ended.set()
-        for _ in range(10):                     # let the renewer process its response
+        for _ in range(10):  # let the renewer process its response
             await asyncio.sleep(0)
         return True
 
@@ -235,6 +241,7 @@ class FakeCluster:
 @pytest.mark.parametrize("how", ["on exit", "late", "explicit"])
 def test_revoking_a_lease_is_not_mistaken_for_losing_it(how: str) -> None:
     """A renewal in flight reports the revoked lease as gone, which must not cancel any task."""
+
     async def main() -> None:
         fake = FakeCluster(slow=how == "late")
         async with fake.leases[0] as other, fake.leases[1] as lease:
@@ -248,6 +255,7 @@ def test_revoking_a_lease_is_not_mistaken_for_losing_it(how: str) -> None:
 
 def test_lease_that_is_granted_too_late_is_lost() -> None:
     """The node may have started the TTL at any moment after the request was sent."""
+
     class Late(FakeCluster):
         async def _grant(self, ttl: float, timeout_s: float | None) -> int:
             end = now() + SAFE_FRACTION * ttl
@@ -283,8 +291,9 @@ def test_leases_over_http(tmp_path: Path) -> None:
         port = cluster.nodes[1].http
         url = f"http://127.0.0.1:{port}"
 
-        def call(method: str, path: str, body: bytes = b"", status: int = 200,
-                 **headers: str) -> Any:
+        def call(
+            method: str, path: str, body: bytes = b"", status: int = 200, **headers: str
+        ) -> Any:
             response = request(port, method, path, body, headers)
             assert response.status == status, response.body
             return response.json
@@ -299,7 +308,9 @@ def test_leases_over_http(tmp_path: Path) -> None:
         assert call("GET", "/item/a%FF")["lease"] == granted_lease["id"]
         assert call("GET", "/item/b", status=404)["code"] == "key_not_found"
         assert call("POST", "/leases/renew", b'{"ids": [%d.0, 5]}' % granted_lease["id"]) == {
-            "renewed": 1, "gone": [5]}
+            "renewed": 1,
+            "gone": [5],
+        }
         for (method, target, body), why in BAD_REQUESTS.items():
             assert why in call(method, target, body, 400)["detail"], target
         assert call("GET", "/leases/renew", status=405)["code"] == "method_not_allowed"

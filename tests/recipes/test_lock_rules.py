@@ -2,6 +2,7 @@
 
 Each mutant removes one rule from a copy of the module, and the checks must detect it.
 """
+
 from __future__ import annotations
 
 import os
@@ -30,12 +31,15 @@ LOCKS, WATCHDOG = Path(locks.__file__).read_text(), Path(watchdog.__file__).read
 LOCK_MUTANTS = {
     "the newest waiter acquires it": ("if each.revision <= token", "if each.revision >= token"),
     "a waiter without a key acquires it": (
-        "if found.pop(token, None) == key else None", "if found.pop(token, 1) else None"),
+        "if found.pop(token, None) == key else None",
+        "if found.pop(token, 1) else None",
+    ),
     "it is acquired with an expired lease": (
-        "        self._lease.check()  # the process may have been paused\n", ""),
+        "        self._lease.check()  # the process may have been paused\n",
+        "",
+    ),
     "release leaves its key behind": ("if_revision=0, lease=self._lease.id", "if_revision=0"),
-    "nested names share a queue": (
-        "self.waiters = self.raw + WAITERS", "self.waiters = self.raw"),
+    "nested names share a queue": ("self.waiters = self.raw + WAITERS", "self.waiters = self.raw"),
 }
 WATCHDOG_MUTANTS = {
     "ignores the deadline": ("or now() >= self.until - self.grace", "or False"),
@@ -92,8 +96,9 @@ class Store:
     def _revoke(self, id: int, timeout: float | None) -> None:
         self.keys = [each for each in self.keys if each[1] != id]
 
-    def _lock_position(self, prefix: bytes, key: bytes, token: int,
-                       timeout: float) -> locks.QueuePosition:
+    def _lock_position(
+        self, prefix: bytes, key: bytes, token: int, timeout: float
+    ) -> locks.QueuePosition:
         self.queue_reads += 1
         waiting = [seen for seen, _ in self.keys if seen.key.startswith(prefix)]
         return locks.QueuePosition(locks.key_ahead(waiting, key, token), self.revision)
@@ -111,7 +116,7 @@ def check_locks(module: Any) -> None:
         pass
     assert store.keys == []
 
-    store = Store(1)                            # the lease expires during the first queue read
+    store = Store(1)  # the lease expires during the first queue read
     with module.Lock(store, "a", 10, 1) as lock:
         assert not lock.lost
         assert lock.token == 2, "the waiter must have queued again"
@@ -143,8 +148,9 @@ def test_lock_mutant_is_detected(mutant: str) -> None:
 
 # ---------------------------------------------------------------------------------------- watchdog
 @contextmanager
-def watched(source: str, directory: Path,
-            seconds: float) -> Iterator[tuple[list[int], socket.socket]]:
+def watched(
+    source: str, directory: Path, seconds: float
+) -> Iterator[tuple[list[int], socket.socket]]:
     """Run a command under a watchdog that expires in `seconds`. Yield the PIDs and its channel.
 
     The command ignores SIGTERM and leaves an orphan in another session.
@@ -155,16 +161,35 @@ def watched(source: str, directory: Path,
     pids: list[int] = []
     with ours, theirs:
         process = subprocess.Popen(
-            [sys.executable, "-I", "-S", str(file), str(theirs.fileno()),
-             str(watchdog.now() + seconds), "0.05", "sh", "-c",
-             "trap '' TERM; (setsid sleep 100 & echo $! >> pids); echo $$ >> pids; "
-             "while :; do sleep 0.01; done"], cwd=directory, pass_fds=[theirs.fileno()])
+            [
+                sys.executable,
+                "-I",
+                "-S",
+                str(file),
+                str(theirs.fileno()),
+                str(watchdog.now() + seconds),
+                "0.05",
+                "sh",
+                "-c",
+                "trap '' TERM; (setsid sleep 100 & echo $! >> pids); echo $$ >> pids; "
+                "while :; do sleep 0.01; done",
+            ],
+            cwd=directory,
+            pass_fds=[theirs.fileno()],
+        )
         theirs.close()
         try:
             written = directory / "pids"
-            pids += eventually("both processes start", lambda: (found := [
-                *map(int, written.read_text().split())] if written.exists() else [])[1:] and found,
-                SOON_S)
+            pids += eventually(
+                "both processes start",
+                lambda: (
+                    (found := [*map(int, written.read_text().split())] if written.exists() else [])[
+                        1:
+                    ]
+                    and found
+                ),
+                SOON_S,
+            )
             yield pids, ours
         finally:
             for pid in (process.pid, *pids):

@@ -2,6 +2,7 @@
 
 tests/contract/test_locks.py covers mutual exclusion and the order of waiters.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -49,6 +50,7 @@ def holder(request: pytest.FixtureRequest) -> Iterator[Any]:
 @pytest.fixture(params=["Engine", "AsyncClient"])
 def opened(request: pytest.FixtureRequest) -> Callable[[], Any]:
     """A factory for an Engine or an AsyncClient, to be used with `async with`."""
+
     @asynccontextmanager
     async def engine(directory: Path) -> AsyncIterator[Engine]:
         async with Engine.open(directory) as e:
@@ -90,14 +92,16 @@ class Thread(threading.Thread):
 def test_waiter_that_times_out_leaves_the_queue(holder: Any) -> None:
     with holder.lock("late"):
         started = time.monotonic()
-        with pytest.raises(TimeoutError, match="timed out waiting for the lock 'late'"), \
-                holder.lock("late", timeout=0.1):
+        with (
+            pytest.raises(TimeoutError, match="timed out waiting for the lock 'late'"),
+            holder.lock("late", timeout=0.1),
+        ):
             pass
         assert 0.1 <= time.monotonic() - started < 3
         with pytest.raises(TimeoutError), holder.lock("late", timeout=0):
             pass
         assert queue_length(holder, "late") == 1
-    with holder.lock("late", timeout=0) as lock:        # the lock is free again
+    with holder.lock("late", timeout=0) as lock:  # the lock is free again
         assert not lock.lost
         with pytest.raises(ValueError, match="my own"):
             raise_in(holder, "another")
@@ -161,7 +165,7 @@ def test_forked_child_does_not_inherit_a_lock(holder: Any) -> None:
         assert lock.lost
         with pytest.raises(LeaseLostError, match="parent"):
             lock.check()
-        lock.__exit__(None, None, None)         # must not release the parent's lock
+        lock.__exit__(None, None, None)  # must not release the parent's lock
         if isinstance(holder, Client):
             with pytest.raises(TimeoutError), holder.lock("fork", timeout=0):
                 pass
@@ -172,7 +176,8 @@ def test_forked_child_does_not_inherit_a_lock(holder: Any) -> None:
 
 
 def test_waiter_that_loses_its_lease_queues_again(
-        holder: Any, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
+    holder: Any, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(locks, "RETRY_DELAY_S", 0.01)
 
     def work() -> None:
@@ -215,7 +220,8 @@ class UnknownOutcome:
 
 @pytest.mark.parametrize("applied", [False, True])
 def test_unknown_outcome_leaves_exactly_one_queue_entry(
-        holder: Any, applied: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    holder: Any, applied: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(locks, "RETRY_DELAY_S", 0.01)
     unsure = UnknownOutcome(holder, applied)
     with locks.Lock(unsure, "unsure", 10, None) as lock:
@@ -250,7 +256,7 @@ def test_paused_holder_loses_the_lock(url: str) -> None:
     """The holder is paused past its TTL and then tries a fenced write. The next waiter has died."""
     with Client(url) as client:
         first = child(HOLDER, url, stdin=-1)
-        assert first.stdout.readline().startswith(b"acquired")      # type: ignore[union-attr]
+        assert first.stdout.readline().startswith(b"acquired")  # type: ignore[union-attr]
         dead = child(HOLDER, url, stdin=-1)
         eventually("the waiter is queued", lambda: queue_length(client, "paused") == 2, SOON_S)
         try:
@@ -261,7 +267,7 @@ def test_paused_holder_loses_the_lock(url: str) -> None:
                 assert time.monotonic() - started > 0.5
                 client.put("written", "by the next", fence=lock)
                 os.kill(first.pid, signal.SIGCONT)
-                first.stdin.write(b"\n")                            # type: ignore[union-attr]
+                first.stdin.write(b"\n")  # type: ignore[union-attr]
                 status, output, stderr = finish(first)
                 assert client.get("written") == b"by the next"
             assert (status, stderr) == (0, "")
@@ -325,8 +331,10 @@ class Interrupted(Awaitable[Any]):
 @pytest.mark.parametrize("held", [False, True])
 def test_cancellation_at_every_suspension_point(opened: Callable[[], Any], held: bool) -> None:
     """The cancelled task must leave the queue, and the lock must be free afterwards."""
+
     async def main() -> None:
         async with opened() as e:
+
             async def take() -> None:
                 async with e.lock("cancelled", ttl=100) as lock:
                     assert lock.token
@@ -386,7 +394,8 @@ def test_body_is_cancelled_when_the_lock_is_lost(opened: Callable[[], Any]) -> N
 
 # --------------------------------------------------------------------------------- leader election
 def test_lead_campaigns_again_after_losing_leadership(
-        holder: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    holder: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(locks, "RETRY_DELAY_S", 0.01)
     tokens = []
 
@@ -398,7 +407,7 @@ def test_lead_campaigns_again_after_losing_leadership(
             return "lost"
         if len(tokens) == 2:
             holder._revoke(lock._lease.id, None)
-            holder.put("k", "v", fence=lock)            # raises
+            holder.put("k", "v", fence=lock)  # raises
         return "done"
 
     assert holder.lead("lead", work, ttl=1) == "done"
@@ -418,7 +427,8 @@ def test_loss_of_another_lease_propagates_from_lead(holder: Any) -> None:
 
 
 def test_lead_retries_while_the_cluster_is_unavailable(
-        holder: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    holder: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """In contrast, `lock` raises the error."""
     monkeypatch.setattr(locks, "RETRY_DELAY_S", 0.01)
     grant, calls = holder._grant, []
@@ -436,7 +446,8 @@ def test_lead_retries_while_the_cluster_is_unavailable(
 
 
 def test_async_lead_cancels_main_when_leadership_is_lost(
-        opened: Callable[[], Any], monkeypatch: pytest.MonkeyPatch) -> None:
+    opened: Callable[[], Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("dengine._recipes.async_locks.RETRY_DELAY_S", 0.01)
 
     async def main() -> None:
@@ -474,12 +485,14 @@ def test_async_lead_cancels_main_when_leadership_is_lost(
 
 
 def test_waiting_task_that_loses_its_lease_queues_again(
-        opened: Callable[[], Any], monkeypatch: pytest.MonkeyPatch) -> None:
+    opened: Callable[[], Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The task is not cancelled, because it never held the lock."""
     monkeypatch.setattr("dengine._recipes.locks.RETRY_DELAY_S", 0.01)
 
     async def main() -> None:
         async with opened() as e:
+
             async def work() -> int:
                 async with e.lock("place", ttl=1) as lock:
                     return int(lock.token)
@@ -497,8 +510,10 @@ def test_waiting_task_that_loses_its_lease_queues_again(
 
 def test_lock_works_without_a_watch_history(tmp_path: Path) -> None:
     """Waiters fall back to polling."""
+
     async def main() -> None:
         async with Engine.open(tmp_path / "e", overrides={"watch.history_bytes": 0}) as e:
+
             async def later() -> int:
                 async with e.lock("k") as lock:
                     return int(lock.token)

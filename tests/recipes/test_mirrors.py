@@ -1,4 +1,5 @@
 """Mirrors of Store and Engine: their content, their callbacks, and how they resynchronize."""
+
 from __future__ import annotations
 
 import asyncio
@@ -31,7 +32,11 @@ def test_mirror_follows_its_prefix(tmp_path: Path) -> None:
             mirror.wait(s.revision, 10)
             assert list(mirror.items()) == [(b"a/2", b"y")]
             assert (len(mirror), list(mirror), list(mirror.keys()), list(mirror.values())) == (
-                1, [b"a/2"], [b"a/2"], [b"y"])
+                1,
+                [b"a/2"],
+                [b"a/2"],
+                [b"y"],
+            )
             assert "a/1" not in mirror
             mirror.wait(s.put("b", "other"), 10)
             with pytest.raises(TimeoutError, match="revision 4; the mirror is at revision 3"):
@@ -43,6 +48,7 @@ def test_mirror_follows_its_prefix(tmp_path: Path) -> None:
 
 def test_mirror_that_falls_behind_reports_the_difference(tmp_path: Path) -> None:
     """While the callback is busy with one event, the history drops the following ones."""
+
     async def main() -> None:
         async with Engine.open(tmp_path / "e", overrides=SMALL) as e:
             events: list[Event] = []
@@ -67,8 +73,9 @@ def test_mirror_that_falls_behind_reports_the_difference(tmp_path: Path) -> None
                 resume.set()
                 await mirror.wait(last)
                 assert dict(mirror) == {b"first": b"1", b"new": b"1"}
-            assert events[1:] == [Event(last, (Change(b"gone", None, last, b"1"),
-                                               Change(b"new", b"1", last, None)))]
+            assert events[1:] == [
+                Event(last, (Change(b"gone", None, last, b"1"), Change(b"new", b"1", last, None)))
+            ]
 
     run(main())
 

@@ -1,4 +1,5 @@
 """Locks, leases, watches and stores at large scale and in hostile environments."""
+
 import asyncio
 import gc
 import logging
@@ -22,8 +23,13 @@ SOON_S = 20
 
 
 def python(program, *arguments):
-    done = subprocess.run([sys.executable, "-c", textwrap.dedent(program), *map(str, arguments)],
-                          capture_output=True, text=True, timeout=60, check=False)
+    done = subprocess.run(
+        [sys.executable, "-c", textwrap.dedent(program), *map(str, arguments)],
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
     assert done.returncode == 0, done.stderr
     return done.stdout.strip()
 
@@ -43,8 +49,11 @@ def url(node):
 def test_lock_requests_grow_linearly_with_the_waiters(url, monkeypatch):
     """The node allows only four watches, but only the first waiter of a process needs one."""
     paths, drive = [], AsyncClient._drive
-    monkeypatch.setattr(AsyncClient, "_drive", lambda self, wanted, timeout: (
-        paths.append(wanted.path), drive(self, wanted, timeout))[1])
+    monkeypatch.setattr(
+        AsyncClient,
+        "_drive",
+        lambda self, wanted, timeout: (paths.append(wanted.path), drive(self, wanted, timeout))[1],
+    )
 
     async def main():
         async def one():
@@ -64,7 +73,7 @@ def test_lock_requests_grow_linearly_with_the_waiters(url, monkeypatch):
 def test_renewals_do_not_wait_for_other_calls(url):
     async def main():
         async with AsyncClient(url, max_calls=1) as client:
-            await client._loop_slots()[0].acquire()     # simulate a slow call
+            await client._loop_slots()[0].acquire()  # simulate a slow call
             async with client.lease(1) as lease:
                 granted = lease._sent
                 await until("the lease is renewed", lambda: lease._sent > granted)
@@ -117,18 +126,29 @@ def test_locks_work_after_many_interrupts(tmp_path):
 
 
 def test_fence_in_the_query_string_of_a_transaction_is_rejected(node):
-    response = request(node.http, "POST", "/txn?lock=job&token=1",
-                       b'{"then": [{"put": {"key": "late", "value": "v"}}]}')
+    response = request(
+        node.http,
+        "POST",
+        "/txn?lock=job&token=1",
+        b'{"then": [{"put": {"key": "late", "value": "v"}}]}',
+    )
     assert (response.status, request(node.http, "GET", "/kv/late").status) == (400, 404)
 
 
 def test_etcd_range_delete_lists_only_what_it_deleted(tmp_path):
     (port,) = free_ports(1)
-    with Cluster(tmp_path, 1, settings={"etcd.port": port}) as one, \
-            Client(f"127.0.0.1:{one.nodes[1].http}") as client, client.lock("a"):
+    with (
+        Cluster(tmp_path, 1, settings={"etcd.port": port}) as one,
+        Client(f"127.0.0.1:{one.nodes[1].http}") as client,
+        client.lock("a"),
+    ):
         client.put("a/k", "v")
-        response = request(port, "POST", "/v3/kv/deleterange",
-                           b'{"key": "AA==", "range_end": "AA==", "prev_kv": true}').json
+        response = request(
+            port,
+            "POST",
+            "/v3/kv/deleterange",
+            b'{"key": "AA==", "range_end": "AA==", "prev_kv": true}',
+        ).json
         assert (response["deleted"], [kv["key"] for kv in response["prev_kvs"]]) == ("1", ["YS9r"])
 
 
@@ -186,7 +206,8 @@ def test_changes_of_other_keys_never_end_a_watch(tmp_path):
             await engine.delete_range(start="a")
             revision = await engine.put("m/k", "v")
             assert [(await each).revision for each in (anext(quiet), anext(one), waiting)] == [
-                revision] * 3
+                revision
+            ] * 3
             for watch in (hit, engine.watch("m/k", since=1)):
                 with pytest.raises(errors.CompactedError):
                     await anext(watch)
@@ -266,6 +287,7 @@ def test_interrupt_inside_the_http_parser_reaches_the_caller(url, monkeypatch):
 
 def test_forked_child_neither_reads_nor_breaks_the_streams_of_its_parent(url):
     with Client(url) as client, client.watch("forked", timeout=SOON_S) as watch:
+
         def child():
             with pytest.raises(errors.ForkedError):
                 next(watch)
@@ -300,7 +322,8 @@ def test_callbacks_of_a_blocking_mirror(store):
 
 # ------------------------------------------------------------------------------------ environments
 def test_gevent(tmp_path, url):
-    assert python("""
+    assert python(
+        """
         import asyncio, sys, dengine
         client = dengine.Client(sys.argv[2])
         from gevent import monkey, spawn, joinall
@@ -320,17 +343,23 @@ def test_gevent(tmp_path, url):
             asyncio.run(dengine.Engine.open(sys.argv[1]).start())
         except dengine.errors.ConfigError as error:
             print("gevent" in str(error))
-        """, tmp_path, url).split() == ["5", "5", "True"]
+        """,
+        tmp_path,
+        url,
+    ).split() == ["5", "5", "True"]
 
 
 def test_exit_handlers_that_were_registered_first_can_use_a_store(tmp_path):
-    python("""
+    python(
+        """
         import atexit, os, sys
         atexit.register(lambda: store.put("last", "words"))
         import dengine
         store = dengine.open(sys.argv[1], strategy="MemFirst")
         store.close = lambda close=store.close: (close(), os.mkdir(sys.argv[1] + "/closed"))
-        """, tmp_path)
+        """,
+        tmp_path,
+    )
     (tmp_path / "closed").rmdir()
     with dengine.open(tmp_path) as store:
         assert store["last"] == b"words"

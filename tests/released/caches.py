@@ -1,7 +1,8 @@
 """A worker that uses the cache backends and rate limits. Needs version 0.3 or later.
 
-    PYTHONPATH=TREE python caches.py URL NAME fill|check|work
+PYTHONPATH=TREE python caches.py URL NAME fill|check|work
 """
+
 import random
 import sys
 
@@ -25,10 +26,14 @@ def main(url: str, name: str, what: str) -> None:
                 cache.set_many({name + key: (name, timeout)}, timeout)
         assert all(limiter.hit(limit, name, cost=3) for limiter in limiters)
     elif what == "check":
-        assert all(cache.get(name + key) == (name, timeout)
-                   for cache in caches for key, timeout in KEYS.items())
-        assert all(limiter.get_window_stats(limit, name).remaining == LIMIT - 3
-                   for limiter in limiters)
+        assert all(
+            cache.get(name + key) == (name, timeout)
+            for cache in caches
+            for key, timeout in KEYS.items()
+        )
+        assert all(
+            limiter.get_window_stats(limit, name).remaining == LIMIT - 3 for limiter in limiters
+        )
     else:
         full, rng = dengine.Cache(storage.store, max_bytes=MAX_BYTES), random.Random(name)
         with storage.store.watch("started", timeout=60) as starts:

@@ -5,6 +5,7 @@
 
 Both commands print the same line of JSON for the same content. Use only the API of version 0.1.
 """
+
 import asyncio
 import hashlib
 import json

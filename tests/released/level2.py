@@ -1,7 +1,8 @@
 """Stores or verifies data that uses the features of cluster version 2. Needs version 0.2 or later.
 
-    PYTHONPATH=TREE python level2.py fill|check DIRECTORY
+PYTHONPATH=TREE python level2.py fill|check DIRECTORY
 """
+
 import sys
 
 import dengine
@@ -28,7 +29,8 @@ def main(what: str, directory: str) -> None:
         for prefix in ("snapshot", "log"):
             assert dict(store.items(f"{prefix}/")) == {
                 f"{prefix}/{key}".encode(): value
-                for key, value in (("ttl", b"v"), ("counter", b"42"), ("large", bytes(1 << 20)))}
+                for key, value in (("ttl", b"v"), ("counter", b"42"), ("large", bytes(1 << 20)))
+            }
 
 
 if __name__ == "__main__":

@@ -1,7 +1,8 @@
 """Stores or verifies data that uses the features of cluster version 3. Needs version 0.3 or later.
 
-    PYTHONPATH=TREE python level3.py fill|check DIRECTORY
+PYTHONPATH=TREE python level3.py fill|check DIRECTORY
 """
+
 import contextlib
 import sys
 
@@ -18,7 +19,7 @@ class Total(dengine.Machine):
     @dengine.command
     def add_inverse(self, n: int) -> None:
         self.sum += 100
-        self.sum += 60 // n         # a failure is recorded, and undoes the line above
+        self.sum += 60 // n  # a failure is recorded, and undoes the line above
 
     @dengine.query
     def total(self) -> int:

@@ -1,4 +1,5 @@
 """A write load for clusters whose nodes are being restarted or upgraded."""
+
 from __future__ import annotations
 
 import threading
@@ -36,4 +37,5 @@ class Load:
             for writer, count in enumerate(written):
                 assert count
                 assert dict(client.items(f"{writer}/")) == {
-                    f"{writer}/{n}".encode(): b"%d" % n for n in range(count)}
+                    f"{writer}/{n}".encode(): b"%d" % n for n in range(count)
+                }

@@ -5,6 +5,7 @@
 `content.json` in the archive holds the output of content.py for each directory. Create an archive
 once, with that version, and never regenerate it with a later one.
 """
+
 from __future__ import annotations
 
 import json
@@ -17,8 +18,12 @@ from tests.released import versions
 from tests.support.cluster import eventually, kv_path, request
 
 CONTENT = Path(__file__).with_name("content.py")
-ALONE = {"disk-closed": ("DiskFirst", "closed"), "disk-killed": ("DiskFirst", "killed"),
-         "mem-closed": ("MemFirst", "closed"), "mem-killed": ("MemFirst", "killed")}
+ALONE = {
+    "disk-closed": ("DiskFirst", "closed"),
+    "disk-killed": ("DiskFirst", "killed"),
+    "mem-closed": ("MemFirst", "closed"),
+    "mem-killed": ("MemFirst", "killed"),
+}
 KEYS = 40
 
 
@@ -52,8 +57,13 @@ def fill_cluster(cluster: versions.Mixed) -> dict[str, object]:
     assert cluster.delete(leader, "k0").status == 200
     results = {}
     for n in range(5):
-        answer = request(cluster.nodes[leader].http, "PUT", kv_path("once"), b"%d" % n,
-                         {"Idempotency-Key": f"write-{n}"})
+        answer = request(
+            cluster.nodes[leader].http,
+            "PUT",
+            kv_path("once"),
+            b"%d" % n,
+            {"Idempotency-Key": f"write-{n}"},
+        )
         assert answer.status == 200, answer
         results[f"write-{n}"] = answer.json["revision"]
     for node in (1, 2, 3):
@@ -63,11 +73,15 @@ def fill_cluster(cluster: versions.Mixed) -> dict[str, object]:
 
 def poison(where: Path, released: Path) -> None:
     """Crash version 0.2 with a transaction that its Idempotency-Key makes too large."""
+
     def send(size: int, **headers: str) -> int:
-        steps = [{"put": {"key": "a", "value": "x" * 600_000}},
-                 {"put": {"key": "b", "value": "y" * size}}]
-        return request(node.http, "POST", "/txn", json.dumps({"then": steps}).encode(),
-                       headers).status
+        steps = [
+            {"put": {"key": "a", "value": "x" * 600_000}},
+            {"put": {"key": "b", "value": "y" * size}},
+        ]
+        return request(
+            node.http, "POST", "/txn", json.dumps({"then": steps}).encode(), headers
+        ).status
 
     with versions.Mixed(where / "poison", {1: released}, n=1, strategy="DiskFirst") as cluster:
         node = cluster.nodes[1]
@@ -103,8 +117,11 @@ def main(commit: str) -> None:
             done = versions.run(released, CONTENT.with_stem(name), "fill", where / name)
             assert done.returncode == 0, done.stderr
             names.append(name)
-        subprocess.run(["tar", "-cJf", archive(commit), "--owner=0", "--group=0", *names],
-                       cwd=where, check=True)
+        subprocess.run(
+            ["tar", "-cJf", archive(commit), "--owner=0", "--group=0", *names],
+            cwd=where,
+            check=True,
+        )
 
 
 if __name__ == "__main__":

@@ -1,4 +1,5 @@
 """Uses huey and APScheduler with any version: python queues.py URL add|work|list [TASKS]."""
+
 import sys
 from datetime import UTC, datetime
 
@@ -35,8 +36,12 @@ def main(url, command, tasks="100"):
             huey.execute(each)
             huey.ack(each)
     else:
-        print(huey.pending_count(), huey.scheduled_count(), huey.result_count(),
-              [(job.name, *job.args, bool(job.next_run_time)) for job in scheduler.get_jobs()])
+        print(
+            huey.pending_count(),
+            huey.scheduled_count(),
+            huey.result_count(),
+            [(job.name, *job.args, bool(job.next_run_time)) for job in scheduler.get_jobs()],
+        )
     huey.storage.close()
 
 

@@ -1,7 +1,8 @@
 """Prints the public surface of a version: settings, commands, options, functions and errors.
 
-    PYTHONPATH=TREE python surface.py > surface.json     for 0.1; later surface-VERSION.json
+PYTHONPATH=TREE python surface.py > surface.json     for 0.1; later surface-VERSION.json
 """
+
 import importlib
 import inspect
 import json
@@ -15,23 +16,52 @@ from dengine.cli import root
 
 # Versions 0.1 and 0.2 have the schema at the top level.
 schema = importlib.import_module(
-    "dengine.config._schema" if hasattr(config, "__path__") else "dengine.schema")
+    "dengine.config._schema" if hasattr(config, "__path__") else "dengine.schema"
+)
 
 CALLABLES = {
-    "dengine.open": dengine.open, "Engine": dengine.Engine, "Engine.open": dengine.Engine.open,
-    **{f"Engine.{name}": getattr(dengine.Engine, name) for name in (
-        "wait_leader", "transfer", "members", "change_members", "leadership", "status", "start",
-        "close")},
-    **{f"Store.{name}": getattr(dengine.Store, name) for name in (
-        "keys", "values", "snapshot", "close")},
+    "dengine.open": dengine.open,
+    "Engine": dengine.Engine,
+    "Engine.open": dengine.Engine.open,
+    **{
+        f"Engine.{name}": getattr(dengine.Engine, name)
+        for name in (
+            "wait_leader",
+            "transfer",
+            "members",
+            "change_members",
+            "leadership",
+            "status",
+            "start",
+            "close",
+        )
+    },
+    **{
+        f"Store.{name}": getattr(dengine.Store, name)
+        for name in ("keys", "values", "snapshot", "close")
+    },
     "Client": client.Client,
-    **{f"Client.{name}": getattr(client.Client, name) for name in (
-        "put", "get", "entry", "delete", "close")},
-    "config.load": config.load, "config.loads": config.loads, "config.single": config.single,
+    **{
+        f"Client.{name}": getattr(client.Client, name)
+        for name in ("put", "get", "entry", "delete", "close")
+    },
+    "config.load": config.load,
+    "config.loads": config.loads,
+    "config.single": config.single,
 }
 # Methods of the exported classes that are not in the reference.
-INTERNAL = {"after_fork", "again", "attach", "closed_error", "disable", "pin", "start_ticking",
-            "tick", "Engine.commit", "Store.commit"}
+INTERNAL = {
+    "after_fork",
+    "again",
+    "attach",
+    "closed_error",
+    "disable",
+    "pin",
+    "start_ticking",
+    "tick",
+    "Engine.commit",
+    "Store.commit",
+}
 
 
 def public_callables() -> dict[str, object]:
@@ -40,8 +70,11 @@ def public_callables() -> dict[str, object]:
     for name in dengine.__all__:
         exported = getattr(dengine, name)
         if inspect.isclass(exported):
-            found |= {f"{name}.{method}": value for method, value in inspect.getmembers(exported)
-                      if not method.startswith("_") and not {method, f"{name}.{method}"} & INTERNAL}
+            found |= {
+                f"{name}.{method}": value
+                for method, value in inspect.getmembers(exported)
+                if not method.startswith("_") and not {method, f"{name}.{method}"} & INTERNAL
+            }
         else:
             found[f"dengine.{name}"] = exported
     return {name: value for name, value in found.items() if is_ours(value)}
@@ -54,17 +87,25 @@ def is_ours(value: object) -> bool:
 
 def parameters(function: object) -> list[list[object]]:
     """Return [name, kind, optional] for each parameter."""
-    found = inspect.signature(function).parameters.values()     # type: ignore[arg-type]
+    found = inspect.signature(function).parameters.values()  # type: ignore[arg-type]
     return [[p.name, p.kind.name, p.default is not p.empty] for p in found]
 
 
 def commands(group: click.Command, path: str = "dengine") -> dict[str, object]:
     """Return the arguments and options of each command, by name."""
-    found: dict[str, object] = {path: {
-        "arguments": [[p.required, p.nargs] for p in group.params
-                      if isinstance(p, click.Argument)],
-        "options": {name: [bool(p.is_flag), p.required, p.multiple] for p in group.params
-                    if isinstance(p, click.Option) for name in p.opts}}}
+    found: dict[str, object] = {
+        path: {
+            "arguments": [
+                [p.required, p.nargs] for p in group.params if isinstance(p, click.Argument)
+            ],
+            "options": {
+                name: [bool(p.is_flag), p.required, p.multiple]
+                for p in group.params
+                if isinstance(p, click.Option)
+                for name in p.opts
+            },
+        }
+    }
     if isinstance(group, click.Group):
         context = click.Context(group)
         for name in group.list_commands(context):
@@ -76,21 +117,31 @@ def commands(group: click.Command, path: str = "dengine") -> dict[str, object]:
 
 def settings() -> dict[str, object]:
     """Return the default and the allowed range of each setting, by key."""
+
     def plain(value: object) -> object:
         return None if value is msgspec.NODEFAULT else msgspec.to_builtins(value)
 
-    return {key: {"default": plain(field.default), "from": field.meta.ge, "to": field.meta.le}
-            for key, field in schema.FIELDS.items()}
+    return {
+        key: {"default": plain(field.default), "from": field.meta.ge, "to": field.meta.le}
+        for key, field in schema.FIELDS.items()
+    }
 
 
 def surface() -> dict[str, object]:
-    kinds = {name: [base.__name__ for base in kind.__mro__] for name, kind in vars(errors).items()
-             if isinstance(kind, type) and issubclass(kind, errors.Error)}
+    kinds = {
+        name: [base.__name__ for base in kind.__mro__]
+        for name, kind in vars(errors).items()
+        if isinstance(kind, type) and issubclass(kind, errors.Error)
+    }
     # The listings of 0.1 and 0.2 have only the functions of 0.1.
     functions = CALLABLES | (public_callables() if hasattr(config, "__path__") else {})
-    return {"names": sorted(dengine.__all__), "errors": kinds, "settings": settings(),
-            "functions": {name: parameters(f) for name, f in functions.items()},
-            "commands": commands(root)}
+    return {
+        "names": sorted(dengine.__all__),
+        "errors": kinds,
+        "settings": settings(),
+        "functions": {name: parameters(f) for name, f in functions.items()},
+        "commands": commands(root),
+    }
 
 
 if __name__ == "__main__":

@@ -1,4 +1,5 @@
 """Cache entries and rate limits of 0.3, also while workers of both versions use them."""
+
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -10,8 +11,12 @@ from tests.released import caches, versions
 from tests.values.test_cache import listed_bytes
 
 OLD, NEW = versions.RELEASED["5ba338b"], versions.THIS
-pytestmark = [pytest.mark.long, pytest.mark.skipif(
-    not versions.is_built("5ba338b"), reason="`make released` builds that version")]
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(
+        not versions.is_built("5ba338b"), reason="`make released` builds that version"
+    ),
+]
 
 
 def run(tree, *arguments):
@@ -26,8 +31,12 @@ def test_entries_and_limits_in_a_directory_are_kept(tmp_path):
 
 
 def test_workers_of_both_versions_share_a_cluster(tmp_path):
-    with (versions.Mixed(tmp_path, {1: OLD, 3: OLD}) as cluster, ThreadPoolExecutor(2) as pool,
-          dengine.connect(url := cluster_url(cluster)) as client):
+    with (
+        versions.Mixed(tmp_path, {1: OLD, 3: OLD}) as cluster,
+        ThreadPoolExecutor(2) as pool,
+        dengine.connect(url := cluster_url(cluster)) as client,
+    ):
+
         def both(what, names):
             return list(pool.map(lambda tree, name: run(tree, url, name, what), (OLD, NEW), names))
 

@@ -1,4 +1,5 @@
 """Locks and state machines in a cluster mixed with 0.2 or 0.3, before and after the upgrade."""
+
 import shutil
 import subprocess
 import sys
@@ -30,8 +31,11 @@ def old(request):
 
 @pytest.fixture
 def cluster(tmp_path, old):
-    mixed = versions.Mixed(tmp_path, {1: old, 2: versions.THIS, 3: old},
-                           settings={"machines": {"ledger": "ledger:Ledger"}})
+    mixed = versions.Mixed(
+        tmp_path,
+        {1: old, 2: versions.THIS, 3: old},
+        settings={"machines": {"ledger": "ledger:Ledger"}},
+    )
     for node in mixed.nodes.values():
         shutil.copy(ledger.__file__, node.directory)
     with mixed:
@@ -47,16 +51,26 @@ def upgrade(cluster):
         cluster.terminate(i)
         cluster.trees[i] = versions.THIS
         cluster.restart(i)
-    eventually("the cluster version is raised", lambda: request(
-        cluster.nodes[cluster.wait_leader()].health, "POST", "/admin/upgrade").status == 200,
-        SOON_S)
+    eventually(
+        "the cluster version is raised",
+        lambda: (
+            request(cluster.nodes[cluster.wait_leader()].health, "POST", "/admin/upgrade").status
+            == 200
+        ),
+        SOON_S,
+    )
 
 
 @pytest.mark.long
 def test_old_and_new_clients_exclude_each_other(cluster, old):
     def count(tree, node):
-        subprocess.run([sys.executable, "-c", COUNTS, url(cluster, node)], cwd=tree, check=True,
-                       env=versions.environment(tree), timeout=60)
+        subprocess.run(
+            [sys.executable, "-c", COUNTS, url(cluster, node)],
+            cwd=tree,
+            check=True,
+            env=versions.environment(tree),
+            timeout=60,
+        )
 
     def all_count():
         with ThreadPoolExecutor(4) as pool:
@@ -64,9 +78,11 @@ def test_old_and_new_clients_exclude_each_other(cluster, old):
 
     with Client(url(cluster, 2), timeout=SOON_S) as client:
         all_count()
-        if versions.LEVELS[old.name] < 3:       # ordinary writes can still break a lock
-            with pytest.raises(errors.LeaseLostError, match="its key was deleted"), \
-                    client.lock("reports", ttl=3) as lock:
+        if versions.LEVELS[old.name] < 3:  # ordinary writes can still break a lock
+            with (
+                pytest.raises(errors.LeaseLostError, match="its key was deleted"),
+                client.lock("reports", ttl=3) as lock,
+            ):
                 lock.wait_lost(client.delete_range("reports/") * SOON_S)
         upgrade(cluster)
         all_count()
@@ -86,9 +102,12 @@ def test_state_machine_agrees_across_versions_and_after_the_upgrade(cluster, old
             return calls.total(consistency="linearizable")[0]
 
     assert [use(node) for node in (1, 2, 3)] == [5, 10, 15]
-    if versions.LEVELS[old.name] < 3:           # failed commands are not recorded yet
-        eventually("the new node warns",
-                   lambda: "run `dengine upgrade`" in cluster.nodes[2].log.read_text(), SOON_S)
+    if versions.LEVELS[old.name] < 3:  # failed commands are not recorded yet
+        eventually(
+            "the new node warns",
+            lambda: "run `dengine upgrade`" in cluster.nodes[2].log.read_text(),
+            SOON_S,
+        )
     upgrade(cluster)
     assert [use(node) for node in (1, 2, 3)] == [20, 25, 30]
     assert not [node for node in cluster.nodes.values() if "differ" in node.log.read_text()]

@@ -1,4 +1,5 @@
 """State machines whose programs disagree, in the logs of release 0.3 and beside its nodes."""
+
 import pytest
 
 from tests.life.outcomes import WAIT_S, Callers, entries_of, journals, repair
@@ -7,8 +8,12 @@ from tests.released import versions
 from tests.support.cluster import eventually, request
 
 OLD = dict.fromkeys((1, 2, 3), versions.RELEASED["5ba338b"])
-pytestmark = [pytest.mark.long, pytest.mark.skipif(
-    not versions.is_built("5ba338b"), reason="`make released` builds that version")]
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(
+        not versions.is_built("5ba338b"), reason="`make released` builds that version"
+    ),
+]
 
 
 def logged(node, key):
@@ -17,8 +22,12 @@ def logged(node, key):
 
 def test_votes_and_state_transfers_replay_to_the_same_state(tmp_path):
     def add(entries):
-        return {request(cluster.nodes[1].http, "POST", "/machines/journal/add",
-                        b"[%d, true]" % entry).status for entry in entries}
+        return {
+            request(
+                cluster.nodes[1].http, "POST", "/machines/journal/add", b"[%d, true]" % entry
+            ).status
+            for entry in entries
+        }
 
     cluster = journals(tmp_path, {**OLD})
     for node in cluster.nodes.values():
@@ -47,14 +56,24 @@ def test_upgrade_node_by_node_under_load(tmp_path):
                 if i == 1:
                     (node.directory / BROKEN).touch()
                 cluster.start(i)
-                eventually("node 1 has copied the state", lambda: (
-                    "continuing from the state" in cluster.nodes[1].log.read_text()), WAIT_S)
+                eventually(
+                    "node 1 has copied the state",
+                    lambda: "continuing from the state" in cluster.nodes[1].log.read_text(),
+                    WAIT_S,
+                )
                 callers.wait_for_progress()
                 repair(cluster, i)
                 entries_of(cluster, i)
-            eventually("the cluster version is raised", lambda: request(
-                cluster.nodes[cluster.wait_leader()].health, "POST", "/admin/upgrade"
-            ).status == 200, WAIT_S)
+            eventually(
+                "the cluster version is raised",
+                lambda: (
+                    request(
+                        cluster.nodes[cluster.wait_leader()].health, "POST", "/admin/upgrade"
+                    ).status
+                    == 200
+                ),
+                WAIT_S,
+            )
             callers.wait_for_progress()
         assert callers.violations() == []
         assert logged(cluster.nodes[1], b"@outcomes")
@@ -65,11 +84,19 @@ def test_upgrade_node_by_node_under_load(tmp_path):
 
 def test_success_is_recorded_without_raising_the_cluster_version(tmp_path):
     """Release 0.3 creates the store, and understands what the current version has recorded."""
+
     def run(tree, code):
-        return versions.run(tree, "-c", "\n".join([
-            f"import os, sys, dengine; os.chdir({str(home)!r}); from journal import Journal",
-            "store = dengine.open('data', machines={'journal': Journal()})",
-            f"journal = store.machine('journal'); print({code}, flush=True); os._exit(0)"]))
+        return versions.run(
+            tree,
+            "-c",
+            "\n".join(
+                [
+                    f"import os, sys, dengine; os.chdir({str(home)!r}); from journal import Journal",
+                    "store = dengine.open('data', machines={'journal': Journal()})",
+                    f"journal = store.machine('journal'); print({code}, flush=True); os._exit(0)",
+                ]
+            ),
+        )
 
     home = journals(tmp_path).nodes[1].directory
     assert run(OLD[1], "journal.add(1, False)").returncode == 0

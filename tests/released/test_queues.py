@@ -1,4 +1,5 @@
 """The tasks and jobs of 0.3 stay, and workers of both releases share them."""
+
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -10,8 +11,12 @@ from tests.released import versions
 OLD, NEW = versions.RELEASED["5ba338b"], versions.THIS
 RUNS = sorted(map(str, ["claimed", "scheduled", *range(40), [*range(40)]]))
 LEFT = ["0 0 43 [('renamed', 'active', True), ('echo', 'paused', False)]"]
-pytestmark = [pytest.mark.long, pytest.mark.skipif(not versions.is_built("5ba338b"),
-                                                   reason="`make released` builds that version")]
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(
+        not versions.is_built("5ba338b"), reason="`make released` builds that version"
+    ),
+]
 
 
 def run(tree, *words):

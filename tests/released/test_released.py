@@ -4,6 +4,7 @@
 
     DENGINE_TREE=/another/checkout python -m pytest tests/released/test_released.py
 """
+
 from __future__ import annotations
 
 import json
@@ -26,8 +27,11 @@ JUMP = 1_000_000_000
 HERE = Path(__file__).parent
 # Renamed positional parameters. `default` still accepts a read policy; see tests/client.
 RENAMED = {("Client.get", "default"): "consistency"}
-SURFACES = {"e12d8fd": HERE / "surface.json", "72aac04": HERE / "surface-0.2.json",
-            "5ba338b": HERE / "surface-0.3.json"}
+SURFACES = {
+    "e12d8fd": HERE / "surface.json",
+    "72aac04": HERE / "surface-0.2.json",
+    "5ba338b": HERE / "surface-0.3.json",
+}
 MIB = 1 << 20
 Known = dict[str, Any]
 
@@ -62,7 +66,8 @@ def summary_of(tree: Path, directory: Path, strategy: str) -> tuple[Known, list[
 def agree(found: Known, left: Known) -> bool:
     """Compare two summaries, ignoring revision jumps after a possible loss of the page cache."""
     return found | {"revision": found["revision"] % JUMP} == left | {
-        "revision": left["revision"] % JUMP}
+        "revision": left["revision"] % JUMP
+    }
 
 
 # ------------------------------------------------------------------------------ always run
@@ -82,17 +87,21 @@ def test_public_surface_is_preserved(commit: str) -> None:
     for name, command in before["commands"].items():
         found = now["commands"][name]
         assert len(found["arguments"]) >= len(command["arguments"]), name
-        assert not any(required for required, _ in found["arguments"][len(command["arguments"]):])
+        assert not any(required for required, _ in found["arguments"][len(command["arguments"]) :])
         for option, (flag, required, several) in command["options"].items():
-            assert found["options"][option] in (    # a required option may become optional
-                [flag, required, several], [flag, False, several]), (name, option)
+            assert found["options"][option] in (  # a required option may become optional
+                [flag, required, several],
+                [flag, False, several],
+            ), (name, option)
     for name, parameters in before["functions"].items():
         found = now["functions"][name]
-        by_position = [RENAMED.get((name, p[0]), p[0]) for p in found
-                       if p[1] == "POSITIONAL_OR_KEYWORD"]
-        was_by_position = [RENAMED.get((name, p[0]), p[0]) for p in parameters
-                           if p[1] == "POSITIONAL_OR_KEYWORD"]
-        assert by_position[:len(was_by_position)] == was_by_position, name
+        by_position = [
+            RENAMED.get((name, p[0]), p[0]) for p in found if p[1] == "POSITIONAL_OR_KEYWORD"
+        ]
+        was_by_position = [
+            RENAMED.get((name, p[0]), p[0]) for p in parameters if p[1] == "POSITIONAL_OR_KEYWORD"
+        ]
+        assert by_position[: len(was_by_position)] == was_by_position, name
         assert {p[0] for p in parameters} <= {p[0] for p in found}, name
         optional = {p[0] for p in parameters if p[2]}
         assert all(p[2] or p[0] not in optional for p in found), name
@@ -115,7 +124,7 @@ def test_directory_of_the_released_version_opens(commit: str, tmp_path: Path, na
     found, changed = summary_of(versions.THIS, directory, strategy)
     assert agree(found, content), found
     assert changed == [760, 860, 912, 911]
-    after = fill(versions.THIS, directory, strategy, "closed")      # it also accepts writes
+    after = fill(versions.THIS, directory, strategy, "closed")  # it also accepts writes
     assert summary_of(versions.THIS, directory, strategy)[0] == after
 
 
@@ -162,8 +171,13 @@ def check_contents(cluster: versions.Mixed, node: int, results: dict[str, int]) 
         assert cluster.get(node, f"k{n}").json == {"value": f"v{n}"}
     assert cluster.get(node, "k0").status == 404
     for key, revision in results.items():
-        again = request(cluster.nodes[node].http, "PUT", kv_path("once"), key[-1:].encode(),
-                        {"Idempotency-Key": key})
+        again = request(
+            cluster.nodes[node].http,
+            "PUT",
+            kv_path("once"),
+            key[-1:].encode(),
+            {"Idempotency-Key": key},
+        )
         assert again.json["revision"] == revision, (key, again)
     assert cluster.get(node, "once").json == {"value": "4"}
 
@@ -182,8 +196,9 @@ def test_cluster_starts_from_released_directories(commit: str, tmp_path: Path) -
 
 # ------------------------------------------------------------------- need the released builds
 @pytest.mark.long
-def test_program_and_surface_match_the_released_version(tmp_path: Path, commit: str,
-                                                        released: Path) -> None:
+def test_program_and_surface_match_the_released_version(
+    tmp_path: Path, commit: str, released: Path
+) -> None:
     done = versions.run(released, HERE / "uses.py", tmp_path)
     assert done.returncode == 0, done.stderr
     assert versions.run(released, HERE / "surface.py").stdout == SURFACES[commit].read_text()
@@ -192,8 +207,9 @@ def test_program_and_surface_match_the_released_version(tmp_path: Path, commit: 
 @pytest.mark.long
 @pytest.mark.parametrize("how", ["closed", "killed"])
 @pytest.mark.parametrize("strategy", ["DiskFirst", "MemFirst"])
-def test_versions_open_each_others_directories(tmp_path: Path, released: Path, strategy: str,
-                                               how: str) -> None:
+def test_versions_open_each_others_directories(
+    tmp_path: Path, released: Path, strategy: str, how: str
+) -> None:
     """Upgrade and downgrade one directory repeatedly, without a spurious revision jump."""
     directory = tmp_path / "db"
     for version, other in [(released, versions.THIS), (versions.THIS, released)] * 2:
@@ -207,8 +223,12 @@ def test_versions_open_each_others_directories(tmp_path: Path, released: Path, s
 def test_mixed_cluster(tmp_path: Path, released: Path, majority: str, strategy: str) -> None:
     """Each node leads once, and a lagging node installs a snapshot from the other version."""
     two, one = (released, versions.THIS) if majority == "released" else (versions.THIS, released)
-    with versions.Mixed(tmp_path, {1: two, 2: one, 3: two}, strategy=strategy,
-                        settings={"raft.snapshot.keep_bytes": 0}) as cluster:
+    with versions.Mixed(
+        tmp_path,
+        {1: two, 2: one, 3: two},
+        strategy=strategy,
+        settings={"raft.snapshot.keep_bytes": 0},
+    ) as cluster:
         results = fill_cluster(cluster)["results"]
         assert isinstance(results, dict)
         installed = 0.0
@@ -221,11 +241,11 @@ def test_mixed_cluster(tmp_path: Path, released: Path, majority: str, strategy: 
             cluster.kill(away)
             for n in range(30):
                 assert cluster.put(to, f"{to}/{n}", "x" * 50_000).status == 200
-            for _ in range(2):          # compacts the log up to the older snapshot
+            for _ in range(2):  # compacts the log up to the older snapshot
                 assert request(cluster.nodes[to].health, "POST", "/admin/snapshot").status == 200
                 assert cluster.put(to, "between", "v").status == 200
             cluster.trees[away] = one if cluster.trees[away] == two else two
-            cluster.start(away)         # now as the other version
+            cluster.start(away)  # now as the other version
             cluster.wait_caught_up(away)
             check_contents(cluster, away, results)
             assert cluster.get(away, f"{to}/29", "eventual").status == 200
@@ -246,8 +266,9 @@ def raise_cluster_version(cluster: versions.Mixed, node: int) -> Answer:
 
 
 @pytest.mark.long
-def test_rolling_upgrade_and_rollback_under_load(tmp_path: Path, commit: str,
-                                                 released: Path) -> None:
+def test_rolling_upgrade_and_rollback_under_load(
+    tmp_path: Path, commit: str, released: Path
+) -> None:
     """Upgrade, roll back and upgrade again, node by node. Raising the cluster version is refused
     while an older node remains, and succeeds once the last one is upgraded."""
     cluster = versions.Mixed(tmp_path, dict.fromkeys((1, 2, 3), released))
@@ -265,7 +286,10 @@ def test_rolling_upgrade_and_rollback_under_load(tmp_path: Path, commit: str,
         assert {cluster.metrics(node)["level"] for node in (1, 2, 3)} == {level}
         done = raise_cluster_version(cluster, 2)
         assert (done.status, done.json["level"], done.json["level_kept_by"]) == (
-            200, versions.LEVEL, [])
+            200,
+            versions.LEVEL,
+            [],
+        )
         load.stop()
 
 
@@ -284,15 +308,20 @@ def test_older_version_cannot_rejoin_after_the_upgrade(tmp_path: Path, older: Pa
             files = contents(node.data)
             node.process = cluster.spawn(3)
             assert node.process.wait(15) == 1
-            assert re.search("(does not know:|unknown to this version;) nothing was changed",
-                             node.log.read_text().splitlines()[-1])
+            assert re.search(
+                "(does not know:|unknown to this version;) nothing was changed",
+                node.log.read_text().splitlines()[-1],
+            )
             assert contents(node.data) == files
-            if not taken:                   # advance the log while it is down
+            if not taken:  # advance the log while it is down
                 assert cluster.put(1, "k", "w").status == 200
         node.data.rename(tmp_path / "aside")
         node.process = cluster.spawn(3)
-        eventually("it is rejected", lambda: ": node 3 runs an older version of dengine"
-                   in node.log.read_text(), 15)
+        eventually(
+            "it is rejected",
+            lambda: ": node 3 runs an older version of dengine" in node.log.read_text(),
+            15,
+        )
         assert cluster.terminate(3) == 0
         shutil.rmtree(node.data)
         (tmp_path / "aside").rename(node.data)
@@ -302,8 +331,9 @@ def test_older_version_cannot_rejoin_after_the_upgrade(tmp_path: Path, older: Pa
         assert cluster.get(3, "k").json == {"value": "w"}
 
 
-def test_older_version_rejects_a_backup_of_a_newer_cluster_version(tmp_path: Path,
-                                                                   older: Path) -> None:
+def test_older_version_rejects_a_backup_of_a_newer_cluster_version(
+    tmp_path: Path, older: Path
+) -> None:
     with dengine.open(tmp_path / "db") as store:
         store["k"] = "v"
     saved = tmp_path / "saved"

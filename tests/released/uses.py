@@ -5,6 +5,7 @@
 It calls that version's documented API, with positional arguments where they were allowed, and
 checks the results. Never adapt it to a later version.
 """
+
 import asyncio
 import http.client
 import json
@@ -59,10 +60,12 @@ def with_a_store(directory: str) -> None:
         refused(KeyError, lambda: s["a"])
         refused(KeyError, lambda: s.__delitem__("a"))
         assert os.path.isfile(s.snapshot())
-        assert isinstance(refused(errors.LockedError, lambda: dengine.open(directory)),
-                          errors.StorageError)
-        assert isinstance(refused(errors.TooLargeError, lambda: s.put("k", b"x" * (1 << 25))),
-                          errors.RequestError)
+        assert isinstance(
+            refused(errors.LockedError, lambda: dengine.open(directory)), errors.StorageError
+        )
+        assert isinstance(
+            refused(errors.TooLargeError, lambda: s.put("k", b"x" * (1 << 25))), errors.RequestError
+        )
     s.close()
     refused(errors.ClosedError, lambda: s.put("k", "late"))
     for policy in ("Immediate", {"Batch": {"threshold": 10, "interval_ms": 5}}):
@@ -72,8 +75,9 @@ def with_a_store(directory: str) -> None:
 
 
 async def with_an_engine(directory: str) -> None:
-    async with dengine.Engine.open(directory, loop="own", overrides={
-            "http.request_timeout_ms": 4000}) as e:
+    async with dengine.Engine.open(
+        directory, loop="own", overrides={"http.request_timeout_ms": 4000}
+    ) as e:
         assert await e.wait_leader(10) == 1 == e.leader
         revision = await e.put("k", "v", timeout=5)
         assert e.is_leader
@@ -81,13 +85,16 @@ async def with_an_engine(directory: str) -> None:
         assert await e.get("none", 0, consistency="lease", timeout=5) == 0
         assert e.get_eventual("none", 1) == 1
         assert await e.put("k", "w", if_revision=revision) == revision + 1
-        conflict, = await asyncio.gather(e.put("k", "x", if_revision=0), return_exceptions=True)
+        (conflict,) = await asyncio.gather(e.put("k", "x", if_revision=0), return_exceptions=True)
         assert isinstance(conflict, errors.ConflictError)
         assert conflict.revision == revision + 1
         entry = await e.entry("k", consistency="eventual")
         assert entry is not None
         assert (entry.value, entry.mod_revision, entry.revision) == (
-            b"w", revision + 1, revision + 1)
+            b"w",
+            revision + 1,
+            revision + 1,
+        )
         value, _, _ = entry
         assert value == b"w"
         async with e.batch(timeout=5) as b:
@@ -104,8 +111,12 @@ async def with_an_engine(directory: str) -> None:
         assert status["role"] == "leader"
         assert status["counters"]
         assert [m["id"] for m in await e.members()] == [1]
-    settings = config.single(directory, strategy="MemFirst", flush_policy="Immediate",
-                             overrides={"raft.snapshot.entries": 1000})
+    settings = config.single(
+        directory,
+        strategy="MemFirst",
+        flush_policy="Immediate",
+        overrides={"raft.snapshot.entries": 1000},
+    )
     engine = dengine.Engine(settings, "current")
     await engine.start()
     assert await engine.get("k") == b"w"
@@ -118,28 +129,44 @@ def with_settings(directory: str) -> str:
         keys = json.load(file)["settings"]
     ports = free_ports(3)
     given = {key: value["default"] for key, value in keys.items() if value["default"] is not None}
-    given |= {"cluster.node_id": 1, "cluster.db_root_dir": os.path.join(directory, "served"),
-              "cluster.listen_address": f"127.0.0.1:{ports[0]}", "http.host": "127.0.0.1",
-              "http.port": ports[1], "http.health_port": ports[2],
-              "raft.persistence.strategy": "MemFirst", "raft.persistence.max_unflushed_ms": 200}
-    lines = [f"{key} = {json.dumps(value)}\n" for key, value in given.items()
-             if key not in ("cluster.initial_cluster", "raft.persistence.flush_policy")]
-    lines.append("raft.persistence.flush_policy = { Batch = { threshold = 100, interval_ms = 20 } }"
-                 f'\ncluster.initial_cluster = [{{ id = 1, address = "127.0.0.1:{ports[0]}", '
-                 "role = 1, status = 3 }]\n")
+    given |= {
+        "cluster.node_id": 1,
+        "cluster.db_root_dir": os.path.join(directory, "served"),
+        "cluster.listen_address": f"127.0.0.1:{ports[0]}",
+        "http.host": "127.0.0.1",
+        "http.port": ports[1],
+        "http.health_port": ports[2],
+        "raft.persistence.strategy": "MemFirst",
+        "raft.persistence.max_unflushed_ms": 200,
+    }
+    lines = [
+        f"{key} = {json.dumps(value)}\n"
+        for key, value in given.items()
+        if key not in ("cluster.initial_cluster", "raft.persistence.flush_policy")
+    ]
+    lines.append(
+        "raft.persistence.flush_policy = { Batch = { threshold = 100, interval_ms = 20 } }"
+        f'\ncluster.initial_cluster = [{{ id = 1, address = "127.0.0.1:{ports[0]}", '
+        "role = 1, status = 3 }]\n"
+    )
     path = os.path.join(directory, "node.toml")
     with open(path, "w") as file:
         file.writelines(lines)
-    loaded = config.load(path.removesuffix(".toml"), {"http.request_timeout_ms": 4000},
-                         {"DENGINE__LIMITS__KEY_BYTES": "1000"})
-    assert loaded == config.loads("".join(lines), "text", {
-        "http.request_timeout_ms": 4000, "limits.key_bytes": 1000}, {})
+    loaded = config.load(
+        path.removesuffix(".toml"),
+        {"http.request_timeout_ms": 4000},
+        {"DENGINE__LIMITS__KEY_BYTES": "1000"},
+    )
+    assert loaded == config.loads(
+        "".join(lines), "text", {"http.request_timeout_ms": 4000, "limits.key_bytes": 1000}, {}
+    )
     assert (loaded.http.port, loaded.limits.key_bytes) == (ports[1], 1000)
     assert loaded.cluster.me == config.Member(id=1, address=f"127.0.0.1:{ports[0]}")
     assert loaded.cluster.peers == ()
     assert config.split_address("[::1]:80") == ("::1", 80)
-    assert "http.port" in str(refused(errors.ConfigError, lambda: config.load(
-        path, {"http.port": 0x10000})))
+    assert "http.port" in str(
+        refused(errors.ConfigError, lambda: config.load(path, {"http.port": 0x10000}))
+    )
     return path
 
 
@@ -153,12 +180,14 @@ def free_ports(count: int) -> list[int]:
     return ports
 
 
-def ask(port: int, method: str, path: str, body: bytes | None = None,
-        **headers: str) -> tuple[int, dict[str, str], bytes]:
+def ask(
+    port: int, method: str, path: str, body: bytes | None = None, **headers: str
+) -> tuple[int, dict[str, str], bytes]:
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=10)
     try:
-        connection.request(method, path, body,
-                           {name.replace("_", "-"): value for name, value in headers.items()})
+        connection.request(
+            method, path, body, {name.replace("_", "-"): value for name, value in headers.items()}
+        )
         answer = connection.getresponse()
         return answer.status, dict(answer.getheaders()), answer.read()
     finally:
@@ -166,8 +195,9 @@ def ask(port: int, method: str, path: str, body: bytes | None = None,
 
 
 def over_http(port: int, health: int) -> None:
-    status, _, body = ask(port, "POST", "/kv", b'{"key": "a b", "value": "v"}',
-                          Content_Type="application/json")
+    status, _, body = ask(
+        port, "POST", "/kv", b'{"key": "a b", "value": "v"}', Content_Type="application/json"
+    )
     assert (status, list(json.loads(body))) == (200, ["revision"])
     status, headers, body = ask(port, "GET", "/kv/a%20b?consistency=linearizable")
     assert (status, json.loads(body)) == (200, {"value": "v"})
@@ -185,13 +215,36 @@ def over_http(port: int, health: int) -> None:
     status, headers, body = ask(port, "GET", "/kv/once")
     assert (status, headers["Content-Type"]) == (404, "application/problem+json")
     assert {"title", "status", "detail", "code"} <= json.loads(body).keys()
-    for path in ("/primary", "/replica", "/ready", "/health", "/metrics", "/admin/status",
-                 "/admin/members"):
+    for path in (
+        "/primary",
+        "/replica",
+        "/ready",
+        "/health",
+        "/metrics",
+        "/admin/status",
+        "/admin/members",
+    ):
         assert ask(health, "GET", path)[0] in (200, 503), path
     said = json.loads(ask(health, "GET", "/health")[2])
-    assert {"role", "term", "leader", "commit", "applied", "first", "last", "snapshot", "revision",
-            "keys", "formed", "connected", "starts", "lease_ms", "diverged", "ready",
-            "counters"} <= said.keys()
+    assert {
+        "role",
+        "term",
+        "leader",
+        "commit",
+        "applied",
+        "first",
+        "last",
+        "snapshot",
+        "revision",
+        "keys",
+        "formed",
+        "connected",
+        "starts",
+        "lease_ms",
+        "diverged",
+        "ready",
+        "counters",
+    } <= said.keys()
     assert ask(health, "POST", "/admin/snapshot")[0] == 200
 
 
@@ -203,16 +256,23 @@ def with_a_client(port: int) -> None:
         entry = client.entry("c", "linearizable")
         assert entry is not None
         assert (entry.value, entry.mod_revision) == (b"2", revision + 1)
-        assert refused(errors.ConflictError, lambda: client.put(
-            "c", "3", if_none_match=True)).revision == revision + 1
+        assert (
+            refused(errors.ConflictError, lambda: client.put("c", "3", if_none_match=True)).revision
+            == revision + 1
+        )
         assert client.delete("c", if_match=revision + 1) is True
         assert client.get("c") is None
     assert Client([f"127.0.0.1:{port}"], timeout=5).get("c") is None
 
 
 def command(*words: str, status: int = 0) -> str:
-    done = subprocess.run([sys.executable, "-m", "dengine", *words], capture_output=True, text=True,
-                          timeout=60, check=False)
+    done = subprocess.run(
+        [sys.executable, "-m", "dengine", *words],
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
     assert done.returncode == status, (words, done)
     return done.stdout
 
@@ -246,8 +306,9 @@ def main(directory: str) -> None:
     path = with_settings(directory)
     settings = config.load(path)
     port, health = settings.http.port, settings.http.health_port
-    node = subprocess.Popen([sys.executable, "-m", "dengine", "serve", "--config-path", path,
-                             "--log-level", "warning"])
+    node = subprocess.Popen(
+        [sys.executable, "-m", "dengine", "serve", "--config-path", path, "--log-level", "warning"]
+    )
     try:
         end = time.monotonic() + 30
         while True:

@@ -5,6 +5,7 @@
 The current version is this checkout, or the one at $DENGINE_TREE. Released versions are built from
 the git history. Without it, only their archived directories (COMMIT.tar.xz) can be tested.
 """
+
 from __future__ import annotations
 
 import os
@@ -21,7 +22,7 @@ LEVELS = {"e12d8fd": 1, "72aac04": 2, "5ba338b": 3}
 LEVEL = 4
 RELEASED = {commit: ROOT / "build" / "released" / commit for commit in LEVELS}
 THIS = Path(os.environ.get("DENGINE_TREE", ROOT)).resolve()
-CCACHE = "/usr/lib/ccache"      # Debian's ccache compiler wrappers
+CCACHE = "/usr/lib/ccache"  # Debian's ccache compiler wrappers
 WAIT_S = 120.0
 
 
@@ -36,17 +37,28 @@ def build(commit: str) -> None:
         return
     shutil.rmtree(tree, ignore_errors=True)
     tree.mkdir(parents=True)
-    packed = subprocess.run(["git", "archive", commit], cwd=ROOT, stdout=subprocess.PIPE,
-                            check=False)
+    packed = subprocess.run(
+        ["git", "archive", commit], cwd=ROOT, stdout=subprocess.PIPE, check=False
+    )
     if packed.returncode:
-        sys.exit(f"commit {commit} is not in this checkout's history; run `git fetch --unshallow`, "
-                 "or skip this step")
-    subprocess.run(["tar", "-x", "--exclude=tests", "--exclude=benchmarks"], cwd=tree,
-                   input=packed.stdout, check=True)
+        sys.exit(
+            f"commit {commit} is not in this checkout's history; run `git fetch --unshallow`, "
+            "or skip this step"
+        )
+    subprocess.run(
+        ["tar", "-x", "--exclude=tests", "--exclude=benchmarks"],
+        cwd=tree,
+        input=packed.stdout,
+        check=True,
+    )
     env = {name: value for name, value in os.environ.items() if not name.startswith("DENGINE")}
     env["PATH"] = f"{CCACHE}:{env['PATH']}"
-    subprocess.run([sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"], cwd=tree,
-                   env=env, check=True)
+    subprocess.run(
+        [sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"],
+        cwd=tree,
+        env=env,
+        check=True,
+    )
     (tree / "built").touch()
 
 
@@ -57,8 +69,15 @@ def environment(tree: Path) -> dict[str, str]:
 
 def run(tree: Path, *words: str | Path) -> subprocess.CompletedProcess[str]:
     """Run Python with only the version in `tree` on its path."""
-    return subprocess.run([sys.executable, *map(str, words)], env=environment(tree), cwd="/",
-                          capture_output=True, text=True, timeout=WAIT_S, check=False)
+    return subprocess.run(
+        [sys.executable, *map(str, words)],
+        env=environment(tree),
+        cwd="/",
+        capture_output=True,
+        text=True,
+        timeout=WAIT_S,
+        check=False,
+    )
 
 
 class Mixed(Cluster):
@@ -73,8 +92,12 @@ class Mixed(Cluster):
         with node.log.open("ab") as log:
             return subprocess.Popen(
                 [sys.executable, "-m", "dengine", "serve", "--config-path", str(node.config)],
-                cwd=node.directory, env=environment(self.trees.get(i, THIS)), stdout=log,
-                stderr=log, stdin=subprocess.DEVNULL)
+                cwd=node.directory,
+                env=environment(self.trees.get(i, THIS)),
+                stdout=log,
+                stderr=log,
+                stdin=subprocess.DEVNULL,
+            )
 
 
 if __name__ == "__main__":

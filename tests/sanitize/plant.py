@@ -1,9 +1,10 @@
 """Commit one deliberate fault, to verify that the sanitizer build reports it."""
+
 import sys
 
 from tests.sanitize.races import PLANTS, misaligned, over_read, run, use_after_free
 
-TIMEOUT_S = 20.0                    # upper bound on a busy machine; the race usually occurs at once
+TIMEOUT_S = 20.0  # upper bound on a busy machine; the race usually occurs at once
 FAULTS = {"over-read": over_read, "use-after-free": use_after_free, "misaligned": misaligned}
 
 if __name__ == "__main__":

@@ -1,4 +1,5 @@
 """Run the threads of races.pyx with successive seeds, and print operation counts."""
+
 import argparse
 import time
 

@@ -7,6 +7,7 @@ The threads read, write, delete, scan and pin, and check that:
 - the contents are the same after closing and reopening.
 The same test runs in every build, with or without sanitizers.
 """
+
 import argparse
 import random
 import shutil
@@ -25,7 +26,7 @@ THREADS = 8
 KEYS = 400
 SHORTEST_S = 1.0
 STRATEGIES = ("DiskFirst", "MemFirst")
-JOIN_S = 60.0           # a thread that takes longer to exit is considered hung
+JOIN_S = 60.0  # a thread that takes longer to exit is considered hung
 
 
 class WriterGate:
@@ -67,7 +68,7 @@ class Run:
         self.seed = seed
         self.model: dict[bytes, bytes] = {}
         self.locks = [threading.Lock() for _ in range(KEYS)]
-        self.written = [0] * KEYS       # by key: the number of its latest write
+        self.written = [0] * KEYS  # by key: the number of its latest write
         self.gate = WriterGate()
         self.stop = threading.Event()
         self.failures: list[BaseException] = []
@@ -140,7 +141,7 @@ class Run:
             assert before[n] - 1 <= number_in(n, value) <= self.written[n], (key, value)
             last = key
             if rng.random() < 0.01:
-                time.sleep(0)           # yield to the writers
+                time.sleep(0)  # yield to the writers
 
     def pin(self, rng: random.Random) -> int:
         """Check that iterators keep showing the moment at which they were created."""
@@ -154,8 +155,9 @@ class Run:
         assert dict(self.slowly(pinned[1], rng)) == some
         return len(model)
 
-    def slowly(self, items: Iterator[tuple[bytes, bytes]],
-               rng: random.Random) -> Iterator[tuple[bytes, bytes]]:
+    def slowly(
+        self, items: Iterator[tuple[bytes, bytes]], rng: random.Random
+    ) -> Iterator[tuple[bytes, bytes]]:
         for item in items:
             yield item
             if rng.random() < 0.05:

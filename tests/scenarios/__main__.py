@@ -1,7 +1,8 @@
 """Run scenario files and print their output, or write it back into the files with --update.
 
-    python -m tests.scenarios [--update] FILE...
+python -m tests.scenarios [--update] FILE...
 """
+
 import sys
 from pathlib import Path
 

@@ -3,6 +3,7 @@
 Scenarios run on the simulator's cluster, with the production core and all invariants checked after
 each step, but without random timing.
 """
+
 from __future__ import annotations
 
 import re
@@ -18,19 +19,19 @@ from tests.sim.stage import Stage
 from tests.sim.views import build_frame, build_members, decode_command, encode_put, encode_record
 
 MS, SECOND = 1000, 1_000_000
-TIMEOUT_US = 30 * SECOND                                # for `until`
+TIMEOUT_US = 30 * SECOND  # for `until`
 TIMES = {"us": 1, "ms": MS, "s": SECOND}
 SIZES = {"": 1, "KiB": 1 << 10, "MiB": 1 << 20}
 ROLES = ["precandidate", "candidate", "leader"]
 STRATEGIES = ["DiskFirst", "MemFirst"]
 POLICIES = ["linearizable", "lease", "eventual"]
-VOTE, VOTED, APPEND, HEARD, DURABLE = range(2, 7)       # kinds of frames
-FLAGS = {"pre": 1, "granted": 2, "rejected": 8}         # frame flags
-VOTER = 1                                               # member flag
-NOOP, COMMAND, CONFIGURATION = 1, 2, 3                  # kinds of entries
-PUT, REGISTER = 1, 16                                   # operations
-HEADER = struct.Struct("<IIQQBBHI")                     # record header
-FRAME = re.compile(r"\d+ -> \d+: (\S+)")                # a frame in the event log
+VOTE, VOTED, APPEND, HEARD, DURABLE = range(2, 7)  # kinds of frames
+FLAGS = {"pre": 1, "granted": 2, "rejected": 8}  # frame flags
+VOTER = 1  # member flag
+NOOP, COMMAND, CONFIGURATION = 1, 2, 3  # kinds of entries
+PUT, REGISTER = 1, 16  # operations
+HEADER = struct.Struct("<IIQQBBHI")  # record header
+FRAME = re.compile(r"\d+ -> \d+: (\S+)")  # a frame in the event log
 NOTHING = "(nothing)"
 
 
@@ -124,7 +125,7 @@ class Play:
                 options[name + "_ms"] = us(given.pop(name)) // MS
         if "segment" in given:
             options["segment_bytes"] = quantity(given.pop("segment"), SIZES)
-        if "snapshot" in given:                 # snapshot and compact after this many entries
+        if "snapshot" in given:  # snapshot and compact after this many entries
             options["snapshot_entries"] = int(given.pop("snapshot"))
             options["snapshot_keep_bytes"] = 0
         self.stage = Stage(int(given.pop("nodes", "3")), strategy, **options)
@@ -153,9 +154,16 @@ class Play:
         for index, entry in enumerate(terms, 1):
             kind, payload = COMMAND, encode_put(b"e%d" % index, b"%d/%d" % (index, entry))
             if index == 1:
-                kind, payload = CONFIGURATION, build_members(
-                    [(n.index + 1, n.setup.incarnation, VOTER, b"node:%d" % (n.index + 1))
-                     for n in stage.nodes], stage.nodes[i].setup.min_timeout_ms)
+                kind, payload = (
+                    CONFIGURATION,
+                    build_members(
+                        [
+                            (n.index + 1, n.setup.incarnation, VOTER, b"node:%d" % (n.index + 1))
+                            for n in stage.nodes
+                        ],
+                        stage.nodes[i].setup.min_timeout_ms,
+                    ),
+                )
             record = encode_record(entry, index, kind, payload, crc)
             crc = HEADER.unpack_from(record)[1]
             body += record
@@ -192,8 +200,9 @@ class Play:
             return lambda: not any(stage.nodes[i].alive for i in nodes)
         if what not in ROLES:
             raise Failure(f"no such condition: {what}")
-        return lambda: all(stage.nodes[i].alive and stage.states()[i]["role"] == what
-                           for i in nodes)
+        return lambda: all(
+            stage.nodes[i].alive and stage.states()[i]["role"] == what for i in nodes
+        )
 
     def primary(self, i: int) -> bool:
         return bool(self.stage.nodes[i].alive and self.stage.primary(i))
@@ -341,8 +350,16 @@ class Play:
         raft, prev = self.stage.nodes[a].driver.core.raft, first - 1
         commit, term = int(given.get("commit", raft.commit)), int(given.get("term", raft.term))
         crc = self.stage.crc(a, prev) ^ (given.get("crc") == "other")
-        head = struct.pack("<QQIQQQI", prev, self.term_of(a, prev), crc, commit, raft.round,
-                           max(raft.last, last), max(0, last - prev))
+        head = struct.pack(
+            "<QQIQQQI",
+            prev,
+            self.term_of(a, prev),
+            crc,
+            commit,
+            raft.round,
+            max(raft.last, last),
+            max(0, last - prev),
+        )
         body = b"".join(self.stage.record(a, i) for i in range(first, last + 1))
         self.hand(a, b, build_frame(APPEND, 0, term, head + body))
 
@@ -351,8 +368,11 @@ class Play:
         given = dict(w.split("=") for w in words if "=" in w)
         flags = sum(FLAGS[w] for w in words if "=" not in w)
         fields: dict[str, tuple[int, list[str]]] = {
-            "vote": (VOTE, ["last", "of"]), "voted": (VOTED, []),
-            "heard": (HEARD, ["round", "last", "of"]), "durable": (DURABLE, ["last"])}
+            "vote": (VOTE, ["last", "of"]),
+            "voted": (VOTED, []),
+            "heard": (HEARD, ["round", "last", "of"]),
+            "durable": (DURABLE, ["last"]),
+        }
         number, names = fields[kind]
         body = b"".join(struct.pack("<Q", int(given.get(name, 0))) for name in names)
         self.hand(*self.direction(word), build_frame(number, flags, int(given["term"]), body))
@@ -384,8 +404,10 @@ class Play:
             s, raft = self.stage.states()[n - 1], driver.core.raft
             what = "diverged" if s["diverged"] else "primary" if self.primary(n - 1) else ""
             what += "  disk full" if s["disk_full"] else ""
-            yield (f"node {n}: {s['role']:12} term {raft.term}  vote {raft.vote or '-'}  last "
-                   f"{raft.last}  commit {raft.commit}  applied {s['applied']}  {what}".rstrip())
+            yield (
+                f"node {n}: {s['role']:12} term {raft.term}  vote {raft.vote or '-'}  last "
+                f"{raft.last}  commit {raft.commit}  applied {s['applied']}  {what}".rstrip()
+            )
 
     def do_logs(self) -> Iterator[str]:
         """Show the terms of all entries, with a bar after each node's commit index."""
@@ -406,7 +428,7 @@ class Play:
         for index in range(self.stage.first(i), self.stage.nodes[i].driver.core.raft.last + 1):
             record = self.stage.record(i, index)
             length, _, term, _, kind, *_ = HEADER.unpack_from(record)
-            yield f"{index} in term {term}: {describe_entry(kind, record[HEADER.size:length])}"
+            yield f"{index} in term {term}: {describe_entry(kind, record[HEADER.size : length])}"
 
     def do_agree(self) -> Iterator[str]:
         """Check that all nodes converge and that every response is consistent with the log."""

@@ -1,4 +1,5 @@
 """Runs the scenario files, each of which scripts a situation from a paper or bug report."""
+
 from __future__ import annotations
 
 import re

@@ -1,4 +1,5 @@
 """Runs a node with access control and creates a token for each permission."""
+
 from __future__ import annotations
 
 import json
@@ -25,23 +26,46 @@ def run_node(root: Path, required: bool) -> Iterator[SecuredNode]:
 
     For permissions on keys, "P" is limited to PREFIX, "P-b" to "b", and "P-all" is unrestricted.
     """
-    etcd, = free_ports(1)
-    with Cluster(root, n=1, settings={"access": {"required": required}, "etcd": {"port": etcd},
-                                      "machines": {"n": "examples.ledger:Ledger"}}) as one:
+    (etcd,) = free_ports(1)
+    with Cluster(
+        root,
+        n=1,
+        settings={
+            "access": {"required": required},
+            "etcd": {"port": etcd},
+            "machines": {"n": "examples.ledger:Ledger"},
+        },
+    ) as one:
         node = one.nodes[1]
         ports = {"HTTP": node.http, "health": node.health, "etcd": etcd}
         tokens: dict[str, str] = {}
         if required:
             tokens["local"] = (node.data / "admin.token").read_text().strip()
             for name in ("none", *PERMISSIONS):
-                tokens[name] = create_token(node.health, tokens["local"], name, {
-                    "rights": [name] * (name != "none"),
-                    "prefixes": [PREFIX] * (name in PERMISSIONS[:3])})
-                tokens[f"{name}-all"] = create_token(node.health, tokens["local"], f"{name}-all", {
-                    "rights": [name] * (name != "none")})
-                tokens[f"{name}-b"] = create_token(node.health, tokens["local"], f"{name}-b", {
-                    "rights": [name] * (name != "none"),
-                    "prefixes": ["b"] * (name in PERMISSIONS[:3])})
+                tokens[name] = create_token(
+                    node.health,
+                    tokens["local"],
+                    name,
+                    {
+                        "rights": [name] * (name != "none"),
+                        "prefixes": [PREFIX] * (name in PERMISSIONS[:3]),
+                    },
+                )
+                tokens[f"{name}-all"] = create_token(
+                    node.health,
+                    tokens["local"],
+                    f"{name}-all",
+                    {"rights": [name] * (name != "none")},
+                )
+                tokens[f"{name}-b"] = create_token(
+                    node.health,
+                    tokens["local"],
+                    f"{name}-b",
+                    {
+                        "rights": [name] * (name != "none"),
+                        "prefixes": ["b"] * (name in PERMISSIONS[:3]),
+                    },
+                )
         yield SecuredNode(ports, tokens, node.log)
 
 
@@ -52,6 +76,10 @@ def create_token(port: int, admin_token: str, name: str, body: dict[str, Any]) -
 
 
 def token_request(port: int, admin_token: str, method: str, name: str, body: Any = None) -> Answer:
-    return request(port, method, f"/admin/tokens/{name}".rstrip("/"),
-                   None if body is None else json.dumps(body).encode(),
-                   {"Authorization": f"Bearer {admin_token}"})
+    return request(
+        port,
+        method,
+        f"/admin/tokens/{name}".rstrip("/"),
+        None if body is None else json.dumps(body).encode(),
+        {"Authorization": f"Bearer {admin_token}"},
+    )

@@ -1,4 +1,5 @@
 """Random requests for every route and operation, from a token that is limited to app/."""
+
 from __future__ import annotations
 
 import random
@@ -84,8 +85,10 @@ def etcd_txn(name: str, fields: Build) -> Build:
 # By route: the target and body, or for etcd the message. Other routes take no key or lease.
 REQUESTS: dict[str, list[Build]] = {
     "GET /kv/{key}": [lambda d: (f"/kv/{d.key()}", None)],
-    "PUT /kv/{key}": [lambda d: (f"/kv/{d.key()}?lease={d.lease()}", 1),
-                      lambda d: (f"/kv/app/1?lock={d.key()}&token=1", 1)],
+    "PUT /kv/{key}": [
+        lambda d: (f"/kv/{d.key()}?lease={d.lease()}", 1),
+        lambda d: (f"/kv/app/1?lock={d.key()}&token=1", 1),
+    ],
     "DELETE /kv/{key}": [lambda d: (f"/kv/{d.key()}", None)],
     "POST /kv": [lambda d: ("/kv", STEPS["put"](d))],
     "GET /kv": [lambda d: (f"/kv?{urlencode(d.range())}&reverse={d.flag()}", None)],
@@ -96,18 +99,25 @@ REQUESTS: dict[str, list[Build]] = {
     "GET /leases/{id}": [lambda d: (f"/leases/{d.lease()}", None)],
     "DELETE /leases/{id}": [lambda d: (f"/leases/{d.lease()}", None)],
     "GET /item/{key}": [lambda d: (f"/item/{d.key()}", None)],
-    "GET /watch": [lambda d: (f"/watch?{urlencode(d.range())}&since=1&previous", None),
-                   lambda d: (f"/watch?key={d.key()}&since=1", None)],
+    "GET /watch": [
+        lambda d: (f"/watch?{urlencode(d.range())}&since=1&previous", None),
+        lambda d: (f"/watch?key={d.key()}&since=1", None),
+    ],
     "GET /waiter": [lambda d: (f"/waiter?key={d.key()}/lock@1&token=1", None)],
-    "POST /machines/{machine}/{method}": [lambda d: ("/machines/n/balance", [d.key()]),
-                                          lambda d: ("/machines/n/pay_in", [d.key(), 1])],
+    "POST /machines/{machine}/{method}": [
+        lambda d: ("/machines/n/balance", [d.key()]),
+        lambda d: ("/machines/n/pay_in", [d.key(), 1]),
+    ],
     "POST /v3/kv/range": [etcd_range],
     "POST /v3/kv/put": [etcd_put],
     "POST /v3/kv/deleterange": [etcd_delete],
     "POST /v3/kv/txn": [
-        etcd_txn("request_range", etcd_range), etcd_txn("request_put", etcd_put),
-        etcd_txn("request_delete_range", etcd_delete), lambda d: {"compare": [d.span()]},
-        etcd_txn("request_put", lambda d: {"key": d.key().encode(), "lease": -1})],
+        etcd_txn("request_range", etcd_range),
+        etcd_txn("request_put", etcd_put),
+        etcd_txn("request_delete_range", etcd_delete),
+        lambda d: {"compare": [d.span()]},
+        etcd_txn("request_put", lambda d: {"key": d.key().encode(), "lease": -1}),
+    ],
     "POST /v3/watch": [lambda d: {"create_request": {**d.span(), "start_revision": 2}}],
     "POST /v3/lease/grant": [lambda d: {"TTL": 600}],
     "POST /v3/lease/revoke": [lambda d: {"ID": d.lease()}],
@@ -117,7 +127,8 @@ REQUESTS: dict[str, list[Build]] = {
     "POST /v3/lock/unlock": [lambda d: {"key": d.key().encode()}],
     "POST /v3/election/campaign": [Draw.lock],
     "POST /v3/election/proclaim": [
-        lambda d: {"leader": {"key": d.key().encode(), "rev": 2, "lease": d.lease()}}],
+        lambda d: {"leader": {"key": d.key().encode(), "rev": 2, "lease": d.lease()}}
+    ],
     "POST /v3/election/resign": [lambda d: {"leader": {"key": d.key().encode(), "rev": 2}}],
     "POST /v3/election/leader": [lambda d: {"name": d.key().partition("/")[0].encode()}],
     "POST /v3/election/observe": [lambda d: {"name": d.key().partition("/")[0].encode()}],

@@ -1,4 +1,5 @@
 """Third-party CAs, separate peer certificates, and the commands that create and check them."""
+
 from __future__ import annotations
 
 import socket
@@ -39,10 +40,15 @@ def dengine(*words: str) -> Result:
 
 def new_ca(name: str, days: float, issuer: Signer | None = None) -> Signer:
     key, subject = ec.generate_private_key(ec.SECP256R1()), ca.common_name(name)
-    builder = ca.new_builder(subject, issuer.certificate.subject if issuer else subject,
-                             key.public_key(), days)
-    return Signer(builder.add_extension(x509.BasicConstraints(True, None), True).add_extension(
-        ca.usage(signs=True), True).sign(issuer.key if issuer else key, hashes.SHA256()), key)
+    builder = ca.new_builder(
+        subject, issuer.certificate.subject if issuer else subject, key.public_key(), days
+    )
+    return Signer(
+        builder.add_extension(x509.BasicConstraints(True, None), True)
+        .add_extension(ca.usage(signs=True), True)
+        .sign(issuer.key if issuer else key, hashes.SHA256()),
+        key,
+    )
 
 
 def pem(*signers: Signer) -> bytes:
@@ -56,16 +62,24 @@ def sign_with(signer: Signer) -> None:
 
 
 def days_left(identity: Identity) -> dict[str, int]:
-    return {file: round((at - time.time()) / 86400)
-            for file, at in identity.contexts.expires.items()}
+    return {
+        file: round((at - time.time()) / 86400) for file, at in identity.contexts.expires.items()
+    }
 
 
 def test_intermediate_ca_is_trusted_without_its_root() -> None:
     sign_with(new_ca("team", 100, new_ca("company", 100)))
     contexts = Identity(config.Tls(**NODE_FILES), HOST).contexts
     assert peer_rejection(contexts, HOST) == ""
-    assert peer_rejection(contexts._replace(outgoing=Credentials(
-        ca="ca.crt", certificate="n1.crt", key="n1.key").context()), HOST) == ""
+    assert (
+        peer_rejection(
+            contexts._replace(
+                outgoing=Credentials(ca="ca.crt", certificate="n1.crt", key="n1.key").context()
+            ),
+            HOST,
+        )
+        == ""
+    )
 
 
 def test_expiry_counts_only_cas_in_use() -> None:
@@ -76,7 +90,10 @@ def test_expiry_counts_only_cas_in_use() -> None:
     Path("ca.crt").write_bytes(pem(retired, other, team, top))
     Path("clients.crt").write_bytes(pem(retired, other, top))
     assert days_left(Identity(config.Tls(**NODE_FILES, client_authority="clients.crt"))) == {
-        "n1.crt": 90, "ca.crt": 50, "clients.crt": 3}
+        "n1.crt": 90,
+        "ca.crt": 50,
+        "clients.crt": 3,
+    }
 
 
 def test_ca_can_be_replaced_without_a_restart() -> None:
@@ -85,7 +102,8 @@ def test_ca_can_be_replaced_without_a_restart() -> None:
         write_certificates(Path(folder), [CertSpec("n1", (HOST,))], 30)
     old, new = (
         Identity(config.Tls(**{key: f"{folder}/{file}" for key, file in NODE_FILES.items()}), HOST)
-        for folder in ("old", "new"))
+        for folder in ("old", "new")
+    )
     assert peer_rejection(old.contexts._replace(outgoing=new.contexts.outgoing), HOST)
     both = Path("old/ca.crt").read_bytes() + Path("new/ca.crt").read_bytes()
     for identity in (old, new):
@@ -105,7 +123,8 @@ def test_server_only_certificate_cannot_be_used_for_peers() -> None:
 
 
 def test_peer_certificate_is_reloaded_and_its_expiry_logged(
-        caplog: pytest.LogCaptureFixture) -> None:
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     write_certificates(Path(), [CertSpec("n1", (HOST,)), CertSpec("peer", (HOST,))], 30)
     settings = config.Tls(**NODE_FILES, peer_certificate="peer.crt", peer_key="peer.key")
     identity = Identity(settings, HOST)
@@ -117,30 +136,48 @@ def test_peer_certificate_is_reloaded_and_its_expiry_logged(
 
 def test_clients_and_peers_see_different_certificates(tmp_path: Path) -> None:
     assert dengine("certificates", "--out", "peers", "n1", "n2", "n3").exit_code == 0
-    assert dengine("certificates", "--out", "public", "--server", "db", "--client", "web"
-                   ).exit_code == 0
+    assert (
+        dengine("certificates", "--out", "public", "--server", "db", "--client", "web").exit_code
+        == 0
+    )
     nodes = Cluster(tmp_path, n=3)
     nodes.encrypt(tmp_path / "peers")
     for node in nodes.nodes.values():
-        node.config.write_text(node.config.read_text().replace("{ certificate = ", (
-            f'{{ certificate = "{tmp_path}/public/db.crt", key = "{tmp_path}/public/db.key", '
-            f'client_authority = "{tmp_path}/public/ca.crt", peer_certificate = ')).replace(
-            f'key = "{tmp_path}/peers', f'peer_key = "{tmp_path}/peers'))
+        node.config.write_text(
+            node.config.read_text()
+            .replace(
+                "{ certificate = ",
+                (
+                    f'{{ certificate = "{tmp_path}/public/db.crt", key = "{tmp_path}/public/db.key", '
+                    f'client_authority = "{tmp_path}/public/ca.crt", peer_certificate = '
+                ),
+            )
+            .replace(f'key = "{tmp_path}/peers', f'peer_key = "{tmp_path}/peers')
+        )
         CONTEXTS[node.http] = CONTEXTS[node.health] = ssl.create_default_context(
-            cafile="public/ca.crt")
+            cafile="public/ca.crt"
+        )
     with nodes:
         one = nodes.nodes[1]
-        with Client(f"https://{HOST}:{one.http}", ca="public/ca.crt",
-                    certificate=("public/web.crt", "public/web.key")) as client:
+        with Client(
+            f"https://{HOST}:{one.http}",
+            ca="public/ca.crt",
+            certificate=("public/web.crt", "public/web.key"),
+        ) as client:
             assert client.put("k", "v")
         assert b"peers/n1.crt" in request(one.health, "GET", "/metrics").body
         for port, other in ((one.http, "peers"), (one.raft, "public")):
-            with (socket.create_connection((HOST, port), 5) as plain,
-                  pytest.raises(ssl.SSLCertVerificationError)):
+            with (
+                socket.create_connection((HOST, port), 5) as plain,
+                pytest.raises(ssl.SSLCertVerificationError),
+            ):
                 ssl.create_default_context(cafile=f"{other}/ca.crt").wrap_socket(
-                    plain, server_hostname=HOST)
-        with (socket.create_connection((HOST, one.http), 5) as plain,
-              pytest.raises(ssl.SSLCertVerificationError) as refused):
+                    plain, server_hostname=HOST
+                )
+        with (
+            socket.create_connection((HOST, one.http), 5) as plain,
+            pytest.raises(ssl.SSLCertVerificationError) as refused,
+        ):
             CONTEXTS[one.http].wrap_socket(plain, server_hostname="elsewhere")
         assert explain_tls_error(refused.value).endswith("or issue one for this host")
 
@@ -161,16 +198,29 @@ def test_encrypted_key_is_rejected_without_a_terminal(monkeypatch: pytest.Monkey
     write_certificates(Path(), [CertSpec("web")], 30)
     Path("web.key").write_bytes(
         serialization.load_pem_private_key(Path("web.key").read_bytes(), None).private_bytes(
-            serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8,
-            serialization.BestAvailableEncryption(b"secret")))
+            serialization.Encoding.PEM,
+            serialization.PrivateFormat.PKCS8,
+            serialization.BestAvailableEncryption(b"secret"),
+        )
+    )
     monkeypatch.setattr("os.isatty", lambda _: False)
     with pytest.raises(errors.ConfigError, match=r"web\.key: the key has a password"):
         Credentials(ca="ca.crt", certificate="web.crt", key="web.key").context()
 
 
 # ------------------------------------------------------------------------------------ commands
-@pytest.mark.parametrize("words", ["n1=10.0.0.1:9081", "n1=cafe:80", "n1=[::1]:80", "n1=a..b",
-                                   "n1=10.0.0.256", "n1=a,", "n1 --client n1"])
+@pytest.mark.parametrize(
+    "words",
+    [
+        "n1=10.0.0.1:9081",
+        "n1=cafe:80",
+        "n1=[::1]:80",
+        "n1=a..b",
+        "n1=10.0.0.256",
+        "n1=a,",
+        "n1 --client n1",
+    ],
+)
 def test_unusable_certificate_requests_are_rejected(words: str) -> None:
     assert dengine("certificates", *words.split()).exit_code == 2
     assert not Path("certs").exists()
@@ -184,19 +234,26 @@ def test_ca_from_init_signs_later_certificates() -> None:
     assert "Created a new CA" in dengine("certificates", "--client", "shop", "--out", "x").stderr
 
 
-@pytest.mark.parametrize(("settings", "status", "expected"), [
-    ({}, 0, "https://"),
-    ({"TLS__KEY": "n2.key"}, 2, "key values mismatch"),
-    ({"TLS__CLIENT_AUTHORITY": "n1.key"}, 2, "tls.client_authority = n1.key"),
-    ({"TLS__PEER_CERTIFICATE": "nowhere"}, 2, "tls.peer_certificate = nowhere"),
-    ({"TLS__CERTIFICATE": "n2.crt", "TLS__KEY": "n2.key"}, 0, "not valid for 'a'"),
-    ({"MACHINES": '{ m = "nowhere:Ledger" }'}, 2, "No module named 'nowhere'"),
-    ({"CLUSTER__DB_ROOT_DIR": "n1.toml/db"}, 0, "is not a directory"),
-    ({"HTTP__HOST": "192.0.2.7"}, 0, "no address 192.0.2.7"),
-])
+@pytest.mark.parametrize(
+    ("settings", "status", "expected"),
+    [
+        ({}, 0, "https://"),
+        ({"TLS__KEY": "n2.key"}, 2, "key values mismatch"),
+        ({"TLS__CLIENT_AUTHORITY": "n1.key"}, 2, "tls.client_authority = n1.key"),
+        ({"TLS__PEER_CERTIFICATE": "nowhere"}, 2, "tls.peer_certificate = nowhere"),
+        ({"TLS__CERTIFICATE": "n2.crt", "TLS__KEY": "n2.key"}, 0, "not valid for 'a'"),
+        ({"MACHINES": '{ m = "nowhere:Ledger" }'}, 2, "No module named 'nowhere'"),
+        ({"CLUSTER__DB_ROOT_DIR": "n1.toml/db"}, 0, "is not a directory"),
+        ({"HTTP__HOST": "192.0.2.7"}, 0, "no address 192.0.2.7"),
+    ],
+)
 def test_config_check_reports_startup_errors(
-        settings: dict[str, Any], status: int, expected: str, monkeypatch: pytest.MonkeyPatch,
-        caplog: pytest.LogCaptureFixture) -> None:
+    settings: dict[str, Any],
+    status: int,
+    expected: str,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     monkeypatch.setattr("sys.path", [*sys.path])
     dengine("init", "--secure", "--hosts", "a,b,c", "--for", "local")
     http, health = free_ports(2)
@@ -210,7 +267,7 @@ def test_config_check_reports_startup_errors(
 
 def test_config_check_detects_the_directory_of_another_node() -> None:
     dengine("init", "--hosts", "a,b,c", "--for", "local")
-    open_store("db/n2").close()                 # a Store is always node 1
+    open_store("db/n2").close()  # a Store is always node 1
     done = dengine("config", "check", "n2.toml")
     assert (done.exit_code, "belongs to node 1, not to node 2" in done.stderr) == (2, True)
 
@@ -221,14 +278,18 @@ def hosts(name: str) -> set[str]:
     return {*hosts_of(found)} - {*ca.LOOPBACK}
 
 
-@pytest.mark.parametrize(("peer", "new", "days", "expected"), [
-    ("db1", ("n1", "kv.test"), 30, "not valid for 'db1'"),
-    ("db1", ("db1",), 30, "no longer valid for kv.test"),
-    ("", ("db1",), 30, "no longer valid for kv.test"),
-    ("", ("db1", "kv.test"), -0.5, "is valid only from")])
-def test_reload_keeps_a_certificate_that_works(peer: str, new: tuple[str, ...], days: int,
-                                               expected: str,
-                                               caplog: pytest.LogCaptureFixture) -> None:
+@pytest.mark.parametrize(
+    ("peer", "new", "days", "expected"),
+    [
+        ("db1", ("n1", "kv.test"), 30, "not valid for 'db1'"),
+        ("db1", ("db1",), 30, "no longer valid for kv.test"),
+        ("", ("db1",), 30, "no longer valid for kv.test"),
+        ("", ("db1", "kv.test"), -0.5, "is valid only from"),
+    ],
+)
+def test_reload_keeps_a_certificate_that_works(
+    peer: str, new: tuple[str, ...], days: int, expected: str, caplog: pytest.LogCaptureFixture
+) -> None:
     write_certificates(Path(), [CertSpec("n1", ("db1", "kv.test", "unused"))], 30)
     identity = Identity(config.Tls(**NODE_FILES), peer, ["kv.test", "::"])
     before = identity.contexts

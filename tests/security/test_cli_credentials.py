@@ -1,4 +1,5 @@
 """Every command that connects to a node accepts the token and TLS options."""
+
 from __future__ import annotations
 
 from collections.abc import Iterator
@@ -29,6 +30,7 @@ def test_connecting_commands_have_all_credential_options() -> None:
         flags = {flag: param for param in command.params for flag in param.opts}
         if name == "backup" or flags.keys() & {"--endpoint", "--health"}:
             missing[name] = CREDENTIAL_FLAGS - {
-                flag for flag, param in flags.items() if param.callback is credentials.export}
+                flag for flag, param in flags.items() if param.callback is credentials.export
+            }
     assert {"get", "status", "backup", "member add", "token new"} <= missing.keys()
     assert not {name: flags for name, flags in missing.items() if flags}

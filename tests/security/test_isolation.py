@@ -1,4 +1,5 @@
 """A token with a prefix changes no key outside it, and learns neither its name nor its value."""
+
 from __future__ import annotations
 
 import http.client
@@ -26,7 +27,7 @@ from tests.security.harness import create_token
 from tests.security.requests import OTHERS, OWN, REQUESTS, STEPS, Build, Draw
 from tests.support.cluster import Cluster, request
 
-SECRET = "z" * 12           # in all other values, and in the keys that the token cannot guess
+SECRET = "z" * 12  # in all other values, and in the keys that the token cannot guess
 TRACES = b"zzzzzz", b64encode(b"zzzzzz")
 TRANSPORTS = {CLIENT: ("tcp", "socket"), HEALTH: ("tcp",), ETCD: ("tcp", "grpc")}
 WAIT_S = 30
@@ -36,17 +37,24 @@ class Secured(Gateways):
     """A single node with access control, whose cluster starts at version `level`."""
 
     def __init__(self, root: Path, level: int) -> None:
-        self.prelude = ("import functools, dengine._node.datadir as m; "
-                        f"m.Setup = functools.partial(m.Setup, first_level={level})")
-        super().__init__(root, 1, settings={"access.required": True,
-                                            "machines": {"n": "examples.ledger:Ledger"}})
+        self.prelude = (
+            "import functools, dengine._node.datadir as m; "
+            f"m.Setup = functools.partial(m.Setup, first_level={level})"
+        )
+        super().__init__(
+            root, 1, settings={"access.required": True, "machines": {"n": "examples.ledger:Ledger"}}
+        )
 
 
 def tokens_of(cluster: Cluster) -> tuple[dict[str, str], dict[str, str]]:
     """Return the headers of node 1's operator, and of a new token for app/."""
     admin = (cluster.nodes[1].data / "admin.token").read_text().strip()
-    token = create_token(cluster.nodes[1].health, admin, "web", {
-        "rights": ["read", "write", "watch"], "prefixes": ["app/"]})
+    token = create_token(
+        cluster.nodes[1].health,
+        admin,
+        "web",
+        {"rights": ["read", "write", "watch"], "prefixes": ["app/"]},
+    )
     return {"Authorization": f"Bearer {admin}"}, {"Authorization": f"Bearer {token}"}
 
 
@@ -98,27 +106,39 @@ class Race:
             draw = Draw(self.rng, empty + (case == "new"), case == "outside")
             key, renewed = f"b/{SECRET}", case != "empty" and case != "outside" and self.renewals()
             put = {"key": key, "value": SECRET} | (
-                {"ttl": 600} if case == "new" else {} if case == "outside" else {"lease": empty})
+                {"ttl": 600} if case == "new" else {} if case == "outside" else {"lease": empty}
+            )
             if case == "before":
                 self.ask("POST", "/kv", put)
             with self.paused():
-                self.owner.request("POST", "/txn", json.dumps({"then": [{"put": put}]}).encode(),
-                                   self.admin)
+                self.owner.request(
+                    "POST", "/txn", json.dumps({"then": [{"put": put}]}).encode(), self.admin
+                )
                 receive = send(build and build(draw))
             written = json.load(self.owner.getresponse())
             denied, data = receive()
         own, others = self.items()
         assert not any(trace in data for trace in TRACES), where
         assert denied or not draw.names_others, where
-        if "code" not in written:               # else it was revoked while it was empty
+        if "code" not in written:  # else it was revoked while it was empty
             assert others.pop(key, {}).get("revision") == written["revision"], where
             assert case == "outside" or not [
-                each for each in own.values()
-                if each.get("lease") == draw.id and each["revision"] > written["revision"]], where
+                each
+                for each in own.values()
+                if each.get("lease") == draw.id and each["revision"] > written["revision"]
+            ], where
         assert others == self.others, where
         assert renewed is False or self.renewals() == renewed, where
-        self.ask("POST", "/txn", {"then": [{"delete": {"key": key}}, *(
-            {"put": {"key": each, "value": "1"}} for each in OWN)]})
+        self.ask(
+            "POST",
+            "/txn",
+            {
+                "then": [
+                    {"delete": {"key": key}},
+                    *({"put": {"key": each, "value": "1"}} for each in OWN),
+                ]
+            },
+        )
         return draw
 
     # These two connect, and return a function that sends a request. That returns one which waits
@@ -131,14 +151,18 @@ class Race:
         else:
             port = {CLIENT: self.node.http, HEALTH: self.node.health, ETCD: self.cluster.ports[1]}
             link = stack.enter_context(
-                socket.create_connection(("127.0.0.1", port[route.port]), WAIT_S))
+                socket.create_connection(("127.0.0.1", port[route.port]), WAIT_S)
+            )
         method, path = route.line.replace("{", "").replace("}", "").split()
 
         def send(built: Any) -> Callable[[], tuple[bool, bytes]]:
             target, fields = built if isinstance(built, tuple) else (path, built)
             body = b"" if fields is None else msgspec.json.encode(fields)
-            link.sendall(f"{method} {target} HTTP/1.1\r\nHost: a\r\nContent-Length: {len(body)}\r\n"
-                         f"Authorization: {self.token['Authorization']}\r\n\r\n".encode() + body)
+            link.sendall(
+                f"{method} {target} HTTP/1.1\r\nHost: a\r\nContent-Length: {len(body)}\r\n"
+                f"Authorization: {self.token['Authorization']}\r\n\r\n".encode()
+                + body
+            )
             return receive
 
         def receive() -> tuple[bool, bytes]:
@@ -152,8 +176,9 @@ class Race:
         return send
 
     def grpc(self, stack: ExitStack, route: Route, _: str) -> Callable[[Any], Any]:
-        channel = stack.enter_context(Channel(self.cluster.ports[1],
-                                              token=self.token["Authorization"]))
+        channel = stack.enter_context(
+            Channel(self.cluster.ports[1], token=self.token["Authorization"])
+        )
         channel("Status")
         path = route.line.replace("/", "").replace("compaction", "compact")
         method = max((name for name in PATHS if path.endswith(name.lower())), key=len)
@@ -178,9 +203,13 @@ def test_requests_cover_both_tables() -> None:
 @pytest.mark.parametrize("level", [3, 4])
 def test_token_reaches_no_other_key(tmp_path: Path, level: int) -> None:
     rng = random.Random(level)
-    plan = [(route, transport, build) for route in ROUTES for transport in TRANSPORTS[route.port]
-            for build in REQUESTS.get(route.line, [None])
-            if transport != "grpc" or "/v3/" in route.line]
+    plan = [
+        (route, transport, build)
+        for route in ROUTES
+        for transport in TRANSPORTS[route.port]
+        for build in REQUESTS.get(route.line, [None])
+        if transport != "grpc" or "/v3/" in route.line
+    ]
     rng.shuffle(plan)
     with Secured(tmp_path, level) as cluster, closing(Race(cluster, rng)) as race:
         for each in plan:
@@ -202,9 +231,10 @@ def use_a_lease(token: dict[str, str], key: str, *ports: int) -> None:
     """Grant a lease at the first port, and use it at once at the last."""
     id = request(ports[0], "POST", "/leases", b'{"ttl": 600}', token).json["id"]
     assert request(ports[-1], "PUT", f"/kv/{key}?lease={id}", b"1", token).status == 200
-    for port in (ports[-1], ports[0]):          # the retry gets the first attempt's result
-        assert request(port, "DELETE", f"/leases/{id}", None,
-                       {**token, "Idempotency-Key": str(id)}).json == {"ended": True}
+    for port in (ports[-1], ports[0]):  # the retry gets the first attempt's result
+        assert request(
+            port, "DELETE", f"/leases/{id}", None, {**token, "Idempotency-Key": str(id)}
+        ).json == {"ended": True}
     assert request(ports[-1], "PUT", f"/kv/{key}?lease={id}", b"1", token).status == 409
 
 
@@ -224,8 +254,9 @@ def test_scope_is_logged_only_from_version_4(tmp_path: Path, level: int) -> None
 @pytest.mark.long
 @pytest.mark.skipif(not versions.is_built("5ba338b"), reason="`make released` builds that version")
 def test_leases_beside_an_older_node(tmp_path: Path) -> None:
-    with versions.Mixed(tmp_path, {3: versions.RELEASED["5ba338b"]},
-                        settings={"access": {"required": True}}) as cluster:
+    with versions.Mixed(
+        tmp_path, {3: versions.RELEASED["5ba338b"]}, settings={"access": {"required": True}}
+    ) as cluster:
         token = tokens_of(cluster)[1]
         ports = [node.http for node in cluster.nodes.values()]
         for port in ports:

@@ -1,4 +1,5 @@
 """Permissions in detail: leases and prefixes on every route, 403 messages, and token updates."""
+
 from __future__ import annotations
 
 import asyncio
@@ -30,23 +31,31 @@ SECRET = "session/9f8e7d"
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecuredNode]:
     for secured in run_node(tmp_path_factory.mktemp("rights"), True):
         secured.tokens["web"] = create_token(
-            secured.ports["health"], secured.tokens["admin"], "web",
-            {"rights": ["read", "write", "watch"], "prefixes": ["app/", "zone/"]})
+            secured.ports["health"],
+            secured.tokens["admin"],
+            "web",
+            {"rights": ["read", "write", "watch"], "prefixes": ["app/", "zone/"]},
+        )
         yield secured
 
 
 def send(node: SecuredNode, who: str, method: str, path: str, body: Any = None) -> Answer:
-    port = ("etcd" if path.startswith("/v3/") else "health" if path.startswith("/admin/") else
-            "HTTP")
-    return request(node.ports[port], method, path, None if body is None else
-                   json.dumps(body).encode(), {"Authorization": f"Bearer {node.tokens[who]}"})
+    port = "etcd" if path.startswith("/v3/") else "health" if path.startswith("/admin/") else "HTTP"
+    return request(
+        node.ports[port],
+        method,
+        path,
+        None if body is None else json.dumps(body).encode(),
+        {"Authorization": f"Bearer {node.tokens[who]}"},
+    )
 
 
 def lease_with(node: SecuredNode, *keys: str) -> int:
     id = int(send(node, "admin", "POST", "/leases", {"ttl": 600}).json["id"])
     for key in keys:
-        assert send(node, "admin", "POST", "/kv", {"key": key, "value": "", "lease": id}
-                   ).status == 200
+        assert (
+            send(node, "admin", "POST", "/kv", {"key": key, "value": "", "lease": id}).status == 200
+        )
     return id
 
 
@@ -55,23 +64,36 @@ def uses_of(id: int) -> list[tuple[str, str, Any]]:
     put = {"key": "app/new", "value": "", "lease": id}
     etcd = {"key": b64encode(b"app/new").decode(), "lease": id}
     return [
-        ("GET", f"/leases/{id}", None), ("POST", "/leases/renew", {"ids": [id]}),
-        ("PUT", f"/kv/app%2Fnew?lease={id}", ""), ("POST", "/kv", put),
+        ("GET", f"/leases/{id}", None),
+        ("POST", "/leases/renew", {"ids": [id]}),
+        ("PUT", f"/kv/app%2Fnew?lease={id}", ""),
+        ("POST", "/kv", put),
         ("POST", "/txn", {"then": [{"put": put}]}),
         ("POST", "/txn", {"otherwise": [{"txn": {"then": [{"put": put}]}}]}),
-        ("POST", "/v3/kv/put", etcd), ("POST", "/v3/kv/txn", {"failure": [{"request_put": etcd}]}),
+        ("POST", "/v3/kv/put", etcd),
+        ("POST", "/v3/kv/txn", {"failure": [{"request_put": etcd}]}),
         ("POST", "/v3/lock/lock", {"name": b64encode(b"app/%d" % id).decode(), "lease": id}),
         ("POST", "/v3/lease/keepalive", {"ID": id}),
         ("POST", "/v3/lease/timetolive", {"ID": id, "keys": True}),
-        ("POST", "/v3/lease/revoke", {"ID": id}), ("DELETE", f"/leases/{id}", None)]
+        ("POST", "/v3/lease/revoke", {"ID": id}),
+        ("DELETE", f"/leases/{id}", None),
+    ]
 
 
 # ----------------------------------------------------------------------------------------- leases
-@pytest.mark.parametrize("keys", [
-    [SECRET], ["app/1", "app/2", SECRET, "zone/1"], ["app/\U0010ffff", "app0"], ["a", "app/1"],
-    ["zone/1", "zone0"]])
-def test_lease_with_a_forbidden_key_is_denied_on_every_route(node: SecuredNode,
-                                                             keys: list[str]) -> None:
+@pytest.mark.parametrize(
+    "keys",
+    [
+        [SECRET],
+        ["app/1", "app/2", SECRET, "zone/1"],
+        ["app/\U0010ffff", "app0"],
+        ["a", "app/1"],
+        ["zone/1", "zone0"],
+    ],
+)
+def test_lease_with_a_forbidden_key_is_denied_on_every_route(
+    node: SecuredNode, keys: list[str]
+) -> None:
     id = lease_with(node, *keys)
     for method, path, body in uses_of(id):
         response = send(node, "web", method, path, body)
@@ -83,8 +105,9 @@ def test_lease_with_a_forbidden_key_is_denied_on_every_route(node: SecuredNode,
 
 
 @pytest.mark.parametrize("keys", [[], ["app/1", "app/2", "zone/1"]])
-def test_lease_with_permitted_keys_is_usable_on_every_route(node: SecuredNode,
-                                                            keys: list[str]) -> None:
+def test_lease_with_permitted_keys_is_usable_on_every_route(
+    node: SecuredNode, keys: list[str]
+) -> None:
     for method, path, body in uses_of(lease_with(node, *keys)):
         assert send(node, "web", method, path, body).status == 200, path
 
@@ -97,7 +120,9 @@ def test_forbidden_lease_does_not_block_renewal_of_the_others(node: SecuredNode)
     forbidden = send(node, "admin", "GET", "/item/short").json["lease"]
     ids, before = [lease_with(node), forbidden, lease_with(node, "app/1")], renewed()
     assert send(node, "web", "POST", "/leases/renew", {"ids": ids}).json == {
-        "renewed": 2, "gone": [forbidden]}
+        "renewed": 2,
+        "gone": [forbidden],
+    }
     assert renewed() == before + 2
 
 
@@ -110,24 +135,28 @@ def test_permission_to_lock_includes_fencing(node: SecuredNode) -> None:
 
 
 # ---------------------------------------------------------------------------------- error messages
-@pytest.mark.parametrize(("who", "method", "path", "body", "lacks"), [
-    ("write", "GET", "/kv/app%2Fa", None, "'read' on 'app/a'"),
-    ("read", "PUT", "/kv/app%2Fa", "", "'write' on 'app/a'"),
-    ("web", "DELETE", "/kv/b", None, "'write' on 'b'"),
-    ("web", "POST", "/kv", {"key": "b", "value": ""}, "'write' on 'b'"),
-    ("web", "PUT", "/kv/app%2Fa?lock=b&token=1", "", "'write' on the lock 'b'"),
-    ("web", "GET", "/kv?prefix=b", None, "'read' on the keys from 'b' to 'c'"),
-    ("read", "GET", "/watch?key=app/a", None, "'watch'"),
-    ("watch-b", "GET", "/watch?key=app/a", None, "'watch' on 'app/a'"),
-    ("read", "POST", "/leases", {"ttl": 5}, "'write'"),
-    ("web", "POST", "/machines/n/pay_in", ["ann", 1], "'write' on all keys"),
-    ("web", "POST", "/v3/kv/range", {"key": "Yg=="}, "'read' on the keys from 'b'"),
-    ("web", "GET", "/admin/snapshot", None, "'backup'"),
-    ("backup", "GET", "/admin/tokens", None, "'admin'"),
-    ("backup", "GET", "/kv/b", None, "'read' on 'b'"),
-])
-def test_403_names_the_missing_permission(node: SecuredNode, who: str, method: str, path: str,
-                                          body: Any, lacks: str) -> None:
+@pytest.mark.parametrize(
+    ("who", "method", "path", "body", "lacks"),
+    [
+        ("write", "GET", "/kv/app%2Fa", None, "'read' on 'app/a'"),
+        ("read", "PUT", "/kv/app%2Fa", "", "'write' on 'app/a'"),
+        ("web", "DELETE", "/kv/b", None, "'write' on 'b'"),
+        ("web", "POST", "/kv", {"key": "b", "value": ""}, "'write' on 'b'"),
+        ("web", "PUT", "/kv/app%2Fa?lock=b&token=1", "", "'write' on the lock 'b'"),
+        ("web", "GET", "/kv?prefix=b", None, "'read' on the keys from 'b' to 'c'"),
+        ("read", "GET", "/watch?key=app/a", None, "'watch'"),
+        ("watch-b", "GET", "/watch?key=app/a", None, "'watch' on 'app/a'"),
+        ("read", "POST", "/leases", {"ttl": 5}, "'write'"),
+        ("web", "POST", "/machines/n/pay_in", ["ann", 1], "'write' on all keys"),
+        ("web", "POST", "/v3/kv/range", {"key": "Yg=="}, "'read' on the keys from 'b'"),
+        ("web", "GET", "/admin/snapshot", None, "'backup'"),
+        ("backup", "GET", "/admin/tokens", None, "'admin'"),
+        ("backup", "GET", "/kv/b", None, "'read' on 'b'"),
+    ],
+)
+def test_403_names_the_missing_permission(
+    node: SecuredNode, who: str, method: str, path: str, body: Any, lacks: str
+) -> None:
     response = send(node, who, method, path, body)
     assert response.status == 403
     assert f"token '{who}' lacks {lacks}" in response.json["detail"]
@@ -147,8 +176,10 @@ def test_token_passed_as_a_name_is_neither_echoed_nor_logged(node: SecuredNode) 
 def test_update_keeps_prefixes_by_default(node: SecuredNode) -> None:
     def changed(*flags: str, status: int = 0) -> list[str]:
         done = CliRunner().invoke(
-            root, ["token", "change", "kept", *flags, "--health", f"127.0.0.1:{port}"],
-            env={"DENGINE_ACCESS_TOKEN": admin})
+            root,
+            ["token", "change", "kept", *flags, "--health", f"127.0.0.1:{port}"],
+            env={"DENGINE_ACCESS_TOKEN": admin},
+        )
         assert done.exit_code == status, done.output
         listed = token_request(port, admin, "GET", "").json["tokens"]
         return next(list(each["prefixes_base64"]) for each in listed if each["name"] == "kept")
@@ -163,65 +194,86 @@ def test_update_keeps_prefixes_by_default(node: SecuredNode) -> None:
     assert changed("--admin") == []
 
 
-def test_update_does_not_revive_a_revoked_secret(tmp_path: Path,
-                                                 monkeypatch: pytest.MonkeyPatch) -> None:
+def test_update_does_not_revive_a_revoked_secret(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     old, new = new_token("web"), new_token("web")
 
     async def main() -> None:
         async with Engine.open(tmp_path, loop="current") as engine:
+
             async def replace_concurrently(*_: object) -> None:
                 """Replace the token between the update's read and its write."""
                 monkeypatch.undo()
                 await asyncio.gather(
                     tokens.replace(engine, b"web", b""),
-                    tokens.create(engine, b"web", new_record(["write"], [b"b"], new).encode()))
+                    tokens.create(engine, b"web", new_record(["write"], [b"b"], new).encode()),
+                )
 
             await tokens.create(engine, b"web", new_record(["write"], [b"a"], old).encode())
             monkeypatch.setattr(Tokens, "prepare", replace_concurrently)
             response = await Tokens(engine).change(
-                Request("POST", "/admin/tokens/web", "", {}, b'{"rights": ["read"]}'))
+                Request("POST", "/admin/tokens/web", "", {}, b'{"rights": ["read"]}')
+            )
             record = decode_record(tokens.records(engine.driver)[b"web"])
             assert (response.status, record.hash, record.rights, record.prefixes) == (
-                200, hashed(new), ("read",), (b"b",))
+                200,
+                hashed(new),
+                ("read",),
+                (b"b",),
+            )
 
     run(main())
 
 
 def test_certificate_maps_to_at_most_one_token(node: SecuredNode) -> None:
     def status(method: str, name: str) -> int:
-        return send(node, "admin", method, f"/admin/tokens/{name}",
-                    {"certificate": "shop", "made": 1}).status
+        return send(
+            node, "admin", method, f"/admin/tokens/{name}", {"certificate": "shop", "made": 1}
+        ).status
 
     assert [status("PUT", "one"), status("PUT", "one"), status("POST", "one")] == [200] * 3
     assert [status("PUT", "two"), status("POST", "none")] == [409] * 2
-    record = new_record([], [], certificate="shop").encode()     # version 0.2 allowed duplicates
-    assert {find_caller(dict.fromkeys(names, record), None, ("shop",)).name
-            for names in ((b"a", b"b"), (b"b", b"a"))} == {"b"}
+    record = new_record([], [], certificate="shop").encode()  # version 0.2 allowed duplicates
+    assert {
+        find_caller(dict.fromkeys(names, record), None, ("shop",)).name
+        for names in ((b"a", b"b"), (b"b", b"a"))
+    } == {"b"}
 
 
 @pytest.mark.long
 @pytest.mark.skipif(not versions.is_built("72aac04"), reason="`make released` builds that version")
 def test_tokens_in_a_mixed_version_cluster(tmp_path: Path) -> None:
     """Both versions update tokens and take backups; `backup` needs cluster version 3."""
+
     def command(i: int, *words: object) -> tuple[int, str]:
         url = f"http://127.0.0.1:{cluster.nodes[i].health}"
-        done = CliRunner().invoke(root, [str(word).replace("URL", url) for word in words], env={
-            "DENGINE_HEALTH": url,
-            "DENGINE_TOKEN_FILE": str(cluster.nodes[i].data / "admin.token")})
+        done = CliRunner().invoke(
+            root,
+            [str(word).replace("URL", url) for word in words],
+            env={
+                "DENGINE_HEALTH": url,
+                "DENGINE_TOKEN_FILE": str(cluster.nodes[i].data / "admin.token"),
+            },
+        )
         return done.exit_code, done.output
 
-    with versions.Mixed(tmp_path, {3: versions.RELEASED["72aac04"]},
-                        settings={"access": {"required": True}}) as cluster:
+    with versions.Mixed(
+        tmp_path, {3: versions.RELEASED["72aac04"]}, settings={"access": {"required": True}}
+    ) as cluster:
         assert command(1, "token", "new", "web", "--write", "--prefix", "app/")[0] == 0
         for i, permission in ((1, "read"), (3, "watch")):
             assert command(i, "token", "change", "web", f"--{permission}")[0] == 0
-            web, = json.loads(command(4 - i, "token", "list", "--json")[1])
+            (web,) = json.loads(command(4 - i, "token", "list", "--json")[1])
             assert (web["rights"], web["prefixes"]) == ([permission], ["app/"])
         assert command(3, "backup", "URL", tmp_path / "saved")[0] == 0
         assert "node 3 runs an older version" in command(1, "token", "new", "job", "--backup")[1]
         cluster.terminate(3)
         cluster.trees = {}
         cluster.start(3)
-        eventually("the token is created",
-                   lambda: command(1, "token", "new", "job", "--backup")[0] == 0, 15)
+        eventually(
+            "the token is created",
+            lambda: command(1, "token", "new", "job", "--backup")[0] == 0,
+            15,
+        )
         assert (cluster.health(1) or {})["level"] == 3

@@ -1,4 +1,5 @@
 """TLS: which clients and peers a node accepts, error messages, and certificate reloading."""
+
 from __future__ import annotations
 
 import datetime
@@ -65,17 +66,23 @@ def test_client_writes_and_watches_over_tls(node: Cluster, certs: Path) -> None:
         assert [next(watch).changes[0].key for _ in range(100)][-1] == b"k/099"
 
 
-@pytest.mark.parametrize(("scheme", "ca", "expected"), [
-    ("http", "ca.crt", "This port uses TLS. Use https://"),
-    ("https", "foreign/ca.crt", "node's certificate was rejected.*set ca to"),
-    ("https", "", "node's certificate was rejected"),
-])
-def test_client_error_explains_the_tls_problem(node: Cluster, certs: Path, scheme: str, ca: str,
-                                               expected: str) -> None:
+@pytest.mark.parametrize(
+    ("scheme", "ca", "expected"),
+    [
+        ("http", "ca.crt", "This port uses TLS. Use https://"),
+        ("https", "foreign/ca.crt", "node's certificate was rejected.*set ca to"),
+        ("https", "", "node's certificate was rejected"),
+    ],
+)
+def test_client_error_explains_the_tls_problem(
+    node: Cluster, certs: Path, scheme: str, ca: str, expected: str
+) -> None:
     url = f"{scheme}://{HOST}:{node.nodes[1].http}"
-    for timeout in (0.5, 10):       # on a busy machine, the handshake may take longer
-        with (Client(url, timeout=timeout, ca=certs / ca if ca else None) as client,
-              pytest.raises(errors.Error) as raised):
+    for timeout in (0.5, 10):  # on a busy machine, the handshake may take longer
+        with (
+            Client(url, timeout=timeout, ca=certs / ca if ca else None) as client,
+            pytest.raises(errors.Error) as raised,
+        ):
             client.put("k", "v")
         if "no response" not in str(raised.value):
             break
@@ -83,35 +90,48 @@ def test_client_error_explains_the_tls_problem(node: Cluster, certs: Path, schem
 
 
 def test_https_to_a_plain_port_suggests_http(tmp_path: Path) -> None:
-    with Cluster(tmp_path, n=1) as plain, Client(
-            f"https://{HOST}:{plain.nodes[1].http}", timeout=0.5) as client:
+    with (
+        Cluster(tmp_path, n=1) as plain,
+        Client(f"https://{HOST}:{plain.nodes[1].http}", timeout=0.5) as client,
+    ):
         with pytest.raises(errors.NotProposedError, match="use http:// instead"):
             client.put("k", "v")
         assert plain.get(1, "k").status == 404
 
 
-@pytest.mark.parametrize(("presented", "expected"), [
-    (None, "it sent no certificate"),
-    ("foreign/web", "unable to get local issuer certificate"),
-    ("old", "certificate has expired"),
-    ("new", "certificate is not yet valid"),
-])
-def test_invalid_client_certificate_is_rejected(tmp_path: Path, certs: Path, presented: str | None,
-                                                expected: str) -> None:
+@pytest.mark.parametrize(
+    ("presented", "expected"),
+    [
+        (None, "it sent no certificate"),
+        ("foreign/web", "unable to get local issuer certificate"),
+        ("old", "certificate has expired"),
+        ("new", "certificate is not yet valid"),
+    ],
+)
+def test_invalid_client_certificate_is_rejected(
+    tmp_path: Path, certs: Path, presented: str | None, expected: str
+) -> None:
     """The write is not applied, and the node logs the reason."""
     one = Cluster(tmp_path, n=1)
     one.encrypt(certs)
     text = one.nodes[1].config.read_text()
-    one.nodes[1].config.write_text(text.replace(
-        "mixed = false", 'mixed = false, client_certificates = "Required"'))
+    one.nodes[1].config.write_text(
+        text.replace("mixed = false", 'mixed = false, client_certificates = "Required"')
+    )
     for port in (one.nodes[1].http, one.nodes[1].health):
         CONTEXTS[port].load_cert_chain(*pair(certs, "web"))
     with one:
         url = f"https://{HOST}:{one.nodes[1].http}"
         # The timeout expires between two attempts; during one, the outcome would be unknown.
-        with (Client(url, timeout=1.5, ca=certs / "ca.crt",
-                     certificate=presented and pair(certs, presented)) as client,
-              pytest.raises(errors.NotProposedError)):
+        with (
+            Client(
+                url,
+                timeout=1.5,
+                ca=certs / "ca.crt",
+                certificate=presented and pair(certs, presented),
+            ) as client,
+            pytest.raises(errors.NotProposedError),
+        ):
             client.put("k", "v")
         eventually("the reason is logged", lambda: expected in one.nodes[1].log.read_text(), 5.0)
         with Client(url, ca=certs / "ca.crt", certificate=pair(certs, "web")) as client:
@@ -140,8 +160,10 @@ def test_values_that_end_around_a_record_boundary(node: Cluster, certs: Path, si
 def test_a_read_allocates_only_one_record(certs: Path) -> None:
     contexts = Identity(settings(certs)).contexts
     sent, received = ssl.MemoryBIO(), ssl.MemoryBIO()
-    sides = (contexts.outgoing.wrap_bio(received, sent, server_hostname=HOST),
-             contexts.peers.wrap_bio(sent, received, server_side=True))
+    sides = (
+        contexts.outgoing.wrap_bio(received, sent, server_hostname=HOST),
+        contexts.peers.wrap_bio(sent, received, server_side=True),
+    )
     for side in sides * 2:
         with suppress(ssl.SSLWantReadError):
             side.do_handshake()
@@ -154,18 +176,25 @@ def test_a_read_allocates_only_one_record(certs: Path) -> None:
         finally:
             tracemalloc.stop()
         assert sizes == [16_384, 3616]
-        assert peak < 1 << 25       # far above one record, since other threads also count
+        assert peak < 1 << 25  # far above one record, since other threads also count
 
 
 # ------------------------------------------------------------------------------- certificate files
 def settings(folder: Path, name: str = "n1", **more: str) -> config.Tls:
     certificate, key = pair(folder, name)
-    return config.Tls(**{"certificate": str(certificate), "key": str(key),
-                         "authority": str(folder / "ca.crt"), **more})
+    return config.Tls(
+        **{
+            "certificate": str(certificate),
+            "key": str(key),
+            "authority": str(folder / "ca.crt"),
+            **more,
+        }
+    )
 
 
 def test_changed_files_are_reloaded_only_when_complete(
-        tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     write_certificates(tmp_path, [CertSpec("n1", (HOST,))], 30)
     identity = Identity(settings(tmp_path))
     before = identity.contexts
@@ -173,7 +202,7 @@ def test_changed_files_are_reloaded_only_when_complete(
     old = certificate.read_bytes()
     write_certificates(tmp_path, [CertSpec("n1", (HOST,))], 60, force=True)
     new = certificate.read_bytes()
-    for incomplete in (old, new[:100], b""):      # the key is already the new one
+    for incomplete in (old, new[:100], b""):  # the key is already the new one
         certificate.write_bytes(incomplete)
         identity.reload()
         assert identity.contexts is before
@@ -187,14 +216,18 @@ def test_changed_files_are_reloaded_only_when_complete(
     assert identity.contexts is later
 
 
-@pytest.mark.parametrize(("more", "expected"), [
-    ({"certificate": "nowhere.crt"}, "tls.certificate = nowhere.crt: No such file"),
-    ({"key": "n2.key"}, "key values mismatch"),
-    ({"key": "n1.crt"}, "tls.key"),
-    ({"authority": "n1.key"}, "tls.authority"),
-])
-def test_error_names_the_unusable_file(certs: Path, more: dict[str, str], expected: str,
-                                       monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("more", "expected"),
+    [
+        ({"certificate": "nowhere.crt"}, "tls.certificate = nowhere.crt: No such file"),
+        ({"key": "n2.key"}, "key values mismatch"),
+        ({"key": "n1.crt"}, "tls.key"),
+        ({"authority": "n1.key"}, "tls.authority"),
+    ],
+)
+def test_error_names_the_unusable_file(
+    certs: Path, more: dict[str, str], expected: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(certs)
     with pytest.raises(errors.ConfigError, match=expected):
         Identity(settings(Path(), **more))
@@ -205,11 +238,17 @@ def test_expired_certificate_is_logged(certs: Path, caplog: pytest.LogCaptureFix
     assert "old.crt has expired; renew it" in caplog.text
 
 
-@pytest.mark.parametrize(("known", "host", "good"), [
-    ("n1.example", "N1.example", True), ("*.example", "n1.example", True),
-    ("*.example", "a.n1.example", False), ("*.example", "example", False),
-    ("n1", "n2", False), ("n1", "n1.example", False),
-])
+@pytest.mark.parametrize(
+    ("known", "host", "good"),
+    [
+        ("n1.example", "N1.example", True),
+        ("*.example", "n1.example", True),
+        ("*.example", "a.n1.example", False),
+        ("*.example", "example", False),
+        ("n1", "n2", False),
+        ("n1", "n1.example", False),
+    ],
+)
 def test_certificate_host_name_matching(known: str, host: str, good: bool) -> None:
     assert is_for({"subjectAltName": (("DNS", known),)}, host) is good
     assert is_for({"subjectAltName": (("IP Address", "0:0:0:0:0:0:0:1"),)}, "::1")
@@ -223,7 +262,7 @@ def test_peer_with_a_certificate_for_another_host_is_rejected(tmp_path: Path, ce
     three.encrypt(certs)
     third = three.nodes[3]
     good = third.config.read_text()
-    with pytest.MonkeyPatch.context() as patch:     # omit the loopback names
+    with pytest.MonkeyPatch.context() as patch:  # omit the loopback names
         patch.setattr(certificates, "LOOPBACK", ())
         write_certificates(certs, [CertSpec("far", ("10.1.1.1",))], 30, force=True)
     bad = good.replace("n3.crt", "far.crt").replace("n3.key", "far.key")
@@ -234,8 +273,11 @@ def test_peer_with_a_certificate_for_another_host_is_rejected(tmp_path: Path, ce
         third.config.write_text(bad)
         third.process = three.spawn(3)
         message = "its certificate is for 10.1.1.1, but node 3 is at 127.0.0.1"
-        eventually("node 3 is rejected", lambda: any(
-            message in three.nodes[i].log.read_text() for i in (1, 2)), 15.0)
+        eventually(
+            "node 3 is rejected",
+            lambda: any(message in three.nodes[i].log.read_text() for i in (1, 2)),
+            15.0,
+        )
         three.kill(3)
         third.config.write_text(good)
         three.start(3)
@@ -254,8 +296,9 @@ def test_peer_with_a_certificate_for_another_host_is_rejected(tmp_path: Path, ce
 
 
 @pytest.mark.long
-def test_restarted_node_accepts_a_leader_that_joined_while_it_was_down(tmp_path: Path,
-                                                                       certs: Path) -> None:
+def test_restarted_node_accepts_a_leader_that_joined_while_it_was_down(
+    tmp_path: Path, certs: Path
+) -> None:
     """The node does not yet know the address to verify the new leader's certificate against."""
     write_certificates(certs, [CertSpec("n4", (HOST,))], 30, force=True)
     nodes = Cluster(tmp_path, n=3)
@@ -264,8 +307,9 @@ def test_restarted_node_accepts_a_leader_that_joined_while_it_was_down(tmp_path:
 
     def command(*words: object) -> None:
         health = ",".join(f"https://{HOST}:{nodes.nodes[i].health}" for i in nodes.alive())
-        result = CliRunner().invoke(root, [
-            *map(str, words), "--health", health, "--ca", str(certs / "ca.crt")])
+        result = CliRunner().invoke(
+            root, [*map(str, words), "--health", health, "--ca", str(certs / "ca.crt")]
+        )
         assert result.exit_code == 0, result.output
 
     try:
@@ -289,6 +333,8 @@ def test_restarted_node_accepts_a_leader_that_joined_while_it_was_down(tmp_path:
 
 def test_tls_13_is_negotiated(node: Cluster, certs: Path) -> None:
     context = ssl.create_default_context(cafile=certs / "ca.crt")
-    with (socket.create_connection((HOST, node.nodes[1].http)) as plain,
-          context.wrap_socket(plain, server_hostname=HOST) as secure):
+    with (
+        socket.create_connection((HOST, node.nodes[1].http)) as plain,
+        context.wrap_socket(plain, server_hostname=HOST) as secure,
+    ):
         assert secure.version() == "TLSv1.3"

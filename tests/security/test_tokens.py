@@ -1,4 +1,5 @@
 """Tokens in a cluster: creation and revocation take effect on every node, whatever its state."""
+
 from __future__ import annotations
 
 import hashlib
@@ -37,17 +38,24 @@ class SecuredCluster:
         self.admin = str(self.change("PUT", "admin", {"rights": ["admin"]}, own).json["token"])
 
     def change(self, method: str, name: str, body: Any = None, caller: str = "") -> Answer:
-        return request(self.cluster.nodes[1].health, method, f"/admin/tokens/{name}".rstrip("/"),
-                       None if body is None else json.dumps(body).encode(),
-                       {"Authorization": f"Bearer {caller or self.admin}"})
+        return request(
+            self.cluster.nodes[1].health,
+            method,
+            f"/admin/tokens/{name}".rstrip("/"),
+            None if body is None else json.dumps(body).encode(),
+            {"Authorization": f"Bearer {caller or self.admin}"},
+        )
 
     def create(self, name: str, *rights: str, prefix: str = "") -> str:
         response = self.change("PUT", name, {"rights": rights, "prefixes": [prefix] * bool(prefix)})
         assert response.status == 200, response.body
         token = str(response.json["token"])
         for node in self.cluster.nodes.values():  # a node returns 503 until it knows the token
-            eventually("the token is known", lambda port=node.http: status_of(
-                port, "GET", token) != 503, SOON_S)
+            eventually(
+                "the token is known",
+                lambda port=node.http: status_of(port, "GET", token) != 503,
+                SOON_S,
+            )
         return token
 
     def urls(self) -> list[str]:
@@ -57,8 +65,9 @@ class SecuredCluster:
 @pytest.fixture(scope="module")
 def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecuredCluster]:
     root = tmp_path_factory.mktemp("tokens")
-    with Cluster(root, settings={"access": {
-            "required": True, "audit_file": str(root / "audit")}}) as cluster:
+    with Cluster(
+        root, settings={"access": {"required": True, "audit_file": str(root / "audit")}}
+    ) as cluster:
         yield SecuredCluster(cluster, root / "audit")
 
 
@@ -85,9 +94,11 @@ def test_restarted_node_rejects_a_token_revoked_while_it_was_down(secured: Secur
     assert secured.change("DELETE", "gone").status == 200
     secured.cluster.kill(1, 2)
     secured.cluster.start(3)
-    with ThreadPoolExecutor(2) as pool:     # the requests wait for an up-to-date leader
-        pending = [pool.submit(status_of, port, method, token, body)
-                   for method, body in (("PUT", b"2"), ("GET", None))]
+    with ThreadPoolExecutor(2) as pool:  # the requests wait for an up-to-date leader
+        pending = [
+            pool.submit(status_of, port, method, token, body)
+            for method, body in (("PUT", b"2"), ("GET", None))
+        ]
         secured.cluster.start(1, 2)
         assert {status.result() for status in pending} <= {401, 503}
     secured.cluster.wait_caught_up(3)
@@ -96,8 +107,10 @@ def test_restarted_node_rejects_a_token_revoked_while_it_was_down(secured: Secur
 
 def test_revoking_a_token_ends_its_watches(secured: SecuredCluster) -> None:
     token = secured.create("watches", "watch", "read")
-    with (Client(secured.urls()[1], token=token, silence=5) as client,
-          client.watch(prefix="") as watch):
+    with (
+        Client(secured.urls()[1], token=token, silence=5) as client,
+        client.watch(prefix="") as watch,
+    ):
         assert secured.change("DELETE", "watches").status == 200
         with pytest.raises(errors.AccessError):
             list(watch)
@@ -107,8 +120,10 @@ def test_token_revoked_before_the_body_arrives_is_rejected(secured: SecuredClust
     token = secured.create("slow", "write")
     port = secured.cluster.nodes[1].http
     with socket.create_connection((HOST, port), timeout=10) as slow:
-        slow.sendall(f"PUT /kv/slow HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {token}\r\n"
-                     "Content-Length: 1\r\n\r\n".encode())
+        slow.sendall(
+            f"PUT /kv/slow HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {token}\r\n"
+            "Content-Length: 1\r\n\r\n".encode()
+        )
         assert status_of(port, "PUT", token, b"1") == 200
         assert secured.change("DELETE", "slow").status == 200
         slow.sendall(b"1")
@@ -118,10 +133,20 @@ def test_token_revoked_before_the_body_arrives_is_rejected(secured: SecuredClust
 def test_each_request_on_a_connection_is_authorized_separately(secured: SecuredCluster) -> None:
     reads, writes = secured.create("reads", "read"), secured.create("writes", "write")
     connection = http.client.HTTPConnection(HOST, secured.cluster.nodes[2].http, timeout=10)
-    for token, method, status in ((writes, "PUT", 200), (reads, "PUT", 403), (reads, "GET", 200),
-                                  (writes, "GET", 403), ("", "GET", 401), (reads, "GET", 200)):
-        connection.request(method, "/kv/one", b"1" if method == "PUT" else None,
-                           {"Authorization": f"Bearer {token}"} if token else {})
+    for token, method, status in (
+        (writes, "PUT", 200),
+        (reads, "PUT", 403),
+        (reads, "GET", 200),
+        (writes, "GET", 403),
+        ("", "GET", 401),
+        (reads, "GET", 200),
+    ):
+        connection.request(
+            method,
+            "/kv/one",
+            b"1" if method == "PUT" else None,
+            {"Authorization": f"Bearer {token}"} if token else {},
+        )
         response = connection.getresponse()
         response.read()
         assert response.status == status
@@ -135,10 +160,13 @@ def test_valid_token_is_not_rejected_without_a_leader(secured: SecuredCluster) -
     try:
         port = secured.cluster.nodes[1].http
         eventually("node 1 has no leader", lambda: secured.cluster.check(1, "/ready") == 503, 10)
-        assert request(port, "GET", "/kv/k?consistency=eventual",
-                       headers={"Authorization": f"Bearer {token}"}).status in (200, 404)
-        assert request(port, "GET", "/kv?limit=1",
-                       headers={"Authorization": f"Bearer {token}"}).status == 503
+        assert request(
+            port, "GET", "/kv/k?consistency=eventual", headers={"Authorization": f"Bearer {token}"}
+        ).status in (200, 404)
+        assert (
+            request(port, "GET", "/kv?limit=1", headers={"Authorization": f"Bearer {token}"}).status
+            == 503
+        )
         unknown = new_token("unknown")
         assert status_of(port, "GET", unknown) == 503
     finally:
@@ -149,8 +177,12 @@ def test_valid_token_is_not_rejected_without_a_leader(secured: SecuredCluster) -
 def test_audit_log_records_who_changed_what(secured: SecuredCluster) -> None:
     token = secured.create("curious", "read")
     for caller in (token, secured.admin):
-        request(secured.cluster.nodes[1].health, "POST", "/admin/member/remove?id=9",
-                headers={"Authorization": f"Bearer {caller}"})
+        request(
+            secured.cluster.nodes[1].health,
+            "POST",
+            "/admin/member/remove?id=9",
+            headers={"Authorization": f"Bearer {caller}"},
+        )
     lines = [json.loads(line) for line in secured.audit.read_text().splitlines()]
     refused, allowed = [line for line in lines if line["what"] == "/admin/member/remove?id=9"]
     assert (refused["who"], refused["status"]) == ("curious", 403)
@@ -187,13 +219,22 @@ def test_backup_includes_tokens(tmp_path: Path) -> None:
 
 
 # -------------------------------------------------------------------------------------- validation
-@pytest.mark.parametrize(("body", "status"), [
-    ({"rights": ["read"], "certificate": None}, 400),
-    ({"rights": "read"}, 400), ({"rights": ["all"]}, 400), ({"prefixes": "app/"}, 400),
-    ({"prefixes": [""]}, 400), ({"rights": ["admin"], "prefixes": ["a"]}, 400),
-    ({"hash": "00"}, 400), ({"made": 1e19}, 400), ([], 400), ({"right": ["read"]}, 400),
-    ({"rights": ["read"], "prefixes": ["app/"], "hash": hashlib.sha256(b"x").hexdigest()}, 200),
-])
+@pytest.mark.parametrize(
+    ("body", "status"),
+    [
+        ({"rights": ["read"], "certificate": None}, 400),
+        ({"rights": "read"}, 400),
+        ({"rights": ["all"]}, 400),
+        ({"prefixes": "app/"}, 400),
+        ({"prefixes": [""]}, 400),
+        ({"rights": ["admin"], "prefixes": ["a"]}, 400),
+        ({"hash": "00"}, 400),
+        ({"made": 1e19}, 400),
+        ([], 400),
+        ({"right": ["read"]}, 400),
+        ({"rights": ["read"], "prefixes": ["app/"], "hash": hashlib.sha256(b"x").hexdigest()}, 200),
+    ],
+)
 def test_token_definition_is_validated(secured: SecuredCluster, body: Any, status: int) -> None:
     response = secured.change("PUT", "defined", body)
     assert response.status == status, response.body
@@ -212,9 +253,11 @@ def test_damaged_token_is_detected() -> None:
 
 
 def test_client_certificates_are_matched_by_name() -> None:
-    records = {b"secret": new_record(["admin"], [], new_token("secret")).encode(),
-               b"web": new_record(["read"], [b"app/"], certificate="web.example").encode(),
-               b"newer": b'{"rights": 5}'}
+    records = {
+        b"secret": new_record(["admin"], [], new_token("secret")).encode(),
+        b"web": new_record(["read"], [b"app/"], certificate="web.example").encode(),
+        b"newer": b'{"rights": 5}',
+    }
     assert find_caller(records, None, ("web.example",)).name == "web"
     for names in ((), ("",), ("secret",), ("newer",)):
         assert find_caller(records, None, names) is ANONYMOUS
@@ -222,8 +265,9 @@ def test_client_certificates_are_matched_by_name() -> None:
 
 
 def test_range_must_be_within_a_permitted_prefix() -> None:
-    holder = find_caller({b"w": new_record(["read"], [b"a\xff", b"b"], certificate="w").encode()},
-                         None, ("w",))
+    holder = find_caller(
+        {b"w": new_record(["read"], [b"a\xff", b"b"], certificate="w").encode()}, None, ("w",)
+    )
     assert holder.may_all(Permission.READ, b"a\xff", b"b")
     assert holder.may_all(Permission.READ, b"b1", b"c")
     assert not holder.may_all(Permission.READ, b"b", b"c\0")

@@ -8,6 +8,7 @@ The history must be linearizable, cached reads included, and the counters exact.
 which is only paused, must see every revision once in its watch, and the reopened store must hold
 what that watch reported. The exit status is 1 on any violation.
 """
+
 from __future__ import annotations
 
 import argparse
@@ -41,10 +42,13 @@ WORKERS, TASKS, KEYS = 8, 3, 4
 FAULTS = ["kill node"] * 4 + ["kill worker", "pause node", "pause worker", "pause watch"]
 KINDS = ["put", "cas", "add", "own", "entry", "get", "get", "get"]
 COUNTER = "counter"
-THINK_S, CALM_S, PAUSE_S = 0.004, 0.15, 0.2        # upper limits of random times
-CALM_REVISIONS = 30                                 # between two faults, at least
-SETTINGS = {"raft.snapshot.entries": 40, "raft.snapshot.keep_bytes": 0,
-            "log.segment_bytes": 1 << 20}
+THINK_S, CALM_S, PAUSE_S = 0.004, 0.15, 0.2  # upper limits of random times
+CALM_REVISIONS = 30  # between two faults, at least
+SETTINGS = {
+    "raft.snapshot.entries": 40,
+    "raft.snapshot.keep_bytes": 0,
+    "log.segment_bytes": 1 << 20,
+}
 FORK = multiprocessing.get_context("fork")
 
 
@@ -61,8 +65,14 @@ async def work(db: Any, name: str, run: Run) -> None:
                 own += 1
                 assert await resolve(db.add(f"own/{name}")) == own, "a counter is wrong"
                 continue
-            op = Operation(process=os.getpid(), kind="get", key=key, outcome="unknown",
-                           start=time.monotonic_ns(), end=2**62)
+            op = Operation(
+                process=os.getpid(),
+                kind="get",
+                key=key,
+                outcome="unknown",
+                start=time.monotonic_ns(),
+                end=2**62,
+            )
             if kind in ("put", "cas", "add"):
                 op.kind, op.value = "cas" if kind == "cas" else "put", f"{name}/{number}"
                 op.key = COUNTER if kind == "add" else key
@@ -112,8 +122,9 @@ def watcher(run: Run) -> None:
     with (run.root / "events").open("w") as file:
         for event in run.store.watch(prefix="", since=0):
             [change] = event.changes
-            print(json.dumps([event.revision, change.key.decode(), change.value.decode()]),
-                  file=file)
+            print(
+                json.dumps([event.revision, change.key.decode(), change.value.decode()]), file=file
+            )
             run.watched.value = event.revision
             if change.key == b"end":
                 return
@@ -148,8 +159,11 @@ class Run:
 
     def inject(self, fault: str) -> None:
         slot = self.rng.randrange(WORKERS)
-        pid = {"node": node_pid(self.path), "worker": self.workers[slot].pid,
-               "watch": self.watcher.pid}[fault.split()[1]]
+        pid = {
+            "node": node_pid(self.path),
+            "worker": self.workers[slot].pid,
+            "watch": self.watcher.pid,
+        }[fault.split()[1]]
         if fault.startswith("pause"):
             with paused(pid):
                 Event().wait(self.rng.uniform(0, PAUSE_S))
@@ -216,16 +230,19 @@ def violations(operations: list[Operation], events: list[Any], content: Any) -> 
     sums = [op.value for op in operations if op.key == COUNTER and op.outcome == "ok"]
     written = {(key, value): revision for revision, key, value in events}
     checks = {
-        "the watch has a gap or a repeat":
-            [event[0] for event in events] == [*range(1, len(events) + 1)],
+        "the watch has a gap or a repeat": [event[0] for event in events]
+        == [*range(1, len(events) + 1)],
         "a write was applied twice": len(written) == len(events),
         "an acknowledged write is missing from the watch": all(
             written.get((op.key, op.value)) == op.revision
-            for op in operations if op.kind != "get" and op.outcome == "ok"),
-        "the reopened store differs from the watch":
-            content == {key.encode(): value.encode() for _, key, value in events},
+            for op in operations
+            if op.kind != "get" and op.outcome == "ok"
+        ),
+        "the reopened store differs from the watch": content
+        == {key.encode(): value.encode() for _, key, value in events},
         "two adds returned the same sum": len(set(sums)) == len(sums),
-        "the counter is wrong": 0 <= int(content[COUNTER.encode()]) - adds["ok"] <= adds["unknown"]}
+        "the counter is wrong": 0 <= int(content[COUNTER.encode()]) - adds["ok"] <= adds["unknown"],
+    }
     wrong = [what for what, holds in checks.items() if not holds]
     return wrong or [str(found) for found in [witness.check(operations)] if found]
 
@@ -238,11 +255,17 @@ def campaign(root: Path, faults: int, seed: int, strategy: str) -> dict[str, Any
     with dengine.open(run.path) as store:
         content = dict(store)
     log = "".join(file.read_text() for file in run.path.glob("node.log*"))
-    return {"strategy": strategy, "seed": seed, "faults": dict(sorted(injected.items())),
-            "operations": len(operations), "revisions": len(events),
-            "interrupted": sum(op.outcome == "unknown" for op in operations),
-            "snapshots": log.count("is complete"), "seconds": round(time.monotonic() - began),
-            "violations": violations(operations, events, content)}
+    return {
+        "strategy": strategy,
+        "seed": seed,
+        "faults": dict(sorted(injected.items())),
+        "operations": len(operations),
+        "revisions": len(events),
+        "interrupted": sum(op.outcome == "unknown" for op in operations),
+        "snapshots": log.count("is complete"),
+        "seconds": round(time.monotonic() - began),
+        "violations": violations(operations, events, content),
+    }
 
 
 def main() -> int:

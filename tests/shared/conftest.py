@@ -1,4 +1,5 @@
 """The `path` fixture, and the check that no test leaves a helper process behind."""
+
 import os
 import signal
 from contextlib import suppress

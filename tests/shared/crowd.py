@@ -1,7 +1,8 @@
 """Forks many processes that open a new shared store at the same moment.
 
-    python -m tests.shared.crowd DIRECTORY 500
+python -m tests.shared.crowd DIRECTORY 500
 """
+
 import multiprocessing
 import os
 import sys
@@ -26,8 +27,9 @@ def wait_for_all(pipe):
 
 def main(directory, count):
     context, pipes = multiprocessing.get_context("fork"), (os.pipe(), os.pipe())
-    processes = [context.Process(target=visit, args=(Path(directory), *pipes))
-                 for _ in range(count)]
+    processes = [
+        context.Process(target=visit, args=(Path(directory), *pipes)) for _ in range(count)
+    ]
     for process in processes:
         process.start()
     for pipe in pipes:

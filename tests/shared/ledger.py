@@ -1,4 +1,5 @@
 """A state machine for the node's process to import."""
+
 import dengine
 
 

@@ -1,4 +1,5 @@
 """Finds, kills and pauses the processes of a shared store."""
+
 import ctypes
 import os
 import select
@@ -32,7 +33,7 @@ def node_pid(path):
 
 def kill(pid):
     """Send SIGKILL, and wait until the process has exited."""
-    fd = ctypes.CDLL(None).syscall(PIDFD_OPEN, pid, 0)      # conda's Python has no os.pidfd_open
+    fd = ctypes.CDLL(None).syscall(PIDFD_OPEN, pid, 0)  # conda's Python has no os.pidfd_open
     assert fd >= 0, f"there is no process {pid}"
     try:
         os.kill(pid, signal.SIGKILL)
@@ -63,8 +64,11 @@ def memory_mib(pid, field="VmHWM"):
 
 def engine_on(path, **options):
     """Return a shared Engine whose requests outlast a restart of the node on a busy machine."""
-    overrides = {"http.request_timeout_ms": 30_000, "http.idempotency_retention_ms": 120_000,
-                 **options.pop("overrides", {})}
+    overrides = {
+        "http.request_timeout_ms": 30_000,
+        "http.idempotency_retention_ms": 120_000,
+        **options.pop("overrides", {}),
+    }
     return Engine.open(path, shared=True, overrides=overrides, **options)
 
 

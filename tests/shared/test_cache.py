@@ -1,4 +1,5 @@
 """A cached read has the guarantees of a read from the node."""
+
 import time
 
 import pytest
@@ -9,7 +10,7 @@ from tests.shared.processes import WAIT_S, engine_on, kill, node_pid, paused
 from tests.support.cluster import Cluster, free_ports
 from tests.support.engines import run, until
 
-MISS_S = 0.01                   # the timeout of a read that a paused node cannot serve
+MISS_S = 0.01  # the timeout of a read that a paused node cannot serve
 
 
 def test_every_kind_of_put_invalidates(path):
@@ -19,13 +20,17 @@ def test_every_kind_of_put_invalidates(path):
 
     with dengine.open(path, shared=True) as reader, dengine.open(path, shared=True) as writer:
         assert reader.get("k") is None
-        for value, write in enumerate([
+        for value, write in enumerate(
+            [
                 lambda: writer.put("k", "1"),
                 lambda: writer.put("k", "2", if_revision=writer.entry("k").mod_revision),
                 batch,
                 lambda: writer.add("k"),
                 lambda: writer.transact(lambda t: t.put("k", "5")),
-                lambda: writer.put("k", "6", ttl=1000)], 1):
+                lambda: writer.put("k", "6", ttl=1000),
+            ],
+            1,
+        ):
             write()
             assert reader["k"] == b"%d" % value
             with paused(node_pid(path)):
@@ -37,10 +42,18 @@ def test_every_kind_of_delete_invalidates(path):
         with writer.batch() as changes:
             del changes["k"]
 
-    with (dengine.open(path, shared=True) as reader, dengine.open(path, shared=True) as writer,
-          writer.lease(1000) as lease):
-        for delete in (lambda: writer.delete("k"), batch, lambda: writer.delete_range("k"),
-                       lambda: writer.transact(lambda t: t.__delitem__("k")), lease.revoke):
+    with (
+        dengine.open(path, shared=True) as reader,
+        dengine.open(path, shared=True) as writer,
+        writer.lease(1000) as lease,
+    ):
+        for delete in (
+            lambda: writer.delete("k"),
+            batch,
+            lambda: writer.delete_range("k"),
+            lambda: writer.transact(lambda t: t.__delitem__("k")),
+            lease.revoke,
+        ):
             writer.put("k", "v", lease=lease)
             assert reader["k"] == b"v"
             delete()

@@ -1,4 +1,5 @@
 """The short form of campaign.py, and that its checks detect what they should."""
+
 import re
 
 import pytest
@@ -10,9 +11,14 @@ from tests.support.processes import child
 
 @pytest.mark.long
 def test_short_campaign(strategy):
-    process = child("import sys; from tests.shared.campaign import main; sys.exit(main())",
-                    "--faults", 8, "--strategy", strategy)
-    output, errors = process.communicate()      # all of its waits are limited
+    process = child(
+        "import sys; from tests.shared.campaign import main; sys.exit(main())",
+        "--faults",
+        8,
+        "--strategy",
+        strategy,
+    )
+    output, errors = process.communicate()  # all of its waits are limited
     assert process.returncode == 0, (output, errors.decode())
     assert re.search(rb"^snapshots +[1-9]", output, re.MULTILINE)
 
@@ -20,14 +26,20 @@ def test_short_campaign(strategy):
 def check(read="b", total=1, lost=False):
     events = [[1, "k", "a"], [2, "k", "b"]]
     events += [[2 + n, COUNTER, f"{n}"] for n in range(1, total + 1)]
-    operations = [Operation(process=0, start=2 * i, end=2 * i + 1, outcome="ok", **fields)
-                  for i, fields in enumerate([
-                      {"kind": "put", "key": "k", "value": "a", "revision": 1},
-                      {"kind": "put", "key": "k", "value": "b", "revision": 2},
-                      {"kind": "put", "key": COUNTER, "mod": total},
-                      {"kind": "get", "key": "k", "value": read}])]
-    return violations(operations, events,
-                      {b"k": b"a" if lost else b"b", COUNTER.encode(): b"%d" % total})
+    operations = [
+        Operation(process=0, start=2 * i, end=2 * i + 1, outcome="ok", **fields)
+        for i, fields in enumerate(
+            [
+                {"kind": "put", "key": "k", "value": "a", "revision": 1},
+                {"kind": "put", "key": "k", "value": "b", "revision": 2},
+                {"kind": "put", "key": COUNTER, "mod": total},
+                {"kind": "get", "key": "k", "value": read},
+            ]
+        )
+    ]
+    return violations(
+        operations, events, {b"k": b"a" if lost else b"b", COUNTER.encode(): b"%d" % total}
+    )
 
 
 def test_checks_detect_stale_reads_repeated_adds_and_lost_writes():

@@ -1,4 +1,5 @@
 """A handle in use: forks, threads, signals and cancellation, and restarts of its node."""
+
 import asyncio
 import os
 import pickle
@@ -55,8 +56,11 @@ def test_fork_with_an_open_watch_lease_and_lock(store):
                 held.__exit__(None, None, None)
         store.close()
 
-    with (store.watch(prefix="w/", timeout=WAIT_S) as watch, store.lease(100) as lease,
-          store.lock("job", 100) as lock):
+    with (
+        store.watch(prefix="w/", timeout=WAIT_S) as watch,
+        store.lease(100) as lease,
+        store.lock("job", 100) as lock,
+    ):
         store.put("cached", "v", lease=lease)
         assert store["cached"] == b"v"
         keys = store.keys()
@@ -181,10 +185,12 @@ def test_overdue_requests_do_not_pile_up_for_a_paused_node(path):
     async def main():
         async with engine_on(path) as engine:
             with paused(node_pid(path)):
-                errors = await asyncio.gather(*(engine.put("k", bytes(MIB), timeout=0.01)
-                                                for _ in range(20)), return_exceptions=True)
+                errors = await asyncio.gather(
+                    *(engine.put("k", bytes(MIB), timeout=0.01) for _ in range(20)),
+                    return_exceptions=True,
+                )
             assert all(isinstance(error, UnavailableError) for error in errors)
-            assert await engine.put("k", "v") == 2      # only the first had been sent
+            assert await engine.put("k", "v") == 2  # only the first had been sent
 
     run(main())
 
@@ -247,8 +253,12 @@ def test_watches_and_locks_continue(store, path):
         with store.lock("job", 100, WAIT_S) as second:
             return second.token
 
-    with (ThreadPoolExecutor() as pool, store.watch(prefix="k", timeout=WAIT_S) as watch,
-          store.watch("idle", timeout=WAIT_S) as idle, store.watch(prefix="job") as queue):
+    with (
+        ThreadPoolExecutor() as pool,
+        store.watch(prefix="k", timeout=WAIT_S) as watch,
+        store.watch("idle", timeout=WAIT_S) as idle,
+        store.watch(prefix="job") as queue,
+    ):
         with store.lock("job", 100) as lock:
             waiter, revisions = pool.submit(contend), []
             next(queue), next(queue)
@@ -275,8 +285,9 @@ def test_idle_watch_continues_behind_a_snapshot(store, path):
 @pytest.mark.long
 def test_engine_releases_its_ranges_after_a_restart(path):
     async def main():
-        async with engine_on(path, overrides={"raft.persistence.strategy": "MemFirst",
-                                              "watch.history_bytes": 0}) as engine:
+        async with engine_on(
+            path, overrides={"raft.persistence.strategy": "MemFirst", "watch.history_bytes": 0}
+        ) as engine:
             kill(node_pid(path))
             for _ in range(100):
                 await engine.put("k", bytes(MIB))

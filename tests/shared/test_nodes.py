@@ -1,4 +1,5 @@
 """Shared handles on `dengine serve` and on the nodes of a cluster, and HTTP on DIR/socket."""
+
 import asyncio
 import http.client
 import os
@@ -20,15 +21,22 @@ def http_status(path, method, target, token=None):
         connection.sock = socket.socket(socket.AF_UNIX)
         connection.sock.settimeout(WAIT_S)
         connection.sock.connect(str(path / "socket"))
-        connection.request(method, target, b"http" if method == "PUT" else None,
-                           {"Authorization": f"Bearer {token}"} if token else {})
+        connection.request(
+            method,
+            target,
+            b"http" if method == "PUT" else None,
+            {"Authorization": f"Bearer {token}"} if token else {},
+        )
         return connection.getresponse().status
 
 
 def check_access_control(path):
     token = (path / "admin.token").read_text().strip()
     assert [http_status(path, "PUT", "/kv/k", each) for each in (None, "wrong", token)] == [
-        401, 401, 200]
+        401,
+        401,
+        200,
+    ]
     with dengine.open(path, shared=True) as store:
         assert store["k"] == b"http"
 
@@ -40,8 +48,16 @@ def test_http_on_the_socket_of_a_helper(tmp_path, health):
             check_access_control(node.data)
             if health:
                 token = (node.data / "admin.token").read_text().strip()
-                assert request(node.health, "GET", "/admin/tokens", None,
-                               {"Authorization": f"Bearer {token}"}).status == 200
+                assert (
+                    request(
+                        node.health,
+                        "GET",
+                        "/admin/tokens",
+                        None,
+                        {"Authorization": f"Bearer {token}"},
+                    ).status
+                    == 200
+                )
 
     node = Cluster(tmp_path, 1, settings={"access.required": True}).nodes[1]
     asyncio.run(main())
@@ -65,8 +81,10 @@ def test_handle_waits_for_a_restarting_server(tmp_path):
 
 
 def test_value_limit_of_a_server_is_only_for_http(tmp_path):
-    with (Cluster(tmp_path, 1, settings={"limits.value_bytes": 2000}) as cluster,
-          dengine.open(cluster.nodes[1].data, shared=True) as store):
+    with (
+        Cluster(tmp_path, 1, settings={"limits.value_bytes": 2000}) as cluster,
+        dengine.open(cluster.nodes[1].data, shared=True) as store,
+    ):
         store["k"] = bytes(2001)
         assert cluster.put(1, "k", "v" * 2001).status == 413
         assert store["k"] == bytes(2001)
@@ -85,7 +103,7 @@ def test_server_takes_over_from_a_helper(tmp_path):
                 assert (later.add("n"), earlier.add("n")) == (3, 4)
                 assert node_pid(node.data) == node.process.pid
                 cluster.terminate(1)
-                assert later.add("n") == 5      # it did not depend on the server before either
+                assert later.add("n") == 5  # it did not depend on the server before either
 
 
 @pytest.mark.long
@@ -93,13 +111,21 @@ def test_server_takes_over_the_ports_of_a_member(tmp_path):
     cluster = Cluster(tmp_path)
     with ExitStack() as stack:
         stack.push(cluster)
-        first, *_ = [stack.enter_context(dengine.open(
-            node.config, shared=True, health_port=node.health)) for node in cluster.nodes.values()]
+        first, *_ = [
+            stack.enter_context(dengine.open(node.config, shared=True, health_port=node.health))
+            for node in cluster.nodes.values()
+        ]
         assert first.add("n") == 1
         assert request(cluster.nodes[1].health, "GET", "/health").json["node_id"] == 1
         cluster.start(1)
-        eventually("the server has the directory", lambda: cluster.nodes[1].alive and request(
-            cluster.nodes[1].http, "GET", "/kv/n").status == 200, WAIT_S)
+        eventually(
+            "the server has the directory",
+            lambda: (
+                cluster.nodes[1].alive
+                and request(cluster.nodes[1].http, "GET", "/kv/n").status == 200
+            ),
+            WAIT_S,
+        )
         assert first.add("n") == 2
 
 
@@ -132,7 +158,8 @@ def test_cluster_of_shared_engines(tmp_path):
                 kill(node_pid(node.data))
                 assert sorted(await asyncio.gather(*writes)) == [*range(1, 301)]
                 assert [int((await anext(watch)).changes[0].value) for _ in writes] == [
-                    *range(1, 301)]
+                    *range(1, 301)
+                ]
             node = node_of(third, cluster)
             kill(pid := node_pid(node.data))
             await until("the node restarts without a call", lambda: node_pid(node.data) != pid)
@@ -174,7 +201,7 @@ def test_installed_snapshot_invalidates_the_cache(tmp_path):
             with paused(node_pid(node_of(follower, cluster).data)):
                 await fill(leader, 30)  # more than the follower's socket takes
                 await leader.put("k", "new")
-                for _ in range(2):      # the log is kept for the older of two snapshots
+                for _ in range(2):  # the log is kept for the older of two snapshots
                     await fill(leader, 6)
                     for each in (leader, third):
                         await each._call("snapshot")
@@ -182,6 +209,7 @@ def test_installed_snapshot_invalidates_the_cache(tmp_path):
             assert follower.status()["counters"]["snapshots_installed"] > 0
             assert follower.get_eventual("k") == b"new"
 
-    cluster = Cluster(tmp_path, settings={"raft.snapshot.keep_bytes": 0,
-                                          "log.segment_bytes": 1 << 20})
+    cluster = Cluster(
+        tmp_path, settings={"raft.snapshot.keep_bytes": 0, "log.segment_bytes": 1 << 20}
+    )
     asyncio.run(main())

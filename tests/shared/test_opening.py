@@ -1,4 +1,5 @@
 """Opening and closing a shared store: the helper's life cycle, and unusable directories."""
+
 import asyncio
 import json
 import os
@@ -43,8 +44,13 @@ def test_last_close_waits_for_the_helper(path):
 
 @pytest.mark.long
 def test_helper_exits_after_its_users_have_died(path):
-    finish(child("import dengine, os, sys; s = dengine.open(sys.argv[1], shared=True);"
-                 "os.kill(os.getpid(), 9)", path))
+    finish(
+        child(
+            "import dengine, os, sys; s = dengine.open(sys.argv[1], shared=True);"
+            "os.kill(os.getpid(), 9)",
+            path,
+        )
+    )
     eventually("the helper exits", lambda: not helpers(path), WAIT_S)
     assert "stopping without users" in (path / "node.log").read_text()
 
@@ -65,7 +71,10 @@ def test_helper_inherits_nothing(path, tmp_path):
             assert file.name not in files
             assert os.readlink(f"/proc/{pid}/cwd") == "/"
             assert [os.readlink(f"/proc/{pid}/fd/{fd}") for fd in range(3)] == [
-                os.devnull, f"{path}/node.log", f"{path}/node.log"]
+                os.devnull,
+                f"{path}/node.log",
+                f"{path}/node.log",
+            ]
             with pytest.raises(ChildProcessError):
                 os.waitpid(pid, os.WNOHANG)
 
@@ -76,8 +85,11 @@ def test_unshared_opener_beside_a_shared_one(path):
         dengine.open(path, lock_timeout=0)
     with dengine.open(path), pytest.raises(LockedError, match=r"this process.*shared=True"):
         dengine.open(path, shared=True)
-    holder = child("import dengine, sys; s = dengine.open(sys.argv[1]); print(flush=True);"
-                   "s['k'] = input()", path, stdin=subprocess.PIPE)
+    holder = child(
+        "import dengine, sys; s = dengine.open(sys.argv[1]); print(flush=True);s['k'] = input()",
+        path,
+        stdin=subprocess.PIPE,
+    )
     with holder:
         holder.stdout.readline()
         with pytest.raises(LockedError, match=rf"pid {holder.pid}.*shared=True"):
@@ -182,7 +194,7 @@ def test_options_that_disagree(path, caplog):
             assert "log.mmap" in caplog.text
         with dengine.open(path, shared=True) as silent:
             kill(node_pid(path))
-            assert silent.machine("a").total() == 1     # it restarts the node with the same options
+            assert silent.machine("a").total() == 1  # it restarts the node with the same options
 
 
 @pytest.mark.long
@@ -190,8 +202,11 @@ def test_machines_that_the_helper_cannot_import(path):
     class Local(Ledger):
         pass
 
-    for machine, why in ((Ledger(), "not an object"), (Local, "in a module"),
-                         ("no_such_module:Ledger", "no_such_module")):
+    for machine, why in (
+        (Ledger(), "not an object"),
+        (Local, "in a module"),
+        ("no_such_module:Ledger", "no_such_module"),
+    ):
         with pytest.raises(ConfigError, match=why):
             dengine.open(path, shared=True, machines={"a": machine})
 
@@ -226,6 +241,7 @@ def test_cancelled_start(path):
 
 def test_fork_while_the_helper_starts(path, monkeypatch):
     """A child that another thread forks at that moment keeps the helper's channel open."""
+
     def spawn(*args, **options):
         kept.append(os.dup(options["file_actions"][0][1]))
         return original(*args, **options)
@@ -244,10 +260,13 @@ def test_fork_while_the_helper_starts(path, monkeypatch):
 
 @pytest.mark.long
 def test_stopped_starter_holds_up_nobody(path):
-    starter = child("""import os, signal, sys, dengine
+    starter = child(
+        """import os, signal, sys, dengine
 spawn = os.posix_spawn
 os.posix_spawn = lambda *a, **k: (spawn(*a, **k), os.kill(os.getpid(), signal.SIGSTOP))[0]
-print(dengine.open(sys.argv[1], shared=True).add("n"))""", path)
+print(dengine.open(sys.argv[1], shared=True).add("n"))""",
+        path,
+    )
     try:
         eventually("it stops", lambda: state_of(starter.pid) == "T", WAIT_S)
         with dengine.open(path, shared=True) as store:
@@ -362,20 +381,29 @@ def test_root_restarts_a_node_as_its_previous_user(public):
 
 @needs_mounts
 def test_read_only_directory(tmp_path):
-    output = run_on_volume(tmp_path, "tmpfs", 32, """import subprocess, sys, dengine
+    output = run_on_volume(
+        tmp_path,
+        "tmpfs",
+        32,
+        """import subprocess, sys, dengine
 dengine.open(sys.argv[1] + "/old").close()
 subprocess.run(["mount", "-o", "remount,ro", sys.argv[1]], check=True)
 for name in ("/old", "/new"):
     try:
         dengine.open(sys.argv[1] + name, shared=True)
     except dengine.errors.StorageError as error:
-        print(error)""")
+        print(error)""",
+    )
     assert output.count("read-only file system") == 2, output
 
 
 @needs_mounts
 def test_read_only_mount_of_an_open_store(tmp_path):
-    output = run_on_volume(tmp_path, "tmpfs", 32, """import os, subprocess, sys, dengine, pytest
+    output = run_on_volume(
+        tmp_path,
+        "tmpfs",
+        32,
+        """import os, subprocess, sys, dengine, pytest
 from tests.shared.ledger import Ledger
 from tests.cli.invoke import dengine as run
 path, mount = sys.argv[1] + "/s", sys.argv[1] + "/mount"
@@ -391,14 +419,19 @@ with dengine.open(path, shared=True, machines={"a": Ledger}) as store:
         assert run("delete", "k", "--dir", mount).exit_code != 0
         assert run("get", "k", "--dir", mount).exit_code == 0
         print(dict(reader), reader.machine("a").total())
-subprocess.run(["umount", mount], check=True)""")
+subprocess.run(["umount", mount], check=True)""",
+    )
     assert output.strip() == "{b'k': b'v'} 0"
 
 
 @pytest.mark.long
 @needs_mounts
 def test_full_disk(tmp_path):
-    output = run_on_volume(tmp_path, "tmpfs", 32, """import json, os, pathlib, sys, dengine
+    output = run_on_volume(
+        tmp_path,
+        "tmpfs",
+        32,
+        """import json, os, pathlib, sys, dengine
 from tests.shared.processes import WAIT_S, kill, node_pid
 from tests.support.cluster import eventually
 def put(key):
@@ -416,7 +449,8 @@ with dengine.open(path, shared=True) as store:
     deleted = store.delete("0")
     ballast.unlink()
     eventually("writes resume", lambda: put("again"), WAIT_S)
-    print(json.dumps([stored, found, deleted, len(store)]))""")
+    print(json.dumps([stored, found, deleted, len(store)]))""",
+    )
     stored, *others = json.loads(output)
     assert stored > 0
     assert others == [stored, True, stored]

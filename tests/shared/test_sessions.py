@@ -1,4 +1,5 @@
 """A write is applied once, however often its node is restarted before the response arrives."""
+
 import asyncio
 
 import pytest
@@ -18,6 +19,7 @@ MIB = 1 << 20
 
 def retried(path, write, meanwhile=lambda store: None, **options):
     """Return the result of a write whose response is lost with its node, and the final content."""
+
     async def main():
         async with engine_on(path, **options) as engine:
             with dengine.open(path, shared=True) as store:
@@ -37,13 +39,16 @@ def test_retry_is_not_applied_again(path):
 
 
 def test_retry_does_not_undo_a_later_write(path):
-    assert retried(path, lambda engine: engine.put("n", "a", if_revision=1),
-                   lambda store: store.put("n", "b")) == (2, {b"n": b"b"})
+    assert retried(
+        path, lambda engine: engine.put("n", "a", if_revision=1), lambda store: store.put("n", "b")
+    ) == (2, {b"n": b"b"})
 
 
 def test_sessions_survive_in_a_snapshot(path):
-    assert retried(path, lambda engine: engine.add("n"),
-                   lambda store: store.snapshot()) == (11, {b"n": b"11"})
+    assert retried(path, lambda engine: engine.add("n"), lambda store: store.snapshot()) == (
+        11,
+        {b"n": b"11"},
+    )
 
 
 @pytest.mark.parametrize("snapshot", [False, True])
@@ -66,8 +71,12 @@ def test_retry_of_an_expired_session_is_unknown(path):
             wire.ask_all([add("others", 2 * i, 1) for i in range(1, MAX_SESSIONS + 1)])
         store.snapshot()
 
-    error, content = retried(path, lambda engine: engine.add("n"), meanwhile,
-                             overrides={"raft.persistence.strategy": "MemFirst"})
+    error, content = retried(
+        path,
+        lambda engine: engine.add("n"),
+        meanwhile,
+        overrides={"raft.persistence.strategy": "MemFirst"},
+    )
     assert isinstance(error, OutcomeUnknownError)
     assert content == {b"n": b"11", b"others": b"%d" % MAX_SESSIONS}
 
@@ -110,8 +119,8 @@ def test_oldest_sessions_expire_only_beyond_the_limit(path):
     with dengine.open(path, shared=True, strategy="MemFirst") as store, Wire(path) as wire:
         wire.ask_all([add("n", session, 1) for session in range(1, MAX_SESSIONS + 1)])
         assert retry(1).number == 1
-        assert wire.ask(add("n", 2, 2)).number == MAX_SESSIONS + 1      # now the newest
-        assert isinstance(retry(2).error, OutcomeUnknownError)          # superseded
+        assert wire.ask(add("n", 2, 2)).number == MAX_SESSIONS + 1  # now the newest
+        assert isinstance(retry(2).error, OutcomeUnknownError)  # superseded
         assert wire.ask(add("n", MAX_SESSIONS + 1, 1)).number == MAX_SESSIONS + 2
         last_expired = MAX_SESSIONS // 2 + 1
         for session in (1, 3, last_expired):
@@ -130,14 +139,14 @@ def test_oldest_results_are_dropped_only_beyond_the_limit(path):
         assert not any(each.error for each in responses)
         return [bool(each.body) and msgpack.decode(each.body)[0][1] == value for each in responses]
 
-    value, fit = bytes(MIB - 100), MAX_KEPT_BYTES // MIB + 1        # the newest does not count
+    value, fit = bytes(MIB - 100), MAX_KEPT_BYTES // MIB + 1  # the newest does not count
     with dengine.open(path, shared=True, strategy="MemFirst") as store:
         store["k"] = value
         with Wire(path) as wire:
             for session in range(1, fit + 1):
                 wire.ask(read_in_txn("k", session, 1))
             assert kept(wire, range(1, fit + 1)) == [True] * fit
-        store.snapshot()                                            # in several frames
+        store.snapshot()  # in several frames
         kill(node_pid(path))
         assert len(store) == 1
         with Wire(path) as wire:
@@ -157,8 +166,10 @@ def test_check_backup_and_restore_accept_sessions(path, tmp_path):
     assert checked.exit_code == 0, checked.output
     assert "not a dengine file" not in checked.output
     assert cli("backup", path, tmp_path / "backup").exit_code == 0
-    for file, content in ((snapshot, {b"k": b"v"}),
-                          (tmp_path / "backup", {b"k": b"v", b"n": b"1"})):
+    for file, content in (
+        (snapshot, {b"k": b"v"}),
+        (tmp_path / "backup", {b"k": b"v", b"n": b"1"}),
+    ):
         restored = tmp_path / f"restored{len(content)}"
         assert cli("restore", file, restored).exit_code == 0
         assert cli("check", restored).exit_code == 0

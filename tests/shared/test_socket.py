@@ -1,4 +1,5 @@
 """What other processes send to DIR/socket, or fail to read from it, does the node no harm."""
+
 import os
 import random
 import resource
@@ -17,40 +18,94 @@ from tests.shared.processes import WAIT_S, memory_mib, node_pid
 from tests.shared.wire import CALL, READ, REQUEST, WRITE, Wire, add, call, frame, read_in_txn
 
 MIB = 1 << 20
-CALLS = ["state", "item", "pin", "unpin", "pinned_entry", "count", "page", "renew", "lease_keys",
-         "lock_position", "machine", "watch", "leadership", "role", "status", "overview",
-         "transfer", "unknown"]
-ARGUMENTS = [None, 0, 1, 1, -1, 2**64 - 1, 1.5, True, b"", b"k", bytes(5000), "k", [], [1], {},
-             [b"", b"", b"", None, False], [b"k", None, 1, -1, 2]]
+CALLS = [
+    "state",
+    "item",
+    "pin",
+    "unpin",
+    "pinned_entry",
+    "count",
+    "page",
+    "renew",
+    "lease_keys",
+    "lock_position",
+    "machine",
+    "watch",
+    "leadership",
+    "role",
+    "status",
+    "overview",
+    "transfer",
+    "unknown",
+]
+ARGUMENTS = [
+    None,
+    0,
+    1,
+    1,
+    -1,
+    2**64 - 1,
+    1.5,
+    True,
+    b"",
+    b"k",
+    bytes(5000),
+    "k",
+    [],
+    [1],
+    {},
+    [b"", b"", b"", None, False],
+    [b"k", None, 1, -1, 2],
+]
 
 
 def damaged(data, rng):
     data = bytearray(data)
     for _ in range(rng.randrange(4)):
         at = rng.randrange(len(data) or 1)
-        data[at:at + rng.choice([0, 1, 1, 1, 8])] = rng.randbytes(rng.choice([0, 1, 1, 1, 8]))
+        data[at : at + rng.choice([0, 1, 1, 1, 8])] = rng.randbytes(rng.choice([0, 1, 1, 1, 8]))
     return bytes(data)
 
 
 def rubbish(rng):
     """Return a frame with a damaged command, or a call with random arguments."""
-    command = rng.choice([writes.add("n"), writes.put("k", "v", ttl=5), writes.delete("k"),
-                          writes.txn(then=[{"items": {"prefix": "k"}}])]).command
-    return rng.choice([
-        frame(CALL, damaged(call("pin", 1)[REQUEST.size:], rng)),
-        frame(WRITE, damaged(command, rng), rng.randrange(3), rng.randrange(3), rng.randrange(3)),
-        frame(WRITE, command[:1] + rng.randbytes(24) + command[25:], 1, rng.getrandbits(64)),
-        frame(WRITE, bytes([rng.randrange(20)]) + command[1:], rng.getrandbits(64), 1),
-        call(rng.choice(CALLS), *rng.choices(ARGUMENTS, k=rng.randrange(7)))])
+    command = rng.choice(
+        [
+            writes.add("n"),
+            writes.put("k", "v", ttl=5),
+            writes.delete("k"),
+            writes.txn(then=[{"items": {"prefix": "k"}}]),
+        ]
+    ).command
+    return rng.choice(
+        [
+            frame(CALL, damaged(call("pin", 1)[REQUEST.size :], rng)),
+            frame(
+                WRITE, damaged(command, rng), rng.randrange(3), rng.randrange(3), rng.randrange(3)
+            ),
+            frame(WRITE, command[:1] + rng.randbytes(24) + command[25:], 1, rng.getrandbits(64)),
+            frame(WRITE, bytes([rng.randrange(20)]) + command[1:], rng.getrandbits(64), 1),
+            call(rng.choice(CALLS), *rng.choices(ARGUMENTS, k=rng.randrange(7))),
+        ]
+    )
 
 
 def fuzz(path, seed):
     rng = random.Random(seed)
     with socket.socket(socket.AF_UNIX) as plain, suppress(ConnectionError):
         plain.connect(str(path / "socket"))
-        plain.sendall(damaged(rng.choice([GREETING.pack(MAGIC, PROTOCOL, bytes(16)),
-                                          b"GET /kv/k HTTP/1.1\r\nHost: localhost\r\n\r\n"]), rng))
-    with Wire(path) as wire, suppress(ConnectionError, struct.error):   # the node may hang up
+        plain.sendall(
+            damaged(
+                rng.choice(
+                    [
+                        GREETING.pack(MAGIC, PROTOCOL, bytes(16)),
+                        b"GET /kv/k HTTP/1.1\r\nHost: localhost\r\n\r\n",
+                    ]
+                ),
+                rng,
+            )
+        )
+    with Wire(path) as wire, suppress(ConnectionError, struct.error):  # the node may hang up
         wire.ask(call("pin", 1))
         for _ in range(5):
             wire.ask(rubbish(rng))
@@ -91,14 +146,18 @@ def test_another_program_listens_on_the_socket(path):
 @pytest.mark.parametrize("kind", ["get", "item", "txn"])
 def test_process_that_stops_reading_holds_up_nobody(path, kind):
     count, value = 1000, bytes(MIB // 4)
-    requests = [{"get": frame(READ, b"k"), "item": call("item", b"k"),
-                 "txn": read_in_txn("k", session, 1)}[kind] for session in range(1, count + 1)]
+    requests = [
+        {"get": frame(READ, b"k"), "item": call("item", b"k"), "txn": read_in_txn("k", session, 1)}[
+            kind
+        ]
+        for session in range(1, count + 1)
+    ]
     with dengine.open(path, shared=True, strategy="MemFirst") as store, Wire(path) as wire:
         store["k"] = value
         before = memory_mib(node_pid(path))
         wire.socket.sendall(b"".join(requests))
         assert [store.add("n") for _ in range(50)] == [*range(1, 51)]
-        assert memory_mib(node_pid(path)) - before < 125        # half of the responses
+        assert memory_mib(node_pid(path)) - before < 125  # half of the responses
         assert all(value in wire.receive().body for _ in requests)
 
 

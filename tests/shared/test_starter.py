@@ -1,4 +1,5 @@
 """The helper and the process that starts it: limits, code, working directory and descriptors."""
+
 import json
 
 import pytest
@@ -12,8 +13,11 @@ from tests.shared.ledger import Ledger
 from tests.support.cluster import ROOT, Cluster, request
 from tests.support.processes import child, finish
 
-ERRORS = [each for each in vars(errors).values()
-          if isinstance(each, type) and issubclass(each, errors.Error)]
+ERRORS = [
+    each
+    for each in vars(errors).values()
+    if isinstance(each, type) and issubclass(each, errors.Error)
+]
 
 
 def output_of(program, *arguments):
@@ -36,18 +40,25 @@ def test_every_error_arrives_as_itself():
         assert error.args == ("why",)
 
 
-@pytest.mark.parametrize(("limit", "size", "error", "flag"), [
-    pytest.param("AS", 512 << 20, "NoMemoryError", "-v", marks=pytest.mark.long),
-    pytest.param("FSIZE", 2 << 20, "NoSpaceError", "-f", marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    ("limit", "size", "error", "flag"),
+    [
+        pytest.param("AS", 512 << 20, "NoMemoryError", "-v", marks=pytest.mark.long),
+        pytest.param("FSIZE", 2 << 20, "NoSpaceError", "-f", marks=pytest.mark.long),
+    ],
+)
 def test_error_names_the_inherited_limit(path, limit, size, error, flag):
-    output = output_of(f"""import resource
+    output = output_of(
+        f"""import resource
 resource.setrlimit(resource.RLIMIT_{limit}, ({size}, {size}))
 with dengine.open(sys.argv[1], shared=True, strategy="MemFirst") as store:
     try:
         for i in range(1000):
             store[str(i)] = bytes(600_000)
     except dengine.errors.{error} as error:
-        print(error)""", path)
+        print(error)""",
+        path,
+    )
     assert f"inherited a limit of {size} bytes" in output
     assert f"ulimit {flag}" in output
 
@@ -56,9 +67,12 @@ def test_serving_needs_no_imports_and_no_working_directory(tmp_path, monkeypatch
     node = Cluster(tmp_path, 1, settings={"access.audit_file": "audit"}).nodes[1]
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PYTHONVERBOSE", "1")  # logs each import
-    with (dengine.open(node.config, shared=True, health_port=node.health,
-                       machines={"a": Ledger}) as store,
-          dengine.Client(f"unix:{node.data}/socket") as client):
+    with (
+        dengine.open(
+            node.config, shared=True, health_port=node.health, machines={"a": Ledger}
+        ) as store,
+        dengine.Client(f"unix:{node.data}/socket") as client,
+    ):
         for each in (store, client):
             with each.lock("lock"):
                 each.add("n")
@@ -74,7 +88,9 @@ def test_serving_needs_no_imports_and_no_working_directory(tmp_path, monkeypatch
 
 
 def test_starter_that_adopts_orphans_gets_no_zombie(path):
-    assert output_of("""import ctypes, pathlib
+    assert (
+        output_of(
+            """import ctypes, pathlib
 from tests.shared.processes import node_pid
 from tests.support.cluster import eventually
 PR_SET_CHILD_SUBREAPER = 36
@@ -82,12 +98,18 @@ assert ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) == 0
 with dengine.open(sys.argv[1], shared=True):
     status = pathlib.Path(f"/proc/{node_pid(pathlib.Path(sys.argv[1]))}/status")
     print(f"PPid:\\t{os.getpid()}\\n" in status.read_text())
-eventually("the helper is reaped", lambda: not status.exists(), 10)""", path) == "True"
+eventually("the helper is reaped", lambda: not status.exists(), 10)""",
+            path,
+        )
+        == "True"
+    )
 
 
 def test_daemon_closes_all_descriptors_without_a_fork(path):
     """Its next files and sockets get the numbers of the store's connections."""
-    assert output_of("""import select, socket
+    assert (
+        output_of(
+            """import select, socket
 with dengine.open(sys.argv[1], shared=True) as store:
     watch = store.watch("n", timeout=10)
     store.add("n"), next(watch)
@@ -96,10 +118,20 @@ with dengine.open(sys.argv[1], shared=True) as store:
     print(store.add("n"), next(watch).revision)
 for one, other in pairs:
     assert select.select([one, other], [], [], 0)[0] == []
-    one.close(), other.close()""", path) == "2 2"
+    one.close(), other.close()""",
+            path,
+        )
+        == "2 2"
+    )
 
 
 def test_handle_that_outlives_its_modules(path):
     """Python clears the globals of modules that are still referenced, as by Django's reloader."""
-    assert output_of("""os.store = dengine.open(sys.argv[1], shared=True)
-os.pin, sys.kept = os.store.pin(), list(sys.modules.values())""", path) == ""
+    assert (
+        output_of(
+            """os.store = dengine.open(sys.argv[1], shared=True)
+os.pin, sys.kept = os.store.pin(), list(sys.modules.values())""",
+            path,
+        )
+        == ""
+    )

@@ -1,4 +1,5 @@
 """A client that speaks the protocol of DIR/socket frame by frame. See _core/shared/wire.pxd."""
+
 import os
 import socket
 import struct
@@ -12,7 +13,7 @@ from dengine._shared.handshake import greet
 from tests.shared.processes import WAIT_S
 
 READ, WRITE, CALL = 1, 2, 3
-CONFLICT = 2                    # higher statuses are errors
+CONFLICT = 2  # higher statuses are errors
 FIRST_ATTEMPT = 2**64 - 1
 REQUEST = struct.Struct("<IIIBBQQQ")
 RESPONSE = struct.Struct("<IIQQBBIQQ")
@@ -31,8 +32,10 @@ class Response(NamedTuple):
 
 
 def frame(kind, body, session=0, sequence=0, sent_after=FIRST_ATTEMPT, id=1):
-    return REQUEST.pack(len(body), id, int(WAIT_S * 1000), kind, 0, session, sequence,
-                        sent_after) + body
+    return (
+        REQUEST.pack(len(body), id, int(WAIT_S * 1000), kind, 0, session, sequence, sent_after)
+        + body
+    )
 
 
 def call(name, *args):
@@ -73,6 +76,6 @@ class Wire:
     def ask_all(self, requests, at_once=500):
         responses = []
         for first in range(0, len(requests), at_once):
-            self.socket.sendall(b"".join(some := requests[first:first + at_once]))
+            self.socket.sendall(b"".join(some := requests[first : first + at_once]))
             responses += [self.receive() for _ in some]
         return responses

@@ -8,6 +8,7 @@ Every 100th seed runs twice, and the digests of its events must be equal. plan.p
 its seed. The exit status is 1 after a violation, and 2 if a campaign of at least 1,000 seeds missed
 a situation listed in cover.py.
 """
+
 from __future__ import annotations
 
 import argparse
@@ -27,19 +28,24 @@ from tests.sim.run import replay, run, totals
 from tests.sim.shrink import shrink
 from tests.support.evidence import commit, core, load, save
 
-REPEAT_EVERY = 100              # every nth seed runs twice
-MAX_FAILURES = 10               # a campaign stops after more failures than this
-COVERAGE_SEEDS = 1000           # a campaign of this size must reach every expected situation
+REPEAT_EVERY = 100  # every nth seed runs twice
+MAX_FAILURES = 10  # a campaign stops after more failures than this
+COVERAGE_SEEDS = 1000  # a campaign of this size must reach every expected situation
 
 
 def one(seed: int) -> dict[str, Any]:
     """Run a seed and return its statistics or its error."""
-    gc.disable()                                # a run leaves few cycles; collect between runs
+    gc.disable()  # a run leaves few cycles; collect between runs
     try:
         current = run(seed)
-        result = {"seed": seed, "steps": current.cluster.steps, "us": current.cluster.now_us,
-                  "clients": len(current.cluster.clients), "counts": totals(current),
-                  "digest": current.cluster.digest}
+        result = {
+            "seed": seed,
+            "steps": current.cluster.steps,
+            "us": current.cluster.now_us,
+            "clients": len(current.cluster.clients),
+            "counts": totals(current),
+            "digest": current.cluster.digest,
+        }
         if seed % REPEAT_EVERY == 0:
             again = run(seed).cluster.digest
             if again != result["digest"]:
@@ -78,35 +84,48 @@ def campaign(first: int, count: int, workers: int, minutes: float | None) -> dic
         counts.update(r.get("counts", {}))
         if time.monotonic() - reported > 5:
             reported = time.monotonic()
-            print(f"{sums['seeds']} seeds, {sums['steps']:,} steps, "
-                  f"{sums['steps'] / (reported - began):,.0f} a second, "
-                  f"{sums['us'] / 1e6:,.0f} s simulated", file=sys.stderr, flush=True)
-    return {"first": first, "seeds": sums["seeds"], "steps": sums["steps"],
-            "simulated_s": sums["us"] // 1_000_000, "requests": sums["clients"],
-            "seconds": round(time.monotonic() - began, 1), "workers": workers,
-            "violations": wrong, "counts": dict(sorted(counts.items()))}
+            print(
+                f"{sums['seeds']} seeds, {sums['steps']:,} steps, "
+                f"{sums['steps'] / (reported - began):,.0f} a second, "
+                f"{sums['us'] / 1e6:,.0f} s simulated",
+                file=sys.stderr,
+                flush=True,
+            )
+    return {
+        "first": first,
+        "seeds": sums["seeds"],
+        "steps": sums["steps"],
+        "simulated_s": sums["us"] // 1_000_000,
+        "requests": sums["clients"],
+        "seconds": round(time.monotonic() - began, 1),
+        "workers": workers,
+        "violations": wrong,
+        "counts": dict(sorted(counts.items())),
+    }
 
 
 def results(seeds: Iterator[int], workers: int) -> Iterator[dict[str, Any]]:
     """Yield results as they complete. Few seeds are queued, so a campaign stops on time."""
-    with ProcessPoolExecutor(workers, initializer=gc.freeze) as pool:   # modules stay alive
+    with ProcessPoolExecutor(workers, initializer=gc.freeze) as pool:  # modules stay alive
         pending = {pool.submit(one, seed) for seed in islice(seeds, 4 * workers)}
         try:
             while pending:
                 done, pending = wait(pending, return_when=FIRST_COMPLETED)
                 pending |= {pool.submit(one, seed) for seed in islice(seeds, len(done))}
                 for future in done:
-                    yield future.result()       # raises if a worker died
+                    yield future.result()  # raises if a worker died
         finally:
             pool.shutdown(cancel_futures=True)
 
 
 def report(done: dict[str, Any]) -> None:
     rate = done["steps"] / max(done["seconds"], 0.001)
-    print(f"\n{done['seeds']} seeds from {done['first']}, {done['steps']:,} steps in "
-          f"{done['seconds']:.0f} s: {rate:,.0f} a second by {done['workers']} workers; "
-          f"{done['simulated_s']:,} s simulated, {done['requests']:,} requests, "
-          f"{len(done['violations'])} violations\n")
+    print(
+        f"\n{done['seeds']} seeds from {done['first']}, {done['steps']:,} steps in "
+        f"{done['seconds']:.0f} s: {rate:,.0f} a second by {done['workers']} workers; "
+        f"{done['simulated_s']:,} s simulated, {done['requests']:,} requests, "
+        f"{len(done['violations'])} violations\n"
+    )
     width = max(map(len, done["counts"]), default=0)
     for name, n in done["counts"].items():
         print(f"  {name:{width}}  {n:>14,}")
@@ -124,9 +143,11 @@ def keep(file: Path, done: dict[str, Any]) -> None:
     kept["campaigns"].append({"core": core(), "commit": commit("."), **done})
     save(file, kept)
     same = [c for c in kept["campaigns"] if c["core"] == core()]
-    print(f"\ntotal for this core: {sum(c['steps'] for c in same):,} steps, "
-          f"{sum(c['seeds'] for c in same):,} seeds, "
-          f"{sum(len(c['violations']) for c in same)} violations; in {file}")
+    print(
+        f"\ntotal for this core: {sum(c['steps'] for c in same):,} steps, "
+        f"{sum(c['seeds'] for c in same):,} seeds, "
+        f"{sum(len(c['violations']) for c in same)} violations; in {file}"
+    )
 
 
 def failed(p: Plan, trace: bool) -> int:

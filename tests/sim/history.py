@@ -2,6 +2,7 @@
 
 The replay shares only the command decoder with the code under test.
 """
+
 from __future__ import annotations
 
 from bisect import bisect_right
@@ -19,31 +20,41 @@ from tests.sim.views import client_session_of, decode_command, idempotency_of
 
 GET, PUT, DELETE, PUT_IF, DELETE_IF = range(5)
 OK, MISSING, CONFLICT, UNKNOWN = Status.OK, Status.MISSING, Status.CONFLICT, Status.UNKNOWN
-UNCHANGED = {Status[row.status] for row in OUTCOMES.values()
-             if row.status and row.data is Data.UNCHANGED}
+UNCHANGED = {
+    Status[row.status] for row in OUTCOMES.values() if row.status and row.data is Data.UNCHANGED
+}
 EVICTED_PER_TICK, EVICTED_PER_ADD = 1000, 2
 IS_REVISION, BATCH, TXN, GRANT, REVOKE = 0, 5, 6, 7, 8
 COMPACT, MACHINE_COMMAND, UPGRADE, REGISTER = 9, 10, 15, 16
-KEYED, HEADER, HASHES, TIME = 64, 25, 24, 8     # a flag in the op byte; field sizes in a command
+KEYED, HEADER, HASHES, TIME = 64, 25, 24, 8  # a flag in the op byte; field sizes in a command
 
 # Each payload is a command (bytes), a revision jump (int), a tick (replicated time, idempotency
 # horizon, renewed leases), or the switch to cluster version 2 (None).
 Commands = list[tuple[int, bytes | int | tuple[int, ...] | None]]
-Changes = list[tuple[bytes, bytes | None]]      # None deletes the key
-Configs = list[tuple[int, dict[int, int]]]      # the members: incarnation -> id
-Transactions = dict[bytes, Any]                 # encoded transaction -> its arguments
+Changes = list[tuple[bytes, bytes | None]]  # None deletes the key
+Configs = list[tuple[int, dict[int, int]]]  # the members: incarnation -> id
+Transactions = dict[bytes, Any]  # encoded transaction -> its arguments
 
 
 def body_of(command: bytes) -> bytes:
     """Return a transaction's bytes without the fields that a node fills in."""
-    return command[HEADER + (HASHES if command[0] & KEYED else 0):-TIME]
+    return command[HEADER + (HASHES if command[0] & KEYED else 0) : -TIME]
 
 
 def written_by(steps: Any) -> list[bytes]:
     """Return the values that the operations put, including those of nested transactions."""
-    return [value for step in steps for name, fields in step.items() for value in (
-        [fields["value"]] if name == "put" else
-        written_by([*fields["then"], *fields.get("otherwise", ())]) if name == "txn" else [])]
+    return [
+        value
+        for step in steps
+        for name, fields in step.items()
+        for value in (
+            [fields["value"]]
+            if name == "put"
+            else written_by([*fields["then"], *fields.get("otherwise", ())])
+            if name == "txn"
+            else []
+        )
+    ]
 
 
 class Leases:
@@ -66,8 +77,9 @@ class Leases:
 
     def due(self, now: int) -> list[int]:
         """Return the expired leases, earliest first."""
-        return [id for end, id in sorted((end, id) for id, (_, end) in self.all.items())
-                if end <= now]
+        return [
+            id for end, id in sorted((end, id) for id, (_, end) in self.all.items()) if end <= now
+        ]
 
 
 class Replay:
@@ -76,18 +88,18 @@ class Replay:
     def __init__(self, commands: Commands, configs: Configs, arguments: Transactions) -> None:
         self.revision = self.copies = 0
         self.model = Model()
-        self.outcomes: dict[bytes, list[Outcome]] = defaultdict(list)   # of transactions
-        self.gaps: list[tuple[int, int]] = []   # (before, after) of each revision jump
+        self.outcomes: dict[bytes, list[Outcome]] = defaultdict(list)  # of transactions
+        self.gaps: list[tuple[int, int]] = []  # (before, after) of each revision jump
         self.state: dict[bytes, bytes] = {}
         self.of_value: dict[bytes, list[int]] = {}  # revisions of the puts of this value
-        self._sessions: dict[int, tuple[int, int, int]] = {}    # node -> incarnation, nonce, ID
-        self._floors: dict[int, int] = {}       # by ID of a live session
-        self._done: dict[int, set[int]] = {}    # by session ID: the applied sequence numbers
+        self._sessions: dict[int, tuple[int, int, int]] = {}  # node -> incarnation, nonce, ID
+        self._floors: dict[int, int] = {}  # by ID of a live session
+        self._done: dict[int, set[int]] = {}  # by session ID: the applied sequence numbers
         self._revisions: dict[bytes, list[int]] = defaultdict(lambda: [0])
         self._values: dict[bytes, list[bytes | None]] = defaultdict(lambda: [None])
-        self.again = self.forgotten = 0         # retries with an Idempotency-Key; evicted keys
-        self._keys: dict[bytes, tuple[int, int]] = {}   # oldest first: time, hash of the request
-        self._evicted: set[bytes] = set()       # evicted keys, whose requests may be applied again
+        self.again = self.forgotten = 0  # retries with an Idempotency-Key; evicted keys
+        self._keys: dict[bytes, tuple[int, int]] = {}  # oldest first: time, hash of the request
+        self._evicted: set[bytes] = set()  # evicted keys, whose requests may be applied again
         self._latest: Counter[int] = Counter()  # by client session: its latest sequence number
         self._clock = self._horizon = self.session_retries = 0
         self.leases = Leases()
@@ -166,7 +178,7 @@ class Replay:
 
     def _register(self, index: int, node: int, incarnation: int, nonce: int) -> None:
         if self._members.get(incarnation) != node:
-            return                              # removed since it sent the request
+            return  # removed since it sent the request
         if self._sessions.get(node, ())[:2] != (incarnation, nonce):
             if node in self._sessions:
                 del self._done[self._sessions[node][2]]
@@ -221,18 +233,27 @@ class Replay:
 
     def _transact(self, arguments: Any, command: bytes) -> None:
         before = dict(self.model.store)
-        if any(step["put"]["lease"] not in self.leases.all
-               for step in arguments[1] if "lease" in step.get("put", ())):
-            return                              # the lease has expired
+        if any(
+            step["put"]["lease"] not in self.leases.all
+            for step in arguments[1]
+            if "lease" in step.get("put", ())
+        ):
+            return  # the lease has expired
         try:
             self.outcomes[body_of(command)].append(self.model.txn(*arguments))
-        except RequestError:                    # an invalid add; nothing changed
+        except RequestError:  # an invalid add; nothing changed
             return
         after = self.model.store
-        self._record([(key, after[key].value if key in after else None)
-                      for key in {**before, **after} if before.get(key) != after.get(key)], command,
-                     written_by([*arguments[1], *arguments[2]]))
-        self.revision = self.model.revision     # advances even if a key was put and deleted
+        self._record(
+            [
+                (key, after[key].value if key in after else None)
+                for key in {**before, **after}
+                if before.get(key) != after.get(key)
+            ],
+            command,
+            written_by([*arguments[1], *arguments[2]]),
+        )
+        self.revision = self.model.revision  # advances even if a key was put and deleted
 
     def _change(self, changes: Changes, command: bytes) -> None:
         self.model.write(changes, None)
@@ -251,10 +272,11 @@ class Replay:
                 del self.state[key]
                 continue
             self.state[key] = value
-            if put is not None and value not in put:    # added or touched, which the model checks
+            if put is not None and value not in put:  # added or touched, which the model checks
                 continue
             assert value not in self.of_value or self._may_be_applied_again(command), (
-                f"{value!r} was applied twice")
+                f"{value!r} was applied twice"
+            )
             self.of_value.setdefault(value, []).append(revision)
 
     def lost(self, revision: int) -> bool:
@@ -276,7 +298,8 @@ class Replay:
 def is_noop_before_jump(c: Any, replay: Replay) -> bool:
     """Return whether `c` is a transaction without puts that ran just before a revision jump."""
     return any(low == c.revision for low, _ in replay.gaps) and not has_put(
-        c.arguments[1:], c.result)
+        c.arguments[1:], c.result
+    )
 
 
 def has_put(branches: Any, given: Outcome) -> bool:
@@ -286,42 +309,57 @@ def has_put(branches: Any, given: Outcome) -> bool:
         for name, fields in step.items():
             if name in ("put", "add") or (name == "touch" and given.results and given.results[i]):
                 return True
-            if name == "txn" and given.results is not None and has_put(
-                    (fields["then"], fields.get("otherwise", ())), given.results[i]):
+            if (
+                name == "txn"
+                and given.results is not None
+                and has_put((fields["then"], fields.get("otherwise", ())), given.results[i])
+            ):
                 return True
     return False
 
 
 def check(commands: Commands, clients: list[Any], configs: Configs) -> Replay:
     """Check every response against the log. The values of puts must be unique in the run."""
-    replay = Replay(commands, configs, {
-        c.body: c.arguments for c in clients if c.arguments})
-    given = Counter(c.number for c in clients
-                    if c.kind == GRANT and c.status == OK and c.number >= FIRST_OWN)
+    replay = Replay(commands, configs, {c.body: c.arguments for c in clients if c.arguments})
+    given = Counter(
+        c.number for c in clients if c.kind == GRANT and c.status == OK and c.number >= FIRST_OWN
+    )
     assert len(given) == given.total(), f"two leases have the same ID: {given.most_common(1)}"
     for c in clients:
         assert c.status >= 0, f"{c!r} was never answered"
-        values = ([v for _, v in c.changes if v is not None] if c.kind == BATCH else
-                  written_by([*c.arguments[1], *c.arguments[2]]) if c.arguments else [c.value])
+        values = (
+            [v for _, v in c.changes if v is not None]
+            if c.kind == BATCH
+            else written_by([*c.arguments[1], *c.arguments[2]])
+            if c.arguments
+            else [c.value]
+        )
         applied = [v for v in values if v in replay.of_value]
         if c.status <= MISSING and replay.lost(c.revision):
             assert not applied or c.kind == GET or c.repeated, f"{c!r}: a lost write reappeared"
         elif c.arguments:
             if c.result is not None:
-                assert replay.lost(c.revision) or is_noop_before_jump(c, replay) or any(
-                    c.result[:2] == known[:2] and c.result.results in (None, known.results)
-                    for known in replay.outcomes[c.body]), f"{c!r}: the result differs from the log"
+                assert (
+                    replay.lost(c.revision)
+                    or is_noop_before_jump(c, replay)
+                    or any(
+                        c.result[:2] == known[:2] and c.result.results in (None, known.results)
+                        for known in replay.outcomes[c.body]
+                    )
+                ), f"{c!r}: the result differs from the log"
             elif not c.repeated and c.status in UNCHANGED:
                 assert not applied, f"{c!r}: it was applied"
         elif c.kind in (PUT, PUT_IF, BATCH):
             if c.status == OK:
                 assert all(c.revision in replay.of_value.get(v, ()) for v in values), (
-                    f"{c!r}: acknowledged and lost")
+                    f"{c!r}: acknowledged and lost"
+                )
             elif not c.repeated and c.status in UNCHANGED:
                 assert not applied, f"{c!r}: it was applied"
             if c.kind == BATCH and c.status <= MISSING:
                 assert all(replay.at(k, c.revision) == v for k, v in dict(c.changes).items()), (
-                    f"{c!r}: the batch differs from the log")
+                    f"{c!r}: the batch differs from the log"
+                )
         elif c.kind in (DELETE, DELETE_IF):
             if c.status == OK:
                 assert replay.at(c.key_text, c.revision) is None, f"{c!r}: it is not deleted"

@@ -5,6 +5,7 @@ lease. A holder makes fenced writes. The checks are that fencing tokens increase
 never both believe that they hold the lock, and that no write of an earlier holder is applied after
 the next one has acquired it.
 """
+
 from __future__ import annotations
 
 import random
@@ -22,14 +23,14 @@ from tests.sim.history import CONFLICT, MISSING, OK, Replay
 from tests.sim.watch_probe import WatchProbe
 
 MS = 1000
-MARGIN = 0.8                    # fraction of the TTL after which a lease counts as lost
-TIMEOUT_US = 500 * MS           # for a response
-MAX_POLL_US = 10 * MS           # longest polling interval
-CONTENDERS = 3                  # for each lock
-PAUSE_CHANCE = 0.03             # that a holder pauses before a write
-ABANDON_CHANCE = 0.02           # that a holder leaves its lease to expire
+MARGIN = 0.8  # fraction of the TTL after which a lease counts as lost
+TIMEOUT_US = 500 * MS  # for a response
+MAX_POLL_US = 10 * MS  # longest polling interval
+CONTENDERS = 3  # for each lock
+PAUSE_CHANCE = 0.03  # that a holder pauses before a write
+ABANDON_CHANCE = 0.02  # that a holder leaves its lease to expire
 LINEARIZABLE = 0
-Wait = Generator[int, None, Any]        # yields delays in microseconds
+Wait = Generator[int, None, Any]  # yields delays in microseconds
 
 
 class Lock:
@@ -40,7 +41,7 @@ class Lock:
         self.written = name + b"/written"
         self.contenders: list[Contender] = []
         self.taken: list[tuple[int, int]] = []  # (token, revision at which it was acquired)
-        self.doubled: list[tuple[int, int, int, int]] = []      # the same, for overlapping holders
+        self.doubled: list[tuple[int, int, int, int]] = []  # the same, for overlapping holders
         self.writes = 0
 
     def open(self) -> None:
@@ -48,8 +49,11 @@ class Lock:
             self.contenders.append(Contender(self.cluster, self, i))
 
     def take(self, who: Contender) -> None:
-        self.doubled += [(other.token, other.seen, who.token, who.seen)
-                         for other in self.contenders if other is not who and other.holds()]
+        self.doubled += [
+            (other.token, other.seen, who.token, who.seen)
+            for other in self.contenders
+            if other is not who and other.holds()
+        ]
         self.taken.append((who.token, who.seen))
         self.cluster.count("lock: handed over")
 
@@ -68,8 +72,10 @@ class Lock:
             by = int(value.split()[0])
             last = bisect_left(taken, revision, key=lambda pair: pair[1])
             if last and by < taken[last - 1][0]:
-                raise Violation(f"token {by} writes at revision {revision} under lock {self.name}, "
-                                f"which is held by {taken[last - 1]}")
+                raise Violation(
+                    f"token {by} writes at revision {revision} under lock {self.name}, "
+                    f"which is held by {taken[last - 1]}"
+                )
 
 
 class Contender:
@@ -79,7 +85,7 @@ class Contender:
         self.ttl_ms = self.random.choice((300, 1000, 3000))
         self.node = self.random.randrange(len(cluster.nodes))
         self.lease = self.token = self.seen = self.sent_us = 0
-        self.node_life = 0                      # its node's generation at the last request
+        self.node_life = 0  # its node's generation at the last request
         self.life = self._run()
         cluster.at(self.random.randrange(200 * MS), self._advance)
 
@@ -124,11 +130,12 @@ class Contender:
 
     def _acquire(self) -> Wait:
         """Acquire the lock."""
+
         def grant(node: int) -> Any:
             return self.cluster.grant(node, self.ttl_ms, timeout_us=TIMEOUT_US)
 
         granted = yield from self._request(grant)
-        while granted.status != OK:             # the cluster version may not have leases yet
+        while granted.status != OK:  # the cluster version may not have leases yet
             yield 50 * MS
             granted = yield from self._request(grant)
         self.lease, self.sent_us = granted.number, granted.began_us
@@ -151,22 +158,34 @@ class Contender:
         """Create the waiter's key, unless an earlier attempt did, and return its revision."""
         while True:
             self.lock.writes += 1
-            put = {"put": {"key": key, "value": b"%s %d" % (key, self.lock.writes),
-                           "lease": self.lease}}
-            response = yield from self._request(lambda node, put=put: self.cluster.txn(
-                node, [{"key": key, "revision": 0}], [put], [{"entry": {"key": key}}],
-                TIMEOUT_US))
+            put = {
+                "put": {
+                    "key": key,
+                    "value": b"%s %d" % (key, self.lock.writes),
+                    "lease": self.lease,
+                }
+            }
+            response = yield from self._request(
+                lambda node, put=put: self.cluster.txn(
+                    node,
+                    [{"key": key, "revision": 0}],
+                    [put],
+                    [{"entry": {"key": key}}],
+                    TIMEOUT_US,
+                )
+            )
             if response.result is not None and response.result.succeeded:
                 return response.revision
             if response.result is not None and response.result.results is not None:
-                return response.result.results[0][1]        # otherwise a duplicate: try again
+                return response.result.results[0][1]  # otherwise a duplicate: try again
             yield from self._renew()
 
     def _list_waiters(self, key: bytes) -> Wait:
         """Return the waiters as of the revision `seen`, after a linearizable read."""
         while True:
-            read = yield from self._request(lambda node: self.cluster.get(
-                node, key, LINEARIZABLE, TIMEOUT_US))
+            read = yield from self._request(
+                lambda node: self.cluster.get(node, key, LINEARIZABLE, TIMEOUT_US)
+            )
             here = self.cluster.nodes[read.node]
             if read.status <= MISSING and here.alive and here.life == self.node_life:
                 pin = here.driver.core.kv.pin()
@@ -197,8 +216,9 @@ class Contender:
     def _renew(self) -> Wait:
         """Renew the lease if that is due. Raise LeaseLostError if it may have expired."""
         if self._renewal_is_due():
-            renewed = yield from self._request(lambda node: self.cluster.renew(
-                node, [self.lease], TIMEOUT_US))
+            renewed = yield from self._request(
+                lambda node: self.cluster.renew(node, [self.lease], TIMEOUT_US)
+            )
             if renewed.status == OK and self.lease not in renewed.there:
                 raise LeaseLostError("the lease expired")
             if renewed.status == OK:
@@ -223,11 +243,13 @@ class Contender:
     def _write(self) -> Wait:
         """Make a fenced write without checking the lease's deadline."""
         self.lock.writes += 1
-        put = {"put": {"key": self.lock.written, "value": b"%d %d" % (
-            self.token, self.lock.writes)}}
-        held = {"prefix": self.lock.name.waiters, "oldest": self.token}     # as in `fenced`
-        written = yield from self._request(lambda node: self.cluster.txn(
-            node, [held], [put], [], TIMEOUT_US))
+        put = {
+            "put": {"key": self.lock.written, "value": b"%d %d" % (self.token, self.lock.writes)}
+        }
+        held = {"prefix": self.lock.name.waiters, "oldest": self.token}  # as in `fenced`
+        written = yield from self._request(
+            lambda node: self.cluster.txn(node, [held], [put], [], TIMEOUT_US)
+        )
         if written.result is not None and not written.result.succeeded:
             self.cluster.count("lock: late write refused")
             raise LeaseLostError("the fencing token was rejected")

@@ -3,6 +3,7 @@
 The checks are that all nodes end with the same state, however they were restored, and that a
 command is applied exactly once if acknowledged and at most once if its outcome is unknown.
 """
+
 from __future__ import annotations
 
 import math
@@ -20,9 +21,9 @@ from tests.sim.checks import Violation
 from tests.sim.history import OK, UNKNOWN, Replay
 
 MS = 1000
-SAVED_BYTES = 1500              # of commands, before the state is saved and they are dropped
+SAVED_BYTES = 1500  # of commands, before the state is saved and they are dropped
 ROUNDS = 10_000
-FAIL_EVERY = 50                     # one command in this many fails, which makes every node reload
+FAIL_EVERY = 50  # one command in this many fails, which makes every node reload
 NAME = "book"
 
 
@@ -39,7 +40,7 @@ class Book(dengine.Machine):
             raise dengine.Refused("no round numbers")
         self.sum += self.random.random()
         self.entries[entry] = self.entries.get(entry, 0) + 1
-        return 1 // (number % FAIL_EVERY - 1)       # fails after it has changed something
+        return 1 // (number % FAIL_EVERY - 1)  # fails after it has changed something
 
     def save(self) -> bytes:
         return msgspec.msgpack.encode((self.entries, self.sum))
@@ -55,7 +56,7 @@ class Machines:
         self.cluster, self.until_us = cluster, until_us
         self.random = random.Random(f"{cluster.seed}, orders")
         self.runners: dict[int, Runner] = {}
-        self.submitted: list[tuple[str, int, Any]] = []     # entry, number, its client
+        self.submitted: list[tuple[str, int, Any]] = []  # entry, number, its client
         for _ in range(programs):
             cluster.at(self.random.randrange(100 * MS), self.submit)
         cluster.on_open = self.open
@@ -69,7 +70,7 @@ class Machines:
             self.cluster.count("machines: start from a saved state")
 
     def run(self, node: int, driver: Any) -> None:
-        quiet, log.disabled = log.disabled, True        # some commands are meant to fail
+        quiet, log.disabled = log.disabled, True  # some commands are meant to fail
         try:
             self.run_all(node, driver)
         finally:
@@ -90,9 +91,22 @@ class Machines:
         if cluster.nodes[node].alive:
             entry, number = f"e{len(self.submitted)}", self.random.randrange(100)
             args = msgspec.msgpack.encode((entry, number))
-            self.submitted.append((entry, number, cluster.machine_command(node, build_command(
-                key_of(NAME, "write", 1), args, False, 1 + cluster.now_us // 1000,
-                1 + self.random.getrandbits(63)))))
+            self.submitted.append(
+                (
+                    entry,
+                    number,
+                    cluster.machine_command(
+                        node,
+                        build_command(
+                            key_of(NAME, "write", 1),
+                            args,
+                            False,
+                            1 + cluster.now_us // 1000,
+                            1 + self.random.getrandbits(63),
+                        ),
+                    ),
+                )
+            )
         cluster.at(1 + self.random.randrange(20 * MS), self.submit)
 
     def check(self, replay: Replay, nodes: list[int]) -> None:

@@ -2,6 +2,7 @@
 
 run.py executes plans. A plan can be printed, shrunk and run again.
 """
+
 from __future__ import annotations
 
 import json
@@ -14,15 +15,49 @@ DISK_FIRST, MEM_FIRST = 0, 1
 
 # The weight of each kind of fault, in plans that enable it.
 KINDS = {
-    "kill": 4, "kill all": 1, "stop": 1, "power": 4, "power all": 1, "pause": 3, "suspend": 1,
-    "stall": 2, "cut": 3, "cut one way": 2, "isolate leader": 2, "partition": 2, "ring": 1,
-    "disconnect": 2, "bad sync": 1, "bad write": 1, "torn write": 2, "full": 1, "flip meta": 1,
-    "flip log": 1, "flip snapshot": 1, "lose meta": 1,
-    "transfer": 3, "add": 3, "promote": 1, "remove": 2, "replace": 2, "lose disk": 3,
+    "kill": 4,
+    "kill all": 1,
+    "stop": 1,
+    "power": 4,
+    "power all": 1,
+    "pause": 3,
+    "suspend": 1,
+    "stall": 2,
+    "cut": 3,
+    "cut one way": 2,
+    "isolate leader": 2,
+    "partition": 2,
+    "ring": 1,
+    "disconnect": 2,
+    "bad sync": 1,
+    "bad write": 1,
+    "torn write": 2,
+    "full": 1,
+    "flip meta": 1,
+    "flip log": 1,
+    "flip snapshot": 1,
+    "lose meta": 1,
+    "transfer": 3,
+    "add": 3,
+    "promote": 1,
+    "remove": 2,
+    "replace": 2,
+    "lose disk": 3,
 }
 CHANGES = {"add", "promote", "remove", "replace"}
-SINGLE_NODE = {"kill", "stop", "power", "pause", "stall", "bad sync", "torn write", "full",
-               "flip meta", "flip snapshot", "lose disk"}
+SINGLE_NODE = {
+    "kill",
+    "stop",
+    "power",
+    "pause",
+    "stall",
+    "bad sync",
+    "torn write",
+    "full",
+    "flip meta",
+    "flip snapshot",
+    "lose disk",
+}
 STANDING = ("none", "one down", "leader cut from one", "one way to leader", "slow disk")
 # In ms: heartbeat interval, minimum and maximum election timeout, leader lease.
 TIMES = ((100, 600, 1200, 500), (100, 600, 1200, 540), (30, 200, 400, 170), (50, 300, 900, 200))
@@ -32,8 +67,8 @@ TIMES = ((100, 600, 1200, 500), (100, 600, 1200, 540), (30, 200, 400, 170), (50,
 class Fault:
     at_ms: int
     kind: str
-    target: int         # a node, or -1 for the leader at that time
-    other: int          # a second node, or a random parameter for the fault
+    target: int  # a node, or -1 for the leader at that time
+    other: int  # a second node, or a random parameter for the fault
     for_ms: int
 
 
@@ -49,23 +84,23 @@ class Plan:
     write_percent: int
     large: bool
     drift_ppm: int
-    delay_us: int       # mean link delay; 0: about 300 us
+    delay_us: int  # mean link delay; 0: about 300 us
     mangle: list[float]
     standing: str
     options: dict[str, Any]
     keyed_percent: int = 0  # of the writes
-    session_percent: int = 0    # of the other writes: in a client session, as from a shared store
-    touches: bool = False   # transactions may touch keys
+    session_percent: int = 0  # of the other writes: in a client session, as from a shared store
+    touches: bool = False  # transactions may touch keys
     batch_percent: int = 0  # of the writes
-    txn_percent: int = 0    # of the writes that are not batches
-    spare: int = 0          # nodes that may join
-    old: int = 0            # bit mask of the nodes that start as a released version
-    old_newcomers: bool = False     # nodes that join or are replaced run the released version
-    old_level: int = 1      # the highest cluster version of that release
-    rise_percent: int = 0   # of the writes: cluster version upgrades
+    txn_percent: int = 0  # of the writes that are not batches
+    spare: int = 0  # nodes that may join
+    old: int = 0  # bit mask of the nodes that start as a released version
+    old_newcomers: bool = False  # nodes that join or are replaced run the released version
+    old_level: int = 1  # the highest cluster version of that release
+    rise_percent: int = 0  # of the writes: cluster version upgrades
     watchers: int = 0
     locks: int = 0
-    orders: int = 0         # clients that send state machine commands
+    orders: int = 0  # clients that send state machine commands
     faults: list[Fault] = field(default_factory=list)
 
     def dumps(self) -> str:
@@ -78,12 +113,17 @@ class Plan:
         return cls(**fields)
 
     def __str__(self) -> str:
-        lines = [f"seed {self.seed}: {self.nodes} nodes, "
-                 f"{'MemFirst' if self.strategy else 'DiskFirst'}, {self.sessions} clients for "
-                 f"{self.load_ms} ms, {self.options}, then lasting fault: {self.standing}"]
-        lines += [f"{f.at_ms:6} ms  {f.kind}, "
-                  f"{'leader' if f.target < 0 else f'node {f.target + 1}'}, {f.other}, "
-                  f"for {f.for_ms} ms" for f in self.faults]
+        lines = [
+            f"seed {self.seed}: {self.nodes} nodes, "
+            f"{'MemFirst' if self.strategy else 'DiskFirst'}, {self.sessions} clients for "
+            f"{self.load_ms} ms, {self.options}, then lasting fault: {self.standing}"
+        ]
+        lines += [
+            f"{f.at_ms:6} ms  {f.kind}, "
+            f"{'leader' if f.target < 0 else f'node {f.target + 1}'}, {f.other}, "
+            f"for {f.for_ms} ms"
+            for f in self.faults
+        ]
         return "\n".join(lines)
 
 
@@ -95,10 +135,14 @@ def plan(seed: int, **fixed: Any) -> Plan:
     heartbeat, min_timeout, timeout, lease = r.choice(TIMES)
     chaos = r.random() < 0.25
     p = Plan(
-        seed=seed, nodes=nodes, strategy=strategy,
+        seed=seed,
+        nodes=nodes,
+        strategy=strategy,
         load_ms=fixed.get("load_ms") or r.randrange(3000, 9000),
-        sessions=r.choice((1, 3, 6, 10, 20)), think_us=r.choice((1, 3, 10, 30)) * MS,
-        keys=r.randrange(2, 20), write_percent=r.choice((50, 50, 50, 10, 1)),
+        sessions=r.choice((1, 3, 6, 10, 20)),
+        think_us=r.choice((1, 3, 10, 30)) * MS,
+        keys=r.randrange(2, 20),
+        write_percent=r.choice((50, 50, 50, 10, 1)),
         large=r.random() < 0.1,
         drift_ppm=r.choice((0, 1000, 10_000, 40_000)),
         delay_us=r.choice((0, 0, 0, 3 * MS, 15 * MS)) if min_timeout >= 600 else 0,
@@ -106,16 +150,22 @@ def plan(seed: int, **fixed: Any) -> Plan:
         + [r.choice((0.0, 0.001)) if chaos else 0.0],
         standing=r.choice(STANDING) if nodes > 1 else "none",
         options={
-            "threshold": r.choice((1, 10, 100)), "interval_us": r.choice((1, 20)) * MS,
-            "segment_bytes": r.choice((16, 32, 64, 1024)) << 10, "heartbeat_ms": heartbeat,
-            "min_timeout_ms": min_timeout, "timeout_ms": timeout, "lease_ms": lease,
+            "threshold": r.choice((1, 10, 100)),
+            "interval_us": r.choice((1, 20)) * MS,
+            "segment_bytes": r.choice((16, 32, 64, 1024)) << 10,
+            "heartbeat_ms": heartbeat,
+            "min_timeout_ms": min_timeout,
+            "timeout_ms": timeout,
+            "lease_ms": lease,
             "waiting_writes": r.choice((4, 10_000, 10_000)),
-        })
+        },
+    )
     if p.sessions > 3 and p.think_us <= 3 * MS:  # avoid hundreds of segments
         p.options["segment_bytes"] = max(p.options["segment_bytes"], 64 << 10)
     p.spare = fixed.get("spare", r.choice((0, 0, 1, 2)))
-    allowed = [k for k in KINDS
-               if nodes > 1 or k in SINGLE_NODE or (k in CHANGES and k != "replace")]
+    allowed = [
+        k for k in KINDS if nodes > 1 or k in SINGLE_NODE or (k in CHANGES and k != "replace")
+    ]
     if p.spare == 0:
         allowed = [k for k in allowed if k not in CHANGES]
     chosen = [k for k in allowed if r.random() < 0.6] or ["kill"]
@@ -124,9 +174,15 @@ def plan(seed: int, **fixed: Any) -> Plan:
     while at < p.load_ms:
         kind = r.choices(chosen, [KINDS[k] for k in chosen])[0]
         longest = r.choice((50, 500, 3000))
-        p.faults.append(Fault(int(at), kind,
-                              -1 if r.random() < 0.4 else r.randrange(nodes + p.spare),
-                              r.randrange(1 << 20), int(r.uniform(5, longest))))
+        p.faults.append(
+            Fault(
+                int(at),
+                kind,
+                -1 if r.random() < 0.4 else r.randrange(nodes + p.spare),
+                r.randrange(1 << 20),
+                int(r.uniform(5, longest)),
+            )
+        )
         at += r.expovariate(1 / every)
     p.options["snapshot_entries"] = r.choice((5, 20, 50, 1000))
     p.keyed_percent = r.choice((0, 0, 30, 100))

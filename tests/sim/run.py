@@ -7,6 +7,7 @@ checks the responses.
     run(plan)           raises on failure, with the Run in the exception's `run` attribute
     replay(plan)        prints the plan and the last events, and returns the failure
 """
+
 from __future__ import annotations
 
 import errno
@@ -26,20 +27,34 @@ from tests.sim.plan import MS, Fault, Plan, plan
 from tests.sim.watching import Changes, Program
 
 SECOND = 1_000_000
-PAGE, SLOT = 4096, 96       # size of each of meta's two blocks, and bytes used in it
-HEADER = 32                 # bytes before the payload of a record
-MILD = {"kill", "stop", "pause", "stall", "cut", "cut one way", "isolate leader", "partition",
-        "ring", "disconnect", "transfer", "add", "promote"}
-RETRY_MS = 50               # between attempts at an operator action
-SERVICE_US = 10 * SECOND    # a cluster with a connected majority must serve within this time
-CONVERGE_US = 15 * SECOND   # a healed cluster must serve and converge within this time
+PAGE, SLOT = 4096, 96  # size of each of meta's two blocks, and bytes used in it
+HEADER = 32  # bytes before the payload of a record
+MILD = {
+    "kill",
+    "stop",
+    "pause",
+    "stall",
+    "cut",
+    "cut one way",
+    "isolate leader",
+    "partition",
+    "ring",
+    "disconnect",
+    "transfer",
+    "add",
+    "promote",
+}
+RETRY_MS = 50  # between attempts at an operator action
+SERVICE_US = 10 * SECOND  # a cluster with a connected majority must serve within this time
+CONVERGE_US = 15 * SECOND  # a healed cluster must serve and converge within this time
 
 
 class Run:
     def __init__(self, p: Plan) -> None:
         self.plan = p
-        self.cluster = c = Cluster(p.seed, nodes=p.nodes, strategy=p.strategy, spare=p.spare,
-                                   **p.options)
+        self.cluster = c = Cluster(
+            p.seed, nodes=p.nodes, strategy=p.strategy, spare=p.spare, **p.options
+        )
         self.all = range(p.nodes + p.spare)
         c.think_us, c.keys, c.large = p.think_us, p.keys, p.large
         c.write_percent, c.keyed_percent = p.write_percent, p.keyed_percent
@@ -54,16 +69,17 @@ class Run:
             if p.drift_ppm:
                 c.set_clock(node, c.pick(1 << 40), c.pick(2 * p.drift_ppm + 1) - p.drift_ppm)
         self.healed = False
-        self.voters: list[int] = []             # during the lasting fault
-        self.cut_pair = (-1, -1)                # two nodes whose link is cut
-        self.down = -1                          # the node that must not be restarted
-        self.slow = -1                          # the node whose disk is stalled
-        self.without_meta = -1                      # the node that lost its hard state
-        self.wiped = -1                         # the wiped node that is waiting to be replaced
-        self.joined = set(range(p.nodes))       # past, present and joining members
-        self.watchers = [Program(c, f"{p.seed}, watcher {i}", p.load_ms * MS)
-                         for i in range(p.watchers)]
-        self.locks = [Lock(c, b"a%d" % i) for i in range(p.locks)]      # sort before client keys
+        self.voters: list[int] = []  # during the lasting fault
+        self.cut_pair = (-1, -1)  # two nodes whose link is cut
+        self.down = -1  # the node that must not be restarted
+        self.slow = -1  # the node whose disk is stalled
+        self.without_meta = -1  # the node that lost its hard state
+        self.wiped = -1  # the wiped node that is waiting to be replaced
+        self.joined = set(range(p.nodes))  # past, present and joining members
+        self.watchers = [
+            Program(c, f"{p.seed}, watcher {i}", p.load_ms * MS) for i in range(p.watchers)
+        ]
+        self.locks = [Lock(c, b"a%d" % i) for i in range(p.locks)]  # sort before client keys
         self.machines = Machines(c, p.orders, p.load_ms * MS) if p.orders else None
 
     def __call__(self) -> Run:
@@ -86,7 +102,7 @@ class Run:
     # ----------------------------------------------------------------------------------- faults
     def _inject(self, fault: Fault) -> None:
         if self.wiped >= 0 and fault.kind not in MILD:
-            return                              # one lost directory is all that is tolerated
+            return  # one lost directory is all that is tolerated
         if not self.healed:
             self.cluster.log_event(f"fault: {fault.kind}")
             node = fault.target if fault.target >= 0 else self.cluster.leader()
@@ -138,23 +154,23 @@ class Run:
             return
         c.repair(node)
         if node == self.without_meta:
-            c.free(node)                        # the operator also frees space
+            c.free(node)  # the operator also frees space
             if not c.rejoin(node):
                 self._boot_in(node, RETRY_MS)
                 return
             self.without_meta = -1
-        if self.plan.old and not self.healed:   # upgrade or downgrade at random
+        if self.plan.old and not self.healed:  # upgrade or downgrade at random
             c.nodes[node].old = c.pick(3) == 0
         try:
             c.boot(node)
-        except StorageError:                    # it cannot record its start
+        except StorageError:  # it cannot record its start
             if not c.cannot_save(node):
                 raise
             c.count("start refused by a full disk")
             self._boot_in(node, RETRY_MS)
 
     def _kill(self, node: int, fault: Fault, power: bool = False) -> None:
-        if self._alive(node):               # a rejoin needs peers that kept some of their log
+        if self._alive(node):  # a rejoin needs peers that kept some of their log
             power = power and (self.without_meta < 0 or self.cluster.synced(node) > 0)
             self.cluster.kill(node, power)
             self._boot_in(node, fault.for_ms)
@@ -162,7 +178,7 @@ class Run:
     def _power(self, node: int, fault: Fault) -> None:
         if self._alive(node):
             self._kill(node, fault, power=True)
-        else:                                   # already killed: its unsynced data is lost
+        else:  # already killed: its unsynced data is lost
             self.cluster.count("power cut after a kill")
             self.cluster.cut_power(node)
 
@@ -216,15 +232,16 @@ class Run:
     def _partition(self, node: int, fault: Fault) -> None:
         side = {n for n in self.all if fault.other >> n & 1} | {node}
         self.cluster.count("partition")
-        self._separate([(a, b) for a in side for b in self.all if b not in side],
-                       fault.for_ms)
+        self._separate([(a, b) for a in side for b in self.all if b not in side], fault.for_ms)
 
     def _ring(self, node: int, fault: Fault) -> None:
         """Each node reaches only its neighbours."""
         n = len(self.all)
         self.cluster.count("ring")
-        self._separate([(a, b) for a in range(n) for b in range(a)
-                        if (a - b) % n not in (1, n - 1)], fault.for_ms)
+        self._separate(
+            [(a, b) for a in range(n) for b in range(a) if (a - b) % n not in (1, n - 1)],
+            fault.for_ms,
+        )
 
     def _disconnect(self, node: int, fault: Fault) -> None:
         if self._alive(node):
@@ -259,11 +276,11 @@ class Run:
         if self._alive(node):
             self.cluster.count("full disk")
             self.cluster.fill(node, fault.other % 20_000)
-            if fault.other & 7 == 6:            # a start then needs space for the hard state
+            if fault.other & 7 == 6:  # a start then needs space for the hard state
                 self.cluster.count("full disk with a copy")
                 self.cluster.copy(node)
             self.cluster.at(10 * fault.for_ms * MS, lambda: self.cluster.free(node))
-            if fault.other & 1 and self.plan.nodes > 1:     # restart it without its reserve
+            if fault.other & 1 and self.plan.nodes > 1:  # restart it without its reserve
                 self.cluster.stop(node)
                 self.cluster.lose_reserve(node)
                 self._boot_in(node, fault.for_ms)
@@ -274,9 +291,11 @@ class Run:
             self.cluster.stop(node)
             self._boot_in(node, fault.for_ms)
             disk = self.cluster.nodes[node].disk
-            good = [page[:SLOT] == page[PAGE:PAGE + SLOT]
-                    for page in (disk.durable("/node/meta"), disk.read("/node/meta"))]
-            if all(good):                                   # never the last good copy
+            good = [
+                page[:SLOT] == page[PAGE : PAGE + SLOT]
+                for page in (disk.durable("/node/meta"), disk.read("/node/meta"))
+            ]
+            if all(good):  # never the last good copy
                 self.cluster.count("bit flip in one copy of meta")
                 bit = fault.other // 2 % (8 * SLOT)
                 disk.flip("/node/meta", 8 * PAGE * (fault.other & 1) + bit)
@@ -289,7 +308,7 @@ class Run:
         if first <= last:
             index = first + fault.other % (last + 1 - first)
             epoch, offset = c.place(node, index)
-            c.stop(node)                        # its watermark then covers all synced records
+            c.stop(node)  # its watermark then covers all synced records
             self._boot_in(node, fault.for_ms)
             c.damage(node, index, epoch, 8 * offset + fault.other % (8 * HEADER))
 
@@ -298,11 +317,11 @@ class Run:
         c = self.cluster
         names = c.snapshots(node) if self._is_healthy(node) else []
         if not names or int(names[-1][:16], 16) > c.synced(node):
-            return                              # only this snapshot may hold the newest entries
+            return  # only this snapshot may hold the newest entries
         first = c.first(node)
         c.stop(node)
         self._boot_in(node, fault.for_ms)
-        names = c.snapshots(node)               # the stop may have removed an obsolete one
+        names = c.snapshots(node)  # the stop may have removed an obsolete one
         only = first > 1 and not any(int(n[:16], 16) + 1 >= first for n in names[:-1])
         if not only or self.plan.nodes > 1:
             size = len(c.nodes[node].disk.read(f"/node/snapshot/{names[-1]}"))
@@ -311,8 +330,12 @@ class Run:
     def _lose_meta(self, node: int, fault: Fault) -> None:
         """Destroy the hard state but keep the log. The node must rejoin with its peers' terms."""
         c = self.cluster
-        if (self.without_meta < 0 and self._is_healthy(node) and c.synced(node)
-                and self._all_are_formed()):
+        if (
+            self.without_meta < 0
+            and self._is_healthy(node)
+            and c.synced(node)
+            and self._all_are_formed()
+        ):
             c.kill(node) if fault.other & 1 else c.stop(node)
             c.lose_meta(node, fault.other // 4 % (8 * SLOT), bool(fault.other & 2))
             self.without_meta = node
@@ -326,8 +349,9 @@ class Run:
         target = self._other(node, fault) if fault.other & 1 << 19 else -1
         self.cluster.hand_over(node, target + 1)
         if target >= 0 and fault.other & 1 << 18:
-            self._separate([(node, target)], self.plan.options["min_timeout_ms"] + fault.for_ms,
-                           both=False)
+            self._separate(
+                [(node, target)], self.plan.options["min_timeout_ms"] + fault.for_ms, both=False
+            )
 
     # ------------------------------------------------------------------------- membership changes
     def _members(self) -> dict[int, str]:
@@ -338,13 +362,14 @@ class Run:
     def _add(self, _: int, fault: Fault) -> None:
         """Start a non-member with an empty directory, and add it."""
         c, members = self.cluster, self._members()
-        new = [n for n in self.all if n not in members and (not self._alive(n) or n not in
-                                                             self.joined)]
+        new = [
+            n for n in self.all if n not in members and (not self._alive(n) or n not in self.joined)
+        ]
         if not members or not new:
             return
         node = new[fault.other % len(new)]
         if node in self.joined and not c.is_removed(node):
-            return                              # its removal may not be committed
+            return  # its removal may not be committed
         if node in self.joined:
             c.wipe(node)
         self.joined.add(node)
@@ -355,8 +380,9 @@ class Run:
     def _promote(self, _: int, fault: Fault) -> None:
         learners = [n for n, role in self._members().items() if role == "learner"]
         if learners:
-            self.cluster.change(self.cluster.leader(), "promote",
-                                learners[fault.other % len(learners)])
+            self.cluster.change(
+                self.cluster.leader(), "promote", learners[fault.other % len(learners)]
+            )
 
     def _remove(self, _: int, fault: Fault) -> None:
         """Remove a member, keeping two voters. A leader transfers leadership instead."""
@@ -372,9 +398,17 @@ class Run:
         """A voter loses its directory and comes back with an empty one."""
         c, members = self.cluster, self._members()
         voters = [n for n, role in members.items() if role == "voter"]
-        if node == c.leader() or node not in voters or len(voters) < 3 or (
-                not c.is_healthy() or c.broken or c.anything_lost()
-                or not status.is_settled(c.nodes[c.leader()].driver)):  # no change in progress
+        if (
+            node == c.leader()
+            or node not in voters
+            or len(voters) < 3
+            or (
+                not c.is_healthy()
+                or c.broken
+                or c.anything_lost()
+                or not status.is_settled(c.nodes[c.leader()].driver)
+            )
+        ):  # no change in progress
             return
         c.kill(node)
         c.wipe(node)
@@ -387,8 +421,8 @@ class Run:
         """Retry the replacement until the wiped node is a voter again."""
         c, members = self.cluster, self._members()
         if members.get(self.wiped) == "voter" and c.seats(self.wiped):
-            self.wiped = -1                     # now another may lose its directory
-        elif self.wiped >= 0:                   # a change in progress may be truncated
+            self.wiped = -1  # now another may lose its directory
+        elif self.wiped >= 0:  # a change in progress may be truncated
             if members.get(self.wiped) == "voter":
                 c.change(c.leader(), "replace", self.wiped)
             c.at(RETRY_MS * MS, self._retry_replace)
@@ -405,7 +439,7 @@ class Run:
             c.resume(c.nodes[node])
             c.repair(node)
             c.free(node)
-            if c.nodes[node].old:               # upgrade the remaining nodes
+            if c.nodes[node].old:  # upgrade the remaining nodes
                 if self._alive(node):
                     c.stop(node)
                 c.nodes[node].old = False
@@ -422,7 +456,7 @@ class Run:
             n, late_us, cut_us = 0, 0, 0
             while True:
                 n += 1
-                if not self._alive(node):       # an earlier fault took effect only now
+                if not self._alive(node):  # an earlier fault took effect only now
                     self._boot(node)
                 begun, led = c.now_us, c.leader()
                 client = c.put(node, b"owed", b"%s %d.%d" % (what.encode(), node, n), 2 * SECOND)
@@ -436,10 +470,12 @@ class Run:
                 if cut_us > SERVICE_US:
                     break
                 if late_us > SERVICE_US:
-                    if 2 * sum(s is not None and not s["recovering"] and i != self.slow
-                               for i, s in enumerate(c.states()) if i in self.voters) <= len(
-                                   self.voters):
-                        break                   # no quorum of voters that are not recovering
+                    if 2 * sum(
+                        s is not None and not s["recovering"] and i != self.slow
+                        for i, s in enumerate(c.states())
+                        if i in self.voters
+                    ) <= len(self.voters):
+                        break  # no quorum of voters that are not recovering
                     raise Violation(f"no service at node {node + 1} with {what}: {c.states()}")
                 if client.status != history.UNKNOWN:
                     c.run_for(50 * MS)
@@ -463,14 +499,14 @@ class Run:
         elif what == "leader cut from one":
             c.cut(leader, other)
             self.cut_pair = leader, other
-            serving.remove(other)               # it may be unable to reach the leader
+            serving.remove(other)  # it may be unable to reach the leader
         elif what == "one way to leader":
             c.cut(other, leader, both=False)
             self.cut_pair = leader, other
             serving.remove(other)
         elif what == "slow disk":
             c.stall(other, 2 * SERVICE_US)
-            self.slow = other                   # it cannot save a vote either
+            self.slow = other  # it cannot save a vote either
             serving.remove(other)
         self._serve(serving, what)
         self._heal()
@@ -487,8 +523,11 @@ class Run:
         c = self.cluster
         states = c.states()
         first = states[c.leader()]["first"] if c.leader() >= 0 else 0
-        lagging = [i for i, state in enumerate(states)
-                   if state and c.nodes[i].disk.dead and state["last"] + 1 < first]
+        lagging = [
+            i
+            for i, state in enumerate(states)
+            if state and c.nodes[i].disk.dead and state["last"] + 1 < first
+        ]
         for node in lagging:
             c.kill(node)
             self._boot(node)
@@ -499,8 +538,10 @@ class Run:
             return
         self._mount_again()
         if not self._settles(CONVERGE_US // 2):
-            raise Violation(f"a healed cluster does not settle: leader {c.leader()}, "
-                            f"{[(x.index + 1, x.alive) for x in c.nodes]}, {c.states()}")
+            raise Violation(
+                f"a healed cluster does not settle: leader {c.leader()}, "
+                f"{[(x.index + 1, x.alive) for x in c.nodes]}, {c.states()}"
+            )
 
     def _end_leases(self) -> None:
         """Check that all leases expire once they are no longer renewed."""
@@ -514,7 +555,7 @@ class Run:
     def _converge(self) -> None:
         c = self.cluster
         self._end_leases()
-        for again in range(2):                  # an earlier fault may be noticed only now
+        for again in range(2):  # an earlier fault may be noticed only now
             self._settle()
             nodes = sorted(self._members())
             last = [c.put(i, b"last%d" % i, b"last%d.%d" % (i, again)) for i in nodes]
@@ -524,7 +565,7 @@ class Run:
         else:
             raise Violation(f"no service after all faults were healed: {last}, {c.states()}")
         replay = history.check(c.commands(), c.clients, c.configs())
-        nodes = sorted(self._members())         # a pending removal may have completed
+        nodes = sorted(self._members())  # a pending removal may have completed
         for i in nodes:
             if c.items(i) != replay.state:
                 raise Violation(f"the state of node {i + 1} differs from the log")

@@ -1,4 +1,5 @@
 """Shrink a failing plan to fewer faults, fewer clients and less time, with the same failure."""
+
 from __future__ import annotations
 
 import re
@@ -23,8 +24,12 @@ def fails(p: Plan) -> BaseException | None:
     return None
 
 
-def shrink(p: Plan, error: BaseException, seconds: float = 60,
-           output: Callable[[str], None] = lambda line: None) -> tuple[Plan, BaseException]:
+def shrink(
+    p: Plan,
+    error: BaseException,
+    seconds: float = 60,
+    output: Callable[[str], None] = lambda line: None,
+) -> tuple[Plan, BaseException]:
     """Return the smallest plan found within `seconds` that fails the same way, and its error."""
     wanted, until = kind(error), time.monotonic() + seconds
     best, worst = p, error
@@ -51,7 +56,7 @@ def shrink(p: Plan, error: BaseException, seconds: float = 60,
         at, removed = 0, False
         while at < len(best.faults):
             q = deepcopy(best)
-            del q.faults[at:at + chunk]
+            del q.faults[at : at + chunk]
             if tried(q):
                 removed = True
             else:
@@ -59,9 +64,17 @@ def shrink(p: Plan, error: BaseException, seconds: float = 60,
         if chunk == 1 and not removed:
             break
         chunk = max(1, chunk // 2)
-    for field, values in (("standing", ("none",)), ("mangle", ([0.0] * 4,)), ("sessions", (1, 3)),
-                          ("watchers", (0, 1)), ("locks", (0, 1)), ("keys", (1, 2)),
-                          ("drift_ppm", (0,)), ("large", (False,)), ("nodes", (3,))):
+    for field, values in (
+        ("standing", ("none",)),
+        ("mangle", ([0.0] * 4,)),
+        ("sessions", (1, 3)),
+        ("watchers", (0, 1)),
+        ("locks", (0, 1)),
+        ("keys", (1, 2)),
+        ("drift_ppm", (0,)),
+        ("large", (False,)),
+        ("nodes", (3,)),
+    ):
         for value in values:
             if getattr(best, field) != value and (field != "nodes" or best.nodes > 3):
                 q = deepcopy(best)

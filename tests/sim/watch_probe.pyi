@@ -5,9 +5,17 @@ class WatchProbe:
     """A non-blocking watcher that is polled for events and counts its wake-ups."""
 
     woken: int
-    def __init__(self, driver: Driver, *, key: bytes | None = None, prefix: bytes = b"",
-                 start: bytes = b"", end: bytes = b"", previous: bool = True,
-                 since: int | None = None) -> None: ...
+    def __init__(
+        self,
+        driver: Driver,
+        *,
+        key: bytes | None = None,
+        prefix: bytes = b"",
+        start: bytes = b"",
+        end: bytes = b"",
+        previous: bool = True,
+        since: int | None = None,
+    ) -> None: ...
     def look(self) -> Event | None:
         """Return the next event, or None. Raise CompactedError if the history is gone."""
     def stand_by(self) -> bool: ...

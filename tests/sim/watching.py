@@ -4,6 +4,7 @@ A watch breaks when its node dies, and sometimes at random. The client then resu
 revision on another node. Each client has its own random generator, so that it does not affect the
 rest of the run.
 """
+
 from __future__ import annotations
 
 import random
@@ -17,18 +18,29 @@ from tests.sim.checks import Violation
 from tests.sim.history import Replay
 from tests.sim.watch_probe import WatchProbe
 
-SLOWEST_US = 300_000            # mean polling interval of the slowest client
-DISCONNECT_CHANCE = 0.01        # probability that a poll finds the connection broken
+SLOWEST_US = 300_000  # mean polling interval of the slowest client
+DISCONNECT_CHANCE = 0.01  # probability that a poll finds the connection broken
 BOUNDS: tuple[dict[str, bytes], ...] = (
-    {}, {"prefix": b"k"}, {"prefix": b"k1"}, {"start": b"k1", "end": b"k3"}, {"start": b"k2"},
-    {"prefix": b"k", "end": b"k4"}, {"key": b"k0"}, {"key": b"k1"}, {"key": b"n1"})
+    {},
+    {"prefix": b"k"},
+    {"prefix": b"k1"},
+    {"start": b"k1", "end": b"k3"},
+    {"start": b"k2"},
+    {"prefix": b"k", "end": b"k4"},
+    {"key": b"k0"},
+    {"key": b"k1"},
+    {"key": b"n1"},
+)
 
 
 def fits(bounds: dict[str, Any], key: bytes) -> bool:
     if "key" in bounds:
         return bool(key == bounds["key"])
-    return key.startswith(bounds.get("prefix", b"")) and key >= bounds.get("start", b"") and (
-        "end" not in bounds or key < bounds["end"])
+    return (
+        key.startswith(bounds.get("prefix", b""))
+        and key >= bounds.get("start", b"")
+        and ("end" not in bounds or key < bounds["end"])
+    )
 
 
 @dataclass
@@ -47,8 +59,8 @@ class Program:
         self.previous = self.random.random() < 0.8
         self.every_us = self.random.choice((5_000, 50_000, SLOWEST_US))
         self.probe: WatchProbe | None = None
-        self.place = 0, 0                       # its node and that node's generation
-        self.woken = -1                         # the wake-up count when it began to wait
+        self.place = 0, 0  # its node and that node's generation
+        self.woken = -1  # the wake-up count when it began to wait
         self.stretches: list[Stretch] = []
         cluster.at(self.random.randrange(within_us), self._poll)
 
@@ -60,7 +72,7 @@ class Program:
             return
         if not self.probe.early:
             self._read(self.random.choice((1, 3, 1000)))
-        elif self.random.random() < 0.1:        # this node lags for too long
+        elif self.random.random() < 0.1:  # this node lags for too long
             self.probe = None
 
     def _is_connected(self) -> bool:
@@ -74,8 +86,11 @@ class Program:
         self.probe, self.woken = None, -1
         if not here.alive:
             return
-        since = self.stretches[-1].until if self.stretches else self.random.choice(
-            (None, 0, self.random.randrange(self.cluster.seen + 1)))
+        since = (
+            self.stretches[-1].until
+            if self.stretches
+            else self.random.choice((None, 0, self.random.randrange(self.cluster.seen + 1)))
+        )
         self.probe = WatchProbe(here.driver, since=since, previous=self.previous, **self.bounds)
         self.place = node, here.life
         if self.stretches:
@@ -103,7 +118,7 @@ class Program:
         except CompactedError as error:
             if error.revision <= now.until:
                 raise Violation(f"{self} got CompactedError for available history") from None
-            if self.random.random() < 0.5:      # another node may have it still
+            if self.random.random() < 0.5:  # another node may have it still
                 self.probe = None
                 return
             self.cluster.count("watch: past gone")
@@ -128,14 +143,21 @@ class Program:
         for s in self.stretches:
             if any(s.since < high <= s.until for _, high in replay.gaps):
                 raise Violation(f"{self} was not notified of lost changes after {s.since}")
-            told = [(e.revision, {c.key: (c.previous, c.value) for c in e.changes})
-                    for e in s.events if not replay.lost(e.revision)]
+            told = [
+                (e.revision, {c.key: (c.previous, c.value) for c in e.changes})
+                for e in s.events
+                if not replay.lost(e.revision)
+            ]
             expected = changes.between(s.since, s.until, self.bounds, self.previous)
             if told != expected:
-                first = next((pair for pair in zip(told, expected, strict=False)
-                              if pair[0] != pair[1]), (told[len(expected):], expected[len(told):]))
-                raise Violation(f"{self} received {first[0]}, but the log has {first[1]}; it "
-                                f"watched from {s.since} to {s.until}")
+                first = next(
+                    (pair for pair in zip(told, expected, strict=False) if pair[0] != pair[1]),
+                    (told[len(expected) :], expected[len(told) :]),
+                )
+                raise Violation(
+                    f"{self} received {first[0]}, but the log has {first[1]}; it "
+                    f"watched from {s.since} to {s.until}"
+                )
 
     def __repr__(self) -> str:
         return f"watcher of {self.bounds or 'all keys'}"
@@ -151,15 +173,18 @@ class Changes:
             at[key] = at[key][0] if key in at else before, value
         self.revisions = sorted(self.at)
 
-    def between(self, since: int, until: int, bounds: dict[str, Any],
-                previous: bool) -> list[tuple[int, Any]]:
+    def between(
+        self, since: int, until: int, bounds: dict[str, Any], previous: bool
+    ) -> list[tuple[int, Any]]:
         """Return the expected events. A key created and deleted in one revision has none."""
         found = []
         first, last = (bisect_right(self.revisions, r) for r in (since, until))
         for revision in self.revisions[first:last]:
-            fit = {key: (before if previous else None, value)
-                   for key, (before, value) in self.at[revision].items()
-                   if (before, value) != (None, None) and fits(bounds, key)}
+            fit = {
+                key: (before if previous else None, value)
+                for key, (before, value) in self.at[revision].items()
+                if (before, value) != (None, None) and fits(bounds, key)
+            }
             if fit:
                 found.append((revision, fit))
         return found

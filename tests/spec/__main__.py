@@ -5,6 +5,7 @@
 The complete specification must hold, and each variant without a rule ("Variant" in the modules)
 must produce a violation. The exit status is 1 otherwise, and 2 if Java is missing.
 """
+
 from __future__ import annotations
 
 import argparse
@@ -28,7 +29,7 @@ class Check:
     module: str
     variant: str = "ok"
     bounds: dict[str, object] = field(default_factory=dict)
-    walks: int = 0              # random walks, if there are too many states to explore
+    walks: int = 0  # random walks, if there are too many states to explore
 
 
 # The bounds on terms and log length include the first election. Variants can use wider bounds,
@@ -82,17 +83,23 @@ def run(check: Check, workers: int) -> dict[str, Any]:
     with tempfile.TemporaryDirectory(prefix="dengine-spec-") as directory:
         config = Path(directory) / "check.cfg"
         config.write_text(configuration(check))
-        output = tlc(config, f"{check.module}.tla", Path(directory), workers=workers,
-                     walks=check.walks)
+        output = tlc(
+            config, f"{check.module}.tla", Path(directory), workers=workers, walks=check.walks
+        )
     counts = re.findall(r"([\d,]+) (?:distinct states found|states checked)", output)
     violated = re.findall(r"Invariant (\w+) is violated", output)
     whole = "No error has been found" in output or (check.walks and "Finished in" in output)
     if not (violated or whole):
         raise SystemExit(f"TLC gave no verdict:\n{output}")
-    return {"module": check.module, "variant": check.variant, "bounds": check.bounds,
-            **({"walks": check.walks} if check.walks else {}),
-            "states": int(counts[-1].replace(",", "")) if counts else 0,
-            "violated": violated[0] if violated else "", "seconds": round(time.monotonic() - begun)}
+    return {
+        "module": check.module,
+        "variant": check.variant,
+        "bounds": check.bounds,
+        **({"walks": check.walks} if check.walks else {}),
+        "states": int(counts[-1].replace(",", "")) if counts else 0,
+        "violated": violated[0] if violated else "",
+        "seconds": round(time.monotonic() - begun),
+    }
 
 
 def main() -> int:
@@ -112,8 +119,11 @@ def main() -> int:
         wrong += not good
         verdict = f"violates {result['violated']}" if result["violated"] else "holds"
         kind = "in walks" if CHECKS[name].walks else "distinct"
-        print(f"{name:32} {result['states']:>12,} states {kind}  {result['seconds']:>5} s  "
-              f"{verdict}{'' if good else '   WRONG'}", flush=True)
+        print(
+            f"{name:32} {result['states']:>12,} states {kind}  {result['seconds']:>5} s  "
+            f"{verdict}{'' if good else '   WRONG'}",
+            flush=True,
+        )
     if a.evidence:
         evidence.save(a.evidence, {"commit": evidence.commit("tests/spec"), "checks": results})
     return 1 if wrong else 0

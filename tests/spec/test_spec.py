@@ -1,4 +1,5 @@
 """Recording and falsifying traces for the specification. `make spec` runs TLC itself."""
+
 import random
 
 import pytest
@@ -13,18 +14,31 @@ def traces() -> list[Trace]:
     for seed in range(1, 9):
         try:
             out.append(record(seed))
-        except ValueError:                      # its first election failed
+        except ValueError:  # its first election failed
             continue
     return out
 
 
 def test_traces_cover_every_action_of_the_specification(traces: list[Trace]) -> None:
     actions = {event.action for trace in traces for event in trace.events}
-    assert actions == {"Campaign", "Vote", "Hear", "Win", "Flush", "Propose", "Accept", "Commit",
-                       "Contact", "Kill", "Power", "Change", "Leave"}
+    assert actions == {
+        "Campaign",
+        "Vote",
+        "Hear",
+        "Win",
+        "Flush",
+        "Propose",
+        "Accept",
+        "Commit",
+        "Contact",
+        "Kill",
+        "Power",
+        "Change",
+        "Leave",
+    }
     for trace in traces:
         longest = max(trace.logs, key=len)
-        assert all(log == longest[:len(log)] for log in trace.logs), "logs must be prefixes"
+        assert all(log == longest[: len(log)] for log in trace.logs), "logs must be prefixes"
 
 
 def test_recording_is_deterministic(traces: list[Trace]) -> None:

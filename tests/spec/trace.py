@@ -6,6 +6,7 @@ when it is saved, a follower's entries when it may acknowledge them, and a leade
 end of the step that appended them. Changes that were unsaved when a node died are recorded only if
 they are present after the restart.
 """
+
 from __future__ import annotations
 
 import random
@@ -61,9 +62,9 @@ class Event:
 @dataclass
 class Trace:
     seed: int
-    leader: int                                 # of the first term
+    leader: int  # of the first term
     events: list[Event] = field(default_factory=list)
-    logs: list[list[int]] = field(default_factory=list)     # at the end: terms, by node
+    logs: list[list[int]] = field(default_factory=list)  # at the end: terms, by node
 
 
 @dataclass
@@ -73,13 +74,13 @@ class Node:
     term: int = 0
     vote: int = 0
     role: str = "f"
-    log: list[int] = field(default_factory=list)            # terms
+    log: list[int] = field(default_factory=list)  # terms
     marked: bool = False
-    unsaved: list[tuple[int, int, int]] = field(default_factory=list)   # version, term, vote
-    settled_index: int = 0                              # leader: entries whose step has ended
-    heard: tuple[int, int, int] = (0, 0, 0)     # newest acknowledgement: term, leader, index
-    target: tuple[int, int] = (0, 0)            # term, index
-    flushed: bool = True                        # leader: its no-op is synced
+    unsaved: list[tuple[int, int, int]] = field(default_factory=list)  # version, term, vote
+    settled_index: int = 0  # leader: entries whose step has ended
+    heard: tuple[int, int, int] = (0, 0, 0)  # newest acknowledgement: term, leader, index
+    target: tuple[int, int] = (0, 0)  # term, index
+    flushed: bool = True  # leader: its no-op is synced
     seen: Seen | None = None
 
 
@@ -89,8 +90,8 @@ class Recorder:
         self.trace = Trace(seed, cluster.leader() + 1)
         self.nodes = [Node() for _ in cluster.nodes]
         self.configs: dict[tuple[int, int], tuple[frozenset[int], frozenset[int]]] = {}
-        self.acting = (frozenset[int](), frozenset(range(1, VOTERS + 1)))   # a leader's newest
-        self.commit: dict[int, int] = {1: 1}    # by term
+        self.acting = (frozenset[int](), frozenset(range(1, VOTERS + 1)))  # a leader's newest
+        self.commit: dict[int, int] = {1: 1}  # by term
         for i in range(VOTERS):
             self.nodes[i] = Node(term=1, log=[1], settled_index=1)
         leader = cluster.leader()
@@ -111,8 +112,9 @@ class Recorder:
                 self.see(i, Seen(*observe.observe(node)))
         return False
 
-    def emit(self, action: str, i: int, m: int = 0, e: int = 0,
-             V: frozenset[int] = frozenset()) -> None:
+    def emit(
+        self, action: str, i: int, m: int = 0, e: int = 0, V: frozenset[int] = frozenset()
+    ) -> None:
         self.trace.events.append(Event(action, i + 1, m, e, V))
 
     def see(self, i: int, now: Seen) -> None:
@@ -142,8 +144,14 @@ class Recorder:
 
     def attach(self, i: int, now: Seen) -> None:
         node, last = self.nodes[i], self.trace.events[-1]
-        seen = (node.term, len(node.log), node.log[-1] if node.log else 0, now.recovering,
-                now.role == LEADER and now.term == node.term and node.role == "l", now.commit)
+        seen = (
+            node.term,
+            len(node.log),
+            node.log[-1] if node.log else 0,
+            now.recovering,
+            now.role == LEADER and now.term == node.term and node.role == "l",
+            now.commit,
+        )
         self.trace.events[-1] = replace(last, seen=seen)
 
     def note_configs(self, i: int) -> None:
@@ -167,7 +175,7 @@ class Recorder:
             if (candidate.role, candidate.term) == ("c", term):
                 self.emit("Vote", i, vote)
                 node.term, node.vote, node.role = term, vote, "f"
-            elif term > node.term:              # the candidate has moved on
+            elif term > node.term:  # the candidate has moved on
                 self.hears(i, term)
         elif term > node.term:
             self.hears(i, term)
@@ -184,7 +192,7 @@ class Recorder:
         node, now = self.nodes[i], self.nodes[i].seen
         assert now is not None
         terms = observe.terms(self.c.nodes[i])
-        if node.role != "l" and terms[:len(node.log)] != terms and node.heard[0] == node.term:
+        if node.role != "l" and terms[: len(node.log)] != terms and node.heard[0] == node.term:
             self.accepts(i, node.term, terms)
 
     # ------------------------------------------------------------------------- logs
@@ -196,14 +204,14 @@ class Recorder:
         heard = now.term, now.leader, now.acknowledged
         if now.acknowledged and heard != node.heard:
             if heard[:2] != node.heard[:2] or heard[2] > node.heard[2]:
-                self.accepts(i, now.term, observe.terms(self.c.nodes[i])[:now.acknowledged])
+                self.accepts(i, now.term, observe.terms(self.c.nodes[i])[: now.acknowledged])
             node.heard = heard
         node.marked = now.recovering
 
     def accepts(self, i: int, term: int, entries: list[int]) -> None:
         node = self.nodes[i]
         self.emit("Accept", i, term, len(entries))
-        if node.log[:len(entries)] != entries:
+        if node.log[: len(entries)] != entries:
             node.log = entries
 
     def leads(self, i: int, now: Seen) -> None:
@@ -213,11 +221,11 @@ class Recorder:
         terms = observe.terms(self.c.nodes[i])
         if node.role != "l":
             self.emit("Win", i)
-            node.log = terms[:now.noop]
+            node.log = terms[: now.noop]
             node.role, node.flushed = "l", False
             node.settled_index = max(now.noop, node.settled_index)
             self.acting = self.newest(node.log)
-        self.commits(i, now)                    # before the proposals that the commit allows
+        self.commits(i, now)  # before the proposals that the commit allows
         self.proposes(i, node.settled_index)
         self.commits(i, now)
         node.marked = now.recovering
@@ -241,7 +249,7 @@ class Recorder:
         node = self.nodes[i]
         for index in range(len(node.log) + 1, to + 1):
             config = self.configs.get((node.term, index), self.acting)
-            if config == self.acting:           # the voters are unchanged
+            if config == self.acting:  # the voters are unchanged
                 self.emit("Propose", i)
             elif config[0]:
                 self.emit("Change", i, V=config[1])
@@ -257,18 +265,23 @@ class Recorder:
         node, now = self.nodes[i], Seen(*observe.observe(self.c.nodes[i]))
         terms = observe.terms(self.c.nodes[i])
         saved = [n for n, (_, *hard) in enumerate(node.unsaved) if hard == [now.term, now.vote]]
-        for _, term, vote in node.unsaved[:saved[-1] + 1] if saved else ():
+        for _, term, vote in node.unsaved[: saved[-1] + 1] if saved else ():
             self.record_hard_state(i, term, vote)
-        if terms[:len(node.log)] != terms and node.seen is not None:  # unacknowledged entries
+        if terms[: len(node.log)] != terms and node.seen is not None:  # unacknowledged entries
             if node.role == "l":
                 self.proposes(i, len(terms))
             else:
-                if now.term > node.term:        # known from its log
+                if now.term > node.term:  # known from its log
                     self.hears(i, now.term)
                 self.accepts(i, node.seen.term, terms)
         self.emit("Power" if power else "Kill", i, 0, len(terms))
-        fresh = Node(term=node.term, vote=node.vote, log=terms, marked=now.recovering,
-                     settled_index=len(terms))
+        fresh = Node(
+            term=node.term,
+            vote=node.vote,
+            log=terms,
+            marked=now.recovering,
+            settled_index=len(terms),
+        )
         fresh.seen = now
         self.nodes[i] = fresh
         self.attach(i, now)
@@ -279,8 +292,16 @@ def record(seed: int) -> Trace:
     """Record a MemFirst cluster under kills, power cuts, partitions, transfers and membership
     changes. At most one node is recovering at a time."""
     r = random.Random(seed)
-    with closing(Cluster(seed, nodes=VOTERS, spare=SPARE, strategy=MEMFIRST, interval_us=r.choice(
-            (5_000, 50_000)), max_unflushed_us=400_000)) as c:
+    with closing(
+        Cluster(
+            seed,
+            nodes=VOTERS,
+            spare=SPARE,
+            strategy=MEMFIRST,
+            interval_us=r.choice((5_000, 50_000)),
+            max_unflushed_us=400_000,
+        )
+    ) as c:
         return follow(c, seed, r)
 
 
@@ -306,11 +327,24 @@ def follow(c: Cluster, seed: int, r: random.Random) -> Trace:
 def actions(r: random.Random, c: Cluster, recorder: Recorder, booted: set[int]) -> Iterator[Any]:
     """Yield the next random writes and faults."""
     leader = c.leader()
-    alive = [i for i in booted if c.nodes[i].alive]         # removed nodes have stopped
+    alive = [i for i in booted if c.nodes[i].alive]  # removed nodes have stopped
     for _ in range(r.randrange(4)):
         yield lambda: c.put(r.choice(alive), b"k%d" % r.randrange(9), b"v", SECOND)
-    kind = r.choice(("kill", "kill", "power", "power", "cut", "cut", "heal", "heal", "transfer",
-                     "change", "nothing"))
+    kind = r.choice(
+        (
+            "kill",
+            "kill",
+            "power",
+            "power",
+            "cut",
+            "cut",
+            "heal",
+            "heal",
+            "transfer",
+            "change",
+            "nothing",
+        )
+    )
     target = leader if leader >= 0 and r.random() < 0.5 else r.choice(alive)
     if kind in ("kill", "power"):
         recovering = {i for i in booted if recorder.nodes[i].marked}

@@ -6,6 +6,7 @@ TLC must accept each recorded trace, using trace.tla. It must also reject each k
 trace, such as a commit without acknowledgements, at exactly the falsified event. The exit status is
 1 otherwise.
 """
+
 from __future__ import annotations
 
 import argparse
@@ -38,12 +39,16 @@ def literal(value: Any) -> str:
     if isinstance(value, frozenset):
         return f"{{{', '.join(map(literal, sorted(value)))}}}"
     if isinstance(value, Event):
-        return (f"[a |-> {literal(value.action)}, n |-> {value.n}, m |-> {value.m}, "
-                f"e |-> {value.e}, V |-> {literal(value.V)}, seen |-> {literal(value.seen)}]")
+        return (
+            f"[a |-> {literal(value.action)}, n |-> {value.n}, m |-> {value.m}, "
+            f"e |-> {value.e}, V |-> {literal(value.V)}, seen |-> {literal(value.seen)}]"
+        )
     if isinstance(value, Trace):
         events = ",\n  ".join(map(literal, value.events))
-        return (f"[leader |-> {value.leader}, logs |-> {literal(value.logs)}, "
-                f"events |-> <<\n  {events}>>]")
+        return (
+            f"[leader |-> {value.leader}, logs |-> {literal(value.logs)}, "
+            f"events |-> <<\n  {events}>>]"
+        )
     return str(int(value))
 
 
@@ -87,7 +92,7 @@ def passed(trace: Trace) -> int:
 
 
 # ------------------------------------------------------------------------------ falsified traces
-Lie = tuple[list[Event], int]           # the events, and the index at which TLC must stop
+Lie = tuple[list[Event], int]  # the events, and the index at which TLC must stop
 
 
 def among(trace: Trace, choose: Callable[[Event], bool], r: random.Random) -> int:
@@ -106,15 +111,18 @@ def seen_as(trace: Trace, at: int, place: int, value: object) -> Lie:
     seen = list(trace.events[at].seen)
     seen[place] = value
     changed = replace(trace.events[at], seen=tuple(seen))
-    return [*trace.events[:at], changed, *trace.events[at + 1:]], at
+    return [*trace.events[:at], changed, *trace.events[at + 1 :]], at
 
 
 def without_acknowledgements(trace: Trace, r: random.Random) -> Lie:
     """A leader commits an entry that no follower received."""
     at = among(trace, lambda e: e.action == "Commit" and bool(e.seen), r)
     commit = trace.events[at]
-    before = [e for e in trace.events[:at]
-              if not (e.action == "Accept" and e.m == commit.seen[0] and e.e >= commit.e)]
+    before = [
+        e
+        for e in trace.events[:at]
+        if not (e.action == "Accept" and e.m == commit.seen[0] and e.e >= commit.e)
+    ]
     return [*before, *trace.events[at:]], len(before)
 
 
@@ -148,8 +156,14 @@ def two_changes_at_once(trace: Trace, r: random.Random) -> Lie:
     return inserted(trace, at + 1, replace(trace.events[at], V=frozenset({1}), seen=()))
 
 
-FALSIFIED = (without_acknowledgements, a_second_leader, a_longer_log, a_lost_entry, sure_too_early,
-             two_changes_at_once)
+FALSIFIED = (
+    without_acknowledgements,
+    a_second_leader,
+    a_longer_log,
+    a_lost_entry,
+    sure_too_early,
+    two_changes_at_once,
+)
 
 
 def falsified(traces: list[Trace], r: random.Random) -> list[tuple[str, Trace, int]]:
@@ -166,8 +180,9 @@ def falsified(traces: list[Trace], r: random.Random) -> list[tuple[str, Trace, i
 
 # ------------------------------------------------------------------------------ the campaign
 def main() -> int:
-    parser = argparse.ArgumentParser("python -m tests.spec.traces",
-                                     description=__doc__.split("\n")[0])
+    parser = argparse.ArgumentParser(
+        "python -m tests.spec.traces", description=__doc__.split("\n")[0]
+    )
     parser.add_argument("--traces", type=int, default=60)
     parser.add_argument("--from", dest="first", type=int, default=1, metavar="SEED")
     parser.add_argument("--evidence", type=Path)
@@ -176,7 +191,7 @@ def main() -> int:
     traces: list[Trace] = []
     seed = a.first
     while len(traces) < a.traces:
-        with suppress(ValueError):              # not every first election succeeds at once
+        with suppress(ValueError):  # not every first election succeeds at once
             traces.append(record(seed))
         seed += 1
     wrong = 0
@@ -187,15 +202,22 @@ def main() -> int:
     for trace, n in zip(traces, reached, strict=True):
         if n < len(trace.events):
             wrong += 1
-            print(f"seed {trace.seed}: not allowed after {n} of {len(trace.events)} events: "
-                  f"{trace.events[n]}")
+            print(
+                f"seed {trace.seed}: not allowed after {n} of {len(trace.events)} events: "
+                f"{trace.events[n]}"
+            )
     for (name, _, at), n in zip(false, reached_false, strict=True):
         wrong += n != at
         print(f"{name}: rejected at event {n}{'' if n == at else f', EXPECTED AT {at}'}")
     events = sum(len(t.events) for t in traces)
-    result = {"traces": len(traces), "seeds": f"{a.first}-{seed - 1}", "events": events,
-              "not allowed": wrong, "falsified ones rejected": [name for name, *_ in false],
-              "seconds": round(time.monotonic() - begun)}
+    result = {
+        "traces": len(traces),
+        "seeds": f"{a.first}-{seed - 1}",
+        "events": events,
+        "not allowed": wrong,
+        "falsified ones rejected": [name for name, *_ in false],
+        "seconds": round(time.monotonic() - begun),
+    }
     evidence.note(a.evidence, result)
     return 1 if wrong or len(false) < len(FALSIFIED) else 0
 

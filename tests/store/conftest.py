@@ -1,4 +1,5 @@
 """Fixtures shared by the Store tests."""
+
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,4 +1,5 @@
 """Measures the memory use of the test process."""
+
 import ctypes
 import resource
 from pathlib import Path

@@ -49,7 +49,7 @@ def test_all_changes_share_one_revision(store: Store, tmp_path: Path) -> None:
         del b["none"]
         assert len(b) == 5
         assert b.revision == 0
-        assert dict(store) == {b"old": b"1", b"kept": b"2"}     # nothing is applied yet
+        assert dict(store) == {b"old": b"1", b"kept": b"2"}  # nothing is applied yet
     assert b.revision == store.revision == 3
     want = {b"k": b"last", b"kept": b"2", "schlüssel".encode(): b"wert"}
     assert dict(store) == want
@@ -60,7 +60,9 @@ def test_all_changes_share_one_revision(store: Store, tmp_path: Path) -> None:
         assert dict(again) == want | {b"k": b"after"}
         assert again.revision == 4
         assert [again.driver.core.kv.lookup(key)[1:] for key in (b"k", "schlüssel".encode())] == [
-            (3, 4, 3), (3, 3, 1)]
+            (3, 4, 3),
+            (3, 3, 1),
+        ]
 
 
 def test_batch_without_effect_takes_no_revision(store: Store) -> None:
@@ -134,12 +136,18 @@ def test_rejected_changes_are_not_added(store: Store) -> None:
         b["k"] = "v"
         bad: Any
         for bad in (None, 1, 1.5, (), ["k"], object()):
-            for change, *what in ((b.__setitem__, bad, b""), (b.__setitem__, b"k", bad),
-                                  (b.__delitem__, bad)):
+            for change, *what in (
+                (b.__setitem__, bad, b""),
+                (b.__setitem__, b"k", bad),
+                (b.__delitem__, bad),
+            ):
                 with pytest.raises(TypeError, match="bytes or str"):
                     change(*what)
-        for key, value, text in ((b"", b"", "must not be empty"), (b"k" * 4097, b"", "4097 bytes"),
-                                 (b"k", b"v" * ((16 << 20) + 1), "16777217 bytes")):
+        for key, value, text in (
+            (b"", b"", "must not be empty"),
+            (b"k" * 4097, b"", "4097 bytes"),
+            (b"k", b"v" * ((16 << 20) + 1), "16777217 bytes"),
+        ):
             with pytest.raises(TooLargeError, match=text):
                 b[key] = value
         with pytest.raises(UnicodeEncodeError):
@@ -151,6 +159,7 @@ def test_rejected_changes_are_not_added(store: Store) -> None:
 # ------------------------------------------------------------------------------------------ misuse
 def test_batch_rejects_changes_outside_its_with_block(store: Store) -> None:
     """Otherwise changes before the block, after it or in a second block would be silently lost."""
+
     def refused(b: Any) -> None:
         for change in (lambda: b.__setitem__("late", "v"), lambda: b.__delitem__("k")):
             with pytest.raises(RuntimeError, match="only inside its `with` block"):
@@ -256,6 +265,7 @@ def test_partial_batch_is_not_readable_while_the_error_propagates(store: Store) 
 
 def test_threads_share_a_batch(store: Store) -> None:
     with store.batch() as b:
+
         def change(number: int) -> None:
             for i in range(1000):
                 b[f"{number}/{i}"] = f"{i}"
@@ -346,6 +356,7 @@ def test_batch_on_a_single_engine(tmp_path: Path, loop: Any) -> None:
 
 def test_full_batch_through_each_node_of_a_cluster(tmp_path: Path) -> None:
     """Even the largest batch is replicated as a single command."""
+
     async def main() -> None:
         async with three(tmp_path) as engines:
             leader, followers = others(engines)
@@ -354,9 +365,11 @@ def test_full_batch_through_each_node_of_a_cluster(tmp_path: Path) -> None:
                     taken = fill(b, b"%d" % n * 2000)
                 assert b.revision == n
                 for other in engines:
-                    await until("the batch is applied",
-                                lambda o=other, n=n: o.status()["revision"] == n)
+                    await until(
+                        "the batch is applied", lambda o=other, n=n: o.status()["revision"] == n
+                    )
                     assert {other.get_eventual(b"%d" % i) for i in range(taken)} == {
-                        b"%d" % n * 2000}
+                        b"%d" % n * 2000
+                    }
 
     run(main())

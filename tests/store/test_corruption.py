@@ -2,6 +2,7 @@
 
 This is a sample of `python -m tests.torture.corrupt`, which tries every bit and every length.
 """
+
 import errno
 import re
 from pathlib import Path
@@ -18,7 +19,7 @@ from tests.torture.corrupt import PUTS, Bench, Damage, Table, torture, victims
 from tests.torture.directories import CAPACITY, Victim, fill, loaded, small_store, victim
 from tests.torture.start import PATH, names_of, reader_of, start
 
-STEP = 1009             # a prime, so that every bit position and every part of a page is sampled
+STEP = 1009  # a prime, so that every bit position and every part of a page is sampled
 
 
 @pytest.fixture(scope="module")
@@ -57,8 +58,9 @@ def test_unreadable_block(all_victims: list[Victim]) -> None:
         disk.fail("read", nth, errno.EIO)
         found = Verification(reader_of(disk), PATH.encode()).verify(*names_of(disk))
         assert found.verdict == Severity.UNREADABLE
-        assert re.fullmatch(r"could not be read: Input/output error, at offset \d+",
-                            found.findings[-1].means)
+        assert re.fullmatch(
+            r"could not be read: Input/output error, at offset \d+", found.findings[-1].means
+        )
         assert "ddrescue" in found.findings[-1].do
         assert f"{PATH}/{found.findings[-1].file}" in v.files
         assert disk.open_files == 0

@@ -27,23 +27,28 @@ PAGE = 4096
 
 def open_as(settings: config.Config) -> Callable[[], object]:
     """Return a function that opens and closes the directory as a node with `settings` would."""
+
     def opening() -> None:
         with contextlib.closing(Directory(settings.cluster.db_root_dir)) as opened:
             control.close(opened.open_driver(setup_of(settings)))
+
     return opening
 
 
 def single_node(directory: Path, node: int, more: str = "") -> config.Config:
     return config.loads(
         f'[cluster]\nnode_id = {node}\ndb_root_dir = "{directory}"\n'
-        f'initial_cluster = [{{ id = {node}, address = "127.0.0.1:9081" }}]\n{more}', "test")
+        f'initial_cluster = [{{ id = {node}, address = "127.0.0.1:9081" }}]\n{more}',
+        "test",
+    )
 
 
 def test_second_open_fails_and_names_the_pid(store: Store, directory: Path) -> None:
     with pytest.raises(LockedError, match=rf"s is open in this process \(pid {os.getpid()}\)"):
         dengine.open(directory)
-    code, _, err = finish(child("import dengine, sys; dengine.open(sys.argv[1], lock_timeout=0)",
-                                directory))
+    code, _, err = finish(
+        child("import dengine, sys; dengine.open(sys.argv[1], lock_timeout=0)", directory)
+    )
     assert code == 1
     assert f"open in the parent of this process (pid {os.getpid()})" in err
     store["still"] = "open"
@@ -55,8 +60,11 @@ def test_store_adopts_the_identity_in_the_directory(directory: Path) -> None:
     with contextlib.closing(Directory(directory)) as opened:
         driver = opened.open_driver(setup_of(settings))
         control.start(driver, -1)
-        eventually("the node is the leader",
-                   lambda: driver.run() or status.report(driver)["applied"] == 3, WAIT_S)
+        eventually(
+            "the node is the leader",
+            lambda: driver.run() or status.report(driver)["applied"] == 3,
+            WAIT_S,
+        )
         control.close(driver)
     with dengine.open(directory) as store:
         store["k"] = "v"
@@ -68,11 +76,15 @@ def test_store_adopts_the_identity_in_the_directory(directory: Path) -> None:
 def test_joining_node_keeps_the_cluster_id_it_was_given(directory: Path) -> None:
     """A joining node cannot derive the cluster ID from its configuration, which may list either the
     initial or the current members. It must be able to restart before receiving any entry."""
-    members = ", ".join(f'{{ id = {i}, address = "127.0.0.1:{9080 + i}", role = {role} }}'
-                        for i, role in ((1, 1), (2, 1), (3, 1), (4, 4)))
-    settings = config.loads(f'[cluster]\nnode_id = 4\ndb_root_dir = "{directory}"\n'
-                            f"initial_cluster = [{members}]\n", "test")
-    for to_join in (0x0123456789ABCDEF, 0):     # 0: a restart, the directory has the ID
+    members = ", ".join(
+        f'{{ id = {i}, address = "127.0.0.1:{9080 + i}", role = {role} }}'
+        for i, role in ((1, 1), (2, 1), (3, 1), (4, 4))
+    )
+    settings = config.loads(
+        f'[cluster]\nnode_id = 4\ndb_root_dir = "{directory}"\ninitial_cluster = [{members}]\n',
+        "test",
+    )
+    for to_join in (0x0123456789ABCDEF, 0):  # 0: a restart, the directory has the ID
         with contextlib.closing(Directory(directory)) as opened:
             driver = opened.open_driver(setup_of(settings, to_join=to_join))
             assert status.report(driver)["cluster_id"] == "0123456789abcdef"
@@ -83,14 +95,19 @@ def test_store_rejects_a_directory_with_several_voters(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         cluster.put(1, "k", "v")
     node = cluster.nodes[2]
-    for _ in range(2):                          # the failure leaves it closed and unlocked
+    for _ in range(2):  # the failure leaves it closed and unlocked
         with pytest.raises(StorageError) as error:
             dengine.open(node.data)
-        for part in (str(node.data), "node 2 of cluster", "the voters 1, 2, 3",
-                     "with Engine or dengine serve", "data is untouched"):
+        for part in (
+            str(node.data),
+            "node 2 of cluster",
+            "the voters 1, 2, 3",
+            "with Engine or dengine serve",
+            "data is untouched",
+        ):
             assert part in str(error.value)
     open_as(config.load(node.config))()
-    open_as(config.load(node.config, {"cluster.name": "other"}))()      # the stored cluster ID wins
+    open_as(config.load(node.config, {"cluster.name": "other"}))()  # the stored cluster ID wins
     with pytest.raises(FormatError, match="belongs to node 2, not to node 1"):
         open_as(config.load(cluster.nodes[1].config, {"cluster.db_root_dir": str(node.data)}))()
 
@@ -111,8 +128,10 @@ def test_single_node_directory_cannot_start_as_a_cluster_member(directory: Path)
     """With a restored backup, for example, this would lead to two leaders."""
     populate(directory)
     several = ", ".join(f'{{ id = {i}, address = "127.0.0.1:908{i}" }}' for i in (1, 2, 3))
-    settings = config.loads(f'[cluster]\nnode_id = 1\ndb_root_dir = "{directory}"\n'
-                            f"initial_cluster = [{several}]\n", "test")
+    settings = config.loads(
+        f'[cluster]\nnode_id = 1\ndb_root_dir = "{directory}"\ninitial_cluster = [{several}]\n',
+        "test",
+    )
     with pytest.raises(FormatError, match=r"another cluster \(single-node\)"):
         open_as(settings)()
     with dengine.open(directory) as store:
@@ -142,7 +161,7 @@ def test_lost_meta_file(directory: Path) -> None:
     (directory / "meta").write_bytes(bytes(len(meta)))
     with pytest.raises(CorruptionError, match=r"meta: both copies.*run `dengine repair`"):
         dengine.open(directory)
-    (directory / "meta").write_bytes(meta[:PAGE] + bytes(PAGE))     # one copy is enough
+    (directory / "meta").write_bytes(meta[:PAGE] + bytes(PAGE))  # one copy is enough
     with dengine.open(directory) as store:
         assert len(store) == 100
 
@@ -158,7 +177,7 @@ def test_damage_before_the_sync_watermark_is_corruption(directory: Path) -> None
             dengine.open(directory)
         for part in (str(file), "offset ", "entry 54 ", "nothing was changed", "from a backup"):
             assert part in str(error.value), error.value
-        assert file.read_bytes()[offset:offset + len(damage)] == damage
+        assert file.read_bytes()[offset : offset + len(damage)] == damage
         file.write_bytes(good)
     with dengine.open(directory) as store:
         assert len(store) == 100

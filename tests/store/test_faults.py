@@ -91,8 +91,9 @@ def test_evicted_preallocated_pages_are_not_read_back(store: Store, directory: P
         return int(dict(line.split(": ") for line in lines)["read_bytes"])
 
     store["k"] = "v"
-    eventually("the write is synced",
-               lambda: scan_directory(str(directory)).mark["index"] >= 4, WAIT_S)
+    eventually(
+        "the write is synced", lambda: scan_directory(str(directory)).mark["index"] >= 4, WAIT_S
+    )
     for segment in segments(directory):
         with segment.open("rb") as file:
             os.fsync(file.fileno())
@@ -104,7 +105,9 @@ def test_evicted_preallocated_pages_are_not_read_back(store: Store, directory: P
 
 
 def test_open_fails_if_the_first_segment_cannot_be_allocated(directory: Path) -> None:
-    code, _, err = finish(child("""
+    code, _, err = finish(
+        child(
+            """
 import resource, sys
 import dengine
 resource.setrlimit(resource.RLIMIT_FSIZE, (100_000, 100_000))
@@ -113,7 +116,10 @@ try:
 except dengine.errors.StorageError as error:
     assert "extended with a new segment: " in str(error), error
     sys.exit(3)
-""", directory))
+""",
+            directory,
+        )
+    )
     assert (code, err) == (3, "")
     with dengine.open(directory) as store:
         store["a"] = "1"
@@ -121,10 +127,21 @@ except dengine.errors.StorageError as error:
 
 # --------------------------------------------------------------------------------------------- fork
 def every_call(s: Store) -> list[Callable[[], object]]:
-    return [lambda: s[b"k"], lambda: s.get(b"k"), lambda: b"k" in s, lambda: len(s), s.items,
-            lambda: list(s), lambda: s.put(b"k", b""), lambda: s.__setitem__(b"k", b""),
-            lambda: s.delete(b"k"), lambda: s.__delitem__(b"k"), lambda: s.revision, s.__enter__,
-            s.batch]
+    return [
+        lambda: s[b"k"],
+        lambda: s.get(b"k"),
+        lambda: b"k" in s,
+        lambda: len(s),
+        s.items,
+        lambda: list(s),
+        lambda: s.put(b"k", b""),
+        lambda: s.__setitem__(b"k", b""),
+        lambda: s.delete(b"k"),
+        lambda: s.__delitem__(b"k"),
+        lambda: s.revision,
+        s.__enter__,
+        s.batch,
+    ]
 
 
 def test_forked_child_gets_an_error_and_the_parent_continues(store: Store, directory: Path) -> None:
@@ -147,7 +164,7 @@ def test_forked_child_gets_an_error_and_the_parent_continues(store: Store, direc
 
 def test_forked_child_does_not_hold_the_directory_lock(directory: Path) -> None:
     store = dengine.open(directory)
-    with waiting_fork():                        # the child closes the inherited descriptors
+    with waiting_fork():  # the child closes the inherited descriptors
         store.close()
         dengine.open(directory).close()
 
@@ -164,9 +181,11 @@ def test_fork_in_the_middle_of_writes(store: Store) -> None:
         thread.start()
     try:
         for _ in range(5):
+
             def use() -> None:
                 with pytest.raises(ForkedError):
                     store["k"] = "child"
+
             in_fork(use)
     finally:
         stop.set()
@@ -231,10 +250,16 @@ def test_exception_inside_with(directory: Path) -> None:
 @pytest.mark.parametrize("ending", ["pass", "raise SystemExit(3)", "1 / 0", "del s"])
 @pytest.mark.parametrize("strategy", ["DiskFirst", "MemFirst"])
 def test_exit_without_close_leaves_a_clean_directory(
-        directory: Path, ending: str, strategy: str) -> None:
-    code, _, err = finish(child(
-        "import dengine, sys\ns = dengine.open(sys.argv[1], strategy=sys.argv[2])\n"
-        f"for i in range(100): s[str(i)] = 'v'\n{ending}", directory, strategy))
+    directory: Path, ending: str, strategy: str
+) -> None:
+    code, _, err = finish(
+        child(
+            "import dengine, sys\ns = dengine.open(sys.argv[1], strategy=sys.argv[2])\n"
+            f"for i in range(100): s[str(i)] = 'v'\n{ending}",
+            directory,
+            strategy,
+        )
+    )
     assert code == {"pass": 0, "del s": 0, "1 / 0": 1}.get(ending, 3)
     assert "ZeroDivisionError" in err if code == 1 else err == ""
     assert {p.name for p in directory.iterdir()} == {"clock", "lock", "log", "meta", "snapshot"}
@@ -246,12 +271,16 @@ def test_exit_without_close_leaves_a_clean_directory(
 
 
 def test_exit_while_daemon_threads_write(directory: Path) -> None:
-    code, out, err = finish(child(
-        "import dengine, sys, threading\ns = dengine.open(sys.argv[1])\n"
-        "def write():\n    while True: s['k'] = 'v'\n"
-        "threads = [threading.Thread(target=write, daemon=True) for _ in range(4)]\n"
-        "threading.excepthook = lambda a: None\n"
-        "[t.start() for t in threads]\nwhile s.revision < 10: pass\nprint('end')", directory))
+    code, out, err = finish(
+        child(
+            "import dengine, sys, threading\ns = dengine.open(sys.argv[1])\n"
+            "def write():\n    while True: s['k'] = 'v'\n"
+            "threads = [threading.Thread(target=write, daemon=True) for _ in range(4)]\n"
+            "threading.excepthook = lambda a: None\n"
+            "[t.start() for t in threads]\nwhile s.revision < 10: pass\nprint('end')",
+            directory,
+        )
+    )
     assert (code, out, err) == (0, "end\n", "")
     dengine.open(directory).close()
 

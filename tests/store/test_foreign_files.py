@@ -2,6 +2,7 @@
 
 All data that is intact must still be read.
 """
+
 from __future__ import annotations
 
 import os
@@ -68,7 +69,8 @@ def strip_zeros(file: Path) -> None:
 @pytest.mark.parametrize("change", [append_line, pad, strip_zeros], ids=lambda f: f.__name__)
 @pytest.mark.parametrize("which", [0, 2, -1])
 def test_segment_with_a_changed_length_is_still_readable(
-        directory: Path, which: int, change: Callable[[Path], None]) -> None:
+    directory: Path, which: int, change: Callable[[Path], None]
+) -> None:
     expected = items(directory)
     file = segments(directory)[which]
     length = file.stat().st_size
@@ -78,8 +80,8 @@ def test_segment_with_a_changed_length_is_still_readable(
     assert run("check", directory).exit_code < 2
     assert "needs no repair" in run("repair", directory, "--yes").output
     assert items(directory) == expected
-    assert file.stat().st_size >= length        # the stripped zeros are restored
-    for n in range(3):                          # later appends survive a reopen
+    assert file.stat().st_size >= length  # the stripped zeros are restored
+    for n in range(3):  # later appends survive a reopen
         with dengine.open(directory) as store:
             assert dict(store.items()) == expected
             store["later"] = str(n)
@@ -92,9 +94,13 @@ def test_truncated_segment_is_reported_and_repair_keeps_the_rest(directory: Path
     expected = items(directory)
     file = segments(directory)[1]
     os.truncate(file, 3 * PAGE + 1000)
-    with pytest.raises(CorruptionError, match=(
+    with pytest.raises(
+        CorruptionError,
+        match=(
             r"2\.seg, offset \d+: entry \d+ is missing: the file was truncated to 13288 "
-            r"of 16384 bytes, but 0000000000000003\.seg continues after entry \d+")):
+            r"of 16384 bytes, but 0000000000000003\.seg continues after entry \d+"
+        ),
+    ):
         dengine.open(directory)
     result = run("check", directory)
     assert result.exit_code == 2
@@ -124,7 +130,8 @@ def test_snapshot_with_trailing_bytes(directory: Path) -> None:
 @pytest.mark.parametrize("change", [append_line, pad], ids=lambda f: f.__name__)
 @pytest.mark.parametrize("name", ["meta", "lock", "log/reserve"])
 def test_trailing_bytes_in_the_other_files(
-        directory: Path, name: str, change: Callable[[Path], None]) -> None:
+    directory: Path, name: str, change: Callable[[Path], None]
+) -> None:
     expected = items(directory)
     change(directory / name)
     assert run("check", directory).exit_code == 0
@@ -148,12 +155,26 @@ def test_unrelated_files_are_left_alone(directory: Path) -> None:
     first = segments(directory)[0]
     snapshot = next((directory / "snapshot").iterdir())
     unrelated = []
-    for parent, file in ((directory, directory / "meta"), (first.parent, first),
-                         (snapshot.parent, snapshot)):
-        for name in (f".{file.name}.swp", ".DS_Store", f"{file.name}~", ".nfs000000000123",
-                     f"{file.name}.bak", f"{file.stem} (copy){file.suffix}", f"Copy of {file.name}",
-                     f"{file.name}.new~", "old.seg", "old.snap", "old.seg.new", "old.snap.new",
-                     "old.snap.part"):
+    for parent, file in (
+        (directory, directory / "meta"),
+        (first.parent, first),
+        (snapshot.parent, snapshot),
+    ):
+        for name in (
+            f".{file.name}.swp",
+            ".DS_Store",
+            f"{file.name}~",
+            ".nfs000000000123",
+            f"{file.name}.bak",
+            f"{file.stem} (copy){file.suffix}",
+            f"Copy of {file.name}",
+            f"{file.name}.new~",
+            "old.seg",
+            "old.snap",
+            "old.seg.new",
+            "old.snap.new",
+            "old.snap.part",
+        ):
             shutil.copy(file, parent / name)
             unrelated.append(parent / name)
         (parent / "lost+found").mkdir()
@@ -168,12 +189,21 @@ def test_unrelated_files_are_left_alone(directory: Path) -> None:
     assert [file for file in unrelated if not file.exists()] == []
 
 
-@pytest.mark.parametrize(("name", "text", "refused"), [
-    ("lock", "mine", True), ("lock", "123\n", True), ("meta.new", "mine", True),
-    ("log/reserve", "mine", True), ("log/reserve.new", "mine", True), ("socket", "mine", False),
-    ("clock", "12:30", False)])
-def test_file_with_a_reserved_name_is_kept(tmp_path: Path, name: str, text: str,
-                                           refused: bool) -> None:
+@pytest.mark.parametrize(
+    ("name", "text", "refused"),
+    [
+        ("lock", "mine", True),
+        ("lock", "123\n", True),
+        ("meta.new", "mine", True),
+        ("log/reserve", "mine", True),
+        ("log/reserve.new", "mine", True),
+        ("socket", "mine", False),
+        ("clock", "12:30", False),
+    ],
+)
+def test_file_with_a_reserved_name_is_kept(
+    tmp_path: Path, name: str, text: str, refused: bool
+) -> None:
     file = tmp_path / name
     file.parent.mkdir(exist_ok=True)
     file.write_text(text)
@@ -217,15 +247,23 @@ def test_log_truncated_while_the_node_runs(tmp_path: Path) -> None:
         assert cluster.terminate(lagging) == 0
         for n in range(100):
             assert cluster.put(leader, f"k{n}", "v" * 1000).status == 200
-        assert len(segments(cluster.nodes[leader].data)) == 2       # both are mapped
+        assert len(segments(cluster.nodes[leader].data)) == 2  # both are mapped
         os.truncate(segments(cluster.nodes[leader].data)[0], 3 * PAGE)
         cluster.start(lagging)
-        eventually("the follower has caught up", lambda: all(
-            cluster.get(lagging, key, "eventual").status == 200 for key in ("k0", "k99")), 20)
+        eventually(
+            "the follower has caught up",
+            lambda: all(
+                cluster.get(lagging, key, "eventual").status == 200 for key in ("k0", "k99")
+            ),
+            20,
+        )
         assert cluster.leader() == leader
-        log = cluster.nodes[leader].log         # the core's messages are logged with a delay
-        eventually("the leader logs the reason", lambda: (
-            "followers that need them will get a snapshot" in log.read_text()), 20)
+        log = cluster.nodes[leader].log  # the core's messages are logged with a delay
+        eventually(
+            "the leader logs the reason",
+            lambda: "followers that need them will get a snapshot" in log.read_text(),
+            20,
+        )
 
 
 def test_new_store_on_dedicated_volumes(tmp_path: Path) -> None:

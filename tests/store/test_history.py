@@ -1,4 +1,5 @@
 """The history of a store: reads at earlier revisions, and how far back they can go."""
+
 from __future__ import annotations
 
 from pathlib import Path
@@ -40,8 +41,11 @@ def test_every_past_state_can_be_rebuilt_from_the_newest(tmp_path: Path) -> None
                 for low, high in ((b"", None), (b"b", b"c")):
                     view = View(pin, Bounds(low, high))
                     await view.rewind(engine, revision, None)
-                    expected = [row for key, row in state.items()
-                                if low <= key and (high is None or key < high)]
+                    expected = [
+                        row
+                        for key, row in state.items()
+                        if low <= key and (high is None or key < high)
+                    ]
                     assert (list(view.rows(2)), view.count()) == (expected, len(expected))
 
     run(main())
@@ -61,7 +65,7 @@ def test_compaction_is_durable_and_takes_no_revision(tmp_path: Path) -> None:
             return results, history.position(engine)[2]
 
     assert run(compact("e", 2, 2, 1, 4, 3)) == ([0, 1, 1, 2, 0], 4)
-    assert run(compact("e", 3)) == ([1], 4)             # after a restart from a snapshot
+    assert run(compact("e", 3)) == ([1], 4)  # after a restart from a snapshot
     done = CliRunner().invoke(root, ["recover", str(tmp_path / "e"), str(tmp_path / "r"), "--yes"])
     assert done.exit_code == 0, done.output
     assert run(compact("r", 3)) == ([1], 4)

@@ -1,4 +1,5 @@
 """Values of 16 MiB work in every class and file format, and one byte more is rejected."""
+
 import asyncio
 import json
 import random
@@ -35,7 +36,10 @@ def test_store_snapshot_backup_and_restart(tmp_path, strategy):
     for name in ("db", "restored"):
         with dengine.open(tmp_path / name) as store:
             assert {key: value == LARGEST for key, value in store.items()} == {
-                LONGEST_KEY: True, b"batch": True, b"ttl": True}
+                LONGEST_KEY: True,
+                b"batch": True,
+                b"ttl": True,
+            }
 
 
 def test_engine_with_a_watch_and_a_transaction(tmp_path):
@@ -45,19 +49,23 @@ def test_engine_with_a_watch_and_a_transaction(tmp_path):
             with pytest.raises(TooLargeError):
                 await engine.put("k", TOO_LARGE)
             other = LARGEST[::-1]
-            outcome = await engine.txn(then=[{"get": {"key": "k"}},
-                                             {"put": {"key": "k", "value": other}}])
+            outcome = await engine.txn(
+                then=[{"get": {"key": "k"}}, {"put": {"key": "k", "value": other}}]
+            )
             assert outcome.succeeded
             assert await engine.get("k") == other
             async with engine.watch("k", since=revision - 1) as watch:
-                assert [(await anext(watch)).changes[0].value == value
-                        for value in (LARGEST, other)] == [True, True]
+                assert [
+                    (await anext(watch)).changes[0].value == value for value in (LARGEST, other)
+                ] == [True, True]
 
     asyncio.run(main())
 
 
-@pytest.mark.parametrize(("settings", "limit"), [
-    ({}, MIB), ({"limits.value_bytes": 3 * MIB}, 3 * MIB), ({"etcd.port": 0}, 3 * MIB // 2)])
+@pytest.mark.parametrize(
+    ("settings", "limit"),
+    [({}, MIB), ({"limits.value_bytes": 3 * MIB}, 3 * MIB), ({"etcd.port": 0}, 3 * MIB // 2)],
+)
 def test_value_limit_of_a_server(tmp_path, settings, limit):
     if "etcd.port" in settings:
         settings = {"etcd.port": free_ports(1)[0]}
@@ -68,7 +76,7 @@ def test_value_limit_of_a_server(tmp_path, settings, limit):
             for more in ({}, {"ttl": 60}):
                 client.put("k", LARGEST[:limit], **more)
                 with pytest.raises(TooLargeError):
-                    client.put("k", LARGEST[:limit + 1], **more)
+                    client.put("k", LARGEST[: limit + 1], **more)
             with client.batch() as batch:
                 batch["b"] = LARGEST[:limit]
             assert client.get("k") == client.get("b") == LARGEST[:limit]
@@ -77,17 +85,22 @@ def test_value_limit_of_a_server(tmp_path, settings, limit):
 @pytest.mark.long
 def test_transaction_at_the_limit_is_applied_or_rejected(tmp_path):
     """An Idempotency-Key lengthens the command, so the size check has to include it."""
+
     def send(size, headers):
-        operations = [{"put": {"key": "a", "value": "x" * 16 * MIB}},
-                      {"put": {"key": "b", "value": "y" * size}}]
-        return request(port, "POST", "/txn", json.dumps({"then": operations}).encode(),
-                       headers).status
+        operations = [
+            {"put": {"key": "a", "value": "x" * 16 * MIB}},
+            {"put": {"key": "b", "value": "y" * size}},
+        ]
+        return request(
+            port, "POST", "/txn", json.dumps({"then": operations}).encode(), headers
+        ).status
 
     with Cluster(tmp_path, 1, settings={"limits.value_bytes": 16 * MIB}) as cluster:
         port = cluster.nodes[1].http
         near = (512 << 10) - 100
-        statuses = [send(near + more, {"Idempotency-Key": str(more)})
-                    for more in range(-96, 97, 16)]
+        statuses = [
+            send(near + more, {"Idempotency-Key": str(more)}) for more in range(-96, 97, 16)
+        ]
         assert statuses == sorted(statuses)
         assert set(statuses) == {200, 413}
         cluster.kill(1)
@@ -99,9 +112,12 @@ def test_transaction_at_the_limit_is_applied_or_rejected(tmp_path):
 @pytest.mark.long
 def test_cluster_under_load(tmp_path):
     """Large values pass through a follower and through a snapshot without causing an election."""
-    settings = {"limits.value_bytes": 16 * MIB, "raft.snapshot.keep_bytes": 0,
-                "raft.election.election_timeout_min_ms": 2000,
-                "raft.election.election_timeout_max_ms": 3000}
+    settings = {
+        "limits.value_bytes": 16 * MIB,
+        "raft.snapshot.keep_bytes": 0,
+        "raft.election.election_timeout_min_ms": 2000,
+        "raft.election.election_timeout_max_ms": 3000,
+    }
     with Cluster(tmp_path, settings=settings) as cluster:
         leader = cluster.wait_leader()
         follower, lagging = (node for node in cluster.nodes if node != leader)
@@ -122,14 +138,19 @@ def test_cluster_under_load(tmp_path):
                 assert await client.get("blocking") == LARGEST
 
         asyncio.run(put())
-        for _ in range(2):          # the log before the older snapshot is removed
+        for _ in range(2):  # the log before the older snapshot is removed
             assert request(cluster.nodes[leader].health, "POST", "/admin/snapshot").status == 200
             assert cluster.put(leader, "between", "v").status == 200
         cluster.start(lagging)
         with dengine.Client(urls[lagging], timeout=30) as client:
-            eventually("the node has both values", lambda: all(
-                client.get(key, consistency="eventual") == LARGEST
-                for key in ("blocking", "async")), 30)
+            eventually(
+                "the node has both values",
+                lambda: all(
+                    client.get(key, consistency="eventual") == LARGEST
+                    for key in ("blocking", "async")
+                ),
+                30,
+            )
         assert cluster.metrics(lagging)["snapshots_installed"]
         load.stop()
         assert {cluster.health(node)["term"] for node in cluster.nodes} == {term}

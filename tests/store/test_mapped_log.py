@@ -1,4 +1,5 @@
 """The memory-mapped log on a real kernel: when it is used, and that I/O faults raise exceptions."""
+
 import os
 import re
 import signal
@@ -18,10 +19,13 @@ HANDLERS = {
     "faulthandler before": ("faulthandler.enable()", ""),
     "faulthandler after": ("", "faulthandler.enable()"),
     "faulthandler disabled": ("faulthandler.enable()", "faulthandler.disable()"),
-    "faulthandler again and again": ("", """
+    "faulthandler again and again": (
+        "",
+        """
 for _ in range(10):
     faulthandler.enable(); store["k"] = "v"; faulthandler.disable(); store["k"] = "v"
-"""),
+""",
+    ),
 }
 OPEN = """
 import faulthandler, glob, mmap, os, signal, sys, threading, time
@@ -79,9 +83,14 @@ def io_counter(name):
     return int(re.search(rf"{name}: (\d+)", Path("/proc/thread-self/io").read_text())[1])
 
 
-@pytest.mark.parametrize(("strategy", "mmap", "writes", "reads"), [
-    ("MemFirst", "Always", "mmap", "mmap"), ("DiskFirst", "Always", "pwrite", "mmap"),
-    ("MemFirst", "Never", "pwrite", "pread")])
+@pytest.mark.parametrize(
+    ("strategy", "mmap", "writes", "reads"),
+    [
+        ("MemFirst", "Always", "mmap", "mmap"),
+        ("DiskFirst", "Always", "pwrite", "mmap"),
+        ("MemFirst", "Never", "pwrite", "pread"),
+    ],
+)
 def test_setting_chooses_the_path(tmp_path, strategy, mmap, writes, reads):
     with dengine.open(tmp_path, strategy=strategy, mmap=mmap) as store:
         store["k"] = "v"
@@ -123,12 +132,20 @@ def test_each_node_maps_its_log_and_reports_it(tmp_path):
 @needs_mounts
 @pytest.mark.parametrize(("kind", "writes"), [("ext4", "mmap"), ("btrfs", "pwrite")])
 def test_file_system_chooses_the_path(tmp_path, kind, writes):
-    assert run_on_volume(tmp_path, kind, 128, """
+    assert (
+        run_on_volume(
+            tmp_path,
+            kind,
+            128,
+            """
 import sys, dengine
 from dengine._core.node import status
 with dengine.open(sys.argv[1] + "/store", strategy="MemFirst") as store:
     print(status.report(store.driver)["log_writes"])
-""").strip() == writes
+""",
+        ).strip()
+        == writes
+    )
 
 
 @pytest.mark.parametrize("handlers", HANDLERS)
@@ -141,12 +158,19 @@ def test_truncated_segment_stops_the_store(tmp_path, handlers):
 
 
 def test_thread_that_blocks_sigbus_uses_system_calls(tmp_path):
-    code, out, err = finish(child(OPEN.format("", "") + TRUNCATE + """
+    code, out, err = finish(
+        child(
+            OPEN.format("", "")
+            + TRUNCATE
+            + """
 def write():
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGBUS])
     put_until_it_fails()
 threading.Thread(target=write).start()
-""", tmp_path))
+""",
+            tmp_path,
+        )
+    )
     assert (code, "truncated" in out) == (0, True), err
 
 
@@ -154,14 +178,16 @@ threading.Thread(target=write).start()
 @pytest.mark.parametrize("handlers", list(HANDLERS)[:3])
 @pytest.mark.parametrize("fault", [SHUT_DOWN, BAD_BLOCKS], ids=["shutdown", "bad blocks"])
 def test_failed_disk_is_an_exception(tmp_path, fault, handlers):
-    out = run_on_volume(tmp_path, "ext4", 64,
-                        OPEN.format(*HANDLERS[handlers]) + fault + "put_until_it_fails()")
+    out = run_on_volume(
+        tmp_path, "ext4", 64, OPEN.format(*HANDLERS[handlers]) + fault + "put_until_it_fails()"
+    )
     assert "the log could not be" in out
 
 
 @pytest.mark.parametrize("handlers", HANDLERS)
-@pytest.mark.parametrize("cause", [FOREIGN, "os.kill(os.getpid(), signal.SIGBUS); time.sleep(5)"],
-                         ids=["fault", "kill"])
+@pytest.mark.parametrize(
+    "cause", [FOREIGN, "os.kill(os.getpid(), signal.SIGBUS); time.sleep(5)"], ids=["fault", "kill"]
+)
 def test_foreign_sigbus_ends_the_process(tmp_path, cause, handlers):
     code, _, err = finish(child(OPEN.format(*HANDLERS[handlers]) + cause, tmp_path, cwd=tmp_path))
     assert code == -signal.SIGBUS
@@ -171,7 +197,10 @@ def test_foreign_sigbus_ends_the_process(tmp_path, cause, handlers):
 def test_application_sigbus_handler_still_runs(tmp_path):
     program = OPEN.format("signal.signal(signal.SIGBUS, lambda *_: print('mine'))", "")
     assert finish(child(program + "signal.raise_signal(signal.SIGBUS)", tmp_path)) == (
-        0, "mine\n", "")
+        0,
+        "mine\n",
+        "",
+    )
 
 
 @pytest.mark.parametrize("strategy", ["DiskFirst", "MemFirst"])

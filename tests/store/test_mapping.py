@@ -36,8 +36,11 @@ def test_views_support_membership_and_set_operations(filled: Store) -> None:
     assert filled.keys() & {b"a", b"x"} == {b"a"}
     assert filled.keys() == {b"a", b"ab", b"b"}
     assert not filled.keys().isdisjoint([b"b"])
-    for view, kind in ((filled.keys(), KeysView), (filled.values(), ValuesView),
-                       (filled.items(), ItemsView)):
+    for view, kind in (
+        (filled.keys(), KeysView),
+        (filled.values(), ValuesView),
+        (filled.items(), ItemsView),
+    ):
         assert isinstance(view, kind)
         assert repr(view).startswith("<3 ")
     with pytest.raises(TypeError, match="keys and values must be bytes or str, not int"):
@@ -46,14 +49,16 @@ def test_views_support_membership_and_set_operations(filled: Store) -> None:
 
 def test_views_are_also_iterators(filled: Store) -> None:
     """For backward compatibility, a view is a one-shot iterator that ignores later writes."""
-    for view, expected in ((filled.keys(), [b"a", b"ab", b"b"]),
-                           (filled.values(), [b"1", b"2", b"3"]),
-                           (filled.items(), [(b"a", b"1"), (b"ab", b"2"), (b"b", b"3")])):
+    for view, expected in (
+        (filled.keys(), [b"a", b"ab", b"b"]),
+        (filled.values(), [b"1", b"2", b"3"]),
+        (filled.items(), [(b"a", b"1"), (b"ab", b"2"), (b"b", b"3")]),
+    ):
         assert isinstance(view, Iterator)
         filled["later"] = "4"
         assert next(view) == expected[0]
         assert list(islice(view, 1)) == expected[1:2]
-        assert "later" not in view                          # does not advance the iterator
+        assert "later" not in view  # does not advance the iterator
         assert len(view) == 3
         assert list(view) == expected[2:]
         assert list(view) == []
@@ -147,8 +152,12 @@ def test_compare_and_swap(store: Store) -> None:
         (lambda: store.put("k", "x", if_revision=0), revision, "'k' already exists, at revision 3"),
         (lambda: store.put("k", "x", if_revision=1), revision, "'k' is at revision 3, not at 1"),
         (lambda: store.delete("k", if_revision=1), revision, "'k' is at revision 3, not at 1"),
-        (lambda: store.put("none", "x", if_revision=7), 0,
-         "'none' does not exist, but revision 7 was expected"))
+        (
+            lambda: store.put("none", "x", if_revision=7),
+            0,
+            "'none' does not exist, but revision 7 was expected",
+        ),
+    )
     for call, at, why in refused:
         with pytest.raises(ConflictError, match=f"{why}: nothing was changed") as error:
             call()
@@ -175,21 +184,51 @@ class Row:
 
 
 WORDS = st.sampled_from(["a", "b", "ab", "é", "self", "other"])
-SOURCES = st.sampled_from([
-    dict, list, iter, Row, lambda p: dict(p).items(), lambda p: MappingProxyType(dict(p)),
-    lambda p: map(iter, p), lambda p: [k[0] + v[0] for k, v in p], lambda p: [(*e, "") for e in p],
-    lambda p: [None] * len(p), lambda _: None])
+SOURCES = st.sampled_from(
+    [
+        dict,
+        list,
+        iter,
+        Row,
+        lambda p: dict(p).items(),
+        lambda p: MappingProxyType(dict(p)),
+        lambda p: map(iter, p),
+        lambda p: [k[0] + v[0] for k, v in p],
+        lambda p: [(*e, "") for e in p],
+        lambda p: [None] * len(p),
+        lambda _: None,
+    ]
+)
 CALLS = st.one_of(
-    st.builds(lambda source, pairs, more: lambda d: d.update(source(pairs), **more),
-              SOURCES, st.lists(st.tuples(WORDS, WORDS)), st.dictionaries(WORDS, WORDS)),
-    st.builds(lambda name, words: lambda d: getattr(d, name)(*words),
-              st.sampled_from(["get", "pop", "clear", "__getitem__", "__setitem__", "__delitem__",
-                               "__contains__", "__len__"]), st.lists(WORDS, max_size=2)),
-    st.builds(lambda key, value: lambda d: d.setdefault(key, value), WORDS, WORDS))
+    st.builds(
+        lambda source, pairs, more: lambda d: d.update(source(pairs), **more),
+        SOURCES,
+        st.lists(st.tuples(WORDS, WORDS)),
+        st.dictionaries(WORDS, WORDS),
+    ),
+    st.builds(
+        lambda name, words: lambda d: getattr(d, name)(*words),
+        st.sampled_from(
+            [
+                "get",
+                "pop",
+                "clear",
+                "__getitem__",
+                "__setitem__",
+                "__delitem__",
+                "__contains__",
+                "__len__",
+            ]
+        ),
+        st.lists(WORDS, max_size=2),
+    ),
+    st.builds(lambda key, value: lambda d: d.setdefault(key, value), WORDS, WORDS),
+)
 
 
-@settings(max_examples=100, deadline=None, derandomize=True,
-          suppress_health_check=list(HealthCheck))
+@settings(
+    max_examples=100, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck)
+)
 @given(st.lists(CALLS))
 def test_methods_take_what_those_of_dict_take(memory, calls):
     def outcome(call, mapping):

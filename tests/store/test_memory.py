@@ -17,7 +17,9 @@ def leave(megabytes):
     used = int(open("/proc/self/statm").read().split()[0]) * resource.getpagesize()
     resource.setrlimit(resource.RLIMIT_AS, (used + (megabytes << 20), resource.RLIM_INFINITY))
 """
-STORE = LIMIT + """
+STORE = (
+    LIMIT
+    + """
 size = int(sys.argv[2])
 with dengine.open(sys.argv[1], strategy="MemFirst") as s:
     s["first"] = "v"
@@ -44,6 +46,7 @@ with dengine.open(sys.argv[1], strategy="MemFirst") as s:
 with dengine.open(sys.argv[1]) as s:
     print(list(s))
 """
+)
 
 
 @pytest.mark.long
@@ -52,7 +55,9 @@ def test_store_rejects_writes_at_the_memory_limit(tmp_path: Path, size: int) -> 
     assert finish(child(STORE, tmp_path / "s", size)) == (0, "[b'again']\n", "")
 
 
-EXHAUSTED = LIMIT + """
+EXHAUSTED = (
+    LIMIT
+    + """
 with dengine.open(sys.argv[1]) as s:
     s["first"] = "v"
     leave(150)
@@ -74,13 +79,16 @@ with dengine.open(sys.argv[1]) as s:
     s["later"] = "v"
     print(s["later"])
 """
+)
 
 
 def test_store_survives_an_application_that_exhausts_memory(tmp_path: Path) -> None:
     assert finish(child(EXHAUSTED, tmp_path / "s")) == (0, "b'v'\n", "")
 
 
-ENGINE = LIMIT + """
+ENGINE = (
+    LIMIT
+    + """
 async def main():
     async with dengine.Engine.open(dengine.config.single(sys.argv[1])) as e:
         await e.put("first", "v")
@@ -96,20 +104,26 @@ async def main():
 
 asyncio.run(main())
 """
+)
 
 
 def test_engine_rejects_writes_at_the_memory_limit(tmp_path: Path) -> None:
     assert finish(child(ENGINE, tmp_path / "s")) == (0, "b'v' True\n", "")
 
 
-FILL = LIMIT + """
+FILL = (
+    LIMIT
+    + """
 with dengine.open(sys.argv[1], strategy="MemFirst") as s:
     for n in range(250):
         s[f"{n}"] = bytes(1_000_000)
     if sys.argv[2] == "snapshot":
         s.snapshot()
 """
-OPEN = LIMIT + """
+)
+OPEN = (
+    LIMIT
+    + """
 leave(200)
 try:
     dengine.open(sys.argv[1])
@@ -119,6 +133,7 @@ resource.setrlimit(resource.RLIMIT_AS, (resource.RLIM_INFINITY, resource.RLIM_IN
 with dengine.open(sys.argv[1]) as s:
     print(len(s))
 """
+)
 
 
 @pytest.mark.long
@@ -133,7 +148,9 @@ def test_open_fails_cleanly_if_the_data_does_not_fit(tmp_path: Path, source: str
     assert keys == "250"
 
 
-REFILL = LIMIT + """
+REFILL = (
+    LIMIT
+    + """
 def fill(store, size):
     try:
         while True:
@@ -148,6 +165,7 @@ with dengine.open(sys.argv[1], strategy="MemFirst", memory_bytes=256 << 20) as s
         s.snapshot()
         s.clear()
 """
+)
 
 
 @pytest.mark.long

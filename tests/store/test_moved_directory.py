@@ -1,4 +1,5 @@
 """A directory that is renamed, or whose symbolic link is switched, while its store is open."""
+
 import shutil
 from pathlib import Path
 
@@ -11,7 +12,7 @@ from tests.shared.processes import kill, node_pid
 from tests.support.cluster import Cluster
 from tests.support.run_cli import run_cli
 
-DATA = {b"%d" % i: bytes([i]) * 100_000 for i in range(40)}     # needs several new segments
+DATA = {b"%d" % i: bytes([i]) * 100_000 for i in range(40)}  # needs several new segments
 
 
 def contents(directory: Path) -> dict[Path, bytes]:
@@ -31,7 +32,7 @@ def test_store_keeps_to_its_own_files(tmp_path: Path, strategy: dengine.config.S
     with dengine.open(path, strategy=strategy) as store:
         path.rename(moved)
         before = create_other(path)
-        for _ in range(3):                      # the third removes a snapshot and segments
+        for _ in range(3):  # the third removes a snapshot and segments
             store.update(DATA)
             if PORTABLE:
                 with pytest.raises(StorageError, match="was moved"):
@@ -68,7 +69,7 @@ def test_shared_handle_starts_no_helper_on_another_store(tmp_path: Path, success
         path.rename(moved)
         store.update(DATA)
         kill(node_pid(moved))
-        dengine.open(moved).close()             # removes the socket, which cannot be copied
+        dengine.open(moved).close()  # removes the socket, which cannot be copied
         if successor == "copy":
             shutil.copytree(moved, path)
         else:

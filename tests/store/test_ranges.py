@@ -1,4 +1,5 @@
 """Range reads of Store and Engine: against a model, in edge cases, and during concurrent writes."""
+
 from __future__ import annotations
 
 import asyncio
@@ -16,7 +17,7 @@ from tests.support.engines import others, run, three
 from tests.support.range_model import Pairs, after, arguments, content, select
 
 ROUNDS = 300
-MANY = 3000                     # enough keys for an iterator to fetch several chunks
+MANY = 3000  # enough keys for an iterator to fetch several chunks
 
 
 def numbered(n: int, value: str = "v") -> dict[str, str]:
@@ -100,7 +101,10 @@ def test_empty_page_has_a_continuation_key(memory: Store) -> None:
 def test_page_size_limits(memory: Store) -> None:
     memory.update(numbered(1001))
     assert [len(memory.scan(limit=limit).items) for limit in (None, 1001, 10_000)] == [
-        1000, 1001, 1001]
+        1000,
+        1001,
+        1001,
+    ]
     memory.update({f"large/{i}": b"v" * 400_000 for i in range(4)})
     page = memory.scan("large/")
     assert len(page.items) == 3
@@ -152,8 +156,11 @@ def test_store_scan_is_isolated_from_writes(memory: Store) -> None:
     writer = threading.Thread(target=write)
     writer.start()
     while not done.is_set():
-        for found in (memory.values(), memory.values(reverse=True),
-                      [value for _, value in memory.scan().items]):
+        for found in (
+            memory.values(),
+            memory.values(reverse=True),
+            [value for _, value in memory.scan().items],
+        ):
             assert len({*found}) == 1
     writer.join()
 
@@ -198,7 +205,8 @@ def test_follower_range_reads_honor_the_consistency(tmp_path: Path) -> None:
                 await leader.put("k", str(i))
                 for e, consistency in zip(followers, ("linearizable", "lease"), strict=True):
                     assert await e.items(consistency=consistency) == [  # type: ignore[arg-type]
-                        (b"k", str(i).encode())]
+                        (b"k", str(i).encode())
+                    ]
             assert (await followers[0].scan()).revision == 20
 
     run(main())

@@ -16,7 +16,9 @@ from tests.support.processes import child, finish
 
 def test_log_with_more_segments_than_the_descriptor_limit(directory: Path) -> None:
     """The store leaves half of the descriptors to the application and does not raise the limit."""
-    code, out, err = finish(child("""
+    code, out, err = finish(
+        child(
+            """
 import os, resource, subprocess, sys
 from dengine import config
 from dengine._node.datadir import Directory
@@ -34,12 +36,17 @@ for _ in range(2):
         print(len(store), max(files) < 40, limit, resource.getrlimit(resource.RLIMIT_NOFILE)[0])
         for fd in files:
             os.close(fd)
-""", directory))
+""",
+            directory,
+        )
+    )
     assert (code, out, err) == (0, "60 True 40 40\n60 True 40 40\n", "")
 
 
 def test_writes_resume_when_descriptors_are_available_again(directory: Path) -> None:
-    code, out, err = finish(child("""
+    code, out, err = finish(
+        child(
+            """
 import os, resource, sys, dengine
 from dengine.errors import NoSpaceError
 store = dengine.open(sys.argv[1], strategy="DiskFirst")
@@ -67,7 +74,10 @@ while refused:
         pass
 store.close()
 print(refused > 0)
-""", directory))
+""",
+            directory,
+        )
+    )
     assert (code, out) == (0, "True\n")
     assert all("snapshot at entry" in line and "failed" in line for line in err.splitlines()), err
 
@@ -76,7 +86,7 @@ def test_open_and_close_leak_nothing(directory: Path, tmp_path: Path) -> None:
     def use(number: int) -> None:
         with dengine.open(directory, strategy="MemFirst") as store:
             store["k"] = "v"
-            for refused in (directory, tmp_path / "damaged")[number % 10:]:
+            for refused in (directory, tmp_path / "damaged")[number % 10 :]:
                 with pytest.raises(StorageError):
                     dengine.open(refused)
 
@@ -148,21 +158,29 @@ def test_every_call_fails_after_a_disk_failure(directory: Path) -> None:
 
 
 def test_repeatedly_raised_error_does_not_accumulate_frames(directory: Path) -> None:
-    code, out, err = finish(child(BROKEN + """
+    code, out, err = finish(
+        child(
+            BROKEN
+            + """
 import gc, tracemalloc
 tracemalloc.start()
 for _ in range(100): call()
 before = tracemalloc.get_traced_memory()[0]
 for _ in range(10000): call()
 print(tracemalloc.get_traced_memory()[0] - before < 100000)
-""", directory))
+""",
+            directory,
+        )
+    )
     assert (code, err) == (0, "")
     assert out.endswith("True\n")
 
 
 def test_write_in_a_finalizer(directory: Path) -> None:
     """The garbage collector can run at any allocation, including those inside a write."""
-    done = finish(child("""
+    done = finish(
+        child(
+            """
 import gc, sys, dengine
 store = dengine.open(sys.argv[1], strategy="MemFirst")
 class Session:
@@ -177,5 +195,8 @@ for i in range(3000):
 gc.collect()
 assert store["last"] == b"seen" and store["k"] == b"2999" and gc.isenabled()
 store.close()
-""", directory))
+""",
+            directory,
+        )
+    )
     assert done == (0, "", "")

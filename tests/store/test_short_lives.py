@@ -1,4 +1,5 @@
 """Stores that are new, or open for only a moment at a time."""
+
 import asyncio
 import os
 

@@ -22,7 +22,8 @@ from tests.support.processes import in_fork, waiting_fork
 
 
 def test_fork_while_the_snapshot_thread_starts(
-        store: Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    store: Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     start = threading.Thread.start
     forks = []
 
@@ -52,7 +53,8 @@ def test_fork_during_open_does_not_hold_the_directory_lock(tmp_path: Path) -> No
 
 
 def test_only_a_small_snapshot_is_written_to_a_nearly_full_disk(
-        store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A small snapshot frees more log space than it uses. A large one could starve the log."""
     monkeypatch.setattr(Directory, "_free_bytes", lambda self: 1 << 20)
     store["small"] = "v"
@@ -87,7 +89,8 @@ def test_interrupt_while_a_snapshot_starts(store: Store, late: bool) -> None:
 
 
 def test_last_reference_is_dropped_in_the_snapshot_thread(
-        tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     forgotten = threading.Event()
     held = [dengine.open(tmp_path / "s")]
 
@@ -126,7 +129,8 @@ def test_closed_store_frees_its_memory_without_garbage_collection(tmp_path: Path
 
 
 def test_check_tolerates_a_snapshot_removed_by_a_running_node(
-        store: Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    store: Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """`dengine check` lists the files again instead of reporting damage."""
     listings: list[object] = []
 

@@ -57,8 +57,7 @@ def test_str_is_encoded_as_utf8_and_reads_return_bytes(store: Store) -> None:
     store["schlüssel"] = "wert €"
     assert store["schlüssel"] == store["schlüssel".encode()] == "wert €".encode()
     assert "schlüssel" in store
-    assert list(store.items("schl")) == [
-        ("schlüssel".encode(), "wert €".encode())]
+    assert list(store.items("schl")) == [("schlüssel".encode(), "wert €".encode())]
     store[bytearray(b"a")] = memoryview(b"123")[::2]
     assert store[memoryview(b"a")] == b"13"
     assert type(store[b"a"]) is type(next(store.keys())) is bytes
@@ -69,9 +68,15 @@ def test_str_is_encoded_as_utf8_and_reads_return_bytes(store: Store) -> None:
 @pytest.mark.parametrize("bad", [None, 1, 1.5, (), ["k"], object()])
 def test_other_types_are_rejected(store: Store, bad: Any) -> None:
     calls: list[Callable[[], object]] = [
-        lambda: store[bad], lambda: store.get(bad), lambda: bad in store, lambda: store.delete(bad),
-        lambda: store.put(bad, b""), lambda: store.put(b"k", bad), lambda: store.items(bad),
-        lambda: store.items(b"", bad), lambda: store.__setitem__(b"k", bad),
+        lambda: store[bad],
+        lambda: store.get(bad),
+        lambda: bad in store,
+        lambda: store.delete(bad),
+        lambda: store.put(bad, b""),
+        lambda: store.put(b"k", bad),
+        lambda: store.items(bad),
+        lambda: store.items(b"", bad),
+        lambda: store.__setitem__(b"k", bad),
     ]
     for call in calls:
         with pytest.raises(TypeError, match="bytes or str"):
@@ -82,8 +87,11 @@ def test_other_types_are_rejected(store: Store, bad: Any) -> None:
 def test_limits(store: Store) -> None:
     store[b"k" * 4096] = b"v" * (16 << 20)
     assert len(store[b"k" * 4096]) == 16 << 20
-    for key, value, text in ((b"", b"", "key must not be empty"), (b"k" * 4097, b"", "4097 bytes"),
-                             (b"k", b"v" * ((16 << 20) + 1), "16777217 bytes")):
+    for key, value, text in (
+        (b"", b"", "key must not be empty"),
+        (b"k" * 4097, b"", "4097 bytes"),
+        (b"k", b"v" * ((16 << 20) + 1), "16777217 bytes"),
+    ):
         with pytest.raises(TooLargeError, match=text):
             store.put(key, value)
     assert store.revision == 1
@@ -160,7 +168,8 @@ def test_iterator_ignores_later_writes(store: Store) -> None:
 
 
 def test_non_utf8_path_and_changing_working_directory(
-        tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
     odd = os.fsdecode(os.fsencode(tmp_path) + b"/\xff\xfe")
     with caplog.at_level("INFO", "dengine"), dengine.open(odd) as store:
         store["k"] = "v"
@@ -275,7 +284,7 @@ def run_and_kill(code: str, directory: Path, strategy: str, cycle: int, draw: ra
     assert process.stdout is not None
     assert process.stdout.readline() == b"open\n"
     lines = [process.stdout.readline() for _ in range(draw.choice((1, 3, 10, 40)))]
-    time.sleep(draw.random() * 0.002)           # randomize the moment of the crash
+    time.sleep(draw.random() * 0.002)  # randomize the moment of the crash
     process.kill()
     lines += process.stdout.readlines()
     finish(process)
@@ -285,7 +294,7 @@ def run_and_kill(code: str, directory: Path, strategy: str, cycle: int, draw: ra
 @pytest.mark.long
 def test_kill_at_any_moment_loses_nothing_acknowledged(tmp_path: Path, strategy: Any) -> None:
     draw = random.Random(strategy)
-    written: list[int] = []                     # the last acknowledged key of each cycle
+    written: list[int] = []  # the last acknowledged key of each cycle
     for cycle in range(10):
         written.append(run_and_kill(WRITER, tmp_path / "s", strategy, cycle, draw))
         with dengine.open(tmp_path / "s", strategy=strategy) as store:

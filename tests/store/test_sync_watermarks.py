@@ -1,4 +1,5 @@
 """The sync watermark follows an fsync promptly, even after an idle period."""
+
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,9 @@ def test_watermark_advances_after_each_pause(tmp_path: Path, strategy: Any) -> N
     with dengine.open(tmp_path / "s", strategy=strategy) as store:
         for n in range(5):
             store["key"] = "value"
-            last = n + 3            # after the configuration entry and the term's first entry
-            eventually(f"the watermark covers entry {last}", lambda last=last: (
-                scan_directory(str(tmp_path / "s")).mark["index"] >= last), WAIT_S)
+            last = n + 3  # after the configuration entry and the term's first entry
+            eventually(
+                f"the watermark covers entry {last}",
+                lambda last=last: scan_directory(str(tmp_path / "s")).mark["index"] >= last,
+                WAIT_S,
+            )

@@ -2,6 +2,7 @@
 
 Also tests `transact` with concurrent writers, lost responses and leader changes.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -24,7 +25,7 @@ from tests.support.cluster import Cluster
 from tests.support.engines import leader_of, others, run, three, until
 from tests.support.fake_node import Peer, drop
 
-COMMANDS = 5000                 # with one seed; `python -m tests.model` runs more
+COMMANDS = 5000  # with one seed; `python -m tests.model` runs more
 
 
 @pytest.fixture(scope="module")
@@ -47,6 +48,7 @@ def test_store_matches_the_model(memory: Store) -> None:
 
 def test_nodes_agree_on_each_transaction(tmp_path: Path) -> None:
     """Send each command to a random node. All nodes must end up with the same state."""
+
     async def main() -> None:
         async with three(tmp_path) as engines:
             model, rng = Model(), random.Random(3)
@@ -97,7 +99,8 @@ def count_runs(store: Any, then: Callable[[], object], read: Callable[[Any], obj
 
 
 CONFLICTS: dict[str, Callable[[Any], object]] = {
-    "insert": lambda s: s.put("r/3", ""), "delete": lambda s: s.delete("r/1"),
+    "insert": lambda s: s.put("r/3", ""),
+    "delete": lambda s: s.delete("r/1"),
     "update": lambda s: s.put("r/1", "y"),
     "delete and insert": lambda s: (s.delete("r/1"), s.put("r/3", "")),
     "delete the newest": lambda s: s.delete("r/2"),
@@ -108,7 +111,8 @@ CONFLICTS: dict[str, Callable[[Any], object]] = {
 
 @pytest.mark.parametrize("kind", ["Store", "Client"])
 def test_transact_detects_changes_in_a_range_that_it_read(
-        kind: str, memory: Store, url: str) -> None:
+    kind: str, memory: Store, url: str
+) -> None:
     with Client(url) as client:
         store: Any = memory if kind == "Store" else client
         for what, write in CONFLICTS.items():
@@ -126,6 +130,7 @@ def test_transact_detects_changes_in_a_range_that_it_read(
 def test_exception_propagates_only_if_the_reads_are_still_valid(url: str) -> None:
     """Over HTTP each read may see a different revision, so the function may see a broken sum."""
     with Client(url) as client:
+
         def move(n: int) -> None:
             client.txn(then=[{"add": {"key": "x/a", "n": n}}, {"add": {"key": "x/b", "n": -n}}])
 
@@ -215,6 +220,7 @@ def test_concurrent_increments_from_threads_are_not_lost(memory: Store) -> None:
 def test_increments_are_not_lost_during_leadership_transfers(tmp_path: Path) -> None:
     """Each increment also writes a marker key. The counter must equal the number of markers, and
     every acknowledged increment must have its marker."""
+
     async def main() -> None:
         async with three(tmp_path) as engines:
             done, unknown = set(), set()
@@ -267,18 +273,21 @@ def write_batch(store: Any, **conditions: Any) -> None:
 
 
 BAD_CALLS: dict[str, Callable[[Any], object]] = {
-    "807, not 1.5": lambda s: s.add("n", 1.5), "807, not True": lambda s: s.add("n", True),
+    "807, not 1.5": lambda s: s.add("n", 1.5),
+    "807, not True": lambda s: s.add("n", True),
     "100 years, not 0": lambda s: s.add("n", ttl=0),
     "not an integer": lambda s: (s.put("text", "x"), s.add("text")),
     "a range without bounds": lambda s: s.delete_range(""),
     "not '3'": lambda s: s.delete_range("a", limit="3"),
     "compare must be a list of dicts, not {'key': 'a'}": lambda s: s.txn({"key": "a"}),
     "then must be a list of dicts, not {'put'": lambda s: s.txn(
-        then={"put": {"key": "a", "value": "b"}}),
+        then={"put": {"key": "a", "value": "b"}}
+    ),
     "then must be a list of dicts, not 'put'": lambda s: s.txn(then="put"),
     "a key is required": lambda s: s.txn([{"key": None, "exists": False}]),
     "in then[0].then[1]: unknown operation 'set'": lambda s: s.txn(
-        then=[{"txn": {"then": [{"get": {"key": "a"}}, {"set": {}}]}}]),
+        then=[{"txn": {"then": [{"get": {"key": "a"}}, {"set": {}}]}}]
+    ),
     "in then[0]: ttl must be a number": lambda s: s.transact(lambda t: t.put("a", "x", ttl=-1)),
     "ttl and lease are mutually exclusive": lambda s: s.put("a", "b", ttl=1, lease=3),
     "pair, not 'lock'": lambda s: s.put("a", "b", fence="lock"),

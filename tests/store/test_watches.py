@@ -1,4 +1,5 @@
 """Watches of Store and Engine: which changes they deliver, when, and how they end."""
+
 from __future__ import annotations
 
 import asyncio
@@ -88,8 +89,9 @@ def test_several_changes_of_a_key_in_one_revision_are_merged(memory: Store) -> N
         del batch["new"]
         del batch["gone"]
         batch["gone"] = "3"
-    assert drain(watch) == [Event(2, (Change(b"old", b"2", 2, b"0"),
-                                      Change(b"gone", b"3", 2, None)))]
+    assert drain(watch) == [
+        Event(2, (Change(b"old", b"2", 2, b"0"), Change(b"gone", b"3", 2, None)))
+    ]
 
 
 def test_revision_advances_when_the_next_event_is_requested(memory: Store) -> None:
@@ -110,10 +112,10 @@ def test_revision_advances_when_the_next_event_is_requested(memory: Store) -> No
 def test_invalid_watch_arguments(memory: Store) -> None:
     for wrong in ({"key": "k", "prefix": "k"}, {"key": ""}, {"since": -1}, {"timeout": -1}):
         with pytest.raises(ValueError, match=r"\w"):
-            memory.watch(**wrong)       # type: ignore[arg-type]
+            memory.watch(**wrong)  # type: ignore[arg-type]
     for wrong in ({"key": 1}, {"prefix": 1.5}, {"since": "1"}):
         with pytest.raises(TypeError):
-            memory.watch(**wrong)       # type: ignore[arg-type]
+            memory.watch(**wrong)  # type: ignore[arg-type]
     with pytest.raises(RequestError, match="revision 1 is in the future, the store is at 0"):
         memory.watch(since=1)
     assert counter(memory, "watches") == 0
@@ -139,7 +141,8 @@ def test_slow_watch_learns_the_oldest_revision_to_resume_from(tmp_path: Path) ->
             assert counter(e, "history_bytes") <= 256 * KIB
             again = e.watch(since=oldest, timeout=0)
             assert [event.revision async for event in until_timeout(again)] == [
-                *range(oldest + 1, 61)]
+                *range(oldest + 1, 61)
+            ]
             with pytest.raises(CompactedError):
                 await anext(e.watch(since=oldest - 1))
             await e.put("never", "now")
@@ -242,7 +245,7 @@ def test_threads_can_share_a_watch(memory: Store) -> None:
         memory.put("k", "v")
     last = memory.watch("k", since=299)
     assert next(last).revision == 300
-    while len(found) < 300:         # the threads have the events but may not have recorded them
+    while len(found) < 300:  # the threads have the events but may not have recorded them
         threading.Event().wait(0.001)
     watch.close()
     for thread in threads:
@@ -274,6 +277,7 @@ def error_of(watch: Any) -> BaseException | None:
 def test_tasks_wait_for_their_changes(loop: Any, tmp_path: Path) -> None:
     async def main() -> None:
         async with Engine.open(tmp_path / "e", loop=loop) as e:
+
             async def follow(i: int) -> list[int]:
                 found = []
                 async with e.watch(f"k{i % 10}", since=0) as watch:
@@ -287,7 +291,8 @@ def test_tasks_wait_for_their_changes(loop: Any, tmp_path: Path) -> None:
             for n in range(40):
                 await e.put(f"k{n % 10}", "end" if n >= 30 else "v")
             assert await asyncio.gather(*tasks) == [
-                [*range(i % 10 + 1, 41, 10)] for i in range(100)]
+                [*range(i % 10 + 1, 41, 10)] for i in range(100)
+            ]
             assert counter(e, "watches") == 0
 
     run(main())

@@ -2,6 +2,7 @@
 
 Cython would otherwise print the error and continue. Importing this module installs the hook.
 """
+
 import os
 import sys
 from typing import Any

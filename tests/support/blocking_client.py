@@ -1,4 +1,5 @@
 """A blocking wrapper around `AsyncClient`, so that the tests of `Client` can run against it."""
+
 import asyncio
 import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
@@ -9,7 +10,9 @@ import uvloop
 from dengine import AsyncClient
 
 RUNS: dict[str, Callable[[Coroutine[Any, Any, Any]], Any]] = {
-    "asyncio": asyncio.run, "uvloop": uvloop.run}
+    "asyncio": asyncio.run,
+    "uvloop": uvloop.run,
+}
 
 
 class Awaited:

@@ -1,4 +1,5 @@
 """Builds other flavours in a separate tree, leaving the checkout's compiled modules untouched."""
+
 from __future__ import annotations
 
 import fcntl
@@ -13,10 +14,11 @@ from tests.sim.live import COUNTED
 
 ROOT = Path(__file__).resolve().parents[2]
 APART = ROOT / "build" / "faults" / "tree"
-FAILING = ROOT if COUNTED else APART            # the tree that has failpoints
-PLANTED = ROOT if plant.is_planted(ROOT) else APART         # the tree that has mutants
-LEFT_OUT = shutil.ignore_patterns(".*", "build", "dist", "*.so", "__pycache__", "*.egg-info",
-                                  "db", "logs", "evidence")
+FAILING = ROOT if COUNTED else APART  # the tree that has failpoints
+PLANTED = ROOT if plant.is_planted(ROOT) else APART  # the tree that has mutants
+LEFT_OUT = shutil.ignore_patterns(
+    ".*", "build", "dist", "*.so", "__pycache__", "*.egg-info", "db", "logs", "evidence"
+)
 
 
 def copy_sources(tree: Path, bugs: bool = False) -> None:
@@ -35,7 +37,9 @@ def copy_sources(tree: Path, bugs: bool = False) -> None:
             if not old.exists() or old.read_text() != text:
                 old.write_text(text)
         elif not old.exists() or (old.stat().st_mtime_ns, old.stat().st_size) != (
-                new.st_mtime_ns, new.st_size):
+            new.st_mtime_ns,
+            new.st_size,
+        ):
             shutil.copy2(source, target)
         return target
 
@@ -46,9 +50,10 @@ def copy_sources(tree: Path, bugs: bool = False) -> None:
         made = file.suffix == ".so" or "build" in file.relative_to(tree).parts
         if file.is_file() and file not in kept and not made:
             file.unlink()
-    if (ROOT / "build" / "c").exists() and not bugs:        # reuse the generated C
-        shutil.copytree(ROOT / "build" / "c", tree / "build" / "c", copy_function=copy,
-                        dirs_exist_ok=True)
+    if (ROOT / "build" / "c").exists() and not bugs:  # reuse the generated C
+        shutil.copytree(
+            ROOT / "build" / "c", tree / "build" / "c", copy_function=copy, dirs_exist_ok=True
+        )
 
 
 def build(tree: Path, flavour: str, modules: str = "1", only: str = "") -> None:
@@ -62,8 +67,12 @@ def build(tree: Path, flavour: str, modules: str = "1", only: str = "") -> None:
         env["DENGINE_MODULES"] = only
         for module in [*(ROOT / plant.CORE).glob("*/*.so"), *ROOT.glob("tests/*/*.so")]:
             shutil.copy2(module, tree / module.relative_to(ROOT))
-    subprocess.run([sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"], cwd=tree,
-                   env=env, check=True)
+    subprocess.run(
+        [sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"],
+        cwd=tree,
+        env=env,
+        check=True,
+    )
 
 
 def build_apart(tree: Path) -> None:
@@ -85,8 +94,11 @@ def why_not() -> str:
         return ""
     if not (FAILING / plant.CORE).exists():
         return "modules with failpoints are not built: make mutants"
-    return "" if is_current(FAILING) else (
-        "modules with failpoints are older than the core: make mutants")
+    return (
+        ""
+        if is_current(FAILING)
+        else ("modules with failpoints are older than the core: make mutants")
+    )
 
 
 def is_current(tree: Path) -> bool:

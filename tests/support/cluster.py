@@ -32,10 +32,10 @@ from urllib.parse import quote
 
 ROOT = Path(__file__).resolve().parents[2]
 POLL_S = 0.01
-START_S = 15.0          # Python startup on a busy machine, plus an election
+START_S = 15.0  # Python startup on a busy machine, plus an election
 STOP_S = 10.0
-CONTEXTS: dict[int, ssl.SSLContext] = {}        # by port, for ports that require TLS
-LOG_LINES = 40          # printed per node when a test fails
+CONTEXTS: dict[int, ssl.SSLContext] = {}  # by port, for ports that require TLS
+LOG_LINES = 40  # printed per node when a test fails
 T = TypeVar("T")
 
 
@@ -73,7 +73,9 @@ def request(
     """Send one request on a new connection. Connection errors return status 0."""
     connection = (
         http.client.HTTPSConnection("127.0.0.1", port, timeout=timeout, context=CONTEXTS[port])
-        if port in CONTEXTS else http.client.HTTPConnection("127.0.0.1", port, timeout=timeout))
+        if port in CONTEXTS
+        else http.client.HTTPConnection("127.0.0.1", port, timeout=timeout)
+    )
     try:
         connection.request(method, path, body, dict(headers or {}))
         response = connection.getresponse()
@@ -154,7 +156,7 @@ class Node:
     raft: int
     directory: Path
     process: "subprocess.Popen[bytes] | None" = None
-    joins: bool = False         # joins an existing cluster instead of forming one
+    joins: bool = False  # joins an existing cluster instead of forming one
 
     @property
     def config(self) -> Path:
@@ -176,7 +178,7 @@ class Node:
 class Cluster:
     """`n` nodes under `root`. `settings` apply to each: {"http.request_timeout_ms": 500}."""
 
-    prelude = ""                # Python statements that each node runs before it starts
+    prelude = ""  # Python statements that each node runs before it starts
 
     def __init__(
         self,
@@ -186,7 +188,7 @@ class Cluster:
         settings: Mapping[str, object] | None = None,
     ) -> None:
         self.root, self.settings = root, dict(settings or {})
-        if strategy != "MemFirst":              # as shipped
+        if strategy != "MemFirst":  # as shipped
             self.settings = {"raft.persistence": {"strategy": strategy}, **self.settings}
         self.nodes: dict[int, Node] = {}
         for i in range(1, n + 1):
@@ -202,17 +204,22 @@ class Cluster:
     def _write_config(self, node: Node, founders: Iterable[Node], *others: Node) -> None:
         """Write the node's configuration, listing `founders` as voters and `others` as learners."""
         named = [(n, 1) for n in founders] + [(n, 4) for n in others]
-        node.config.write_text(shipped_with({
-            "cluster.node_id": node.id,
-            "cluster.listen_address": f"127.0.0.1:{node.raft}",
-            "cluster.initial_cluster": [
-                {"id": n.id, "address": f"127.0.0.1:{n.raft}", "role": role, "status": 3}
-                for n, role in named],
-            "cluster.db_root_dir": str(node.data),
-            "http.port": node.http,
-            "http.health_port": node.health,
-            **self.settings,
-        }))
+        node.config.write_text(
+            shipped_with(
+                {
+                    "cluster.node_id": node.id,
+                    "cluster.listen_address": f"127.0.0.1:{node.raft}",
+                    "cluster.initial_cluster": [
+                        {"id": n.id, "address": f"127.0.0.1:{n.raft}", "role": role, "status": 3}
+                        for n, role in named
+                    ],
+                    "cluster.db_root_dir": str(node.data),
+                    "http.port": node.http,
+                    "http.health_port": node.health,
+                    **self.settings,
+                }
+            )
+        )
 
     def encrypt(self, certs: Path, *, mixed: bool = False, **more: object) -> None:
         """Enable TLS from each node's next start, with the certificate certs/nID.crt.
@@ -222,9 +229,16 @@ class Cluster:
         more_settings = {name.replace("__", "."): value for name, value in more.items()}
         kept = self.settings
         for node in self.nodes.values():
-            self.settings = {**kept, **more_settings, "tls": {
-                "certificate": f"{certs}/n{node.id}.crt", "key": f"{certs}/n{node.id}.key",
-                "authority": f"{certs}/ca.crt", "mixed": mixed}}
+            self.settings = {
+                **kept,
+                **more_settings,
+                "tls": {
+                    "certificate": f"{certs}/n{node.id}.crt",
+                    "key": f"{certs}/n{node.id}.key",
+                    "authority": f"{certs}/ca.crt",
+                    "mixed": mixed,
+                },
+            }
             if node.joins:
                 self.join(node.id)
             else:
@@ -268,12 +282,22 @@ class Cluster:
         node = self.nodes[i]
         environment = {k: v for k, v in os.environ.items() if not k.startswith("DENGINE__")}
         environment["PYTHONPATH"] = str(ROOT)
-        program = ("-m", "dengine") if not self.prelude else (
-            "-c", f"{self.prelude}; import runpy; runpy.run_module('dengine', run_name='__main__')")
+        program = (
+            ("-m", "dengine")
+            if not self.prelude
+            else (
+                "-c",
+                f"{self.prelude}; import runpy; runpy.run_module('dengine', run_name='__main__')",
+            )
+        )
         command = [sys.executable, *program, "serve", "--config-path", str(node.config)]
         with node.log.open("ab") as log:
             return subprocess.Popen(
-                command, cwd=node.directory, env=environment, stdout=log, stderr=log,
+                command,
+                cwd=node.directory,
+                env=environment,
+                stdout=log,
+                stderr=log,
                 stdin=subprocess.DEVNULL,
             )
 
@@ -333,7 +357,7 @@ class Cluster:
                 process.wait()
         for node in self.nodes.values():
             node.process = None
-            if node.log.exists():               # look for failed assertions of a debug build
+            if node.log.exists():  # look for failed assertions of a debug build
                 assert "AssertionError" not in node.log.read_text(errors="replace")
 
     def print_logs(self) -> None:

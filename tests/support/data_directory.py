@@ -1,4 +1,5 @@
 """Helpers that populate, inspect and damage the data directory of a test."""
+
 import contextlib
 import os
 from pathlib import Path

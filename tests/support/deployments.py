@@ -1,4 +1,5 @@
 """Helpers that run `dengine init` and start nodes from the files that it generates."""
+
 from __future__ import annotations
 
 import json
@@ -48,18 +49,28 @@ def three_ports() -> list[object]:
 
 
 @contextmanager
-def running_node(command: str | list[str], folder: Path, health: int,
-                 environment: Mapping[str, str] = {}) -> Iterator[subprocess.Popen[bytes]]:
+def running_node(
+    command: str | list[str], folder: Path, health: int, environment: Mapping[str, str] = {}
+) -> Iterator[subprocess.Popen[bytes]]:
     """Start a node, wait for its health port, and stop it with SIGTERM on exit."""
     kept = {k: v for k, v in os.environ.items() if not k.startswith("DENGINE")}
     with (folder / "log").open("ab") as log:
         process = subprocess.Popen(
-            command, shell=isinstance(command, str), cwd=folder, stdin=subprocess.DEVNULL,
-            stdout=log, stderr=log, start_new_session=True,
-            env={**kept, "PYTHONPATH": str(ROOT), **environment})
+            command,
+            shell=isinstance(command, str),
+            cwd=folder,
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+            start_new_session=True,
+            env={**kept, "PYTHONPATH": str(ROOT), **environment},
+        )
     try:
-        eventually("the health port responds", lambda: process.poll() is not None or request(
-            health, "GET", "/health").status, WAIT_S)
+        eventually(
+            "the health port responds",
+            lambda: process.poll() is not None or request(health, "GET", "/health").status,
+            WAIT_S,
+        )
         assert process.poll() is None, (folder / "log").read_text()
         yield process
     finally:
@@ -77,8 +88,14 @@ def loopback_overrides(settings: str, folder: Path, ports: list[list[int]]) -> l
     """Write node.toml and return, per container, overrides for loopback ports and a data path."""
     (folder / "node.toml").write_text(settings)
     members = [{"id": i, "address": f"127.0.0.1:{raft}"} for i, (_, _, raft) in enumerate(ports, 1)]
-    return [{"DENGINE__HTTP__HOST": "127.0.0.1", "DENGINE__HTTP__PORT": str(http),
-             "DENGINE__HTTP__HEALTH_PORT": str(health),
-             "DENGINE__CLUSTER__LISTEN_ADDRESS": f"127.0.0.1:{raft}",
-             "DENGINE__CLUSTER__INITIAL_CLUSTER": json.dumps(members),
-             "DENGINE__CLUSTER__DB_ROOT_DIR": f"{folder}/{http}"} for http, health, raft in ports]
+    return [
+        {
+            "DENGINE__HTTP__HOST": "127.0.0.1",
+            "DENGINE__HTTP__PORT": str(http),
+            "DENGINE__HTTP__HEALTH_PORT": str(health),
+            "DENGINE__CLUSTER__LISTEN_ADDRESS": f"127.0.0.1:{raft}",
+            "DENGINE__CLUSTER__INITIAL_CLUSTER": json.dumps(members),
+            "DENGINE__CLUSTER__DB_ROOT_DIR": f"{folder}/{http}",
+        }
+        for http, health, raft in ports
+    ]

@@ -42,21 +42,31 @@ async def until(what: str, probe: Callable[[], Any]) -> Any:
 
 
 @contextlib.asynccontextmanager
-async def three(root: Path, loop: Loop = "own", *, health: bool = False,
-                machines: Callable[[], Any] = lambda: None,
-                **settings: object) -> AsyncIterator[list[Engine]]:
+async def three(
+    root: Path,
+    loop: Loop = "own",
+    *,
+    health: bool = False,
+    machines: Callable[[], Any] = lambda: None,
+    **settings: object,
+) -> AsyncIterator[list[Engine]]:
     """Yield three in-process engines once all know the leader, and close them afterwards.
 
     With `health`, each engine listens on the health port in its configuration file.
     """
     names = {name.replace("__", "."): value for name, value in settings.items()}
-    engines = [Engine.open(node.config, loop=loop, health_port=node.health if health else None,
-                           machines=machines())
-               for node in Cluster(root, settings=names).nodes.values()]
+    engines = [
+        Engine.open(
+            node.config, loop=loop, health_port=node.health if health else None, machines=machines()
+        )
+        for node in Cluster(root, settings=names).nodes.values()
+    ]
     await asyncio.gather(*[e.start() for e in engines])
     try:
-        await until("all nodes know the leader",
-                    lambda: leader_of(engines) and all(e.leader for e in engines))
+        await until(
+            "all nodes know the leader",
+            lambda: leader_of(engines) and all(e.leader for e in engines),
+        )
         yield engines
     finally:
         await asyncio.gather(*[e.close() for e in engines])

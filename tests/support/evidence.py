@@ -1,4 +1,5 @@
 """Reads and writes evidence files, which record campaign results by commit."""
+
 from __future__ import annotations
 
 import json
@@ -13,8 +14,14 @@ GIT_S = 10.0
 
 def commit(*paths: str) -> str:
     """Return the short hash of the last commit to these paths, or "" outside a repository."""
-    done = subprocess.run(["git", "log", "-1", "--format=%h", "--", *paths], cwd=ROOT, text=True,
-                          capture_output=True, timeout=GIT_S, check=False)
+    done = subprocess.run(
+        ["git", "log", "-1", "--format=%h", "--", *paths],
+        cwd=ROOT,
+        text=True,
+        capture_output=True,
+        timeout=GIT_S,
+        check=False,
+    )
     return done.stdout.strip()
 
 
@@ -40,8 +47,9 @@ def save(file: Path, data: dict[str, Any]) -> None:
 def add(file: Path, head: dict[str, Any], seed: int, totals: dict[str, Any]) -> None:
     """Add a run's seed and totals to the campaign that matches the current core and `head`."""
     data, head = load(file), {"core": core(), **head}
-    campaign = next((c for c in data["campaigns"]
-                     if all(c.get(k) == v for k, v in head.items())), None)
+    campaign = next(
+        (c for c in data["campaigns"] if all(c.get(k) == v for k, v in head.items())), None
+    )
     if campaign is None:
         campaign = dict(head)
         data["campaigns"].append(campaign)
@@ -77,7 +85,7 @@ def merged(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
 
 
 def numbers(text: str) -> list[int]:
-    """"1-3 7" -> 1, 2, 3, 7."""
+    """ "1-3 7" -> 1, 2, 3, 7."""
     found: list[int] = []
     for part in text.split():
         first, _, last = part.partition("-")

@@ -23,10 +23,10 @@ class Peer(ThreadingHTTPServer):
         self.revision = 0
         self.health: dict[str, object] = {}
         self.requests: list[str] = []
-        self.keys: list[str | None] = []        # the Idempotency-Key of each request
-        self.overview: dict[str, object] = {}   # /admin/status, which older nodes lack
+        self.keys: list[str | None] = []  # the Idempotency-Key of each request
+        self.overview: dict[str, object] = {}  # /admin/status, which older nodes lack
         self.fail: Callable[[Handler], bool] = lambda _: False
-        self.page = 2                           # items per page
+        self.page = 2  # items per page
 
     def handle_error(self, *args: Any) -> None:
         """Ignore clients that disconnect."""
@@ -37,7 +37,7 @@ class Peer(ThreadingHTTPServer):
 class Handler(BaseHTTPRequestHandler):
     server: Peer
     protocol_version = "HTTP/1.1"
-    disable_nagle_algorithm = True              # headers and body are separate writes
+    disable_nagle_algorithm = True  # headers and body are separate writes
 
     def answer(self, status: int, body: bytes, **headers: str) -> None:
         self.send_response(status)
@@ -85,13 +85,20 @@ class Handler(BaseHTTPRequestHandler):
     def range(self, params: dict[str, str]) -> None:
         """Send a page, a count, or one NDJSON chunk per item followed by the revision."""
         peer, bound = self.server, {name: text.encode("latin-1") for name, text in params.items()}
-        keys = [key for key in sorted(peer.store) if key.startswith(bound.get("prefix", b""))
-                and key >= bound.get("start", b"")
-                and (not params.get("end") or key < bound["end"])]
-        keys = keys[::-1 if params.get("reverse") else 1][:int(params.get("limit", len(keys)))]
-        items = [as_json("key", key) | {"revision": peer.store[key][1]}
-                 | ({} if params.get("keys") else as_json("value", peer.store[key][0]))
-                 for key in keys]
+        keys = [
+            key
+            for key in sorted(peer.store)
+            if key.startswith(bound.get("prefix", b""))
+            and key >= bound.get("start", b"")
+            and (not params.get("end") or key < bound["end"])
+        ]
+        keys = keys[:: -1 if params.get("reverse") else 1][: int(params.get("limit", len(keys)))]
+        items = [
+            as_json("key", key)
+            | {"revision": peer.store[key][1]}
+            | ({} if params.get("keys") else as_json("value", peer.store[key][0]))
+            for key in keys
+        ]
         result: dict[str, object] = {"revision": peer.revision}
         if self.headers["Accept"] == "application/x-ndjson":
             self.send_response(200)
@@ -106,8 +113,8 @@ class Handler(BaseHTTPRequestHandler):
         if params.get("count"):
             result["count"] = len(keys)
         else:
-            result["items"] = items[:peer.page]
-            if left := keys[peer.page:]:
+            result["items"] = items[: peer.page]
+            if left := keys[peer.page :]:
                 after = keys[peer.page - 1] if params.get("reverse") else left[0]
                 result |= as_json("next", after)
         self.answer(200, json.dumps(result).encode(), Dengine_Revision=str(peer.revision))

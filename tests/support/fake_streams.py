@@ -1,4 +1,5 @@
 """Scripted streaming responses for the fake node: ranges (NDJSON) and watches (SSE)."""
+
 import json
 import threading
 from collections.abc import Callable
@@ -10,8 +11,9 @@ ITEM = {"key": "k", "value": "v", "revision": 1}
 
 def stream(handler: Handler, *lines: object, end: bytes = b"") -> bool:
     """Send the start of a range response, then close the connection."""
-    handler.wfile.write(b"HTTP/1.1 200 OK\r\nDengine-Revision: 1\r\nTransfer-Encoding: chunked\r\n"
-                        b"\r\n")
+    handler.wfile.write(
+        b"HTTP/1.1 200 OK\r\nDengine-Revision: 1\r\nTransfer-Encoding: chunked\r\n\r\n"
+    )
     for line in lines:
         text = json.dumps(line).encode() + b"\n"
         handler.wfile.write(b"%x\r\n%b\r\n" % (len(text), text))
@@ -22,8 +24,9 @@ def stream(handler: Handler, *lines: object, end: bytes = b"") -> bool:
 def change_at(revision: int, key: str = "k", value: object = "v") -> bytes:
     """Return a watch event with one change. A value of None is a deletion."""
     text = "null" if value is None else f'"{value}"'
-    return (f'id: {revision}\ndata: [{{"key":"{key}","value":{text},"revision":{revision}}}]\n\n'
-            ).encode()
+    return (
+        f'id: {revision}\ndata: [{{"key":"{key}","value":{text},"revision":{revision}}}]\n\n'
+    ).encode()
 
 
 def progress(revision: int) -> bytes:
@@ -37,17 +40,19 @@ def compacted(revision: int) -> bytes:
 
 def watch_stream(*chunks: bytes | threading.Event) -> Callable[[Handler], bool]:
     """Return a handler that sends these chunks to a watch and closes. It waits at each Event."""
+
     def respond(handler: Handler) -> bool:
         if not handler.path.startswith("/watch"):
             return False
-        handler.wfile.write(b"HTTP/1.1 200 OK\r\nDengine-Revision: 1\r\nTransfer-Encoding: chunked"
-                            b"\r\n\r\n")
+        handler.wfile.write(
+            b"HTTP/1.1 200 OK\r\nDengine-Revision: 1\r\nTransfer-Encoding: chunked\r\n\r\n"
+        )
         for chunk in chunks:
             if isinstance(chunk, threading.Event):
                 chunk.wait(20)
             else:
                 handler.wfile.write(b"%x\r\n%b\r\n" % (len(chunk), chunk))
-        handler.close_connection = True         # no reset, so the client receives everything
+        handler.close_connection = True  # no reset, so the client receives everything
         return True
 
     return respond

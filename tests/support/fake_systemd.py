@@ -1,4 +1,5 @@
 """The receiving end of the sd_notify protocol."""
+
 from __future__ import annotations
 
 import re
@@ -28,5 +29,8 @@ class Manager:
 
     def wait(self, pattern: str) -> None:
         """Wait until a line that matches `pattern` has been received."""
-        eventually(f"systemd receives {pattern}",
-                   lambda: any(re.fullmatch(pattern, line) for line in self.read()), WAIT_S)
+        eventually(
+            f"systemd receives {pattern}",
+            lambda: any(re.fullmatch(pattern, line) for line in self.read()),
+            WAIT_S,
+        )

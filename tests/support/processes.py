@@ -16,8 +16,13 @@ WAIT_S = 20.0
 def child(code: str, *arguments: object, **more: Any) -> "subprocess.Popen[bytes]":
     """Start a Python process that runs `code` with `arguments` in sys.argv[1:]."""
     environment = {**os.environ, "PYTHONPATH": str(ROOT)}
-    return subprocess.Popen([sys.executable, "-c", code, *map(str, arguments)], env=environment,
-                            stdout=subprocess.PIPE, stderr=subprocess.PIPE, **more)
+    return subprocess.Popen(
+        [sys.executable, "-c", code, *map(str, arguments)],
+        env=environment,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        **more,
+    )
 
 
 def finish(process: "subprocess.Popen[bytes]") -> tuple[int, str, str]:

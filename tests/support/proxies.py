@@ -1,4 +1,5 @@
 """Runs Nginx or HAProxy with the shipped configuration, on ports that the test chooses."""
+
 import os
 import re
 import shutil

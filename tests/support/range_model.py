@@ -1,4 +1,5 @@
 """A reference model of range reads on a dict, and random ranges whose bounds hit its keys."""
+
 from __future__ import annotations
 
 import random
@@ -20,8 +21,9 @@ def content(rng: random.Random, keys: int = 200) -> dict[bytes, bytes]:
 
 def arguments(rng: random.Random) -> dict[str, Any]:
     """Return random arguments for `items`. Each is often omitted."""
-    found: dict[str, Any] = {name: key(rng) for name in ("prefix", "start", "end")
-                             if rng.random() < 0.4}
+    found: dict[str, Any] = {
+        name: key(rng) for name in ("prefix", "start", "end") if rng.random() < 0.4
+    }
     if rng.random() < 0.4:
         found["limit"] = rng.choice([0, 1, 2, 7, 1000])
     if rng.random() < 0.5:
@@ -29,11 +31,20 @@ def arguments(rng: random.Random) -> dict[str, Any]:
     return found
 
 
-def select(of: dict[bytes, bytes], prefix: bytes = b"", start: bytes = b"", end: bytes = b"",
-           limit: int | None = None, reverse: bool = False) -> Pairs:
+def select(
+    of: dict[bytes, bytes],
+    prefix: bytes = b"",
+    start: bytes = b"",
+    end: bytes = b"",
+    limit: int | None = None,
+    reverse: bool = False,
+) -> Pairs:
     """Return the expected result of `items`."""
-    found = [(key, value) for key, value in of.items()
-             if key.startswith(prefix) and key >= start and (not end or key < end)]
+    found = [
+        (key, value)
+        for key, value in of.items()
+        if key.startswith(prefix) and key >= start and (not end or key < end)
+    ]
     return sorted(found, reverse=reverse)[:limit]
 
 

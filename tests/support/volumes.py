@@ -1,4 +1,5 @@
 """Runs a Python program on a small private file system."""
+
 import os
 import subprocess
 import sys
@@ -11,8 +12,9 @@ from tests.support.cluster import ROOT
 
 WHY_NOT = missing()
 RUN_S = 120.0
-needs_mounts = pytest.mark.skipif(bool(WHY_NOT) and not os.environ.get("DENGINE_CI"),
-                                  reason=WHY_NOT)
+needs_mounts = pytest.mark.skipif(
+    bool(WHY_NOT) and not os.environ.get("DENGINE_CI"), reason=WHY_NOT
+)
 
 
 def run_on_volume(folder: Path, kind: str, megabytes: int, program: str, *arguments: str) -> str:
@@ -29,8 +31,25 @@ def run_on_volume(folder: Path, kind: str, megabytes: int, program: str, *argume
         os.truncate(image, megabytes << 20)
         mount = f"mkfs.{kind} -q {image} && mount -o loop {image} {volume}"
     done = subprocess.run(
-        ["unshare", "--mount", "--propagation", "private", "sh", "-ec",
-         f'exec 3>&1 >&2; {mount}; exec "$@" >&3', "sh", sys.executable, "-c", program, str(volume),
-         *arguments], cwd=ROOT, text=True, capture_output=True, timeout=RUN_S)
+        [
+            "unshare",
+            "--mount",
+            "--propagation",
+            "private",
+            "sh",
+            "-ec",
+            f'exec 3>&1 >&2; {mount}; exec "$@" >&3',
+            "sh",
+            sys.executable,
+            "-c",
+            program,
+            str(volume),
+            *arguments,
+        ],
+        cwd=ROOT,
+        text=True,
+        capture_output=True,
+        timeout=RUN_S,
+    )
     assert done.returncode == 0, done.stderr
     return done.stdout

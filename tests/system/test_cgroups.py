@@ -1,4 +1,5 @@
 """A node finds its cgroup's memory limit. The files of /proc and of the cgroups are substitutes."""
+
 import logging
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,9 +19,11 @@ pytestmark = pytest.mark.skipif(PORTABLE, reason="needs Linux")
 MIB, LIMIT = 1 << 20, 64 << 30  # far more than the test's own process uses
 V1_NONE = 9223372036854771712
 V2 = "30 20 0:26 {root} {at} rw,nosuid shared:4 - cgroup2 cgroup2 rw,nsdelegate\n"
-V1 = ("31 20 0:27 / /nowhere rw - cgroup cgroup rw,cpu\n"
-      "32 20 0:28 / /nowhere rw - cgroup2 none rw\n"
-      "33 20 0:29 {root} {at} rw - cgroup cgroup rw,memory\n")
+V1 = (
+    "31 20 0:27 / /nowhere rw - cgroup cgroup rw,cpu\n"
+    "32 20 0:28 / /nowhere rw - cgroup2 none rw\n"
+    "33 20 0:29 {root} {at} rw - cgroup cgroup rw,memory\n"
+)
 
 
 class Machine:
@@ -73,27 +76,61 @@ def accepts(store: dengine.Store) -> bool:
     return True
 
 
-@pytest.mark.parametrize(("cgroup", "mounts", "root", "files", "limit"), [
-    ("0::/", V2, "/", {"memory.max": LIMIT}, LIMIT),
-    ("0::/", V2, "/", {"memory.max": "max", "memory.high": "max"}, 0),
-    ("0::/a/b:c", V2, "/", {"a/b:c/memory.max": 2 * LIMIT, "a/b:c/memory.high": LIMIT}, LIMIT),
-    ("0::/a/b", V2, "/", {"a/b/memory.max": "max", "a/memory.max": LIMIT}, LIMIT),
-    ("0::/a/b", V2, "/", {"a/b/memory.max": LIMIT, "a/memory.max": 2 * LIMIT}, LIMIT),
-    ("0::/a/b", V2, "/", {"a/b/memory.max": LIMIT, "a/memory.max": 3 * LIMIT,
-                          "a/memory.stat": f"anon {5 * LIMIT // 2}"}, 3 * LIMIT),
-    ("0::/../other", V2, "/", {"memory.max": LIMIT}, 0),
-    ("0::/", V2, "/", {"memory.max": "nonsense"}, 0),
-    ("4:memory:/a\n0::/", V1, "/", {"a/memory.limit_in_bytes": LIMIT}, LIMIT),
-    ("4:memory:/a\n0::/", V1, "/", {"a/memory.limit_in_bytes": V1_NONE}, 0),
-    ("4:memory:/docker/1", V1, "/docker/1", {"memory.limit_in_bytes": LIMIT}, LIMIT),
-    ("4:memory:/task/1", V1, "/task/1", {
-        "memory.limit_in_bytes": V1_NONE,
-        "memory.stat": f"rss 0\nhierarchical_memory_limit {LIMIT}"}, LIMIT),
-    ("4:memory:/a", "", "/", {}, 0),
-], ids=["container", "none", "high", "parent", "child", "crowded parent", "outside", "garbage",
-        "v1", "v1 none", "v1 container", "v1 hidden parent", "not mounted"])
-def test_limit_is_found(machine: Machine, cgroup: str, mounts: str, root: str,
-                        files: dict[str, object], limit: int) -> None:
+@pytest.mark.parametrize(
+    ("cgroup", "mounts", "root", "files", "limit"),
+    [
+        ("0::/", V2, "/", {"memory.max": LIMIT}, LIMIT),
+        ("0::/", V2, "/", {"memory.max": "max", "memory.high": "max"}, 0),
+        ("0::/a/b:c", V2, "/", {"a/b:c/memory.max": 2 * LIMIT, "a/b:c/memory.high": LIMIT}, LIMIT),
+        ("0::/a/b", V2, "/", {"a/b/memory.max": "max", "a/memory.max": LIMIT}, LIMIT),
+        ("0::/a/b", V2, "/", {"a/b/memory.max": LIMIT, "a/memory.max": 2 * LIMIT}, LIMIT),
+        (
+            "0::/a/b",
+            V2,
+            "/",
+            {
+                "a/b/memory.max": LIMIT,
+                "a/memory.max": 3 * LIMIT,
+                "a/memory.stat": f"anon {5 * LIMIT // 2}",
+            },
+            3 * LIMIT,
+        ),
+        ("0::/../other", V2, "/", {"memory.max": LIMIT}, 0),
+        ("0::/", V2, "/", {"memory.max": "nonsense"}, 0),
+        ("4:memory:/a\n0::/", V1, "/", {"a/memory.limit_in_bytes": LIMIT}, LIMIT),
+        ("4:memory:/a\n0::/", V1, "/", {"a/memory.limit_in_bytes": V1_NONE}, 0),
+        ("4:memory:/docker/1", V1, "/docker/1", {"memory.limit_in_bytes": LIMIT}, LIMIT),
+        (
+            "4:memory:/task/1",
+            V1,
+            "/task/1",
+            {
+                "memory.limit_in_bytes": V1_NONE,
+                "memory.stat": f"rss 0\nhierarchical_memory_limit {LIMIT}",
+            },
+            LIMIT,
+        ),
+        ("4:memory:/a", "", "/", {}, 0),
+    ],
+    ids=[
+        "container",
+        "none",
+        "high",
+        "parent",
+        "child",
+        "crowded parent",
+        "outside",
+        "garbage",
+        "v1",
+        "v1 none",
+        "v1 container",
+        "v1 hidden parent",
+        "not mounted",
+    ],
+)
+def test_limit_is_found(
+    machine: Machine, cgroup: str, mounts: str, root: str, files: dict[str, object], limit: int
+) -> None:
     machine.mount(cgroup, mounts, root)
     for path, text in files.items():
         machine.write(f"c g/{path}", text)
@@ -118,7 +155,8 @@ def test_small_store_works_in_an_application_that_uses_most_memory(container: Ma
 
 
 def test_full_store_serves_all_but_new_data_and_logs_each_episode(
-        container: Machine, store: dengine.Store, caplog: pytest.LogCaptureFixture) -> None:
+    container: Machine, store: dengine.Store, caplog: pytest.LogCaptureFixture
+) -> None:
     store.update(a="1", b="2", c="3")
     cache = dengine.Cache(store)
     cache.set("k", 1)
@@ -135,7 +173,9 @@ def test_full_store_serves_all_but_new_data_and_logs_each_episode(
         eventually("room", lambda: accepts(store), 5)
     assert (store["c"], cache.get("k")) == (b"3", None)
     assert [text.split(" (")[0] for text in caplog.messages] == [
-        "memory is full", "memory is available again"]
+        "memory is full",
+        "memory is available again",
+    ]
 
 
 def test_setting_replaces_or_disables_the_limit(container: Machine) -> None:
@@ -147,8 +187,9 @@ def test_setting_replaces_or_disables_the_limit(container: Machine) -> None:
         container.state(memory_bytes=-2)
 
 
-def test_low_machine_memory_is_only_a_warning(machine: Machine,
-                                              caplog: pytest.LogCaptureFixture) -> None:
+def test_low_machine_memory_is_only_a_warning(
+    machine: Machine, caplog: pytest.LogCaptureFixture
+) -> None:
     machine.write("proc/meminfo", "MemTotal:  1000 kB\nMemFree:  1 kB\nMemAvailable:  500 kB")
     machine.state()
     assert not caplog.messages

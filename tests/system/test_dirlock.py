@@ -51,8 +51,9 @@ def release(process: "subprocess.Popen[bytes]") -> None:
 
 
 # ------------------------------------------------------------------------------ another process
-def test_store_waits_for_the_previous_process(tmp_path: Path, caplog: pytest.LogCaptureFixture,
-                                              monkeypatch: pytest.MonkeyPatch) -> None:
+def test_store_waits_for_the_previous_process(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with held(tmp_path / "s") as old, caplog.at_level("INFO", "dengine"):
         next_delay = dirlock.LockTimeout.next_delay
 
@@ -74,7 +75,7 @@ def test_engine_waits_without_blocking_the_event_loop(tmp_path: Path, loop: Loop
         with held(tmp_path / "s") as old:
             engine = Engine.open(tmp_path / "s", loop=loop)
             starting = asyncio.ensure_future(engine.start())
-            for _ in range(5):                  # several attempts; this loop keeps running
+            for _ in range(5):  # several attempts; this loop keeps running
                 await asyncio.wait([starting], timeout=dirlock.RETRY_S)
             assert not starting.done()
             release(old)
@@ -119,8 +120,9 @@ def test_lock_timeout_is_an_argument_and_a_setting(tmp_path: Path, loop: Loop) -
 
 
 # --------------------------------------------------------------------------- identifying the holder
-def test_holder_in_another_container_with_the_same_pid(tmp_path: Path,
-                                                       monkeypatch: pytest.MonkeyPatch) -> None:
+def test_holder_in_another_container_with_the_same_pid(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The holder is invisible here, and its pid may equal ours by coincidence."""
     with held(tmp_path / "s"):
         (tmp_path / "s" / "lock").write_text(f"{os.getpid()}\n")
@@ -139,8 +141,9 @@ def test_second_open_in_this_process_fails_immediately(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("error", [errno.ENOLCK, errno.EOPNOTSUPP])
-def test_file_system_without_locks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch,
-                                   error: int) -> None:
+def test_file_system_without_locks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: int
+) -> None:
     def refuse(*_: object) -> None:
         raise OSError(error, os.strerror(error))
 
@@ -151,12 +154,13 @@ def test_file_system_without_locks(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 
 
 # --------------------------------------------------------------------------- creating the directory
-def test_two_processes_create_the_directory_concurrently(tmp_path: Path,
-                                                         monkeypatch: pytest.MonkeyPatch) -> None:
+def test_two_processes_create_the_directory_concurrently(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     make = os.mkdir
 
     def second(path: str, mode: int, **at: int) -> None:
-        make(path, mode, **at)                  # the other process was faster
+        make(path, mode, **at)  # the other process was faster
         make(path, mode, **at)
 
     monkeypatch.setattr(os, "mkdir", second)
@@ -166,19 +170,24 @@ def test_two_processes_create_the_directory_concurrently(tmp_path: Path,
 def test_path_that_is_not_a_directory(tmp_path: Path) -> None:
     (tmp_path / "file.db").write_text("SQLite format 3")
     (tmp_path / "link").symlink_to(tmp_path / "nowhere")
-    for path, why in ((tmp_path / "file.db", "file.db is a file, not a directory"),
-                      (tmp_path / "file.db" / "below", "file.db is a file, not a directory"),
-                      (tmp_path / "link", "link is a broken symbolic link, not a")):
+    for path, why in (
+        (tmp_path / "file.db", "file.db is a file, not a directory"),
+        (tmp_path / "file.db" / "below", "file.db is a file, not a directory"),
+        (tmp_path / "link", "link is a broken symbolic link, not a"),
+    ):
         with pytest.raises(StorageError, match=f"{why}.*; use another path"):
             dengine.open(path)
 
 
-@pytest.mark.parametrize(("number", "why"), [
-    (errno.EACCES, r"user \d+ may not create /d/log; .*chown"),
-    (errno.EROFS, "is on a read-only file system"),
-    (errno.ENOSPC, "no space for /d/log"),
-    (errno.ENAMETOOLONG, r"File name too long \(/d/log\)"),
-])
+@pytest.mark.parametrize(
+    ("number", "why"),
+    [
+        (errno.EACCES, r"user \d+ may not create /d/log; .*chown"),
+        (errno.EROFS, "is on a read-only file system"),
+        (errno.ENOSPC, "no space for /d/log"),
+        (errno.ENAMETOOLONG, r"File name too long \(/d/log\)"),
+    ],
+)
 def test_unusable_directory_is_explained(number: int, why: str) -> None:
     with pytest.raises(StorageError, match=f"^/d cannot be used as a data directory: .*{why}"):
         raise dirlock.unusable("/d", OSError(number, os.strerror(number), "/d/log"))
@@ -220,22 +229,33 @@ asyncio.run(main())
 def test_tilde_bytes_and_spaces_in_paths(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     monkeypatch.chdir(tmp_path)
-    for path, place in (("~/data", "home/data"), (b"raw\xff", "raw\udcff"), (Path("p"), "p"),
-                        ("with space ", "with space ")):
+    for path, place in (
+        ("~/data", "home/data"),
+        (b"raw\xff", "raw\udcff"),
+        (Path("p"), "p"),
+        ("with space ", "with space "),
+    ):
         dengine.open(path).close()
         assert (tmp_path / place / "meta").exists()
     assert not (tmp_path / "~").exists()
-    (tmp_path / "~").mkdir()                    # as earlier versions created it
+    (tmp_path / "~").mkdir()  # as earlier versions created it
     dengine.open("~").close()
     assert (tmp_path / "~" / "meta").exists()
 
 
-@pytest.mark.parametrize(("path", "why"), [
-    ("", "is empty; check"), (b"", "is empty"), (" ", "is empty"),
-    ("a\0b", "zero byte"), ("~no-such-user/data", "there is no home directory ~no-such-user"),
-])
-def test_invalid_path_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, path: str,
-                                 why: str) -> None:
+@pytest.mark.parametrize(
+    ("path", "why"),
+    [
+        ("", "is empty; check"),
+        (b"", "is empty"),
+        (" ", "is empty"),
+        ("a\0b", "zero byte"),
+        ("~no-such-user/data", "there is no home directory ~no-such-user"),
+    ],
+)
+def test_invalid_path_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, path: str, why: str
+) -> None:
     monkeypatch.chdir(tmp_path)
     for opening in (dengine.open, Engine.open):
         with pytest.raises(ConfigError, match=why):
@@ -244,7 +264,8 @@ def test_invalid_path_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 
 
 def test_warning_when_a_new_directory_looks_like_a_missing_configuration(
-        tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     """Engine.open warns if the name resembles n1, or if the parent directory does not exist."""
     for name in ("config/n1", "n1", "config/single"):
         caplog.clear()

@@ -1,4 +1,5 @@
 """Running a function in a forked child: results, failures and isolation from the parent."""
+
 from __future__ import annotations
 
 import os
@@ -40,7 +41,7 @@ def test_child_closes_inherited_descriptors() -> None:
         data, _ = result(lambda: " ".join(os.listdir("/proc/self/fd")).encode())
         assert data is not None
         assert str(port.fileno()) not in data.decode().split()
-        assert len(data.split()) <= 6           # 0 to 2, the pipe, listdir, /dev/null
+        assert len(data.split()) <= 6  # 0 to 2, the pipe, listdir, /dev/null
 
 
 def test_child_can_be_killed() -> None:
@@ -55,4 +56,4 @@ def test_child_can_be_killed() -> None:
     child.end()
     assert finished.wait(WAIT_S)
     assert found[0][0] is None
-    child.end()                                 # must not kill a reused pid
+    child.end()  # must not kill a reused pid

@@ -1,4 +1,5 @@
 """Logging: slow handlers never block the caller, and repeated messages are rate-limited."""
+
 from __future__ import annotations
 
 import asyncio
@@ -51,6 +52,7 @@ def slow() -> Iterator[BlockingHandler]:
 
 def in_loop(emit: Callable[[], None]) -> float:
     """Call `emit` inside an event loop, and return how long it took."""
+
     async def main() -> float:
         began = time.monotonic()
         emit()
@@ -80,7 +82,7 @@ def test_blocking_caller_waits_briefly_for_its_records(slow: BlockingHandler) ->
     began = time.monotonic()
     for i in range(5):
         LOG.info("waits %d", i)
-    assert time.monotonic() - began < 2 * logs.FLUSH_TIMEOUT_S       # waits only once
+    assert time.monotonic() - began < 2 * logs.FLUSH_TIMEOUT_S  # waits only once
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
@@ -101,8 +103,9 @@ def test_dead_delivery_thread_is_replaced() -> None:
     assert threads[1] not in (threads[0], threading.current_thread())
 
 
-def test_handler_that_raises_loses_no_later_line(slow: BlockingHandler,
-                                                 monkeypatch: pytest.MonkeyPatch) -> None:
+def test_handler_that_raises_loses_no_later_line(
+    slow: BlockingHandler, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def fail(_: logging.LogRecord) -> None:
         raise ConnectionError("no server")
 
@@ -114,12 +117,14 @@ def test_handler_that_raises_loses_no_later_line(slow: BlockingHandler,
     assert slow.texts == ["there"]
 
 
-def test_handler_sees_the_context_of_the_caller(slow: BlockingHandler,
-                                                monkeypatch: pytest.MonkeyPatch) -> None:
+def test_handler_sees_the_context_of_the_caller(
+    slow: BlockingHandler, monkeypatch: pytest.MonkeyPatch
+) -> None:
     request: ContextVar[str] = ContextVar("request")
     seen: list[tuple[str, str]] = []
-    monkeypatch.setattr(slow, "emit", lambda record: seen.append(
-        (request.get(), record.threadName)))
+    monkeypatch.setattr(
+        slow, "emit", lambda record: seen.append((request.get(), record.threadName))
+    )
     request.set("GET /")
     LOG.info("line")
     assert seen == [("GET /", threading.current_thread().name)]
@@ -160,8 +165,11 @@ asyncio.run(main())
 
 def test_every_logger_is_registered() -> None:
     sources = itertools.chain((ROOT / "dengine").rglob("*.py"), (ROOT / "dengine").rglob("*.pyx"))
-    named = {name for path in sources
-             for name in re.findall(r'getLogger\("(dengine[^"]*)"\)', path.read_text())}
+    named = {
+        name
+        for path in sources
+        for name in re.findall(r'getLogger\("(dengine[^"]*)"\)', path.read_text())
+    }
     assert named == set(logs.LOGGERS)
 
 
@@ -181,7 +189,7 @@ def test_repeats_are_logged_with_backoff_and_a_count(clock: list[float]) -> None
         clock[0] += 1
     assert logged == [(0, 1), (60, 60), (180, 120), (420, 240), (900, 480), (1860, 960)]
     clock[0] += 3600
-    assert [line for line, _ in limiter.overdue()] == [3599]        # the last one is not lost
+    assert [line for line, _ in limiter.overdue()] == [3599]  # the last one is not lost
     clock[0] += 7200
     assert (limiter.due("a key"), limiter.due("another")) == (1, 1)
 

@@ -2,6 +2,7 @@
 
 `make test-portable` also runs the contract suite and the crash tests on it.
 """
+
 import os
 import re
 import shutil
@@ -45,10 +46,13 @@ LINUX_ONLY = re.compile(
     r'"/proc/(?!(version_signature|stat|self/(stat|limits|fd))")'
     r'|"/sys/fs|"/dev/shm|\b(fallocate|fadvise64|statx|memfd_create|waitid|syncfs'
     r"|mincore|prctl)\(|O_PATH|F_[GS]ET_RW_HINT|F_SETLEASE|F_ADD_SEALS|MADV_(HUGEPAGE|DONTFORK)"
-    r"|RUSAGE_THREAD|SIOCOUTQ|TIOCOUTQ|TCP_(SYNCNT|NOTSENT_LOWAT|KEEPIDLE)")
+    r"|RUSAGE_THREAD|SIOCOUTQ|TIOCOUTQ|TCP_(SYNCNT|NOTSENT_LOWAT|KEEPIDLE)"
+)
 # CPython makes these calls itself from 3.13 on, for its allocators and thread names.
-INTERPRETER = re.compile(r'"/proc/(self/(exe|maps)|sys/vm/overcommit_memory)"'
-                         r"|prctl\(PR_SET_NAME|, (16384|1048576), MADV_HUGEPAGE")
+INTERPRETER = re.compile(
+    r'"/proc/(self/(exe|maps)|sys/vm/overcommit_memory)"'
+    r"|prctl\(PR_SET_NAME|, (16384|1048576), MADV_HUGEPAGE"
+)
 WRITE_AND_DIE = """
 import os, sys, dengine
 store = dengine.open(sys.argv[1], strategy=sys.argv[2])
@@ -72,8 +76,12 @@ def linux_calls(directory: Path) -> set[str]:
     """Run USE under strace, and return the facilities of Linux that it used."""
     directory.mkdir()
     trace = directory / "trace"
-    subprocess.run(["strace", "-f", "-o", trace, sys.executable, "-c", USE, directory], cwd=ROOT,
-                   check=True, timeout=10 * WAIT_S)
+    subprocess.run(
+        ["strace", "-f", "-o", trace, sys.executable, "-c", USE, directory],
+        cwd=ROOT,
+        check=True,
+        timeout=10 * WAIT_S,
+    )
     calls = trace.read_text()
     if sys.version_info >= (3, 13):
         calls = INTERPRETER.sub("", calls)
@@ -91,8 +99,9 @@ def test_uses_no_facility_of_linux(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.parametrize(("strategy", "revision"), [("DiskFirst", 2), ("MemFirst", JUMP + 2)])
-def test_a_killed_memfirst_store_assumes_a_power_cut(tmp_path: Path, strategy: str,
-                                                     revision: int) -> None:
+def test_a_killed_memfirst_store_assumes_a_power_cut(
+    tmp_path: Path, strategy: str, revision: int
+) -> None:
     assert finish(child(WRITE_AND_DIE, tmp_path, strategy))[0] == -signal.SIGKILL
     reopen = """
 import sys, dengine
@@ -107,37 +116,50 @@ with dengine.open(sys.argv[1], strategy=sys.argv[2]) as store:
 def test_directories_move_between_backends(tmp_path: Path) -> None:
     with dengine.open(tmp_path) as store:
         store[b"first"] = b"1"
-    output_of("""
+    output_of(
+        """
 import sys, dengine
 with dengine.open(sys.argv[1]) as store:
     store[b"second"] = store[b"first"]
-""", tmp_path)
+""",
+        tmp_path,
+    )
     with dengine.open(tmp_path) as store:
         assert dict(store.items()) == {b"first": b"1", b"second": b"1"}
 
 
 def test_threads_wait_without_semaphores(tmp_path: Path) -> None:
-    assert output_of("""
+    assert (
+        output_of(
+            """
 import sys, dengine
 from concurrent.futures import ThreadPoolExecutor
 with dengine.open(sys.argv[1]) as store, ThreadPoolExecutor(20) as pool:
     print(len({*pool.map(lambda i: store.put(b"%d" % i, b""), range(200))}), len(store))
-""", tmp_path) == "200 200"
+""",
+            tmp_path,
+        )
+        == "200 200"
+    )
 
 
 def test_the_holder_of_a_directory_is_named(tmp_path: Path) -> None:
-    holder = ("import sys; from dengine._fsck.scan import lock_holder; "
-              "print(lock_holder(sys.argv[1]))")
+    holder = (
+        "import sys; from dengine._fsck.scan import lock_holder; print(lock_holder(sys.argv[1]))"
+    )
     with dengine.open(tmp_path):
         assert output_of(holder, tmp_path) == str(os.getpid())
-        _, _, error = finish(child("import sys, dengine; dengine.open(sys.argv[1], lock_timeout=0)",
-                                   tmp_path))
+        _, _, error = finish(
+            child("import sys, dengine; dengine.open(sys.argv[1], lock_timeout=0)", tmp_path)
+        )
         assert f"is open in the parent of this process (pid {os.getpid()})" in error
     assert output_of(holder, tmp_path) == "0", "the file still has the pid, but it is not locked"
 
 
 def test_the_socket_is_private_and_the_port_is_reserved(tmp_path: Path) -> None:
-    assert output_of("""
+    assert (
+        output_of(
+            """
 import os, socket, sys, dengine
 from dengine._node import ports
 os.umask(0)
@@ -148,28 +170,60 @@ with ports._bind("127.0.0.1", 0) as held:
         ports._bind(*held.getsockname())
     except OSError as error:
         print(error.strerror)
-""", tmp_path) == "0o600\nAddress already in use"
+""",
+            tmp_path,
+        )
+        == "0o600\nAddress already in use"
+    )
 
 
 def test_a_port_for_other_machines_is_refused(tmp_path: Path) -> None:
     """The port is bound, but nothing listens on it."""
     done = subprocess.run(
-        [sys.executable, "-m", "dengine", "serve", Cluster(tmp_path, 1).nodes[1].config, "--host",
-         "0.0.0.0"], cwd=ROOT, capture_output=True, text=True, timeout=WAIT_S)
+        [
+            sys.executable,
+            "-m",
+            "dengine",
+            "serve",
+            Cluster(tmp_path, 1).nodes[1].config,
+            "--host",
+            "0.0.0.0",
+        ],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=WAIT_S,
+    )
     assert done.returncode == 2
     assert "http.host = 0.0.0.0, which other machines can reach, needs Linux" in done.stderr
 
 
 def test_a_mapped_log_is_refused(tmp_path: Path) -> None:
-    _, _, error = finish(child(
-        "import sys, dengine; dengine.open(sys.argv[1], mmap='Always')", tmp_path))
+    _, _, error = finish(
+        child("import sys, dengine; dengine.open(sys.argv[1], mmap='Always')", tmp_path)
+    )
     assert 'ConfigError: log.mmap = "Always" needs Linux' in error
 
 
 def test_dengine_run_is_refused(tmp_path: Path, closed: str) -> None:
     done = subprocess.run(
-        [sys.executable, "-m", "dengine", "run", "--endpoint", closed, "--lead", "job", "touch",
-         tmp_path / "ran"], cwd=ROOT, capture_output=True, text=True, timeout=WAIT_S)
+        [
+            sys.executable,
+            "-m",
+            "dengine",
+            "run",
+            "--endpoint",
+            closed,
+            "--lead",
+            "job",
+            "touch",
+            tmp_path / "ran",
+        ],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=WAIT_S,
+    )
     assert done.returncode == 2
     assert "`dengine run` needs Linux" in done.stderr
     assert not (tmp_path / "ran").exists()

@@ -1,4 +1,5 @@
 """The sd_notify protocol, against a socket that stands in for systemd."""
+
 from __future__ import annotations
 
 import asyncio
@@ -28,28 +29,35 @@ def manager(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Manager]
 
 def test_watchdog_is_pinged_only_while_the_loop_runs(manager: Manager) -> None:
     async def main() -> None:
-        environ = {"NOTIFY_SOCKET": manager.name, "WATCHDOG_USEC": "20000",
-                   "WATCHDOG_PID": str(os.getpid()), "HOME": "/"}
+        environ = {
+            "NOTIFY_SOCKET": manager.name,
+            "WATCHDOG_USEC": "20000",
+            "WATCHDOG_PID": str(os.getpid()),
+            "HOME": "/",
+        }
         notifier = Systemd(environ, asyncio.get_running_loop())
         assert environ == {"HOME": "/"}, "children must not inherit these variables"
         notifier.notify_ready()
         await until("pings arrive", lambda: manager.read().count("WATCHDOG=1") > 2)
         manager.received.clear()
-        Event().wait(0.1)                       # block the loop
+        Event().wait(0.1)  # block the loop
         assert manager.read() == []
         await until("pings resume", lambda: "WATCHDOG=1" in manager.read())
         notifier.set_status("leader")
         notifier.set_status("leader")
         notifier.notify_stopping()
         assert [line for line in manager.read() if "WATCHDOG" not in line] == [
-            "STATUS=leader", "STOPPING=1"]
+            "STATUS=leader",
+            "STOPPING=1",
+        ]
         notifier.close()
 
     asyncio.run(main())
 
 
-def test_slow_startup_extends_the_timeout(manager: Manager,
-                                          monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_startup_extends_the_timeout(
+    manager: Manager, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The loop is blocked while the node reads its log."""
     monkeypatch.setattr(systemd, "EXTEND_S", 0.01)
 
@@ -63,15 +71,18 @@ def test_slow_startup_extends_the_timeout(manager: Manager,
     asyncio.run(main())
 
 
-def test_notifications_are_retried_when_the_socket_is_full(manager: Manager,
-                                                           monkeypatch: pytest.MonkeyPatch) -> None:
+def test_notifications_are_retried_when_the_socket_is_full(
+    manager: Manager, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(systemd, "RETRY_S", 0.0)
 
     async def main() -> None:
         notifier = Systemd({"NOTIFY_SOCKET": manager.name}, asyncio.get_running_loop())
-        with suppress(BlockingIOError), socket.socket(
-                socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as other:
-            while True:                         # until its queue is full
+        with (
+            suppress(BlockingIOError),
+            socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as other,
+        ):
+            while True:  # until its queue is full
                 other.sendto(b"X=1", manager.name.replace("@", "\0"))
         notifier.set_status("candidate")
         notifier.notify_ready()

@@ -7,6 +7,7 @@ Failed runs are kept under logs/torture. Power cuts need root, namespaces and lo
 skipped with a notice otherwise.
 Exit status: 0 without violations, 1 with violations, 2 if no fault took effect.
 """
+
 from __future__ import annotations
 
 import argparse
@@ -33,16 +34,22 @@ from tests.torture.run import Run, Verdict
 PREFIX = "dengine-torture-"
 KEPT = ROOT / "logs" / "torture"
 # Command-line group -> kind -> default number of faults per run.
-KINDS = {"cuts": cuts.KINDS, "kills": {"kills": 25},
-         "repairs": {"repairs": 10, "only holder": 5},
-         "disks": {"failed sync": 10, "stalled disk": 10, "full disk": 10}}
-STRATEGIES = ("DiskFirst", "MemFirst")      # chosen by the seed, unless the kind names one
-RUN_TIMEOUT_S = 900.0             # timeout of a run
+KINDS = {
+    "cuts": cuts.KINDS,
+    "kills": {"kills": 25},
+    "repairs": {"repairs": 10, "only holder": 5},
+    "disks": {"failed sync": 10, "stalled disk": 10, "full disk": 10},
+}
+STRATEGIES = ("DiskFirst", "MemFirst")  # chosen by the seed, unless the kind names one
+RUN_TIMEOUT_S = 900.0  # timeout of a run
 
 
 def arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="python -m tests.torture", description=__doc__,
-                                     formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.torture",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument("what", nargs="*", default=[*KINDS], help=", ".join(KINDS))
     kinds = [kind for of in KINDS.values() for kind in of]
     parser.add_argument("--only", choices=kinds, help="run only this kind")
@@ -76,9 +83,14 @@ def make(kind: str, seed: int, root: Path, network: Network | None) -> Run:
     if network:
         of_cuts = cuts.LostDisk if kind.endswith("lost disk") else cuts.Cuts
         return of_cuts(kind, seed, kind.partition(",")[0], root, network)
-    of = {"kills": kills.Kills, "repairs": repairs.Repairs, "only holder": repairs.OnlyHolder,
-          "failed sync": disks.FailedSync, "stalled disk": disks.StalledDisk,
-          "full disk": disks.FullDisk}
+    of = {
+        "kills": kills.Kills,
+        "repairs": repairs.Repairs,
+        "only holder": repairs.OnlyHolder,
+        "failed sync": disks.FailedSync,
+        "stalled disk": disks.StalledDisk,
+        "full disk": disks.FullDisk,
+    }
     return of[kind](kind, seed, STRATEGIES[seed % 2], root, None)
 
 
@@ -120,9 +132,11 @@ def total(verdicts: list[Verdict]) -> dict[str, object]:
 
 def line(v: Verdict) -> str:
     state = "FAILED" if v.violations else "passed" if v.blows else "void"
-    return (f"{v.kind:15} seed {v.seed:4d}  {state}  {v.blows:3d} faults, {v.void} void  "
-            f"{v.acknowledged:6d} acknowledged  lost {v.lost}  allowed losses {v.given_up}, "
-            f"{v.longest_loss_ms} ms  back in {v.longest_back_ms / 1000:.1f} s  {v.seconds:.0f} s")
+    return (
+        f"{v.kind:15} seed {v.seed:4d}  {state}  {v.blows:3d} faults, {v.void} void  "
+        f"{v.acknowledged:6d} acknowledged  lost {v.lost}  allowed losses {v.given_up}, "
+        f"{v.longest_loss_ms} ms  back in {v.longest_back_ms / 1000:.1f} s  {v.seconds:.0f} s"
+    )
 
 
 def table(verdicts: list[Verdict]) -> str:
@@ -132,15 +146,18 @@ def table(verdicts: list[Verdict]) -> str:
         by = sums.pop("by")
         rows.append(f"  {kind}")
         rows += [f"    {name.replace('_', ' '):26s} {value}" for name, value in sums.items()]
-        rows += [f"    {name:26s} {n}" for name, n in by.items()]   # type: ignore[attr-defined]
+        rows += [f"    {name:26s} {n}" for name, n in by.items()]  # type: ignore[attr-defined]
     return "\n".join(rows)
 
 
 def campaign(options: argparse.Namespace, directory: Path, verdicts: list[Verdict]) -> None:
     begun = time.monotonic()
     for seed, kind in runs(options):
-        if (len(verdicts) == options.runs if options.runs is not None
-            else time.monotonic() - begun > 60 * options.minutes):
+        if (
+            len(verdicts) == options.runs
+            if options.runs is not None
+            else time.monotonic() - begun > 60 * options.minutes
+        ):
             break
         root = directory / f"{kind.replace(',', '').replace(' ', '-')}-{seed}"
         root.mkdir()
@@ -152,8 +169,9 @@ def campaign(options: argparse.Namespace, directory: Path, verdicts: list[Verdic
         if verdict.violations:
             target = KEPT / f"{root.name}-{time.strftime('%Y%m%d-%H%M%S')}"
             target.parent.mkdir(parents=True, exist_ok=True)
-            subprocess.run(["cp", "-r", "--sparse=always", str(root), str(target)], check=True,
-                           timeout=120.0)
+            subprocess.run(
+                ["cp", "-r", "--sparse=always", str(root), str(target)], check=True, timeout=120.0
+            )
             print(f"    kept: {target}", flush=True)
         if options.evidence:
             mmap = os.environ.get("DENGINE__LOG__MMAP", "Auto")

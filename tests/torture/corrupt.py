@@ -7,6 +7,7 @@ to every length, extended, removed and emptied. Each case runs `check` and then 
 on an in-memory disk until it has applied its log. The exit status is 1 on silent data loss, on a
 crash, or if `check` and startup disagree.
 """
+
 from __future__ import annotations
 
 import argparse
@@ -30,14 +31,19 @@ from tests.torture.directories import CAPACITY, Victim, loaded, victim
 from tests.torture.start import PATH, Started, names_of, reader_of, start
 
 BLOCK = 512
-PUTS = 38       # two segments of 16 KiB, and the beginning of a third
+PUTS = 38  # two segments of 16 KiB, and the beginning of a third
 VICTIMS: tuple[tuple[Strategy, str], ...] = (
-    ("DiskFirst", "closed"), ("DiskFirst", "killed"), ("DiskFirst", "started again"),
-    ("MemFirst", "closed"), ("MemFirst", "killed"), ("DiskFirst", "compacted"),
-    ("DiskFirst", "saved"))
-M_TRIM_THRESHOLD, M_MMAP_THRESHOLD, KEPT = -1, -3, 32 << 20   # malloc.h; bytes
-SHORT_STEP = 509    # a prime; --short tests every nth bit and length
-EXAMPLES = 5    # cases reported per kind of failure
+    ("DiskFirst", "closed"),
+    ("DiskFirst", "killed"),
+    ("DiskFirst", "started again"),
+    ("MemFirst", "closed"),
+    ("MemFirst", "killed"),
+    ("DiskFirst", "compacted"),
+    ("DiskFirst", "saved"),
+)
+M_TRIM_THRESHOLD, M_MMAP_THRESHOLD, KEPT = -1, -3, 32 << 20  # malloc.h; bytes
+SHORT_STEP = 509  # a prime; --short tests every nth bit and length
+EXAMPLES = 5  # cases reported per kind of failure
 REFUSALS = (CorruptionError, FormatError, StorageError)
 DAMAGES = ("bit", "truncated", "longer", "zeroed block", "removed", "emptied")
 # right:    all data is intact
@@ -53,8 +59,8 @@ OUTCOMES = ("right", "refused", "cut", "unproven", "silent", "crash")
 class Damage:
     kind: str
     path: str
-    at: int = 0         # bit, bytes or block
-    data: bytes | None = None   # the damaged contents, or None if the file is removed
+    at: int = 0  # bit, bytes or block
+    data: bytes | None = None  # the damaged contents, or None if the file is removed
 
     def __str__(self) -> str:
         return f"{self.kind} {self.at} of {self.path.removeprefix(PATH + '/')}"
@@ -71,8 +77,8 @@ def damages(files: dict[str, bytes], step: int = 1) -> Iterator[Damage]:
         for more in (b"x", b"\n\n", bytes(BLOCK), b"x" * 2 * PAGE):
             yield Damage("longer", path, len(more), whole + more)
         for at in range(0, len(whole), BLOCK):
-            if any(whole[at:at + BLOCK]):
-                zeros = whole[:at] + bytes(BLOCK) + whole[at + BLOCK:]
+            if any(whole[at : at + BLOCK]):
+                zeros = whole[:at] + bytes(BLOCK) + whole[at + BLOCK :]
                 yield Damage("zeroed block", path, at // BLOCK, zeros)
         yield Damage("removed", path)
         yield Damage("emptied", path, 0, b"")
@@ -86,8 +92,15 @@ class Table:
     trouble: dict[str, list[str]] = field(default_factory=dict)
     severities: Counter[tuple[str, str]] = field(default_factory=Counter)
 
-    def add(self, victim: Victim, damage: Damage, outcome: str, check: Severity,
-            disagreement: str, why: str) -> None:
+    def add(
+        self,
+        victim: Victim,
+        damage: Damage,
+        outcome: str,
+        check: Severity,
+        disagreement: str,
+        why: str,
+    ) -> None:
         self.cases[victim.kinds[damage.path], damage.kind, outcome] += 1
         self.severities[outcome, check.name.lower()] += 1
         case = f"{victim.name}: {damage}"
@@ -109,14 +122,18 @@ class Table:
                 self.note(kind, case)
 
     def rows(self) -> list[list[str | int]]:
-        kinds = sorted({(file, kind) for file, kind, _ in self.cases},
-                       key=lambda k: (k[0], DAMAGES.index(k[1])))
-        return [[file, kind, *(self.cases[file, kind, o] for o in OUTCOMES)]
-                for file, kind in kinds]
+        kinds = sorted(
+            {(file, kind) for file, kind, _ in self.cases},
+            key=lambda k: (k[0], DAMAGES.index(k[1])),
+        )
+        return [
+            [file, kind, *(self.cases[file, kind, o] for o in OUTCOMES)] for file, kind in kinds
+        ]
 
     def totals(self) -> dict[str, int]:
-        return {o: sum(n for (_, _, other), n in self.cases.items() if other == o)
-                for o in OUTCOMES}
+        return {
+            o: sum(n for (_, _, other), n in self.cases.items() if other == o) for o in OUTCOMES
+        }
 
 
 class Bench:
@@ -125,7 +142,7 @@ class Bench:
     def __init__(self, victim: Victim) -> None:
         self.victim = victim
         self.disk = Disk(1, CAPACITY)
-        self.disk.keep_no_memo()        # the files are imported, so rely on the boot ID
+        self.disk.keep_no_memo()  # the files are imported, so rely on the boot ID
         loaded(victim.files, self.disk)
         self.reader = reader_of(self.disk)
 
@@ -157,8 +174,12 @@ class Bench:
 
     def outcome(self, found: Started) -> str:
         v, last = self.victim, len(self.victim.records)
-        good = (found.same and found.last <= last and found.digest == v.digests[found.last]
-                and (found.term, found.vote) == v.hard_state)
+        good = (
+            found.same
+            and found.last <= last
+            and found.digest == v.digests[found.last]
+            and (found.term, found.vote) == v.hard_state
+        )
         if not good or found.last < v.proven:
             return "silent"
         if found.last == last:
@@ -192,13 +213,14 @@ def torture(victim: Victim, table: Table, step: int = 1) -> None:
 def format_table(table: Table) -> str:
     header = ["file", "damage", *OUTCOMES]
     rows = [header, *table.rows(), ["all", "", *table.totals().values()]]
-    return "\n".join(f"{row[0]:16} {row[1]:12} " + " ".join(f"{cell:>9}" for cell in row[2:])
-                     for row in rows)
+    return "\n".join(
+        f"{row[0]:16} {row[1]:12} " + " ".join(f"{cell:>9}" for cell in row[2:]) for row in rows
+    )
 
 
 def work(name: str, step: int) -> Table:
     """Run all cases of one directory."""
-    for what in (M_MMAP_THRESHOLD, M_TRIM_THRESHOLD):   # each case allocates megabytes
+    for what in (M_MMAP_THRESHOLD, M_TRIM_THRESHOLD):  # each case allocates megabytes
         CDLL(None).mallopt(what, KEPT)
     strategy, how = next((s, h) for s, h in VICTIMS if f"{s}, {h}" == name)
     table = Table()
@@ -223,8 +245,10 @@ def main() -> int:
         jobs = {pool.submit(work, name, step): name for name in names}
         for job in as_completed(jobs):
             table = job.result()
-            print(f"{jobs[job]}: {sum(table.cases.values())} cases, "
-                  f"{time.monotonic() - begun:.0f} s", flush=True)
+            print(
+                f"{jobs[job]}: {sum(table.cases.values())} cases, {time.monotonic() - begun:.0f} s",
+                flush=True,
+            )
             whole.join(table)
             if options.evidence and not options.short:
                 keep(options.evidence, jobs[job], table)
@@ -238,14 +262,22 @@ def keep(file: Path, directory: str, table: Table) -> None:
     """Replace the directory's previous campaign, since each campaign is exhaustive."""
     data = load(file)
     data["campaigns"] = [c for c in data["campaigns"] if c.get("directory") != directory]
-    data["campaigns"].append({
-        "core": core(), "directory": directory, "cases": sum(table.cases.values()),
-        "outcomes": table.totals(),
-        "table": [dict(zip(("file", "damage", *OUTCOMES), row, strict=True))
-                  for row in table.rows()],
-        "check": [{"outcome": o, "check": c, "cases": n}
-                  for (o, c), n in sorted(table.severities.items())],
-        "trouble": table.trouble})
+    data["campaigns"].append(
+        {
+            "core": core(),
+            "directory": directory,
+            "cases": sum(table.cases.values()),
+            "outcomes": table.totals(),
+            "table": [
+                dict(zip(("file", "damage", *OUTCOMES), row, strict=True)) for row in table.rows()
+            ],
+            "check": [
+                {"outcome": o, "check": c, "cases": n}
+                for (o, c), n in sorted(table.severities.items())
+            ],
+            "trouble": table.trouble,
+        }
+    )
     save(file, data)
 
 

@@ -11,14 +11,19 @@ import time
 from tests.torture.load import Loss
 from tests.torture.run import DeadlineError, Run
 
-KINDS = {"DiskFirst, one": 20, "DiskFirst, all": 20, "MemFirst, one": 20, "MemFirst, all": 10,
-         "MemFirst, lost disk": 5}
-BETWEEN = 60                # writes acknowledged between two cuts
+KINDS = {
+    "DiskFirst, one": 20,
+    "DiskFirst, all": 20,
+    "MemFirst, one": 20,
+    "MemFirst, all": 10,
+    "MemFirst, lost disk": 5,
+}
+BETWEEN = 60  # writes acknowledged between two cuts
 BETWEEN_S = 20.0
 MOMENT_S = 0.25
-ENDS_S = 5.0                # for a node to exit after its disk has failed
-UNFLUSHED_MS = 200          # 10 intervals of 20 ms, as shipped
-ARRIVES_MS = 150            # allowance for an acknowledgement to reach a client on a busy machine
+ENDS_S = 5.0  # for a node to exit after its disk has failed
+UNFLUSHED_MS = 200  # 10 intervals of 20 ms, as shipped
+ARRIVES_MS = 150  # allowance for an acknowledgement to reach a client on a busy machine
 LOSS_WARNING = "may have lost acknowledged"
 
 
@@ -37,7 +42,7 @@ class Cuts(Run):
         frozen_ns = time.monotonic_ns()
         struck = [await asyncio.to_thread(self.nodes[i].lose_power) for i in victims]
         if every:
-            await asyncio.sleep(0.05)       # let responses in flight reach the clients
+            await asyncio.sleep(0.05)  # let responses in flight reach the clients
         last_ns = self.load.last_ns
         for i in victims:
             await asyncio.to_thread(self.nodes[i].restore_power, self.rng)
@@ -46,8 +51,13 @@ class Cuts(Run):
         await self.wait_for_recovery()
         losses = await self.verify()
         if self.verdict.kind == "MemFirst, all":
-            self.check_allowed_losses(losses, min(last_ns, frozen_ns), sum(
-                self.nodes[i].log.read_text().count(LOSS_WARNING) > warnings[i] for i in victims))
+            self.check_allowed_losses(
+                losses,
+                min(last_ns, frozen_ns),
+                sum(
+                    self.nodes[i].log.read_text().count(LOSS_WARNING) > warnings[i] for i in victims
+                ),
+            )
         else:
             self.report_losses(losses)
 
@@ -87,7 +97,7 @@ class LostDisk(Cuts):
             raise DeadlineError(f"fewer than {BETWEEN} writes were acknowledged in {BETWEEN_S:g} s")
         gone = await asyncio.to_thread(struck.disk.shut_down)
         notices = self.rng.random() < 0.5
-        if notices:                             # it exits on its next write
+        if notices:  # it exits on its next write
             await asyncio.to_thread(struck.process.wait, ENDS_S)
         struck.kill()
         await asyncio.to_thread(struck.disk.restore_power)

@@ -4,6 +4,7 @@
 followed by an acknowledged entry, an unacknowledged entry and a torn one. *started again*: a killed
 directory that was reopened, written to and closed, so the torn entry is obsolete.
 """
+
 from __future__ import annotations
 
 import contextlib
@@ -23,9 +24,9 @@ from tests.sim.disk import Disk
 from tests.support.cluster import eventually
 from tests.torture.start import PATH, digests, records_of, start
 
-SEGMENT = 16 << 10      # bytes: the header, the watermarks and one page of records
+SEGMENT = 16 << 10  # bytes: the header, the watermarks and one page of records
 VALUE = b"v" * 150
-CAPACITY = 4 << 20      # maximum file size on the simulated disk, enough for the reserve
+CAPACITY = 4 << 20  # maximum file size on the simulated disk, enough for the reserve
 WAIT_S = 30.0
 
 
@@ -39,8 +40,8 @@ class Victim:
     records: list[bytes]
     digests: list[int]  # of the store after each number of records
     hard_state: tuple[int, int]  # term, vote
-    proven: int         # last entry that the sync watermark covers
-    acknowledged: int   # last acknowledged entry
+    proven: int  # last entry that the sync watermark covers
+    acknowledged: int  # last acknowledged entry
 
     @cached_property
     def kinds(self) -> dict[str, str]:
@@ -49,7 +50,8 @@ class Victim:
         kinds = dict.fromkeys(self.files, "prepared segment") | dict.fromkeys(used, "older segment")
         snapshots = sorted(p for p in self.files if p.endswith(".snap"))
         kinds |= dict.fromkeys(snapshots, "newest snapshot") | dict.fromkeys(
-            snapshots[:-1], "older snapshot")
+            snapshots[:-1], "older snapshot"
+        )
         return kinds | {used[-1]: "newest segment", f"{PATH}/meta": "meta"}
 
 
@@ -71,13 +73,16 @@ def contents(path: Path) -> dict[str, bytes]:
     The reserve is omitted, because it holds no data and startup recreates it.
     """
     while True:
-        with contextlib.suppress(FileNotFoundError):    # a new segment may be renamed meanwhile
+        with contextlib.suppress(FileNotFoundError):  # a new segment may be renamed meanwhile
             return read_files(path)
 
 
 def read_files(path: Path) -> dict[str, bytes]:
-    files = [path / "meta", *sorted(f for f in (path / "log").iterdir() if f.name != "reserve"),
-             *sorted((path / "snapshot").iterdir())]
+    files = [
+        path / "meta",
+        *sorted(f for f in (path / "log").iterdir() if f.name != "reserve"),
+        *sorted((path / "snapshot").iterdir()),
+    ]
     return {f"{PATH}/{file.relative_to(path)}": file.read_bytes() for file in files}
 
 
@@ -91,9 +96,12 @@ def killed(path: Path, strategy: config.Strategy, puts: int) -> dict[str, bytes]
     """Combine the watermarks from before the last three puts with two and a half of those puts."""
     with small_store(path, strategy) as store:
         fill(store, 0, puts)
-        last = puts + 3     # after the configuration, the cluster version and the term's no-op
-        eventually("the watermark covers all entries",
-                   lambda: scan_directory(str(path)).mark["index"] >= last, WAIT_S)
+        last = puts + 3  # after the configuration, the cluster version and the term's no-op
+        eventually(
+            "the watermark covers all entries",
+            lambda: scan_directory(str(path)).mark["index"] >= last,
+            WAIT_S,
+        )
         before = contents(path)
         fill(store, puts, 3)
         after = contents(path)
@@ -128,10 +136,16 @@ def compacted(path: Path, strategy: config.Strategy, puts: int) -> dict[str, byt
         fill(store, puts, 2)
         store.snapshot()
         fill(store, puts + 2, 2)
-        eventually("the log is compacted", lambda: (store.driver.run(), status.report(
-            store.driver)["first"] > 1)[1], WAIT_S)
-    eventually("the first segment is deleted",
-               lambda: f"{PATH}/log/{1:016x}.seg" not in contents(path), WAIT_S)
+        eventually(
+            "the log is compacted",
+            lambda: (store.driver.run(), status.report(store.driver)["first"] > 1)[1],
+            WAIT_S,
+        )
+    eventually(
+        "the first segment is deleted",
+        lambda: f"{PATH}/log/{1:016x}.seg" not in contents(path),
+        WAIT_S,
+    )
     WHOLE[path] = whole
     return contents(path)
 
@@ -164,19 +178,32 @@ def victim(where: Path, strategy: config.Strategy, how: str, puts: int) -> Victi
     loaded(files, disk)
     records = records_of(disk, setup)
     disk.kill()
-    if path in WHOLE:       # prepend the records that compaction removed
+    if path in WHOLE:  # prepend the records that compaction removed
         loaded(WHOLE.pop(path), disk)
         first = int(records[0][16:24][::-1].hex(), 16)
-        records = records_of(disk, setup)[:first - 1] + records
+        records = records_of(disk, setup)[: first - 1] + records
         disk.kill()
         loaded(files, disk)
     last = len(records)
     proven = last - 2 if how == "killed" else last
     found = start(disk, setup, records)
-    return Victim(f"{strategy}, {how}", files, setup, records, digests(records),
-                  (found.term, found.vote), proven, min(proven + 1, last))
+    return Victim(
+        f"{strategy}, {how}",
+        files,
+        setup,
+        records,
+        digests(records),
+        (found.term, found.vote),
+        proven,
+        min(proven + 1, last),
+    )
 
 
-HOW = {"closed": closed, "killed": killed, "started again": started_again,
-       "compacted": compacted, "saved": saved}
+HOW = {
+    "closed": closed,
+    "killed": killed,
+    "started again": started_again,
+    "compacted": compacted,
+    "saved": saved,
+}
 WHOLE: dict[Path, dict[str, bytes]] = {}

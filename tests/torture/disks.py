@@ -23,14 +23,14 @@ from tests.chaos.nodes import Node
 from tests.torture.cuts import LOSS_WARNING
 from tests.torture.run import RECOVER_S, DeadlineError, Run
 
-BETWEEN = 60                # writes acknowledged between faults, and during each
+BETWEEN = 60  # writes acknowledged between faults, and during each
 BETWEEN_S = 20.0
-ENDS_S = 20.0               # for a node to fail its pending requests and exit
-AWAY_S = 10.0               # for another node to become leader
-FULL_S = 30.0               # for a full disk to be detected, which takes half a segment of writes
-FREE_S = 10.0               # for free space to be detected
-REQUEST_S = 6.0                 # longer than the nodes' request timeout
-STATUS = 1                  # exit status after a disk error
+ENDS_S = 20.0  # for a node to fail its pending requests and exit
+AWAY_S = 10.0  # for another node to become leader
+FULL_S = 30.0  # for a full disk to be detected, which takes half a segment of writes
+FREE_S = 10.0  # for free space to be detected
+REQUEST_S = 6.0  # longer than the nodes' request timeout
+STATUS = 1  # exit status after a disk error
 
 
 class Mode(IntEnum):
@@ -49,14 +49,22 @@ def library(root: Path) -> Path:
     if compiler is None:
         raise OSError("no C compiler")
     target = root / "disk.so"
-    sh(compiler, "-shared", "-fPIC", "-O1", "-o", str(target),
-       str(Path(__file__).with_name("disk.c")))
+    sh(
+        compiler,
+        "-shared",
+        "-fPIC",
+        "-O1",
+        "-o",
+        str(target),
+        str(Path(__file__).with_name("disk.c")),
+    )
     return target
 
 
 class Disks(Run):
-    def __init__(self, kind: str, seed: int, strategy: str, root: Path,
-                 network: Network | None) -> None:
+    def __init__(
+        self, kind: str, seed: int, strategy: str, root: Path, network: Network | None
+    ) -> None:
         super().__init__(kind, seed, strategy, root, network)
         preload = str(library(root))
         for node in self.nodes.values():
@@ -74,7 +82,8 @@ class Disks(Run):
     async def wait_for_writes(self, what: str) -> None:
         if not await self.load.more(BETWEEN, BETWEEN_S):
             raise DeadlineError(
-                f"fewer than {BETWEEN} writes were acknowledged in {BETWEEN_S:g} s {what}")
+                f"fewer than {BETWEEN} writes were acknowledged in {BETWEEN_S:g} s {what}"
+            )
 
     async def victim(self) -> Node:
         """Return the leader half of the time, otherwise a random node."""
@@ -121,12 +130,13 @@ class StalledDisk(Disks):
         term = (await self.health(node))["term"]
         self.set(node, Mode.ALL_HANG)
         if led:
+
             async def other_leads() -> bool:
                 return await self.leader() not in (0, node.id)
 
             took = await self.until("another node leads", AWAY_S, other_leads)
             self.verdict.longest_back_ms = max(self.verdict.longest_back_ms, took)
-        await self.wait_for_writes("while the disk hangs")         # requests to that node time out
+        await self.wait_for_writes("while the disk hangs")  # requests to that node time out
         if not led:
             states = [await self.health(n) for n in self.nodes.values() if n is not node]
             if any(s.get("term") != term for s in states):
@@ -142,16 +152,17 @@ class FullDisk(Disks):
         await self.wait_for_writes("before a disk was full")
         n = self.rng.choice((1, 2, 3))
         full = [await self.victim()]
-        full += [node for node in self.nodes.values() if node is not full[0]][:n - 1]
+        full += [node for node in self.nodes.values() if node is not full[0]][: n - 1]
         for node in full:
             self.set(node, Mode.FULL)
         if n == 1:
-            await self.until("the full disk is detected", FULL_S,
-                             lambda: self.all_report(full, True))
+            await self.until(
+                "the full disk is detected", FULL_S, lambda: self.all_report(full, True)
+            )
             await self.wait_for_writes("while one disk is full")
             if await self.leader() == full[0].id:
                 self.verdict.violations.append(f"node {full[0].id} is leader with a full disk")
-        else:                               # the third node may never detect its own full disk
+        else:  # the third node may never detect its own full disk
             await self.until("writes are refused", FULL_S, self.rejects_writes)
             await self.check_reads()
         self.count(f"{n} of {len(self.nodes)}")
@@ -182,7 +193,8 @@ class FullDisk(Disks):
             status, body = await self.request(node, "GET")
             if status not in (200, 404):
                 self.verdict.violations.append(
-                    f"node {node.id}, while disks are full: a read returned {status} {body!r}")
+                    f"node {node.id}, while disks are full: a read returned {status} {body!r}"
+                )
 
     async def request(self, node: Node, method: str, body: bytes = b"") -> tuple[int, bytes]:
         """Return the status and body, with status 0 if there was no response."""

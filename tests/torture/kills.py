@@ -17,11 +17,11 @@ from tests.chaos.nodes import Node
 from tests.support.builds import FAILING
 from tests.torture.run import DeadlineError, Run
 
-BETWEEN = 60                # writes acknowledged between two kills
+BETWEEN = 60  # writes acknowledged between two kills
 BETWEEN_S = 20.0
-TRIGGER_S = 15.0            # for the failpoint to trigger
-AWAY_S = 40.0               # for the entries that a node needs to be compacted
-ALL = 0.25                  # fraction of random kills that hit all three nodes
+TRIGGER_S = 15.0  # for the failpoint to trigger
+AWAY_S = 40.0  # for the entries that a node needs to be compacted
+ALL = 0.25  # fraction of random kills that hit all three nodes
 RANDOM = "at a random moment"
 
 
@@ -31,7 +31,7 @@ class Point:
 
     most: int
     strategies: tuple[str, ...] = ("DiskFirst", "MemFirst")
-    needs: str = ""         # what it takes to reach it: "an election" or "a snapshot"
+    needs: str = ""  # what it takes to reach it: "an election" or "a snapshot"
 
 
 POINTS = {
@@ -64,8 +64,9 @@ POINTS = {
 
 
 class Kills(Run):
-    def __init__(self, kind: str, seed: int, strategy: str, root: Path,
-                 network: Network | None) -> None:
+    def __init__(
+        self, kind: str, seed: int, strategy: str, root: Path, network: Network | None
+    ) -> None:
         super().__init__(kind, seed, strategy, root, network)
         self.waiting = [name for name, p in POINTS.items() if strategy in p.strategies]
         self.rng.shuffle(self.waiting)

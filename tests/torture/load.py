@@ -17,11 +17,11 @@ from random import Random
 from tests.chaos.http import Connection, NotSent
 
 CLIENTS = 10
-SLOTS = 40                  # keys per client, written in rotation
-BYTES = 3000                # value size, large enough to fill 1 MiB segments quickly
-KEPT = 64                   # acknowledged writes remembered per key
+SLOTS = 40  # keys per client, written in rotation
+BYTES = 3000  # value size, large enough to fill 1 MiB segments quickly
+KEPT = 64  # acknowledged writes remembered per key
 GIVE_UP_S = 2.0
-BACK_OFF_S = (0.01, 0.05)   # after a failure
+BACK_OFF_S = (0.01, 0.05)  # after a failure
 READERS = 12
 READ_S = 5.0
 
@@ -32,7 +32,7 @@ class Key:
 
     name: str
     acknowledged: deque[tuple[int, int]] = field(default_factory=lambda: deque(maxlen=KEPT))
-    unknown: int = 0        # the write whose outcome is unknown
+    unknown: int = 0  # the write whose outcome is unknown
 
     @property
     def last(self) -> int:
@@ -63,11 +63,11 @@ class Load:
         self.at = at
         self.rng = Random(f"load {seed}")
         self.keys: dict[str, Key] = {}
-        self.fresh: set[str] = set()        # keys written since the last verification
+        self.fresh: set[str] = set()  # keys written since the last verification
         self.acknowledged = 0
-        self.last_ns = 0                    # time of the latest acknowledgement
+        self.last_ns = 0  # time of the latest acknowledgement
         self.tasks: list[asyncio.Task[None]] = []
-        self.written = [0] * CLIENTS        # per client, kept across stops
+        self.written = [0] * CLIENTS  # per client, kept across stops
         self.given_up = [[0] * SLOTS for _ in range(CLIENTS)]
 
     def start(self) -> None:
@@ -101,9 +101,10 @@ class Load:
                 slot = self.written[number] % SLOTS
                 name = f"c{number}-{slot}-{given_up[slot]}"
                 key = self.keys.setdefault(name, Key(name))
-                given_up[slot] += 1         # done first, in case the client is cancelled
-                if await self.write(connections[self.rng.choice(list(connections))], key,
-                                    self.written[number]):
+                given_up[slot] += 1  # done first, in case the client is cancelled
+                if await self.write(
+                    connections[self.rng.choice(list(connections))], key, self.written[number]
+                ):
                     given_up[slot] -= 1
         finally:
             for connection in connections.values():
@@ -115,7 +116,8 @@ class Load:
         key.unknown = number
         try:
             response = await connection.request(
-                "PUT", f"/kv/{key.name}", value_of(key.name, number), within_s=GIVE_UP_S)
+                "PUT", f"/kv/{key.name}", value_of(key.name, number), within_s=GIVE_UP_S
+            )
         except NotSent:
             key.unknown = 0
         except (OSError, TimeoutError):
@@ -138,8 +140,7 @@ class Load:
 
         Reads are linearizable. Raise TimeoutError if no node responds.
         """
-        known = {name: (self.keys[name].last, list(self.keys[name].acknowledged))
-                 for name in names}
+        known = {name: (self.keys[name].last, list(self.keys[name].acknowledged)) for name in names}
         found: list[Loss] = []
 
         def judge(name: str, value: bytes) -> None:
@@ -147,7 +148,7 @@ class Load:
             holds = int(value.partition(b" ")[0] or 0)
             if holds and value != value_of(name, holds):
                 raise ValueError(f"{name} holds a value that was never written to it")
-            if holds < last:                # a later write may have committed meanwhile
+            if holds < last:  # a later write may have committed meanwhile
                 first = next(ns for number, ns in acknowledged if number > holds)
                 found.append(Loss(name, holds, last, first))
 
@@ -174,11 +175,14 @@ class Load:
                     connection.close()
 
         async def read(connection: Connection, name: str, policy: str) -> bytes:
-            while True:                     # an election may be under way
+            while True:  # an election may be under way
                 with contextlib.suppress(OSError, TimeoutError):
                     response = await connection.request(
-                        "GET", f"/kv/{name}?consistency={policy}",
-                        headers={"Accept": "application/octet-stream"}, within_s=READ_S)
+                        "GET",
+                        f"/kv/{name}?consistency={policy}",
+                        headers={"Accept": "application/octet-stream"},
+                        within_s=READ_S,
+                    )
                     if response.status in (200, 404):
                         return response.body if response.status == 200 else b""
                 await asyncio.sleep(0.02)

@@ -15,10 +15,10 @@ from dengine._fsck.scan import scan_directory
 from tests.chaos.nodes import Node
 from tests.torture.run import DeadlineError, Run
 
-BETWEEN = 300               # writes acknowledged between two repairs
+BETWEEN = 300  # writes acknowledged between two repairs
 BETWEEN_S = 20.0
-ALONE_S = 2.5               # more than twice the maximum election timeout
-GONE_S = 60.0               # enough to fill two segments and take a snapshot after each
+ALONE_S = 2.5  # more than twice the maximum election timeout
+GONE_S = 60.0  # enough to fill two segments and take a snapshot after each
 BLOCK = 512
 PAGE = 4096
 
@@ -29,7 +29,7 @@ def flip(data: bytearray, at: int, rng: Random) -> None:
 
 def zero(data: bytearray, at: int, _: Random) -> None:
     start = at // BLOCK * BLOCK
-    data[start:start + BLOCK] = bytes(len(data[start:start + BLOCK]))
+    data[start : start + BLOCK] = bytes(len(data[start : start + BLOCK]))
 
 
 def cut(data: bytearray, at: int, _: Random) -> None:
@@ -37,14 +37,15 @@ def cut(data: bytearray, at: int, _: Random) -> None:
 
 
 def noise(data: bytearray, at: int, rng: Random) -> None:
-    data[at:at + 64] = rng.randbytes(len(data[at:at + 64]))
+    data[at : at + 64] = rng.randbytes(len(data[at : at + 64]))
 
 
 HOW: tuple[Callable[[bytearray, int, Random], None], ...] = (flip, zero, cut, noise)
 
 
-def damage_file(file: Path, at: int, how: Callable[[bytearray, int, Random], None],
-                rng: Random) -> None:
+def damage_file(
+    file: Path, at: int, how: Callable[[bytearray, int, Random], None], rng: Random
+) -> None:
     data = bytearray(file.read_bytes())
     how(data, at, rng)
     file.write_bytes(data)
@@ -91,8 +92,7 @@ class Repairs(Run):
             return
         found = scan_directory(str(root))
         first, last = max(found.base[0], above) + 1, found.mark["index"]
-        segments = [s for s in found.live
-                    if max(s.first, first) <= min(s.kept, last)]
+        segments = [s for s in found.live if max(s.first, first) <= min(s.kept, last)]
         if not segments:
             self.verdict.void += 1
             return
@@ -138,7 +138,7 @@ class OnlyHolder(Repairs):
         self.nodes[third].kill()
         await self.write_more()
         await self.load.stop()
-        if await self.leader() == holder:   # leadership moved
+        if await self.leader() == holder:  # leadership moved
             first, holder = holder, first
         await self.until("both have all entries", BETWEEN_S, self.both_hold(first, holder))
         await asyncio.to_thread(self.nodes[holder].stop)
@@ -151,7 +151,8 @@ class OnlyHolder(Repairs):
         while self.verdict.void == void and time.monotonic() < deadline:
             if leader := await self.leader():
                 self.verdict.violations.append(
-                    f"node {leader} is leader, but only node {first} has what node {holder} lost")
+                    f"node {leader} is leader, but only node {first} has what node {holder} lost"
+                )
                 break
             await asyncio.sleep(0.05)
         self.nodes[first].start()

@@ -23,12 +23,14 @@ from tests.torture.load import Load, Loss
 
 NODES = 3
 FORM_S = 30.0
-RECOVER_S = 30.0           # for all nodes to recover and catch up after a fault
-VERIFY_S = 60.0           # to read back the acknowledged writes
+RECOVER_S = 30.0  # for all nodes to recover and catch up after a fault
+VERIFY_S = 60.0  # to read back the acknowledged writes
 AGREE_S = 30.0
 AGREED = ("commit", "applied", "last", "revision", "keys", "term")  # the first three are equal
-SMALL = {               # forces frequent segment rolls, snapshots and compactions
-    "raft.snapshot.entries": 500, "raft.snapshot.keep_bytes": 0, "log.segment_bytes": 1 << 20,
+SMALL = {  # forces frequent segment rolls, snapshots and compactions
+    "raft.snapshot.entries": 500,
+    "raft.snapshot.keep_bytes": 0,
+    "log.segment_bytes": 1 << 20,
 }
 
 
@@ -46,12 +48,12 @@ class Verdict:
     blows: int = 0
     void: int = 0
     acknowledged: int = 0
-    looked: int = 0             # keys that were read back
-    lost: int = 0               # keys that lost a write in violation of the guarantees
-    given_up: int = 0           # keys that lost a write in a power cut that allows it
-    reported: int = 0           # such power cuts that all nodes warned about
+    looked: int = 0  # keys that were read back
+    lost: int = 0  # keys that lost a write in violation of the guarantees
+    given_up: int = 0  # keys that lost a write in a power cut that allows it
+    reported: int = 0  # such power cuts that all nodes warned about
     diverged: int = 0
-    longest_loss_ms: int = 0    # from the first lost acknowledgement to the last before the cut
+    longest_loss_ms: int = 0  # from the first lost acknowledgement to the last before the cut
     longest_back_ms: int = 0
     by: dict[str, int] = field(default_factory=dict)
     violations: list[str] = field(default_factory=list)
@@ -61,8 +63,9 @@ class Verdict:
 class Run:
     """A torture run. Subclasses implement `inject_fault`."""
 
-    def __init__(self, kind: str, seed: int, strategy: str, root: Path,
-                 network: Network | None) -> None:
+    def __init__(
+        self, kind: str, seed: int, strategy: str, root: Path, network: Network | None
+    ) -> None:
         self.verdict = Verdict(kind, seed, str(root))
         self.rng = Random(f"torture {kind} {seed}")
         self.nodes = build(Plan(seed, NODES, strategy, 0, dict(SMALL)), root, network)
@@ -101,11 +104,13 @@ class Run:
             self.verdict.violations.append(f"the nodes hold different states: {digests}")
         for node in self.nodes.values():
             if status := await asyncio.to_thread(node.stop):
-                self.verdict.violations.append(f"node {node.id}: exit status {status} after "
-                                               f"SIGTERM:\n{node.tail()}")
+                self.verdict.violations.append(
+                    f"node {node.id}: exit status {status} after SIGTERM:\n{node.tail()}"
+                )
             found = scan_directory(self.data(node))
-            self.verdict.violations += [f"node {node.id}: {f.file}: {f.means}"
-                                        for f in found.ordered() if f.severity]
+            self.verdict.violations += [
+                f"node {node.id}: {f.file}: {f.means}" for f in found.ordered() if f.severity
+            ]
 
     def data(self, node: Node) -> str:
         return f"{node.disk.host_path}/db" if node.disk else str(node.directory / "db")
@@ -167,7 +172,8 @@ class Run:
             return await self.load.losses(names, VERIFY_S)
         except TimeoutError:
             raise DeadlineError(
-                f"{len(names)} keys could not be read within {VERIFY_S:g} s") from None
+                f"{len(names)} keys could not be read within {VERIFY_S:g} s"
+            ) from None
 
     async def verify(self) -> list[Loss]:
         """Verify the keys written since the last call, and return the losses."""

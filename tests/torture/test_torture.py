@@ -24,17 +24,34 @@ def torture(tmp_path: Path, what: str, kind: str, blows: int) -> dict:
     results = tmp_path / "results.json"
     environment = {k: v for k, v in os.environ.items() if k != INSIDE}
     done = subprocess.run(
-        [sys.executable, "-m", "tests.torture", what, "--only", kind, "--blows", str(blows),
-         "--results", str(results)],
-        cwd=ROOT, env=environment, text=True, capture_output=True, timeout=RUN_S)
+        [
+            sys.executable,
+            "-m",
+            "tests.torture",
+            what,
+            "--only",
+            kind,
+            "--blows",
+            str(blows),
+            "--results",
+            str(results),
+        ],
+        cwd=ROOT,
+        env=environment,
+        text=True,
+        capture_output=True,
+        timeout=RUN_S,
+    )
     assert done.returncode == 0, done.stdout + done.stderr
     return json.loads(results.read_text())[0]
 
 
 @pytest.mark.long
 @pytest.mark.skipif(bool(WHY_NOT) and not os.environ.get("DENGINE_CI"), reason=WHY_NOT)
-@pytest.mark.parametrize(("kind", "blows", "reported"), [
-    ("DiskFirst, all", 2, 0), ("MemFirst, all", 2, 2), ("MemFirst, lost disk", 1, 0)])
+@pytest.mark.parametrize(
+    ("kind", "blows", "reported"),
+    [("DiskFirst, all", 2, 0), ("MemFirst, all", 2, 2), ("MemFirst, lost disk", 1, 0)],
+)
 def test_power_cuts(tmp_path, kind, blows, reported):
     verdict = torture(tmp_path, "cuts", kind, blows)
     assert (verdict["blows"], verdict["void"], verdict["lost"]) == (blows, 0, 0)
@@ -50,8 +67,9 @@ def test_damaged_files(tmp_path, kind, blows):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("kind", "blows"), [("failed sync", 2), ("stalled disk", 1),
-                                             ("full disk", 2)])
+@pytest.mark.parametrize(
+    ("kind", "blows"), [("failed sync", 2), ("stalled disk", 1), ("full disk", 2)]
+)
 def test_failing_disks(tmp_path, kind, blows):
     assert torture(tmp_path, "disks", kind, blows)["blows"] == blows
 

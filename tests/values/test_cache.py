@@ -1,4 +1,5 @@
 """The bound, eviction order and deadlines of Cache."""
+
 import random
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -14,8 +15,9 @@ from tests.support.volumes import needs_mounts, run_on_volume
 
 def listed_bytes(store):
     """Return the sum of the sizes in the index, after checking it against the counter."""
-    used, index = store.txn(then=[{"get": {"key": "cache/used"}},
-                                  {"items": {"prefix": "cache/i/"}}]).results
+    used, index = store.txn(
+        then=[{"get": {"key": "cache/used"}}, {"items": {"prefix": "cache/i/"}}]
+    ).results
     assert int(used) - ZERO == sum(int(record.split()[0]) for _, record in index)
     return int(used) - ZERO
 
@@ -29,8 +31,14 @@ def test_ten_times_the_bound_stays_within_it(store):
         while written < 10 * bound / 4:
             key, value = f"k{rng.randrange(1000)}", bytes(rng.choice([10, 1000, 20_000]))
             cache.set(key, value, ttl=rng.choice([None, 0.001, 1000]))
-            rng.choice([cache.delete, cache.get, lambda key: cache.touch(key, 50),
-                        lambda key: cache.add(key, 1)])(f"k{rng.randrange(1000)}")
+            rng.choice(
+                [
+                    cache.delete,
+                    cache.get,
+                    lambda key: cache.touch(key, 50),
+                    lambda key: cache.add(key, 1),
+                ]
+            )(f"k{rng.randrange(1000)}")
             written += len(value)
             assert sum(len(key) + len(value) for key, value in store.items()) <= bound
             assert listed_bytes(store) <= bound
@@ -56,7 +64,11 @@ def test_overwritten_and_expired_entries_evict_no_live_one(store):
 @pytest.mark.long
 @needs_mounts
 def test_entries_can_be_deleted_on_a_full_disk(tmp_path):
-    output = run_on_volume(tmp_path, "tmpfs", 32, """import contextlib, os, sys, dengine
+    output = run_on_volume(
+        tmp_path,
+        "tmpfs",
+        32,
+        """import contextlib, os, sys, dengine
 from tests.support.cluster import eventually
 from tests.values.test_cache import listed_bytes
 def accepts(key, value):
@@ -72,7 +84,8 @@ with dengine.open(sys.argv[1] + "/s", shared=True) as store:
     print(list(store.keys("cache/k/")))
     eventually("writes resume", lambda: accepts("1", "again"), 60)
     cache.clear()
-    print(listed_bytes(store))""")
+    print(listed_bytes(store))""",
+    )
     assert output.splitlines() == ["True", "True True False True", "[]", "0"]
 
 
@@ -122,17 +135,19 @@ def test_concurrent_updates_are_atomic(store):
 def test_bad_input_changes_nothing(store):
     cache = dengine.Cache(store, max_bytes=1000)
     cache.set("k", "text")
-    for error, call in [(errors.TooLargeError, lambda: cache.set("k", bytes(1000))),
-                        (errors.ArgumentError, lambda: cache.set("k", object())),
-                        (errors.ArgumentError, lambda: cache.set("k", 1, ttl="5")),
-                        (errors.ArgumentError, lambda: cache.touch("k", float("nan"))),
-                        (TypeError, lambda: cache.incr("k")),
-                        (TypeError, lambda: cache.get(5)),
-                        (KeyError, lambda: cache.incr("missing", default=None)),
-                        (errors.ArgumentError, lambda: dengine.Cache(store, "")),
-                        (errors.ArgumentError, lambda: dengine.Cache(store, max_bytes=0)),
-                        (TypeError, lambda: dengine.Cache("./data")),
-                        (TypeError, lambda: dengine.AsyncCache(store))]:
+    for error, call in [
+        (errors.TooLargeError, lambda: cache.set("k", bytes(1000))),
+        (errors.ArgumentError, lambda: cache.set("k", object())),
+        (errors.ArgumentError, lambda: cache.set("k", 1, ttl="5")),
+        (errors.ArgumentError, lambda: cache.touch("k", float("nan"))),
+        (TypeError, lambda: cache.incr("k")),
+        (TypeError, lambda: cache.get(5)),
+        (KeyError, lambda: cache.incr("missing", default=None)),
+        (errors.ArgumentError, lambda: dengine.Cache(store, "")),
+        (errors.ArgumentError, lambda: dengine.Cache(store, max_bytes=0)),
+        (TypeError, lambda: dengine.Cache("./data")),
+        (TypeError, lambda: dengine.AsyncCache(store)),
+    ]:
         with pytest.raises(error):
             call()
     assert cache.get("k") == "text"

@@ -1,4 +1,5 @@
 """Typed views, caches and `once` together with TLS, tokens, a fork and a backup."""
+
 import pytest
 
 import dengine
@@ -36,8 +37,19 @@ def test_tls_and_a_token_for_one_prefix(tmp_path, monkeypatch):
     monkeypatch.setenv("DENGINE_CA", str(tmp_path / "certs" / "ca.crt"))
     with cluster:
         node = cluster.nodes[1]
-        token = cli("token", "new", "web", "--read", "--write", "--prefix", "app/", "--health",
-                    f"https://127.0.0.1:{node.health}", "--token-file", node.data / "admin.token")
+        token = cli(
+            "token",
+            "new",
+            "web",
+            "--read",
+            "--write",
+            "--prefix",
+            "app/",
+            "--health",
+            f"https://127.0.0.1:{node.health}",
+            "--token-file",
+            node.data / "admin.token",
+        )
         monkeypatch.setenv("DENGINE_ACCESS_TOKEN", token.stdout.strip())
         with dengine.connect(f"https://127.0.0.1:{node.http}") as client:
             client.get("app/a")  # so that the child inherits a connection

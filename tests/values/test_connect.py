@@ -1,4 +1,5 @@
 """The URLs of `connect`."""
+
 import asyncio
 from pathlib import Path
 
@@ -9,24 +10,46 @@ from dengine._connect import parse
 from tests.support.cluster import Cluster
 
 
-@pytest.mark.parametrize(("url", "expected"), [
-    ("./a?b", ("./a?b", [], {})),
-    (Path("http:"), ("http:", [], {})),
-    ("file:data", ("data", [], {})),
-    ("file:///a%20b?strategy=MemFirst&count_downtime=true",
-     ("/a b", [], {"strategy": "MemFirst", "count_downtime": True})),
-    ("https://a:1,b:2, [::1]:3?timeout=2",
-     ("", ["https://a:1", "https://b:2", "https://[::1]:3"], {"timeout": 2})),
-    ("unix:/run/a.sock", ("", ["unix:/run/a.sock"], {})),
-    ("http://a:1,http://b:2", ("", ["http://a:1", "http://b:2"], {})),
-])
+@pytest.mark.parametrize(
+    ("url", "expected"),
+    [
+        ("./a?b", ("./a?b", [], {})),
+        (Path("http:"), ("http:", [], {})),
+        ("file:data", ("data", [], {})),
+        (
+            "file:///a%20b?strategy=MemFirst&count_downtime=true",
+            ("/a b", [], {"strategy": "MemFirst", "count_downtime": True}),
+        ),
+        (
+            "https://a:1,b:2, [::1]:3?timeout=2",
+            ("", ["https://a:1", "https://b:2", "https://[::1]:3"], {"timeout": 2}),
+        ),
+        ("unix:/run/a.sock", ("", ["unix:/run/a.sock"], {})),
+        ("http://a:1,http://b:2", ("", ["http://a:1", "http://b:2"], {})),
+    ],
+)
 def test_forms(url, expected):
     assert parse(url) == expected
 
 
-@pytest.mark.parametrize("url", [
-    "", None, " http://a", "redis://:secret@a", "localhost:8081", "127.0.0.1:8081", "://a",
-    "[::1]:8081", "file://data", "file:", "http://", "http:a", "http://a,,b"])
+@pytest.mark.parametrize(
+    "url",
+    [
+        "",
+        None,
+        " http://a",
+        "redis://:secret@a",
+        "localhost:8081",
+        "127.0.0.1:8081",
+        "://a",
+        "[::1]:8081",
+        "file://data",
+        "file:",
+        "http://",
+        "http:a",
+        "http://a,,b",
+    ],
+)
 def test_a_wrong_url_lists_the_forms(url, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with pytest.raises(dengine.errors.ConfigError, match=r"file:\./data.*https://") as caught:
@@ -66,8 +89,9 @@ def test_a_configuration_file_names_its_node(tmp_path):
     assert (node.data / "meta").exists()
 
 
-@pytest.mark.parametrize("opener", [dengine.open, dengine.connect, dengine.connect_async,
-                                    dengine.Engine.open])
+@pytest.mark.parametrize(
+    "opener", [dengine.open, dengine.connect, dengine.connect_async, dengine.Engine.open]
+)
 @pytest.mark.parametrize("name", ["./data?strategy=MemFirst", "missing.toml"])
 def test_a_likely_mistake_creates_no_store(tmp_path, monkeypatch, opener, name):
     monkeypatch.chdir(tmp_path)

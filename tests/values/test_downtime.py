@@ -1,4 +1,5 @@
 """`count_downtime`. The tests move the system's clocks instead of waiting."""
+
 import asyncio
 import shutil
 import signal
@@ -21,6 +22,7 @@ HOUR_S = 3600
 @pytest.fixture
 def wait(monkeypatch):
     """Let time pass, or with `step` only set the wall clock."""
+
     def move(seconds, step=False):
         def moved(driver, clocks=downtime.system_clocks):
             wall_ms, boot_ms = clocks(driver)
@@ -55,8 +57,11 @@ def remaining(directory, count_downtime=None, key="k"):
 def test_ttls_run_while_the_store_is_closed(tmp_path, wait, reboot):
     with dengine.open(tmp_path, count_downtime=True) as store:
         for part in range(3):  # more than one tick deletes
-            store.txn(then=[{"put": {"key": f"{part}/{i}", "value": "", "ttl": HOUR_S}}
-                            for i in range(5000)])
+            store.txn(
+                then=[
+                    {"put": {"key": f"{part}/{i}", "value": "", "ttl": HOUR_S}} for i in range(5000)
+                ]
+            )
         store.put("k", "v", ttl=10 * HOUR_S)
     wait(2 * HOUR_S)
     with dengine.open(tmp_path, count_downtime=True) as store:
@@ -73,8 +78,15 @@ def test_ttls_run_while_the_store_is_closed(tmp_path, wait, reboot):
 def test_a_store_keeps_its_last_choice(tmp_path, wait):
     with dengine.open(tmp_path, count_downtime=False) as store:
         store.put("k", "v", ttl=10 * HOUR_S)
-    for counts, hours in [(None, 10), (True, 10), (None, 9), (False, 9), (None, 9), (True, 9),
-                          (True, 8)]:
+    for counts, hours in [
+        (None, 10),
+        (True, 10),
+        (None, 9),
+        (False, 9),
+        (None, 9),
+        (True, 9),
+        (True, 8),
+    ]:
         wait(HOUR_S)
         assert remaining(tmp_path, counts) == hours
 
@@ -108,8 +120,15 @@ def test_a_step_is_recorded_before_a_power_cut(tmp_path, wait, reboot, opened):
     offset_ms = int(clock.read_bytes().split()[0])
     with opened(tmp_path):
         wait(24 * HOUR_S, step=True)
-        recorded = eventually("the step is recorded", lambda: (text := clock.read_bytes()) and (
-            int(text.split()[0]) > offset_ms + 1000 * HOUR_S) and text, 10)
+        recorded = eventually(
+            "the step is recorded",
+            lambda: (
+                (text := clock.read_bytes())
+                and (int(text.split()[0]) > offset_ms + 1000 * HOUR_S)
+                and text
+            ),
+            10,
+        )
     clock.write_bytes(recorded)  # as if it had not been closed
     reboot()
     assert remaining(tmp_path) == 10
@@ -155,8 +174,14 @@ def test_it_lapses_with_a_second_member(tmp_path):
     dengine.open(node.data).close()
     with cluster:
         assert (node.data / "clock").exists()
-        added = invoke.dengine("member", "add", "2", f"127.0.0.1:{cluster.join(2).raft}",
-                               "--health", f"127.0.0.1:{node.health}")
+        added = invoke.dengine(
+            "member",
+            "add",
+            "2",
+            f"127.0.0.1:{cluster.join(2).raft}",
+            "--health",
+            f"127.0.0.1:{node.health}",
+        )
         assert added.exit_code == 0, added.output
         eventually("the file is removed", lambda: not (node.data / "clock").exists(), 10)
 

@@ -1,4 +1,5 @@
 """What a full Cache keeps, what its calls cost, and what they leave behind."""
+
 import asyncio
 import hashlib
 from collections import Counter
@@ -25,8 +26,12 @@ class Counted:
         def call(*arguments, **named):
             self.calls[name] += 1
             if name == "txn":
-                self.largest.append(max((len(each["put"]["value"]) for each in arguments[1]
-                                         if "put" in each), default=0))
+                self.largest.append(
+                    max(
+                        (len(each["put"]["value"]) for each in arguments[1] if "put" in each),
+                        default=0,
+                    )
+                )
             return method(*arguments, **named)
 
         return call
@@ -43,8 +48,14 @@ def test_the_hit_rate_is_close_to_that_of_lru(store, workload):
     assert ours > lru - 5 > 45
 
 
-@pytest.mark.parametrize("use", [lambda cache: cache.get("n"), lambda cache: cache.get_many(["n"]),
-                                 lambda cache: cache.incr("n", 0)])
+@pytest.mark.parametrize(
+    "use",
+    [
+        lambda cache: cache.get("n"),
+        lambda cache: cache.get_many(["n"]),
+        lambda cache: cache.incr("n", 0),
+    ],
+)
 def test_an_entry_that_another_process_uses_is_kept(store, use):
     writer = dengine.Cache(store, max_bytes=50_000)
     writer.set("n", 7, ttl=600)
@@ -96,8 +107,11 @@ def test_few_reads_write(store):
     assert read() == 5
 
 
-@pytest.mark.parametrize(("keys", "max_bytes"), [(2000, 10**7), (7, 10**7), (2000, 10**6)],
-                         ids=["new", "overwritten", "full"])
+@pytest.mark.parametrize(
+    ("keys", "max_bytes"),
+    [(2000, 10**7), (7, 10**7), (2000, 10**6)],
+    ids=["new", "overwritten", "full"],
+)
 def test_a_set_usually_takes_one_round_trip(store, keys, max_bytes):
     stores, single = [Counted(store), Counted(store)], 0
     for number in range(2000):

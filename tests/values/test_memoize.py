@@ -1,4 +1,5 @@
 """The keys and results of memoized functions."""
+
 import asyncio
 import os
 import shutil
@@ -38,8 +39,24 @@ class Dog:
 
 
 def test_memoize_tells_similar_arguments_apart(store):
-    arguments = [1, 1.0, True, "1", b"1", Decimal(1), [1], (1,), {1}, {1: 1}, None, Cat("a"),
-                 Dog("a"), [Cat("a")], "1, 2", (1, 2)]
+    arguments = [
+        1,
+        1.0,
+        True,
+        "1",
+        b"1",
+        Decimal(1),
+        [1],
+        (1,),
+        {1},
+        {1: 1},
+        None,
+        Cat("a"),
+        Dog("a"),
+        [Cat("a")],
+        "1, 2",
+        (1, 2),
+    ]
     calls = []
 
     @dengine.Cache(store).memoize()
@@ -56,11 +73,13 @@ def test_memoize_tells_closures_and_wrappers_apart(store):
     def times(factor):
         def scaled(n):
             return n * factor
+
         return scaled
 
     def without_wraps(function):
         def wrapper(n):
             return function(n)
+
         return wrapper
 
     functions = [times(2), times(3), without_wraps(times(4)), without_wraps(times(5))]
@@ -96,9 +115,14 @@ def test_memoize_tells_the_contents_of_dict_subclasses_apart(store):
     def show(argument):
         return repr(argument)
 
-    arguments = [defaultdict(list, pets=[Cat("a")]), defaultdict(list, pets=[Dog("a")]),
-                 OrderedDict(a=b"x"), OrderedDict(a="eA=="),
-                 OrderedDict(a=1, b=2), OrderedDict(b=2, a=1)]
+    arguments = [
+        defaultdict(list, pets=[Cat("a")]),
+        defaultdict(list, pets=[Dog("a")]),
+        OrderedDict(a=b"x"),
+        OrderedDict(a="eA=="),
+        OrderedDict(a=1, b=2),
+        OrderedDict(b=2, a=1),
+    ]
     assert [show(each) for each in arguments] == [repr(each) for each in arguments]
 
 
@@ -145,12 +169,26 @@ def test_keys_are_equal_exactly_if_the_values_are(containers):
         def default(*, argument=value):
             return argument
 
-        return [Keys(nest, None).key((value,), {}), Keys(nest, None).key((), {"a": value}),
-                Keys(closure, None).key((), {}), Keys(default, None).key((), {})]
+        return [
+            Keys(nest, None).key((value,), {}),
+            Keys(nest, None).key((), {"a": value}),
+            Keys(closure, None).key((), {}),
+            Keys(default, None).key((), {}),
+        ]
 
-    values = [nest(containers, int, each)[1] for each in (
-        *SIMILAR, numpy.zeros(2), numpy.zeros((2, 1)), partial(pow, 2), partial(pow, 3), Cat, Dog,
-        *(datetime(2000, 1, 1, tzinfo=ZoneInfo(zone)) for zone in ("UTC", "Europe/London")))]
+    values = [
+        nest(containers, int, each)[1]
+        for each in (
+            *SIMILAR,
+            numpy.zeros(2),
+            numpy.zeros((2, 1)),
+            partial(pow, 2),
+            partial(pow, 3),
+            Cat,
+            Dog,
+            *(datetime(2000, 1, 1, tzinfo=ZoneInfo(zone)) for zone in ("UTC", "Europe/London")),
+        )
+    ]
     keys = [key for value in values for key in keys_with(value)]
     assert len(set(keys)) == len(keys)
     assert keys == [key for value in values for key in keys_with(deepcopy(value))]
@@ -235,17 +273,29 @@ def test_captured_objects_without_a_value_are_told_apart(store, caplog):
 
 def test_notebooks_share_the_results_of_equal_functions_only(tmp_path):
     def output(table, method):
-        return subprocess.check_output([sys.executable, "-c", f"""import dengine
+        return subprocess.check_output(
+            [
+                sys.executable,
+                "-c",
+                f"""import dengine
 with dengine.open("data") as store:
     table = {table!r}
     @dengine.Cache(store).memoize()
     def load(columns):
         print("ran", "x" in {{"x", "y", "z"}}, end=" ")
         return table.{method}()
-    print(load({{*"abcdef"}}), end="")"""], cwd=tmp_path, text=True)
+    print(load({{*"abcdef"}}), end="")""",
+            ],
+            cwd=tmp_path,
+            text=True,
+        )
 
-    assert [output("a", "upper"), output("a", "lower"), output("b", "upper"),
-            output("a", "upper")] == ["ran True A", "ran True a", "ran True B", "A"]
+    assert [
+        output("a", "upper"),
+        output("a", "lower"),
+        output("b", "upper"),
+        output("a", "upper"),
+    ] == ["ran True A", "ran True a", "ran True B", "A"]
 
 
 def test_two_functions_cannot_use_one_key(store):
@@ -259,9 +309,17 @@ def test_two_functions_cannot_use_one_key(store):
 
 
 def test_the_result_of_another_programs_function_is_a_miss(tmp_path):
-    subprocess.run([sys.executable, "-c", """import dengine
+    subprocess.run(
+        [
+            sys.executable,
+            "-c",
+            """import dengine
 with dengine.open(".") as store:
-    dengine.Cache(store).memoize(key=str)(str.swapcase)("Ab")"""], cwd=tmp_path, check=True)
+    dengine.Cache(store).memoize(key=str)(str.swapcase)("Ab")""",
+        ],
+        cwd=tmp_path,
+        check=True,
+    )
     with dengine.open(tmp_path) as store:
         assert dengine.Cache(store).memoize(key=str)(str.upper)("Ab") == "AB"
 
@@ -282,8 +340,12 @@ def test_after_a_failure_the_waiters_run_side_by_side(tmp_path, is_async):
             await dengine.AsyncCache(engine).memoize(key=str)(partial(asyncio.to_thread, fail))()
 
     with dengine.connect(tmp_path) as store, ThreadPoolExecutor(4) as pool:
-        calls = [pool.submit(asyncio.run, call_async()) if is_async else
-                 pool.submit(dengine.Cache(store).memoize(key=str)(fail)) for _ in range(4)]
+        calls = [
+            pool.submit(asyncio.run, call_async())
+            if is_async
+            else pool.submit(dengine.Cache(store).memoize(key=str)(fail))
+            for _ in range(4)
+        ]
         assert {str(each.exception()) for each in calls} == {"of another store"}
 
 
@@ -353,7 +415,8 @@ load(0)
 users = joblib.Parallel(2)(map(joblib.delayed(load), range(2)))
 print([user.made_by == os.getpid() for user in users], users == [load(0), load(1)])""")
     assert subprocess.check_output([sys.executable, "script.py"], cwd=tmp_path) == (
-        b"[True, False] True\n")
+        b"[True, False] True\n"
+    )
 
 
 def test_runs_with_different_connections_as_defaults_share_no_result(tmp_path):
@@ -366,5 +429,7 @@ with dengine.open(sys.argv[1]) as store:
     print(file_of())
 """)
     for file in (tmp_path / "a.db", tmp_path / "b.db"):
-        assert subprocess.check_output([sys.executable, script, tmp_path / "data", file],
-                                       text=True) == f"{file}\n"
+        assert (
+            subprocess.check_output([sys.executable, script, tmp_path / "data", file], text=True)
+            == f"{file}\n"
+        )

@@ -1,4 +1,5 @@
 """`once` when its lock is lost, or its caller is cancelled."""
+
 import asyncio
 
 import pytest
@@ -8,7 +9,7 @@ from tests.support.cluster import eventually
 
 
 def revoke_lock(store):
-    (key, _), = store.scan("name/once").items
+    ((key, _),) = store.scan("name/once").items
     store._revoke(store.item(key).lease, None)
 
 
@@ -31,6 +32,7 @@ def test_a_function_that_blocks_the_loop_past_its_lock_still_finishes(tmp_path):
 
     async def main():
         async with dengine.Engine.open(tmp_path) as engine:
+
             async def block():
                 runs.append(1)
                 for key in await engine.keys("name/once"):

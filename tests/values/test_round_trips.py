@@ -1,4 +1,5 @@
 """What is read is what was written, or the write is refused with a codec that can store it."""
+
 import re
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
@@ -84,8 +85,11 @@ def test_a_value_of_the_declared_type_comes_back(store, codec, containers, scala
 
 @codecs
 @quickly
-@given(containers=nestings, kind=st.sampled_from([str, bytes, int, float, float | None]),
-       value=st.sampled_from(SIMILAR))
+@given(
+    containers=nestings,
+    kind=st.sampled_from([str, bytes, int, float, float | None]),
+    value=st.sampled_from(SIMILAR),
+)
 def test_any_value_comes_back_equal_or_names_a_codec(store, codec, containers, kind, value):
     kind, value = nest(containers, kind, value)
     try:
@@ -96,34 +100,60 @@ def test_any_value_comes_back_equal_or_names_a_codec(store, codec, containers, k
 
 
 @codecs
-@pytest.mark.parametrize(("kind", "value"), [
-    (Pet, Pet(1, b"Rex")), (set[Pet], {Pet(1, b"Rex")}), (Pet, Dog(1)), (Pet, {"id": 1, "age": 3}),
-    (Private, Private(5)), (Price, Price(1)), (Login, Login(password="secret")),
-    (Pet, Pet(1, date.min)), (Any, {1}), (Any, [Decimal(1)]), (dict, {"id": UUID(int=1)}),
-    (Any, Color.RED), (Data, Data(Decimal(1))), (Any, Private(5))])
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (Pet, Pet(1, b"Rex")),
+        (set[Pet], {Pet(1, b"Rex")}),
+        (Pet, Dog(1)),
+        (Pet, {"id": 1, "age": 3}),
+        (Private, Private(5)),
+        (Price, Price(1)),
+        (Login, Login(password="secret")),
+        (Pet, Pet(1, date.min)),
+        (Any, {1}),
+        (Any, [Decimal(1)]),
+        (dict, {"id": UUID(int=1)}),
+        (Any, Color.RED),
+        (Data, Data(Decimal(1))),
+        (Any, Private(5)),
+    ],
+)
 def test_a_value_that_would_change_is_refused_everywhere(store, codec, kind, value):
     def compute() -> kind:
         return value
 
-    for write in (lambda: stored(store, kind, value, codec),
-                  lambda: store.once("v/k", compute, kind, codec=codec),
-                  dengine.Cache(store, codec=codec).memoize(key=str)(compute)):
+    for write in (
+        lambda: stored(store, kind, value, codec),
+        lambda: store.once("v/k", compute, kind, codec=codec),
+        dengine.Cache(store, codec=codec).memoize(key=str)(compute),
+    ):
         with pytest.raises(errors.ArgumentError, match="use codec='pickle'"):
             write()
     assert store.count("v/") == store.count("cache/k/") == 0
 
 
 @codecs
-@pytest.mark.parametrize(("kind", "value", "read"), [
-    (Any, (1, Pet(2), date(2000, 1, 2)), [1, {"id": 2, "name": ""}, "2000-01-02"]),
-    (Any, Struct(1), {"type": "Struct", "VALUE": 1}), (Data, Data((1,)), Data([1])),
-    (Any, Model(userName="a"), {"name": "a", "born": None}),
-    (Struct, {"type": "Struct", "VALUE": 1}, Struct(1)), (Pet, {"id": 1}, Pet(1)),
-    (dict[date, Color], {"2000-01-02": "blue"}, {date(2000, 1, 2): Color.BLUE}),
-    (set[Color], ["blue"], {Color.BLUE}), (tuple[float, ...], [1], (1.0,)),
-    (Model | None, None, None),
-    (datetime, datetime(2025, 10, 26, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin")),
-     datetime(2025, 10, 26, 1, 30, tzinfo=UTC))])
+@pytest.mark.parametrize(
+    ("kind", "value", "read"),
+    [
+        (Any, (1, Pet(2), date(2000, 1, 2)), [1, {"id": 2, "name": ""}, "2000-01-02"]),
+        (Any, Struct(1), {"type": "Struct", "VALUE": 1}),
+        (Data, Data((1,)), Data([1])),
+        (Any, Model(userName="a"), {"name": "a", "born": None}),
+        (Struct, {"type": "Struct", "VALUE": 1}, Struct(1)),
+        (Pet, {"id": 1}, Pet(1)),
+        (dict[date, Color], {"2000-01-02": "blue"}, {date(2000, 1, 2): Color.BLUE}),
+        (set[Color], ["blue"], {Color.BLUE}),
+        (tuple[float, ...], [1], (1.0,)),
+        (Model | None, None, None),
+        (
+            datetime,
+            datetime(2025, 10, 26, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin")),
+            datetime(2025, 10, 26, 1, 30, tzinfo=UTC),
+        ),
+    ],
+)
 def test_the_documented_conversions(store, codec, kind, value, read):
     assert stored(store, kind, value, codec) == read
 
@@ -143,8 +173,9 @@ def test_a_pickle_that_cannot_be_loaded_is_refused(store):
 @pytest.mark.parametrize("shared", [False, True])
 def test_a_machine_takes_keeps_and_returns_pydantic_models(tmp_path, shared):
     ada = Model(userName="Ada", born=date(1815, 12, 10))
-    with dengine.open(tmp_path, shared=shared,
-                      machines={"club": Club if shared else Club()}) as store:
+    with dengine.open(
+        tmp_path, shared=shared, machines={"club": Club if shared else Club()}
+    ) as store:
         assert store.machine("club", Club).join(ada) == [ada]
     club, restored = Club(), Club()
     club.join(ada)

@@ -1,4 +1,5 @@
 """`touch` and the cluster version, recovery, limits and permissions."""
+
 import json
 
 import pytest
@@ -45,8 +46,16 @@ def test_one_call_cannot_copy_unbounded_data(store):
 def test_touch_needs_the_write_permission(tmp_path):
     for node in run_node(tmp_path, True):
         for right, status in [("read", 403), ("write", 200)]:
-            token = create_token(node.ports["health"], node.tokens["admin"], f"touch-{right}",
-                                 {"rights": [right]})
-            assert request(node.ports["HTTP"], "POST", "/txn",
-                           json.dumps({"then": [{"touch": {"key": "k"}}]}).encode(),
-                           {"Authorization": f"Bearer {token}"}).status == status
+            token = create_token(
+                node.ports["health"], node.tokens["admin"], f"touch-{right}", {"rights": [right]}
+            )
+            assert (
+                request(
+                    node.ports["HTTP"],
+                    "POST",
+                    "/txn",
+                    json.dumps({"then": [{"touch": {"key": "k"}}]}).encode(),
+                    {"Authorization": f"Bearer {token}"},
+                ).status
+                == status
+            )

@@ -1,4 +1,5 @@
 """The mapping methods of Typed. tests/contract/test_values.py has those that all classes share."""
+
 import pytest
 
 from dengine import errors
@@ -11,7 +12,12 @@ def test_it_is_a_mapping(store):
     assert dict(view) == {"a": None, "b": [1, {"x": 2.5}], "c": 0}
     assert view == {"a": None, "b": [1, {"x": 2.5}], "c": 0}
     assert (len(view), view["a"], "a" in view, "z" in view, 1 in view) == (
-        3, None, True, False, False)
+        3,
+        None,
+        True,
+        False,
+        False,
+    )
     assert [view.setdefault("a", 1), view.setdefault("d", 1)] == [None, 1]
     assert [view.pop("c"), view.pop("c", None), view.popitem()] == [0, None, ("a", None)]
     del view["b"]

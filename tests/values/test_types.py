@@ -2,6 +2,7 @@
 
 pyright is used if it is installed.
 """
+
 import shutil
 import subprocess
 import sys
@@ -49,11 +50,16 @@ def test_the_examples_type_check(checker, tmp_path):
         if not shutil.which("pyright"):
             pytest.skip("pyright is not installed")
         command = ["pyright", "--pythonpath", sys.executable]
-    found = [block.code for page in (README, DOCS / "values.md", DOCS / "backends.md")
-             for block in blocks(page) if block.language == "python"]
+    found = [
+        block.code
+        for page in (README, DOCS / "values.md", DOCS / "backends.md")
+        for block in blocks(page)
+        if block.language == "python"
+    ]
     files = [tmp_path / f"example{i}.py" for i in range(len(found) + 1)]
     for file, code in zip(files, [*found, PROGRAM], strict=True):
         file.write_text(code)
-    done = subprocess.run([*command, *files, "examples/webapp.py"], cwd=ROOT, text=True,
-                          capture_output=True)
+    done = subprocess.run(
+        [*command, *files, "examples/webapp.py"], cwd=ROOT, text=True, capture_output=True
+    )
     assert done.returncode == 0, done.stdout + done.stderr

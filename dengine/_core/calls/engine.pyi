@@ -23,7 +23,11 @@ class EngineBase:
 
     driver: Driver
     def attach(
-        self, driver: Driver, node_loop: asyncio.AbstractEventLoop, timeout: float, policy: str,
+        self,
+        driver: Driver,
+        node_loop: asyncio.AbstractEventLoop,
+        timeout: float,
+        policy: str,
         can_fail_over: bool = False,
     ) -> None:
         """Start accepting calls. `node_loop` runs the driver, so its results need no wake-up."""

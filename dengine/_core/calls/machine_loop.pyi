@@ -24,8 +24,13 @@ def settled_number(command: bytes) -> int | None:
 def look_ahead(log: MachineLog, verdicts: Any) -> None:
     """Feed `verdicts` (_machines/verdicts.py) the commands that it has not read yet."""
 
-def release(held: deque[Any], settled: int, results: dict[int, Any], loop: object,
-            deliver: Callable[[Any, Any, bool], object]) -> None:
+def release(
+    held: deque[Any],
+    settled: int,
+    results: dict[int, Any],
+    loop: object,
+    deliver: Callable[[Any, Any, bool], object],
+) -> None:
     """Pass the `held` results of the commands up to `settled` to their waiters in `results`."""
 
 class CommandContext:

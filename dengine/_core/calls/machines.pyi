@@ -20,8 +20,11 @@ def propose(
     """
 
 def propose_once(
-    engine: EngineBase, payload: bytes, digest: bytes | None = None, timeout: float | None = None,
-    in_session: bool = False
+    engine: EngineBase,
+    payload: bytes,
+    digest: bytes | None = None,
+    timeout: float | None = None,
+    in_session: bool = False,
 ) -> asyncio.Future[int]:
     """Propose a command, deduplicating retries. The future resolves to the command's number.
 
@@ -33,7 +36,11 @@ def propose_sync(store: LocalStore, payload: bytes) -> int:
     """Propose a command, wait until it is applied, and return its number."""
 
 def build_command(
-    key: bytes, args: bytes, keep_result: bool = False, at_ms: int = 0, number: int = 0,
+    key: bytes,
+    args: bytes,
+    keep_result: bool = False,
+    at_ms: int = 0,
+    number: int = 0,
     settled: int | None = None,
 ) -> bytes:
     """Encode a command. `at_ms` defaults to the current time, and `number` to a random seed."""

@@ -22,8 +22,14 @@ class Write(NamedTuple, Generic[T]):
     command: bytes
     result: Callable[[TxnResult], T]
 
-def put(key: _Bytes, value: _Bytes, if_revision: int | None = None, ttl: Duration | None = None,
-        lease: Any = None, fence: Any = None) -> Write[int]:
+def put(
+    key: _Bytes,
+    value: _Bytes,
+    if_revision: int | None = None,
+    ttl: Duration | None = None,
+    lease: Any = None,
+    fence: Any = None,
+) -> Write[int]:
     """Build a put whose result is the new revision."""
 
 def delete(key: _Bytes, if_revision: int | None = None, fence: Any = None) -> Write[bool]:
@@ -41,8 +47,9 @@ def signed(number: int) -> int:
 def batch(command: bytes, if_revisions: Mapping[_Bytes, int], fence: Any) -> Write[int]:
     """Make a BATCH command conditional on revisions and a fence. Its result is the revision."""
 
-def clear(prefix: _Bytes | None, start: _Bytes | None, end: _Bytes | None,
-          limit: int) -> Write[int]:
+def clear(
+    prefix: _Bytes | None, start: _Bytes | None, end: _Bytes | None, limit: int
+) -> Write[int]:
     """Build a delete of the first `limit` keys of a range. Its result is the number deleted.
 
     `limit` is at most DELETE_CHUNK.
@@ -51,6 +58,7 @@ def clear(prefix: _Bytes | None, start: _Bytes | None, end: _Bytes | None,
 def chunk_limits(limit: int | None) -> Iterator[int]:
     """Yield the limit for each entry of a range delete. Stop after one that deletes fewer keys."""
 
-def txn(compare: Operations = (), then: Operations = (),
-        otherwise: Operations = ()) -> Write[Outcome]:
+def txn(
+    compare: Operations = (), then: Operations = (), otherwise: Operations = ()
+) -> Write[Outcome]:
     """Build a transaction. See Store.txn."""

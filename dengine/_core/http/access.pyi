@@ -86,7 +86,8 @@ class Guard:
     def authenticate(self, authorization: bytes | None, certificate: tuple[str, ...]) -> Caller:
         """Return the caller for an Authorization header and the names in a client certificate."""
 
-def is_cross_site(host: bytes | None, origin: bytes | None, site: bytes | None,
-                  names: Set[str]) -> bool:
+def is_cross_site(
+    host: bytes | None, origin: bytes | None, site: bytes | None, names: Set[str]
+) -> bool:
     """Return whether a browser request must be rejected as cross-site. `host`, `origin` and `site`
     are the Host, Origin and Sec-Fetch-Site headers; `names` are this node's host names."""

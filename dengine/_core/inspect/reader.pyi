@@ -45,8 +45,7 @@ class Reader:
         """Return the offset of the first non-zero byte in [at, end), or -1."""
     def find(self, fd: int, size: int, index: int, term: int, crc: int) -> int:
         """Search the file for the record that follows this entry. Return its offset, or 0."""
-    def start(self, fd: int, size: int, index: int, term: int, crc: int,
-              offset: int = ...) -> None:
+    def start(self, fd: int, size: int, index: int, term: int, crc: int, offset: int = ...) -> None:
         """Move the cursor to `offset` in a segment of `size` bytes anchored at this entry."""
     def follow(self, until: int, budget: int) -> bool:
         """Verify records up to entry `until` or about `budget` bytes. Return False on a `fault`."""

@@ -1,4 +1,5 @@
 """Starts, controls and closes an opened node."""
+
 import asyncio
 
 from dengine._core.node.driver import Driver

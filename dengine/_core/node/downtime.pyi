@@ -1,4 +1,5 @@
 """Lets the replicated clock of a single node catch up with the time for which it was closed."""
+
 from dengine._core.node.driver import Driver
 
 def system_clocks(driver: Driver) -> tuple[int, int]:

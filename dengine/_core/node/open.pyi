@@ -1,4 +1,5 @@
 """Opens the core of one node from its data directory."""
+
 from dengine._core.node.driver import Driver
 from dengine._system.files import Files
 

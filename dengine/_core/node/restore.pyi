@@ -1,19 +1,22 @@
 """Creates a data directory from a snapshot or another directory, or recreates its `meta` file."""
+
 from collections.abc import Callable
 from typing import Any
 
 from dengine._core.node.driver import Driver
 from dengine._system.files import Files
 
-def restore(file: bytes, directory: Files, setup: object,
-            progress: Callable[[int], None]) -> dict[str, int]:
+def restore(
+    file: bytes, directory: Files, setup: object, progress: Callable[[int], None]
+) -> dict[str, int]:
     """Create the node of `setup` in the empty `directory` from the snapshot `file`."""
 
 def rejoin(directory: Files, setup: object, term: int, start: int) -> None:
     """Write a new `meta` file for a recovering node that has voted for itself in `term`."""
 
-def recover(directory: Files, setup: object, to: Files, fresh: object,
-            progress: Callable[[int], None]) -> dict[str, Any]:
+def recover(
+    directory: Files, setup: object, to: Files, fresh: object, progress: Callable[[int], None]
+) -> dict[str, Any]:
     """Create the single-node cluster `fresh` in the empty directory `to` from all entries in
     `directory`, committed or not."""
 

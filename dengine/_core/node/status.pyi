@@ -1,4 +1,5 @@
 """Read-only status of a node and its cluster."""
+
 from typing import Any
 
 from dengine._core.node.driver import Driver

@@ -1,4 +1,5 @@
 """The Python interface of the in-memory ordered key-value store."""
+
 from typing import Any, overload
 
 from dengine._core.store.scan import Scan

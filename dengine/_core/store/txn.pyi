@@ -1,4 +1,5 @@
 """Read-only transactions, which bypass the log, and the size of results."""
+
 from typing import Any
 
 from dengine._core.store.kv import KV

@@ -1,4 +1,5 @@
 """The member list, node status in etcd's format, and quorum monitoring."""
+
 from __future__ import annotations
 
 import asyncio
@@ -17,8 +18,8 @@ if TYPE_CHECKING:
 
 # Clients choose API paths by these versions. Kubernetes sends progress requests from 3.5.13 on.
 SERVER, CLUSTER = "3.5.13", "3.5.0"
-GET, NOSPACE = 0, 1                     # an alarm's action, and its type
-PROBE_S = 1.0                           # between quorum checks
+GET, NOSPACE = 0, 1  # an alarm's action, and its type
+PROBE_S = 1.0  # between quorum checks
 
 
 class Members:
@@ -36,33 +37,51 @@ class Members:
         if etcd.client_urls:
             return configured_urls(self.config, [member["id"] for member in members], self.scheme)
         hosts = {member["id"]: split_address(member["address"])[0] for member in members}
-        return {id: f"{self.scheme}://{f'[{host}]' if ':' in host else host}:{etcd.port}"
-                for id, host in hosts.items()}
+        return {
+            id: f"{self.scheme}://{f'[{host}]' if ':' in host else host}:{etcd.port}"
+            for id, host in hosts.items()
+        }
 
     async def all(self, _: Any) -> dict[str, Any]:
         urls = self.urls()
-        return {"members": [
-            {"ID": member["id"], "name": f"node{member['id']}",
-             "peerURLs": [f"{self.scheme}://{member['address']}"],
-             "clientURLs": [urls[member["id"]]] if member["id"] in urls else [],
-             "isLearner": member["role"] == "learner"}
-            for member in self.node.overview()["members"]]}
+        return {
+            "members": [
+                {
+                    "ID": member["id"],
+                    "name": f"node{member['id']}",
+                    "peerURLs": [f"{self.scheme}://{member['address']}"],
+                    "clientURLs": [urls[member["id"]]] if member["id"] in urls else [],
+                    "isLearner": member["role"] == "learner",
+                }
+                for member in self.node.overview()["members"]
+            ]
+        }
 
     async def status(self, _: Any) -> dict[str, Any]:
         state = self.node.status()
         size = status.next_snapshot(self.node.driver)
-        return {"version": SERVER, "dbSize": size, "dbSizeInUse": size,
-                "leader": state["leader"], "raftIndex": state["commit"], "raftTerm": state["term"],
-                "raftAppliedIndex": state["applied"],
-                "isLearner": any(member["id"] == self.config.cluster.node_id
-                                 and member["role"] == "learner"
-                                 for member in self.node.overview()["members"])}
+        return {
+            "version": SERVER,
+            "dbSize": size,
+            "dbSizeInUse": size,
+            "leader": state["leader"],
+            "raftIndex": state["commit"],
+            "raftTerm": state["term"],
+            "raftAppliedIndex": state["applied"],
+            "isLearner": any(
+                member["id"] == self.config.cluster.node_id and member["role"] == "learner"
+                for member in self.node.overview()["members"]
+            ),
+        }
 
     async def alarms(self, request: Any) -> dict[str, Any]:
         """List the alarms of this node."""
         if request.action != GET:
-            raise EtcdError(UNIMPLEMENTED, "etcdserver: alarms cannot be changed; NOSPACE ends by "
-                            "itself once the disk has space")
+            raise EtcdError(
+                UNIMPLEMENTED,
+                "etcdserver: alarms cannot be changed; NOSPACE ends by "
+                "itself once the disk has space",
+            )
         alarm = {"memberID": self.config.cluster.node_id, "alarm": NOSPACE}
         status = self.node.status()
         return {"alarms": [alarm] if status["disk_full"] or status["memory_full"] else []}
@@ -73,8 +92,11 @@ def configured_urls(config: Config, members: list[int], scheme: str) -> dict[int
     than TLS. Only this node's own URL is known not to be a proxy's, so it decides the scheme."""
     urls, port = config.etcd.client_urls, f":{config.etcd.port}"
     hosts = config.cluster.me.address.rpartition(":")[0], config.http.host
-    if not config.tls.mixed and any(url.endswith(f"//{host}{port}") and not url.startswith(
-            f"{scheme}:") for url in urls for host in hosts):
+    if not config.tls.mixed and any(
+        url.endswith(f"//{host}{port}") and not url.startswith(f"{scheme}:")
+        for url in urls
+        for host in hosts
+    ):
         urls = tuple(f"{scheme}:{url.partition(':')[2]}" for url in urls)
 
     def fit(ids: list[int]) -> tuple[bool, bool]:

@@ -7,6 +7,7 @@ Memory: a client may send only a small window beyond what its call has read. Req
 limited in total, and responses by ../response_memory.py. A connection is not read while its client
 is not reading.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -36,17 +37,17 @@ from dengine._server.response_memory import Hold, response_memory
 if TYPE_CHECKING:
     from dengine.config import Config
 
-SLICE = 16 << 10            # bytes of input processed at once
-WRITE_BYTES = 256 << 10     # bytes of output written at once
-SMALL = 4096                # bytes; requests and responses up to this size ignore the total limits
-IDLE_TIMEOUTS = 20          # a connection without calls is closed after this many idle timeouts
-SWEEP_S = 1.0               # between checks of the timeouts, unless they are shorter
+SLICE = 16 << 10  # bytes of input processed at once
+WRITE_BYTES = 256 << 10  # bytes of output written at once
+SMALL = 4096  # bytes; requests and responses up to this size ignore the total limits
+IDLE_TIMEOUTS = 20  # a connection without calls is closed after this many idle timeouts
+SWEEP_S = 1.0  # between checks of the timeouts, unless they are shorter
 NO_INPUT = memoryview(b"")
-UNESCAPED = " " + punctuation.replace("%", "")      # in grpc-message
-WAKES = 256                 # handlers cancelled per iteration of the loop
+UNESCAPED = " " + punctuation.replace("%", "")  # in grpc-message
+WAKES = 256  # handlers cancelled per iteration of the loop
 CANCELLED = EtcdError(errors.CANCELLED, "context canceled")
 EXPIRED = EtcdError(errors.DEADLINE, "context deadline exceeded")
-TIMEOUT = re.compile(rb"(\d{1,8})([HMSmun])")       # the format of grpc-timeout
+TIMEOUT = re.compile(rb"(\d{1,8})([HMSmun])")  # the format of grpc-timeout
 UNITS_S = {b"H": 3600, b"M": 60, b"S": 1, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 
 logger = logging.getLogger("dengine.http")
@@ -55,24 +56,39 @@ logger = logging.getLogger("dengine.http")
 class Call:
     """One call, as its handler sees it."""
 
-    __slots__ = ("caller", "connection", "endless", "finished", "held", "method", "on_change",
-                 "receiving", "sent", "server", "stalled", "stream", "task", "timer", "waiter")
+    __slots__ = (
+        "caller",
+        "connection",
+        "endless",
+        "finished",
+        "held",
+        "method",
+        "on_change",
+        "receiving",
+        "sent",
+        "server",
+        "stalled",
+        "stream",
+        "task",
+        "timer",
+        "waiter",
+    )
 
     def __init__(self, connection: Connection, stream: Stream) -> None:
         self.connection = connection
         self.server = connection.server
         self.stream = stream
         self.task: asyncio.Task[None] | None = None
-        self.timer: asyncio.TimerHandle | None = None       # for the client's deadline
+        self.timer: asyncio.TimerHandle | None = None  # for the client's deadline
         self.finished = False
         self.endless = False
-        self.method = "unknown"                 # for metrics; set by the handler, like the next two
+        self.method = "unknown"  # for metrics; set by the handler, like the next two
         self.caller: Any = None
         self.on_change: Callable[[], None] | None = None
         self.waiter: asyncio.Future[None] | None = None
-        self.held = 0                           # bytes of the decoded request, in usage.received
-        self.receiving = 0                      # the sweep since which a request is incomplete
-        self.stalled = self.sent = 0            # sweeps for which `stream.sent` stayed at `sent`
+        self.held = 0  # bytes of the decoded request, in usage.received
+        self.receiving = 0  # the sweep since which a request is incomplete
+        self.stalled = self.sent = 0  # sweeps for which `stream.sent` stayed at `sent`
 
     def poll(self, message: str, *, required: bool = False) -> Any:
         """Return the next request, or None. A `required` request must arrive in time."""
@@ -89,7 +105,7 @@ class Call:
                     raise EtcdError(errors.INTERNAL, "grpc: the request is incomplete")
                 self.receiving = self.receiving or self.server.sweeps
             self.hold(0)
-            self.connection.mark()              # the window may have opened
+            self.connection.mark()  # the window may have opened
             return None
         request, size = decode(message, data)
         self.hold(size)
@@ -144,8 +160,9 @@ class Call:
         if self.stream.timeout is not None and not self.finished:
             if not (match := TIMEOUT.fullmatch(self.stream.timeout)):
                 raise EtcdError(errors.INTERNAL, "grpc: malformed grpc-timeout")
-            self.timer = self.server.loop.call_later(int(match[1]) * UNITS_S[match[2]], self.abort,
-                                                     EXPIRED)
+            self.timer = self.server.loop.call_later(
+                int(match[1]) * UNITS_S[match[2]], self.abort, EXPIRED
+            )
         self.endless = True
         self.connection.mark()
 
@@ -192,8 +209,9 @@ class Call:
     def sweep(self) -> None:
         stream, server = self.stream, self.server
         if self.receiving and server.sweeps - self.receiving > server.request_sweeps:
-            self.abort(EtcdError(errors.UNAVAILABLE, "etcdserver: the request did not arrive in "
-                                 "time"))
+            self.abort(
+                EtcdError(errors.UNAVAILABLE, "etcdserver: the request did not arrive in time")
+            )
         self.stalled = self.stalled + 1 if stream.unsent and stream.sent == self.sent else 0
         self.sent = stream.sent
         if self.stalled > server.idle_sweeps and not self.may_stall():
@@ -214,12 +232,12 @@ class Connection(asyncio.Protocol):
         self.transport = cast(asyncio.Transport, transport)
         self.session = Session(server.usage, server.max_calls // 2, server.max_header_bytes)
         self.calls: set[Call] = set()
-        self.certificate: tuple[str, ...] | None = None     # the client's names, once needed
-        self.input = NO_INPUT                   # received, but not yet processed
+        self.certificate: tuple[str, ...] | None = None  # the client's names, once needed
+        self.input = NO_INPUT  # received, but not yet processed
         self.reading = True
-        self.paused = False                     # the client is not reading
-        self.dirty = False                      # in server.dirty
-        self.since = server.sweeps              # when it last had a call, or was last paused
+        self.paused = False  # the client is not reading
+        self.dirty = False  # in server.dirty
+        self.since = server.sweeps  # when it last had a call, or was last paused
 
     def data_received(self, data: bytes) -> None:
         if len(data) <= SLICE and not (self.input or self.paused or is_late(self.server.loop)):
@@ -337,8 +355,12 @@ class Connection(asyncio.Protocol):
 class Server:
     """The connections of one port, and the limits that they share."""
 
-    def __init__(self, handler: Callable[[Call], Coroutine[None, None, None]], config: Config,
-                 max_connections: int) -> None:
+    def __init__(
+        self,
+        handler: Callable[[Call], Coroutine[None, None, None]],
+        config: Config,
+        max_connections: int,
+    ) -> None:
         self.handler = handler
         self.loop = asyncio.get_running_loop()
         http = config.http
@@ -347,20 +369,21 @@ class Server:
         self.max_header_bytes = http.max_header_bytes
         self.max_message_bytes = http.max_body_bytes
         self.max_received = max(config.limits.waiting_bytes, 2 * http.max_body_bytes)
-        self.sweep_s = max(0.01, min(SWEEP_S, http.header_timeout_ms / 8000,
-                                     http.idle_timeout_ms / 8000))
+        self.sweep_s = max(
+            0.01, min(SWEEP_S, http.header_timeout_ms / 8000, http.idle_timeout_ms / 8000)
+        )
         self.request_sweeps = round(http.header_timeout_ms / 1000 / self.sweep_s) + 1
         self.idle_sweeps = round(http.idle_timeout_ms / 1000 / self.sweep_s) + 1
         self.sweeps = 1
         self.timer: asyncio.TimerHandle | None = None
         self.usage = Usage()
         response_memory().buffered = partial(getattr, self.usage, "unsent")
-        self.aborted: deque[asyncio.Task[None]] = deque()       # handlers to be cancelled
+        self.aborted: deque[asyncio.Task[None]] = deque()  # handlers to be cancelled
         self.open: set[Connection] = set()
         self.dirty: deque[Connection] = deque()
-        self.flushing = False                   # a call of `flush` is scheduled
+        self.flushing = False  # a call of `flush` is scheduled
         self.calls = 0
-        self.counts: Counter[tuple[str, int]] = Counter()       # by method and status code
+        self.counts: Counter[tuple[str, int]] = Counter()  # by method and status code
         self.drained: asyncio.Future[None] | None = None
 
     def accept(self, transport: asyncio.BaseTransport) -> Connection | None:
@@ -375,7 +398,7 @@ class Server:
 
     def forget(self, connection: Connection) -> None:
         self.open.discard(connection)
-        connection.mark()                       # to cancel its handlers
+        connection.mark()  # to cancel its handlers
         if not self.open and self.drained is not None and not self.drained.done():
             self.drained.set_result(None)
 
@@ -392,7 +415,7 @@ class Server:
             try:
                 connection.flush()
             except Exception as error:
-                if not isinstance(error, (ProtocolError, RuntimeError)):    # or a closed transport
+                if not isinstance(error, (ProtocolError, RuntimeError)):  # or a closed transport
                     logger.exception("internal error on a gRPC connection; closing it")
                 connection.abort()
             if turn % 16 == 15 and is_late(self.loop):

@@ -5,6 +5,7 @@ missed nothing if no key of its range was written or deleted since. The keys the
 former, and this summary the latter. It may report a deletion that never happened, which cancels a
 watch as compacted, but never hides one.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -25,12 +26,12 @@ if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
     from dengine._server.etcd.ranges import Bounds
 
-KEY_BYTES = 128             # keys are told apart only this far
-MAX_SPANS, MERGED_SPANS = 8192, 512     # beyond the first number, they are merged into the second
-RECENT_SPANS = 1024         # are not merged, so that a reconnecting watch can still get them
-POLL_S = 0.25               # between passes over the new changes
-FILE_LEVEL = 4              # the cluster version from which the file is written
-MAGIC = b"dgnedels"         # starts the file
+KEY_BYTES = 128  # keys are told apart only this far
+MAX_SPANS, MERGED_SPANS = 8192, 512  # beyond the first number, they are merged into the second
+RECENT_SPANS = 1024  # are not merged, so that a reconnecting watch can still get them
+POLL_S = 0.25  # between passes over the new changes
+FILE_LEVEL = 4  # the cluster version from which the file is written
+MAGIC = b"dgnedels"  # starts the file
 # One or more deletions: their lowest and highest key, and their lowest and highest revision.
 Span = tuple[bytes, bytes, int, int]
 
@@ -46,20 +47,29 @@ class Deletions:
     def may_have(self, keys: Bounds, since: int, until: int) -> bool:
         """Return whether one of the keys may have been deleted after `since`, up to `until`."""
         low, high = keys.low[:KEY_BYTES], keys.high
-        return since < self.start or until > self.end or any(
-            last >= low and (high is None or first < high) and newest > since and oldest <= until
-            for first, last, oldest, newest in self.spans)
+        return (
+            since < self.start
+            or until > self.end
+            or any(
+                last >= low
+                and (high is None or first < high)
+                and newest > since
+                and oldest <= until
+                for first, last, oldest, newest in self.spans
+            )
+        )
 
     def advance(self) -> bool:
         """Take some more deletions from the history. Return whether others may follow."""
         revision, _, _, base = history.position(self.engine)
-        if self.end < base:                     # unseen changes are gone, or the revision jumped
+        if self.end < base:  # unseen changes are gone, or the revision jumped
             self.start, self.end, self.spans = base, base, []
         found, self.end = history.deletions(self.engine, self.end, KEY_BYTES)
         self.spans += found
         if len(self.spans) > MAX_SPANS:
             self.spans[:-RECENT_SPANS] = merged(
-                sorted(self.spans[:-RECENT_SPANS], key=itemgetter(0)), MERGED_SPANS)
+                sorted(self.spans[:-RECENT_SPANS], key=itemgetter(0)), MERGED_SPANS
+            )
         return self.end < revision
 
     def encode(self, cluster: bytes) -> bytes:
@@ -83,21 +93,21 @@ class Recorder:
         self.deletions = deletions
         self.node = node
         self.cluster = node.status()["cluster_id"].encode()
-        self.is_foreign = False                 # another program has a file of that name
+        self.is_foreign = False  # another program has a file of that name
         with suppress(OSError), open(DELETIONS_FILE, "rb", opener=self.node.files.open) as file:
             if (head := file.read(len(MAGIC))) == MAGIC:
                 deletions.decode(self.cluster, file.read())
             else:
-                self.is_foreign = any(head)     # a crash may leave zeros
+                self.is_foreign = any(head)  # a crash may leave zeros
         self.stopping: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.task = asyncio.create_task(self.run())
 
     async def run(self) -> None:
-        saved = None                            # the snapshot that the file covers
-        with suppress(Error):                   # the node has failed
+        saved = None  # the snapshot that the file covers
+        with suppress(Error):  # the node has failed
             while True:
                 status, is_last = self.node.status(), self.stopping.done()
-                while self.deletions.advance():     # noqa: ASYNC110 - it works between sleeps
+                while self.deletions.advance():  # noqa: ASYNC110 - it works between sleeps
                     await asyncio.sleep(0)
                 if status["level"] >= FILE_LEVEL and (is_last or status["snapshot"] != saved):
                     await asyncio.to_thread(self.save, self.deletions.encode(self.cluster))
@@ -122,7 +132,7 @@ def merged(spans: list[Span], limit: int) -> list[Span]:
     that many deletions under one do not blur the others."""
     if len(spans) <= limit:
         return spans
-    size = len(os.path.commonprefix([spans[0][0], spans[-1][0]])) + 1   # noqa: RUF071 - not paths
+    size = len(os.path.commonprefix([spans[0][0], spans[-1][0]])) + 1  # noqa: RUF071 - not paths
     groups: list[list[Span]] = []
     end = 0
     while (at := end) < len(spans) and len(groups) <= limit:

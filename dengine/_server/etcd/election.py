@@ -1,4 +1,5 @@
 """The Election service. An election is a lock whose key holds a value."""
+
 from __future__ import annotations
 
 import asyncio
@@ -52,8 +53,9 @@ class Elections:
     async def if_leading(self, leader: Any, caller: Caller, **operation: Any) -> dict[str, Any]:
         """Run the operation if the leader's key still exists."""
         exists = new("Compare", key=leader.key, target=BY_CREATE, create_revision=leader.rev or -1)
-        return await self.keys.txn(new("TxnRequest", compare=[exists],
-                                       success=[new("RequestOp", **operation)]), caller)
+        return await self.keys.txn(
+            new("TxnRequest", compare=[exists], success=[new("RequestOp", **operation)]), caller
+        )
 
     async def leader(self, request: Any) -> dict[str, Any]:
         revision, row = await self.oldest(request.name + b"/")
@@ -66,8 +68,9 @@ class Elections:
         prefix = request.name + b"/"
         while True:
             revision, row = await self.oldest(prefix)
-            watcher = TaskWatcher(self.engine, row and row[0], None if row else prefix, None, None,
-                                  revision, ROWS)
+            watcher = TaskWatcher(
+                self.engine, row and row[0], None if row else prefix, None, None, revision, ROWS
+            )
             try:
                 if row is None:
                     await self.next_change(watcher)
@@ -94,7 +97,7 @@ class Elections:
         """Return the store's revision, and the row under the prefix that was created first."""
         pin = await self.engine.pin(consistency="linearizable")
         scan = pin.scan(prefix, part=Part.ROWS)
-        first: list[tuple[int, bytes]] = []     # its create revision and key
+        first: list[tuple[int, bytes]] = []  # its create revision and key
         while not scan.ended:
             await pace()
             first = [min(first + [(row[3], row[0]) for row in scan.take(BATCH, BATCH_BYTES)])]

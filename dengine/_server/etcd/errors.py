@@ -1,4 +1,5 @@
 """etcd errors: a gRPC status code and a message. Go clients recognize the exact text."""
+
 from __future__ import annotations
 
 import logging
@@ -21,11 +22,21 @@ CANCELLED, UNKNOWN, INVALID, DEADLINE, NOT_FOUND = 1, 2, 3, 4, 5
 DENIED, EXHAUSTED, PRECONDITION = 7, 8, 9
 OUT_OF_RANGE, UNIMPLEMENTED, INTERNAL, UNAVAILABLE, UNAUTHENTICATED = 11, 12, 13, 14, 16
 CODE_NAMES = {
-    0: "OK", CANCELLED: "Canceled", UNKNOWN: "Unknown", INVALID: "InvalidArgument",
+    0: "OK",
+    CANCELLED: "Canceled",
+    UNKNOWN: "Unknown",
+    INVALID: "InvalidArgument",
     DEADLINE: "DeadlineExceeded",
-    NOT_FOUND: "NotFound", DENIED: "PermissionDenied", EXHAUSTED: "ResourceExhausted",
-    PRECONDITION: "FailedPrecondition", OUT_OF_RANGE: "OutOfRange", UNIMPLEMENTED: "Unimplemented",
-    INTERNAL: "Internal", UNAVAILABLE: "Unavailable", UNAUTHENTICATED: "Unauthenticated"}
+    NOT_FOUND: "NotFound",
+    DENIED: "PermissionDenied",
+    EXHAUSTED: "ResourceExhausted",
+    PRECONDITION: "FailedPrecondition",
+    OUT_OF_RANGE: "OutOfRange",
+    UNIMPLEMENTED: "Unimplemented",
+    INTERNAL: "Internal",
+    UNAVAILABLE: "Unavailable",
+    UNAUTHENTICATED: "Unauthenticated",
+}
 
 logger = logging.getLogger("dengine.http")
 
@@ -37,7 +48,7 @@ class EtcdError(Exception):
         super().__init__(message)
         self.code = code
         self.message = message
-        self.detail = detail                    # information beyond etcd's fixed message
+        self.detail = detail  # information beyond etcd's fixed message
 
 
 def no_key() -> EtcdError:
@@ -79,8 +90,11 @@ def to_etcd_error(error: Exception) -> EtcdError:
         return error
     if not isinstance(error, Error):
         logger.error("an etcd request failed", exc_info=error)
-        return EtcdError(INTERNAL, "etcdserver: internal error, see the node's log; the request "
-                         "may or may not have been applied")
+        return EtcdError(
+            INTERNAL,
+            "etcdserver: internal error, see the node's log; the request "
+            "may or may not have been applied",
+        )
     if isinstance(error, AccessError):
         return EtcdError(DENIED, "etcdserver: permission denied", str(error))
     if isinstance(error, LeaseLostError):

@@ -1,4 +1,5 @@
 """etcd's JSON gateway: routes HTTP requests to the operations, and frames their responses."""
+
 from __future__ import annotations
 
 import asyncio
@@ -42,36 +43,52 @@ if TYPE_CHECKING:
 
 TEXT = "text/plain; charset=utf-8"
 VERSIONS = ("/v3/", "/v3beta/")
-MAX_DOCUMENTS = 1000                # JSON documents read from one body
+MAX_DOCUMENTS = 1000  # JSON documents read from one body
 ALSO_UNDER_KV = ("lease/revoke", "lease/timetolive", "lease/leases")
 STATUS = {
-    errors.UNKNOWN: 500, errors.INVALID: 400, errors.NOT_FOUND: 404, errors.DENIED: 403,
-    errors.EXHAUSTED: 429, errors.PRECONDITION: 400, errors.OUT_OF_RANGE: 400,
-    errors.UNIMPLEMENTED: 501, errors.INTERNAL: 500, errors.UNAVAILABLE: 503,
-    errors.UNAUTHENTICATED: 401}
+    errors.UNKNOWN: 500,
+    errors.INVALID: 400,
+    errors.NOT_FOUND: 404,
+    errors.DENIED: 403,
+    errors.EXHAUSTED: 429,
+    errors.PRECONDITION: 400,
+    errors.OUT_OF_RANGE: 400,
+    errors.UNIMPLEMENTED: 501,
+    errors.INTERNAL: 500,
+    errors.UNAVAILABLE: 503,
+    errors.UNAUTHENTICATED: 401,
+}
 
 
 class Gateway:
     """Finds request handlers for the etcd port's HttpServer."""
 
-    def __init__(self, engine: EngineBase, node: Any, config: Config, max_watches: int,
-                 admission: Admission | None = None) -> None:
+    def __init__(
+        self,
+        engine: EngineBase,
+        node: Any,
+        config: Config,
+        max_watches: int,
+        admission: Admission | None = None,
+    ) -> None:
         self.engine = engine
         self.admission = admission
         self.operations = Operations(engine, node, config, admission)
         self.watches = Watches(self.operations, max_watches)
         self.calls = {method.json_path: method for method in self.operations.methods}
         self.calls |= {f"kv/{path}": self.calls[path] for path in ALSO_UNDER_KV}
-        self.pages = protected(ETCD, {"/version": {"GET": self.version},
-                                      "/health": {"GET": self.health}}, admission)
-        self.blocking = tuple(f"/{path}" for path, method in self.calls.items()
-                              if method.kind is Kind.BLOCKING)
+        self.pages = protected(
+            ETCD, {"/version": {"GET": self.version}, "/health": {"GET": self.health}}, admission
+        )
+        self.blocking = tuple(
+            f"/{path}" for path, method in self.calls.items() if method.kind is Kind.BLOCKING
+        )
 
-    def find(self, method: bytes, target: bytes,
-             fields: list[tuple[bytes, bytes]]) -> Respond:
+    def find(self, method: bytes, target: bytes, fields: list[tuple[bytes, bytes]]) -> Respond:
         path, _, query = target.decode("latin-1").partition("?")
-        respond = partial(run, self.handler(method.decode(), path), method.decode(), path, query,
-                          fields)
+        respond = partial(
+            run, self.handler(method.decode(), path), method.decode(), path, query, fields
+        )
         return partial(while_connected, respond) if path.endswith(self.blocking) else respond
 
     def handler(self, method: str, path: str) -> Callable[[Request], Any]:
@@ -93,13 +110,21 @@ class Gateway:
 
     def no_auth_api(self, request: Request) -> Response:
         if self.admission is not None:
-            return error_response(EtcdError(
-                errors.UNIMPLEMENTED, "etcdserver: the auth API is not supported; manage "
-                "permissions with `dengine token`"))
+            return error_response(
+                EtcdError(
+                    errors.UNIMPLEMENTED,
+                    "etcdserver: the auth API is not supported; manage "
+                    "permissions with `dengine token`",
+                )
+            )
         if request.path.endswith(("/enable", "/disable")):
-            return error_response(EtcdError(
-                errors.INVALID, "etcdserver: access control is off on this node and cannot be "
-                "changed through this API"))
+            return error_response(
+                EtcdError(
+                    errors.INVALID,
+                    "etcdserver: access control is off on this node and cannot be "
+                    "changed through this API",
+                )
+            )
         return error_response(operations.authentication_is_off())
 
     async def handle(self, method: Method, request: Request) -> Response | Problem:
@@ -112,13 +137,22 @@ class Gateway:
                 return await self.watch(request, caller)
             if method.kind is Kind.REPEATED:
                 return Response(await self.call_repeatedly(method, request, caller))
-            message = await offload(len(request.body), read, f"{method.message}Request",
-                                    request.body)
-            if method.kind is Kind.OBSERVE:     # it has no message until there is a leader
-                return stream("LeaderResponse", await self.operations.observe(message, caller),
-                              head_first=True)
-            return await self.operations.serve(method, message, caller, current_hold(),
-                                               partial(encoded, f"{method.message}Response"))
+            message = await offload(
+                len(request.body), read, f"{method.message}Request", request.body
+            )
+            if method.kind is Kind.OBSERVE:  # it has no message until there is a leader
+                return stream(
+                    "LeaderResponse",
+                    await self.operations.observe(message, caller),
+                    head_first=True,
+                )
+            return await self.operations.serve(
+                method,
+                message,
+                caller,
+                current_hold(),
+                partial(encoded, f"{method.message}Response"),
+            )
         except Exception as error:
             return error_response(to_etcd_error(error))
 
@@ -132,19 +166,27 @@ class Gateway:
                 if not requests:
                     raise EtcdError(errors.UNKNOWN, error.message) from None
                 break
-        return b"".join([line(f"{method.message}Response", found)
-                         async for found in self.operations.call_each(method, requests, caller)])
+        return b"".join(
+            [
+                line(f"{method.message}Response", found)
+                async for found in self.operations.call_each(method, requests, caller)
+            ]
+        )
 
     async def watch(self, request: Request, caller: Caller) -> Response | Problem:
         requests = await parse_stream(
-            lambda body: [decode_message("WatchRequest", each)
-                          for each in split_documents(body, MAX_DOCUMENTS)], request)
+            lambda body: [
+                decode_message("WatchRequest", each)
+                for each in split_documents(body, MAX_DOCUMENTS)
+            ],
+            request,
+        )
         creates = [each.create_request for each in requests if each.create_request is not None]
         for create in creates:
             authorize_watch(caller, create)
         if self.watches.count + max(1, len(creates)) > self.watches.limit:
             return Problem.TOO_MANY_WATCHES
-        await self.engine.pin(consistency="linearizable")       # without a leader, fail with 503
+        await self.engine.pin(consistency="linearizable")  # without a leader, fail with 503
         watches = WatchStream(self.watches, caller, partial(next, iter(requests), None))
         return stream("WatchResponse", watches.responses())
 
@@ -179,7 +221,8 @@ async def is_serializable(request: Request) -> bool:
     name = {"range": "Range", "txn": "Txn"}.get(request.path.rpartition("/kv/")[2])
     with suppress(EtcdError, Error):
         return name is not None and operations.is_serializable(
-            name, await offload(len(request.body), read, f"{name}Request", request.body))
+            name, await offload(len(request.body), read, f"{name}Request", request.body)
+        )
     return False
 
 
@@ -204,26 +247,39 @@ def line(message: str, fields: Fields) -> bytes:
     return b'{"result":%b}\n' % encode_message(message, fields)
 
 
-def stream(message: str, responses: AsyncGenerator[Fields, None],
-           head_first: bool = False) -> Response:
+def stream(
+    message: str, responses: AsyncGenerator[Fields, None], head_first: bool = False
+) -> Response:
     """Return an endless response with one JSON document per chunk."""
+
     async def lines() -> AsyncGenerator[bytes, None]:
         try:
             async with aclosing(responses):
                 async for fields in responses:
                     yield line(message, fields)
-                    del fields                  # or it would stay in memory until the next one
-        except ClosedError:                     # the client will retry on another node
+                    del fields  # or it would stay in memory until the next one
+        except ClosedError:  # the client will retry on another node
             return
         except (EtcdError, Error) as error:
             failure = to_etcd_error(error)
             status = HTTPStatus(STATUS[failure.code])
-            yield msgspec.json.encode({"error": {
-                "grpc_code": failure.code, "http_code": status.value, "message": failure.message,
-                "http_status": status.phrase}}) + b"\n"
+            yield (
+                msgspec.json.encode(
+                    {
+                        "error": {
+                            "grpc_code": failure.code,
+                            "http_code": status.value,
+                            "message": failure.message,
+                            "http_status": status.phrase,
+                        }
+                    }
+                )
+                + b"\n"
+            )
 
-    return Response(lines(), endless=True, head_first=head_first,
-                    headers={"X-Accel-Buffering": "no"})
+    return Response(
+        lines(), endless=True, head_first=head_first, headers={"X-Accel-Buffering": "no"}
+    )
 
 
 def plain(text: str, status: int) -> Callable[[Request], Response]:
@@ -242,8 +298,12 @@ def error_body(error: EtcdError) -> bytes:
 
 def translate_problem(status: int, detail: str) -> tuple[int, bytes]:
     """Return the etcd-style status and body for a request that the HTTP server rejects."""
-    code = {401: errors.UNAUTHENTICATED, 403: errors.DENIED, 408: errors.UNAVAILABLE,
-            503: errors.UNAVAILABLE}.get(status, errors.INVALID)
+    code = {
+        401: errors.UNAUTHENTICATED,
+        403: errors.DENIED,
+        408: errors.UNAVAILABLE,
+        503: errors.UNAVAILABLE,
+    }.get(status, errors.INVALID)
     what = "request is too large: " if status == 413 else ""
     message = f"etcdserver: {what}{detail[:1].lower()}{detail[1:]}"
     return STATUS[code], error_body(EtcdError(code, message))

@@ -1,4 +1,5 @@
 """etcd's gRPC API: routes calls to the operations, and authenticates them."""
+
 from __future__ import annotations
 
 import asyncio
@@ -34,9 +35,9 @@ from dengine.errors import NotProposedError, UnavailableError
 if TYPE_CHECKING:
     from dengine.config import Config
 
-MAX_REPEATED = 1000         # requests of one stream that run together
-TOKENS_S = 0.25             # between checks for changed tokens
-HEALTH_S = 1.0              # between checks for a client that watches the node's health
+MAX_REPEATED = 1000  # requests of one stream that run together
+TOKENS_S = 0.25  # between checks for changed tokens
+HEALTH_S = 1.0  # between checks for a client that watches the node's health
 CHECK_HEALTH, WATCH_HEALTH = b"/grpc.health.v1.Health/Check", b"/grpc.health.v1.Health/Watch"
 SERVING, NOT_SERVING, SERVICE_UNKNOWN = 1, 2, 3
 # What to use instead of the methods that are not implemented, by the start of their path.
@@ -53,8 +54,14 @@ ALTERNATIVES = {
 class Grpc:
     """Handles the calls of the etcd port's gRPC connections. `http` serves other requests."""
 
-    def __init__(self, operations: Operations, config: Config, max_connections: int,
-                 http: Callable[[], asyncio.Protocol], is_ready: Callable[[], bool]) -> None:
+    def __init__(
+        self,
+        operations: Operations,
+        config: Config,
+        max_connections: int,
+        http: Callable[[], asyncio.Protocol],
+        is_ready: Callable[[], bool],
+    ) -> None:
         self.http = http
         self.is_ready = is_ready
         self.operations = operations
@@ -93,25 +100,31 @@ class Grpc:
             caller = await self.admit(call, method, stale=is_serializable(name, request))
         if method.kind is Kind.BLOCKING:
             call.mark_endless()
-        if is_plain(name, request):             # the most frequent calls skip the reservation
+        if is_plain(name, request):  # the most frequent calls skip the reservation
             found = await self.operations.call(method, request, caller)
             if name == "Put" or not self.memory.is_scarce():
                 await call.send(pieces(f"{name}Response", found))
                 return
             del found
         with Hold(SMALL) as hold:
-            await self.operations.serve(method, request, caller, hold, lambda found: call.send(
-                pieces(f"{name}Response", found), hold))
+            await self.operations.serve(
+                method,
+                request,
+                caller,
+                hold,
+                lambda found: call.send(pieces(f"{name}Response", found), hold),
+            )
 
     async def streaming(self, call: Call, method: Method) -> None:
         name, caller = method.message, UNRESTRICTED
         call.mark_endless()
-        call.stream.start()                     # some clients wait for the headers
+        call.stream.start()  # some clients wait for the headers
         if self.operations.admission is not None:
             caller = await self.admit(call, method, stale=False)
         if method.kind is Kind.WATCH:
-            watches = WatchStream(self.watches, caller, partial(call.poll, "WatchRequest"),
-                                  call.room)
+            watches = WatchStream(
+                self.watches, caller, partial(call.poll, "WatchRequest"), call.room
+            )
             call.on_change = watches.wake
             responses = watches.responses()
         elif method.kind is Kind.OBSERVE:
@@ -123,7 +136,7 @@ class Grpc:
             async with aclosing(responses):
                 async for found in responses:
                     await call.send(pieces(f"{name}Response", found))
-                    del found                   # or it would stay in memory until the next one
+                    del found  # or it would stay in memory until the next one
                     if method.kind is not Kind.WATCH:
                         await call.room()
         except (NotProposedError, UnavailableError):
@@ -132,8 +145,9 @@ class Grpc:
             # Go's client gives up on "no leader". With any other text, it resumes on another node.
             raise EtcdError(errors.UNAVAILABLE, "etcdserver: the leader is unreachable") from None
 
-    async def repeated(self, call: Call, method: Method,
-                       caller: Caller) -> AsyncGenerator[Fields, None]:
+    async def repeated(
+        self, call: Call, method: Method, caller: Caller
+    ) -> AsyncGenerator[Fields, None]:
         """Respond to a stream of requests. Those that have arrived run together."""
         message = f"{method.message}Request"
         while (first := await call.receive(message)) is not None:
@@ -163,8 +177,9 @@ class Grpc:
     async def admit(self, call: Call, method: Method, *, stale: bool) -> Caller:
         token = call.stream.authorization
         headers = {} if token is None else {"authorization": token.decode("latin-1")}
-        request = Request("POST", "", "", headers, b"",
-                          current_caller=partial(self.current_caller, call))
+        request = Request(
+            "POST", "", "", headers, b"", current_caller=partial(self.current_caller, call)
+        )
         caller = call.caller = await self.operations.admit(method, request, stale=stale)
         return caller
 
@@ -173,8 +188,9 @@ class Grpc:
         connection = call.connection
         if connection.certificate is None:
             connection.certificate = names_of(connection.transport)
-        return self.operations.admission.guard.authenticate(call.stream.authorization,
-                                                            connection.certificate)
+        return self.operations.admission.guard.authenticate(
+            call.stream.authorization, connection.certificate
+        )
 
     def check_tokens(self, before: object) -> None:
         """End the endless calls whose token was changed or revoked."""
@@ -185,8 +201,11 @@ class Grpc:
         if records is not before:
             for connection in self.server.open:
                 for call in connection.calls:
-                    if call.endless and call.caller and (
-                            rights(call.caller) != rights(self.current_caller(call))):
+                    if (
+                        call.endless
+                        and call.caller
+                        and (rights(call.caller) != rights(self.current_caller(call)))
+                    ):
                         call.abort(invalid_token())
 
 
@@ -194,8 +213,9 @@ def is_plain(message: str, request: Any) -> bool:
     """Return whether this only writes one key, or only reads its current value."""
     if message == "Put":
         return not (request.prev_kv or request.ignore_value or request.ignore_lease)
-    return message == "Range" and not (request.range_end or request.revision
-                                       or has_filters(request))
+    return message == "Range" and not (
+        request.range_end or request.revision or has_filters(request)
+    )
 
 
 def rights(caller: Caller) -> tuple[Any, ...]:
@@ -204,6 +224,7 @@ def rights(caller: Caller) -> tuple[Any, ...]:
 
 def unimplemented(path: bytes) -> EtcdError:
     name = path[:100].decode("ascii", "replace")
-    advice = next((f"; {text}" for start, text in ALTERNATIVES.items() if name.startswith(start)),
-                  "")
+    advice = next(
+        (f"; {text}" for start, text in ALTERNATIVES.items() if name.startswith(start)), ""
+    )
     return EtcdError(errors.UNIMPLEMENTED, f"etcdserver: {name} is not implemented{advice}")

@@ -4,6 +4,7 @@ Field names are accepted as defined or in camel case. 64-bit integers are string
 may be strings or numbers in requests. Bytes are base64. Zero, false and empty values are omitted
 from responses, because clients test for the presence of a field.
 """
+
 from __future__ import annotations
 
 import json
@@ -22,10 +23,11 @@ from dengine._server.http.handler import check_json_size
 INTEGER = re.compile("-?[0-9]{1,19}")
 DECODER = json.JSONDecoder()
 SPACE = re.compile("[ \t\r\n]*")
-DEPTH = 64                  # maximum nesting of messages
+DEPTH = 64  # maximum nesting of messages
 # Responses that may be long, and are written in pieces. Their lists may be iterators.
-LONG = frozenset(("RangeResponse", "DeleteRangeResponse", "TxnResponse", "ResponseOp",
-                  "LeaseLeasesResponse"))
+LONG = frozenset(
+    ("RangeResponse", "DeleteRangeResponse", "TxnResponse", "ResponseOp", "LeaseLeasesResponse")
+)
 
 
 def camel(name: str) -> str:
@@ -33,8 +35,10 @@ def camel(name: str) -> str:
     return first + "".join(part.capitalize() for part in others)
 
 
-NAMES = {message: {spelled: name for name in fields for spelled in (camel(name), name)}
-         for message, fields in MESSAGES.items()}
+NAMES = {
+    message: {spelled: name for name in fields for spelled in (camel(name), name)}
+    for message, fields in MESSAGES.items()
+}
 
 
 # --------------------------------------------------------------------------------------- requests
@@ -82,8 +86,9 @@ def decode_message(message: str, data: Any, depth: int = 0) -> Any:
             elif isinstance(value, list):
                 found[name] = [decode_value(kind[0], each, spelled, depth) for each in value]
             else:
-                raise EtcdError(INVALID,
-                                f"json: {spelled}: expected list, got {abbreviated(value)}")
+                raise EtcdError(
+                    INVALID, f"json: {spelled}: expected list, got {abbreviated(value)}"
+                )
     return new(message, **found)
 
 
@@ -101,7 +106,7 @@ def decode_value(kind: str, value: Any, name: str, depth: int) -> Any:
     elif kind == INT:
         if isinstance(value, str) and INTEGER.fullmatch(value):
             value = int(value)
-        if type(value) is int and -2**63 <= value < 2**63:
+        if type(value) is int and -(2**63) <= value < 2**63:
             return value
     elif kind == BYTES and isinstance(value, str):
         try:
@@ -165,6 +170,7 @@ def plain(message: str, data: Mapping[str, Any]) -> dict[str, Any]:
             if value is not None:
                 found[name] = plain(kind, value)
         elif value:
-            found[name] = (str(value) if kind == INT else
-                           ENUMS[kind][value] if kind in ENUMS else value)
+            found[name] = (
+                str(value) if kind == INT else ENUMS[kind][value] if kind in ENUMS else value
+            )
     return found

@@ -4,6 +4,7 @@ Everything except a plain put or range becomes a native transaction, which goes 
 unless it is read-only. `Plan` translates etcd operations to native ones and the results back. One
 etcd operation may need several native operations, or none.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -57,8 +58,8 @@ if TYPE_CHECKING:
 
     Read = Callable[["Results"], dict[str, Any]]
 
-OPERATION_BYTES = 100       # one operation costs about as much work as this many bytes of JSON
-ATTEMPTS = 100              # for a put with ignore_value or ignore_lease that races with others
+OPERATION_BYTES = 100  # one operation costs about as much work as this many bytes of JSON
+ATTEMPTS = 100  # for a put with ignore_value or ignore_lease that races with others
 EQUAL, GREATER, LESS, NOT_EQUAL = range(4)
 SIGNS = {EQUAL: "=", GREATER: ">", LESS: "<", NOT_EQUAL: "!="}
 BY_VERSION, BY_CREATE, BY_MOD, BY_VALUE, BY_LEASE = range(5)
@@ -73,7 +74,7 @@ class Keys:
     def __init__(self, engine: EngineBase, limits: Limits, max_operations: int) -> None:
         self.engine = engine
         self.limits = limits
-        self.max_operations = max_operations    # in each list of a transaction
+        self.max_operations = max_operations  # in each list of a transaction
 
     def range(self, request: Any) -> Awaitable[dict[str, Any]]:
         return read_range(self.engine, request)
@@ -83,13 +84,15 @@ class Keys:
             return await self.run_single("put", request, caller)
         if request.lease < 0:
             raise no_lease()
-        check_put(len(request.key), len(request.value), self.limits.key_bytes,
-                  self.limits.value_bytes)
+        check_put(
+            len(request.key), len(request.value), self.limits.key_bytes, self.limits.value_bytes
+        )
         if request.lease:
             command, result = writes.put(request.key, request.value, lease=request.lease)
             try:
                 revision = await self.engine.commit(
-                    Write(await restricted(self.engine, caller, command), result))
+                    Write(await restricted(self.engine, caller, command), result)
+                )
             except LeaseLostError:
                 raise await attach_error(self.engine, [request.lease]) from None
         else:
@@ -102,18 +105,22 @@ class Keys:
     async def txn(self, request: Any, caller: Caller, *, single: bool = False) -> dict[str, Any]:
         operations = list(flatten(request))
         size = OPERATION_BYTES * sum(
-            1 + (len(each.request_txn.compare) if each.request_txn else 0) for each in operations)
+            1 + (len(each.request_txn.compare) if each.request_txn else 0) for each in operations
+        )
         await pace()
         await offload(size, check, request, self.max_operations)
         if not any(each.request_put and each.request_put.lease for each in operations):
-            caller = UNRESTRICTED               # with ignore_lease, a key only keeps its lease
+            caller = UNRESTRICTED  # with ignore_lease, a key only keeps its lease
         for _ in range(ATTEMPTS):
             plan = Plan(self.engine, self.limits, read_policy(request), single=single)
             await plan.prepare(operations)
             if (found := await plan.run(request, size, caller)) is not None:
                 return found
-        raise EtcdError(UNAVAILABLE, "etcdserver: a key with ignore_value or ignore_lease kept "
-                        "being modified concurrently; nothing was changed, try again")
+        raise EtcdError(
+            UNAVAILABLE,
+            "etcdserver: a key with ignore_value or ignore_lease kept "
+            "being modified concurrently; nothing was changed, try again",
+        )
 
     async def compact(self, request: Any) -> dict[str, Any]:
         if request.revision < 0:
@@ -180,14 +187,14 @@ def written_keys(operations: list[Any]) -> tuple[set[bytes], list[Bounds]]:
     """Return the keys put and the ranges deleted by these operations. Raise EtcdError if a key is
     put twice, or both put and deleted. The two branches of a nested transaction do not conflict
     with each other. As in etcd, an open-ended range is ignored."""
-    puts: dict[bytes, int] = {}                 # key -> index of its operation
-    deleted: list[tuple[Bounds, int]] = []      # with its index; conflicts with later puts
+    puts: dict[bytes, int] = {}  # key -> index of its operation
+    deleted: list[tuple[Bounds, int]] = []  # with its index; conflicts with later puts
     for index, each in enumerate(operations):
         keys = set()
         if (request := each.request_delete_range) is not None:
             deleted.append((Bounds(request.key, request.range_end or request.key + b"\0"), -1))
         elif each.request_put is not None:
-            keys, index = {each.request_put.key}, len(operations)       # after all nested ones
+            keys, index = {each.request_put.key}, len(operations)  # after all nested ones
         elif each.request_txn is not None:
             for branch in (each.request_txn.success, each.request_txn.failure):
                 inner, ranges = written_keys(branch)
@@ -239,25 +246,29 @@ class Results:
 class Plan:
     """Translates an etcd transaction to a native one and interprets its results."""
 
-    def __init__(self, engine: EngineBase, limits: Limits, policy: Consistency | None, *,
-                 single: bool) -> None:
+    def __init__(
+        self, engine: EngineBase, limits: Limits, policy: Consistency | None, *, single: bool
+    ) -> None:
         self.engine = engine
         self.limits = limits
-        self.policy = policy                    # set if read-only; None if it goes through the log
-        self.single = single                    # a standalone operation, not a txn request
-        self.current_rows: dict[bytes, Any] = {}    # for ignore_value and ignore_lease
+        self.policy = policy  # set if read-only; None if it goes through the log
+        self.single = single  # a standalone operation, not a txn request
+        self.current_rows: dict[bytes, Any] = {}  # for ignore_value and ignore_lease
         # Nested branches that fail if taken: (transaction, whether it is `success`, error).
         self.inner: list[tuple[Any, bool, EtcdError]] = []
         self.missing_leases: set[int] = set()
-        self.historical: dict[int, dict[str, Any] | EtcdError] = {}     # by id(request)
-        self.read_keys = self.read_bytes = 0    # totals over all reads in `prepare`
+        self.historical: dict[int, dict[str, Any] | EtcdError] = {}  # by id(request)
+        self.read_keys = self.read_bytes = 0  # totals over all reads in `prepare`
 
     async def prepare(self, operations: list[Any]) -> None:
         """Perform the reads that are needed to build the transaction."""
         puts = [each.request_put for each in operations if each.request_put is not None]
         preserving = [put for put in puts if put.ignore_value or put.ignore_lease]
-        ranges = [each.request_range for each in operations if each.request_range is not None
-                  and each.request_range.revision > 0]
+        ranges = [
+            each.request_range
+            for each in operations
+            if each.request_range is not None and each.request_range.revision > 0
+        ]
         if not (preserving or ranges or self.policy):
             return
         pin = await self.engine.pin(consistency=self.policy or "linearizable")
@@ -265,13 +276,13 @@ class Plan:
             row = next(pin.scan(b"", *bounds(key, b""), part=Part.ROWS), None)
             self.current_rows[key] = row
             self.count_read(0 if row is None else len(row[1]))
-        for lease in {put.lease for put in puts}:       # a missing lease is reported first
+        for lease in {put.lease for put in puts}:  # a missing lease is reported first
             if lease > 0 and await granted(self.engine, lease) is None:
                 self.missing_leases.add(lease)
         for request in ranges:
             try:
                 self.historical[id(request)] = await self.read_historical(pin, request)
-            except EtcdError as error:          # raised only if this branch is taken
+            except EtcdError as error:  # raised only if this branch is taken
                 self.historical[id(request)] = error
 
     async def read_historical(self, pin: Pin, request: Any) -> dict[str, Any]:
@@ -299,10 +310,14 @@ class Plan:
         branches = [self.branch(txn.success), self.branch(txn.failure)]
         script: Any = compare, branches[0].native, branches[1].native
         if self.current_rows:
-            script = ([{"key": key, "revision": 0 if row is None else row[2]}
-                       for key, row in self.current_rows.items()],
-                      [{"txn": dict(zip(("compare", "then", "otherwise"), script, strict=True))}],
-                      ())
+            script = (
+                [
+                    {"key": key, "revision": 0 if row is None else row[2]}
+                    for key, row in self.current_rows.items()
+                ],
+                [{"txn": dict(zip(("compare", "then", "otherwise"), script, strict=True))}],
+                (),
+            )
         command = writes.txn(*script).command
         check_puts(command, self.limits.key_bytes, self.limits.value_bytes)
         return command, branches
@@ -314,16 +329,19 @@ class Plan:
         keep = reserve_results(self.engine, command)
         try:
             found: TxnResult = (
-                TxnResult(*evaluate(self.engine.driver.core.kv, command)) if self.policy
-                else await self.engine.commit(Write(command, keep)))
+                TxnResult(*evaluate(self.engine.driver.core.kv, command))
+                if self.policy
+                else await self.engine.commit(Write(command, keep))
+            )
         except LeaseLostError:
-            raise await attach_error(self.engine, [
-                each.request_put.lease for each in flatten(txn) if each.request_put]) from None
+            raise await attach_error(
+                self.engine, [each.request_put.lease for each in flatten(txn) if each.request_put]
+            ) from None
         except RequestError as error:
             if error.outcome == "NOT_A_NUMBER" and self.inner:
                 raise await self.nested_error(txn) from None
             raise
-        if found.results is None:               # a retry: the first attempt's reads are lost
+        if found.results is None:  # a retry: the first attempt's reads are lost
             raise failure("OUTCOME_UNKNOWN")
         succeeded, values = found.succeeded, found.results
         if self.current_rows:
@@ -336,19 +354,34 @@ class Plan:
         results = Results(values)
         responses = await offload(size, lambda: [read(results) for read in taken.reads])
         results.set_revision(found.revision)
-        return {"header": {"revision": found.revision + 1}, "succeeded": succeeded,
-                "responses": responses}
+        return {
+            "header": {"revision": found.revision + 1},
+            "succeeded": succeeded,
+            "responses": responses,
+        }
 
     async def nested_error(self, txn: Any) -> EtcdError:
         """Return the error of the nested branch that was taken and failed."""
         if len(self.inner) > 1:
-            nested = [[each.request_txn for each in operations if each.request_txn is not None]
-                      for operations in (txn.success, txn.failure)]
-            found: TxnResult = await self.engine.commit(Write(writes.txn(comparisons(txn), *(
-                [{"txn": {"compare": comparisons(each)}} for each in operations]
-                for operations in nested)).command, lambda result: result))
-            for request, (succeeded, _) in zip(nested[not found.succeeded], found.results or (),
-                                               strict=False):
+            nested = [
+                [each.request_txn for each in operations if each.request_txn is not None]
+                for operations in (txn.success, txn.failure)
+            ]
+            found: TxnResult = await self.engine.commit(
+                Write(
+                    writes.txn(
+                        comparisons(txn),
+                        *(
+                            [{"txn": {"compare": comparisons(each)}} for each in operations]
+                            for operations in nested
+                        ),
+                    ).command,
+                    lambda result: result,
+                )
+            )
+            for request, (succeeded, _) in zip(
+                nested[not found.succeeded], found.results or (), strict=False
+            ):
                 for inner, success, error in self.inner:
                     if inner is request and success == succeeded:
                         return error
@@ -358,7 +391,7 @@ class Plan:
         """Translate a branch. An error in any operation fails the branch, if it is taken."""
         branch = Branch([], [], None)
         try:
-            for each in operations:             # etcd validates all puts first
+            for each in operations:  # etcd validates all puts first
                 if each.request_put is not None:
                     self.check(each.request_put)
             for each in operations:
@@ -395,11 +428,13 @@ class Plan:
         limit = rows_needed(request)
         if request.count_only:
             return [{"count": span.fields()}], lambda results: results.add(
-                "range", {"count": next(results.values)})
+                "range", {"count": next(results.values)}
+            )
         if not request.range_end and not request.keys_only:
             return [{"entry": {"key": request.key}}], lambda results: results.add(
-                "range", rows_response(request, [row] if (row := next(results.values)) else [],
-                                       None))
+                "range",
+                rows_response(request, [row] if (row := next(results.values)) else [], None),
+            )
         name = "keys" if request.keys_only and request.sort_target != VALUE else "items"
         native: list[Any] = [{name: {**span.fields(), "limit": limit}}]
         if limit is not None:
@@ -431,11 +466,15 @@ class Plan:
 
     def nested(self, request: Any) -> tuple[list[Any], Read]:
         if any(each.request_txn is not None for each in [*request.success, *request.failure]):
-            raise EtcdError(UNIMPLEMENTED,
-                            "etcdserver: transactions can be nested only one level deep")
+            raise EtcdError(
+                UNIMPLEMENTED, "etcdserver: transactions can be nested only one level deep"
+            )
         if self.current_rows:
-            raise EtcdError(UNIMPLEMENTED, "etcdserver: ignore_value and ignore_lease are not "
-                            "supported together with a nested transaction")
+            raise EtcdError(
+                UNIMPLEMENTED,
+                "etcdserver: ignore_value and ignore_lease are not "
+                "supported together with a nested transaction",
+            )
         branches = [self.branch(request.success), self.branch(request.failure)]
         for branch, success in zip(branches, (True, False), strict=True):
             if branch.error is not None:
@@ -450,13 +489,20 @@ class Plan:
             results.values = outer
             return {"response_txn": {"header": {}, "succeeded": succeeded, "responses": responses}}
 
-        return [{"txn": {"compare": compare, "then": branches[0].native,
-                         "otherwise": branches[1].native}}], read
+        return [
+            {
+                "txn": {
+                    "compare": compare,
+                    "then": branches[0].native,
+                    "otherwise": branches[1].native,
+                }
+            }
+        ], read
 
 
 class Branch(NamedTuple):
-    native: list[Any]           # native operations
-    reads: list[Read]           # one per etcd operation; builds its response from the results
+    native: list[Any]  # native operations
+    reads: list[Read]  # one per etcd operation; builds its response from the results
     error: EtcdError | None
 
 
@@ -478,19 +524,24 @@ def delete(request: Any) -> tuple[list[Any], Read]:
     span = bounds(request.key, request.range_end)
     if span.empty:
         return [], lambda results: results.add("delete_range", {})
-    native: list[Any] = ([{"items": span.fields()}, {"delete_range": span.fields()}]
-                         if request.range_end
-                         else [{"entry": {"key": request.key}}, {"delete": {"key": request.key}}])
+    native: list[Any] = (
+        [{"items": span.fields()}, {"delete_range": span.fields()}]
+        if request.range_end
+        else [{"entry": {"key": request.key}}, {"delete": {"key": request.key}}]
+    )
 
     def read(results: Results) -> dict[str, Any]:
         before = next(results.values) if request.prev_kv else ()
         if request.prev_kv and not request.range_end:
             before = [before] if before else []
         deleted = int(next(results.values))
-        if len(before) > deleted:               # lock keys are not deleted
+        if len(before) > deleted:  # lock keys are not deleted
             before = [row for row in before if not is_lock_key(row[0], row[5])]
-        return results.add("delete_range", {
-            "deleted": deleted, "prev_kvs": map(key_value, before)}, changed=deleted > 0)
+        return results.add(
+            "delete_range",
+            {"deleted": deleted, "prev_kvs": map(key_value, before)},
+            changed=deleted > 0,
+        )
 
     return native if request.prev_kv else native[1:], read
 
@@ -509,15 +560,22 @@ def comparison(request: Any) -> list[dict[str, Any]]:
     if request.target == BY_VALUE:
         return [NEVER] if span.empty else [{**where, "value": {SIGNS[result]: request.value}}]
     name, number = {
-        BY_VERSION: ("version", request.version), BY_CREATE: ("created", request.create_revision),
+        BY_VERSION: ("version", request.version),
+        BY_CREATE: ("created", request.create_revision),
         BY_MOD: ("revision", request.mod_revision),
-        BY_LEASE: ("lease", request.lease)}[request.target]
+        BY_LEASE: ("lease", request.lease),
+    }[request.target]
     if span.empty or number < 0:  # same result as for a missing key, whose fields are 0
-        return [] if {EQUAL: number == 0, NOT_EQUAL: number != 0, GREATER: number < 0,
-                      LESS: number > 0}[result] else [NEVER]
+        return (
+            []
+            if {EQUAL: number == 0, NOT_EQUAL: number != 0, GREATER: number < 0, LESS: number > 0}[
+                result
+            ]
+            else [NEVER]
+        )
     if name in ("created", "revision") and number > 0:
         number -= 1
-        if number == 0:                         # no key is at revision 1
+        if number == 0:  # no key is at revision 1
             if result in (EQUAL, NOT_EQUAL):
                 return [NEVER] if result == EQUAL else []
             result = GREATER if result == GREATER else EQUAL

@@ -1,4 +1,5 @@
 """The Lease service, with TTLs in whole seconds as in etcd."""
+
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
@@ -27,11 +28,11 @@ if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
     from dengine._core.http.access import Caller
 
-MIN_TTL_S = 2               # etcd's minimum TTL with its default settings
+MIN_TTL_S = 2  # etcd's minimum TTL with its default settings
 MAX_TTL_S = 9_000_000_000
 PAGE = 10_000
-MAX_KEYS = 10_000           # per lease: LEASE_KEYS in store/leases
-ID_BYTES = 40               # of memory
+MAX_KEYS = 10_000  # per lease: LEASE_KEYS in store/leases
+ID_BYTES = 40  # of memory
 
 
 async def granted(engine: EngineBase, id: int) -> int | None:
@@ -74,8 +75,9 @@ class Leases:
             raise no_lease()
         return {}
 
-    async def keep_alive(self, requests: list[Any],
-                         caller: Caller) -> AsyncIterator[dict[str, Any]]:
+    async def keep_alive(
+        self, requests: list[Any], caller: Caller
+    ) -> AsyncIterator[dict[str, Any]]:
         """Renew leases. A response without a TTL means that the lease no longer exists."""
         ids = {request.ID for request in requests if request.ID > 0}
         gone, denied = await renew_leases(self.engine, caller, list(ids))
@@ -83,8 +85,11 @@ class Leases:
         for each in requests:
             if each.ID in denied:
                 raise forbidden_lease(caller, WRITE, each.ID)
-            yield ({"ID": each.ID, "TTL": await granted(self.engine, each.ID)} if each.ID in ids
-                   else {"ID": each.ID})
+            yield (
+                {"ID": each.ID, "TTL": await granted(self.engine, each.ID)}
+                if each.ID in ids
+                else {"ID": each.ID}
+            )
 
     async def time_to_live(self, request: Any, caller: Caller) -> dict[str, Any]:
         found = None
@@ -93,14 +98,19 @@ class Leases:
         if found is None:
             return {"ID": request.ID, "TTL": -1}
         id, ttl, left, keys = found
-        return {"ID": id, "TTL": left // 1000, "grantedTTL": ttl // 1000,
-                "keys": keys if request.keys else []}
+        return {
+            "ID": id,
+            "TTL": left // 1000,
+            "grantedTTL": ttl // 1000,
+            "keys": keys if request.keys else [],
+        }
 
     async def all(self, _: Any) -> dict[str, Any]:
         ids: list[int] = []
         while True:
-            found = await leases.leases(self.engine, ids[-1] if ids else 0, PAGE,
-                                        consistency="linearizable")
+            found = await leases.leases(
+                self.engine, ids[-1] if ids else 0, PAGE, consistency="linearizable"
+            )
             ids += [id for id, *_ in found]
             current_hold().reserve(len(ids) * ID_BYTES)
             if len(found) < PAGE:

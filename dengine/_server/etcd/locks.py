@@ -1,5 +1,6 @@
 """The Lock service. Each contender creates a key under the lock's name, and the oldest key holds
 the lock. These are separate from `Store.lock`, whose locks have fencing tokens."""
+
 from __future__ import annotations
 
 import asyncio
@@ -25,9 +26,9 @@ if TYPE_CHECKING:
     from dengine._server.etcd.cluster import Quorum
     from dengine.config._schema import Limits
 
-TTL_S = 60                  # for the lease granted to a request that has none
-ROWS = 2                    # TaskWatcher mode that reports the rows before and after
-BATCH, BATCH_BYTES = 1000, 1 << 20      # keys or changes read without yielding
+TTL_S = 60  # for the lease granted to a request that has none
+ROWS = 2  # TaskWatcher mode that reports the rows before and after
+BATCH, BATCH_BYTES = 1000, 1 << 20  # keys or changes read without yielding
 
 
 class Locks:
@@ -37,7 +38,7 @@ class Locks:
         self.engine = engine
         self.quorum = quorum
         self.limits = limits
-        self.queues: dict[bytes, Queue] = {}    # by prefix, while this node has waiters
+        self.queues: dict[bytes, Queue] = {}  # by prefix, while this node has waiters
 
     async def lock(self, request: Any, caller: Caller) -> dict[str, Any]:
         key, _, _ = await self.acquire(request, caller, b"")
@@ -59,7 +60,8 @@ class Locks:
             update = {"txn": {"compare": [{"key": key, "value": {"!=": value}}], "then": [put]}}
             write = writes.txn([{"key": key, "version": 0}], [put], [update] if value else [])
             created_key = await self.engine.commit(
-                write._replace(command=await restricted(self.engine, caller, write.command)))
+                write._replace(command=await restricted(self.engine, caller, write.command))
+            )
             remove |= created_key.succeeded
             created = await self.wait_until_oldest(request.name + b"/", key)
             remove = False
@@ -71,7 +73,7 @@ class Locks:
             remove = not request.lease
             raise
         finally:
-            if remove and self.engine.is_open:    # the client left, or the wait failed
+            if remove and self.engine.is_open:  # the client left, or the wait failed
                 self.engine.delete(key).add_done_callback(lambda done: done.exception())
         return key, created, lease
 
@@ -97,7 +99,7 @@ class Locks:
                 queue.task.cancel()
                 if self.queues.get(prefix) is queue:
                     del self.queues[prefix]
-        pin = await self.engine.pin(consistency="linearizable")       # the queue may lag behind
+        pin = await self.engine.pin(consistency="linearizable")  # the queue may lag behind
         row = next(pin.scan(b"", key, key + b"\0", part=Part.ROWS), None)
         if row is None or row[3] != created:
             raise no_lease()
@@ -111,10 +113,10 @@ class Queue:
     def __init__(self, engine: EngineBase, prefix: bytes) -> None:
         self.engine = engine
         self.prefix = prefix
-        self.keys: OrderedDict[bytes, int] = OrderedDict()      # key -> create revision
+        self.keys: OrderedDict[bytes, int] = OrderedDict()  # key -> create revision
         self.waiters: dict[bytes, set[asyncio.Future[int]]] = {}
-        self.unsure: set[bytes] = set()         # waiters' keys that may no longer exist
-        self.idle: asyncio.Future[Any] | None = None            # awaited by the task
+        self.unsure: set[bytes] = set()  # waiters' keys that may no longer exist
+        self.idle: asyncio.Future[Any] | None = None  # awaited by the task
         self.task = asyncio.create_task(self.run())
 
     def join(self, key: bytes) -> asyncio.Future[int]:
@@ -160,7 +162,7 @@ class Queue:
         try:
             for passes in count(1):
                 found = watcher.step()
-                if isinstance(found, asyncio.Future):   # caught up with the applied state
+                if isinstance(found, asyncio.Future):  # caught up with the applied state
                     self.wake()
                     self.idle = found
                     await found

@@ -3,6 +3,7 @@
 An operation takes a decoded request and returns the fields of its response. It does not deal with
 JSON, Protocol Buffers or HTTP.
 """
+
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
@@ -40,19 +41,30 @@ Fields = dict[str, Any]
 T = TypeVar("T")
 # How many calls that may read many keys run at once. Further ones wait, which bounds the memory.
 AT_ONCE = {"Range": 16, "Txn": 256, "DeleteRange": 256, "LeaseLeases": 4, "LeaseTimeToLive": 64}
-REPEATABLE = frozenset(("Range", "Leader", "LeaseLeases", "LeaseTimeToLive"))   # they only read
-WAIT_S = 30.0               # for memory; long, since few etcd clients retry
+REPEATABLE = frozenset(("Range", "Leader", "LeaseLeases", "LeaseTimeToLive"))  # they only read
+WAIT_S = 30.0  # for memory; long, since few etcd clients retry
 # The handlers of these messages also take the caller, to authorize the leases that they use.
-TAKES_CALLER = frozenset(("Put", "DeleteRange", "Txn", "LeaseRevoke", "LeaseTimeToLive", "Lock",
-                          "Campaign", "Proclaim", "Resign"))
+TAKES_CALLER = frozenset(
+    (
+        "Put",
+        "DeleteRange",
+        "Txn",
+        "LeaseRevoke",
+        "LeaseTimeToLive",
+        "Lock",
+        "Campaign",
+        "Proclaim",
+        "Resign",
+    )
+)
 
 
 class Kind(Enum):
     UNARY = auto()
-    BLOCKING = auto()           # unary, but may wait indefinitely
-    REPEATED = auto()           # a stream of requests, each with one response
-    OBSERVE = auto()            # one request and a stream of responses; see `Operations.observe`
-    WATCH = auto()              # a stream in each direction; see watch.py
+    BLOCKING = auto()  # unary, but may wait indefinitely
+    REPEATED = auto()  # a stream of requests, each with one response
+    OBSERVE = auto()  # one request and a stream of responses; see `Operations.observe`
+    WATCH = auto()  # a stream in each direction; see watch.py
 
 
 class Method(NamedTuple):
@@ -61,15 +73,16 @@ class Method(NamedTuple):
     grpc_path: str
     json_path: str
     message: str
-    handler: Callable[..., Any] | None = None   # REPEATED: takes a list, and yields the responses
+    handler: Callable[..., Any] | None = None  # REPEATED: takes a list, and yields the responses
     kind: Kind = Kind.UNARY
 
 
 class Operations:
     """The API of one node."""
 
-    def __init__(self, engine: EngineBase, node: Any, config: Config,
-                 admission: Admission | None = None) -> None:
+    def __init__(
+        self, engine: EngineBase, node: Any, config: Config, admission: Admission | None = None
+    ) -> None:
         self.engine = engine
         self.admission = admission
         self.cluster_id = int(node.status()["cluster_id"], 16)
@@ -91,33 +104,61 @@ class Operations:
             Method("/etcdserverpb.Watch/Watch", "watch", "Watch", kind=Kind.WATCH),
             Method(f"{lease}/LeaseGrant", "lease/grant", "LeaseGrant", leases.grant),
             Method(f"{lease}/LeaseRevoke", "lease/revoke", "LeaseRevoke", leases.revoke),
-            Method(f"{lease}/LeaseKeepAlive", "lease/keepalive", "LeaseKeepAlive",
-                   leases.keep_alive, Kind.REPEATED),
-            Method(f"{lease}/LeaseTimeToLive", "lease/timetolive", "LeaseTimeToLive",
-                   leases.time_to_live),
+            Method(
+                f"{lease}/LeaseKeepAlive",
+                "lease/keepalive",
+                "LeaseKeepAlive",
+                leases.keep_alive,
+                Kind.REPEATED,
+            ),
+            Method(
+                f"{lease}/LeaseTimeToLive",
+                "lease/timetolive",
+                "LeaseTimeToLive",
+                leases.time_to_live,
+            ),
             Method(f"{lease}/LeaseLeases", "lease/leases", "LeaseLeases", leases.all),
             Method("/v3lockpb.Lock/Lock", "lock/lock", "Lock", locks.lock, Kind.BLOCKING),
             Method("/v3lockpb.Lock/Unlock", "lock/unlock", "Unlock", locks.unlock),
-            Method(f"{election}/Campaign", "election/campaign", "Campaign", elections.campaign,
-                   Kind.BLOCKING),
+            Method(
+                f"{election}/Campaign",
+                "election/campaign",
+                "Campaign",
+                elections.campaign,
+                Kind.BLOCKING,
+            ),
             Method(f"{election}/Proclaim", "election/proclaim", "Proclaim", elections.proclaim),
             Method(f"{election}/Leader", "election/leader", "Leader", elections.leader),
             Method(f"{election}/Observe", "election/observe", "Leader", kind=Kind.OBSERVE),
             Method(f"{election}/Resign", "election/resign", "Resign", elections.resign),
-            Method("/etcdserverpb.Cluster/MemberList", "cluster/member/list", "MemberList",
-                   members.all),
-            Method("/etcdserverpb.Maintenance/Status", "maintenance/status", "Status",
-                   members.status),
+            Method(
+                "/etcdserverpb.Cluster/MemberList", "cluster/member/list", "MemberList", members.all
+            ),
+            Method(
+                "/etcdserverpb.Maintenance/Status", "maintenance/status", "Status", members.status
+            ),
             Method("/etcdserverpb.Maintenance/Alarm", "maintenance/alarm", "Alarm", members.alarms),
-            Method("/etcdserverpb.Auth/Authenticate", "auth/authenticate", "Authenticate",
-                   self.authenticate),
+            Method(
+                "/etcdserverpb.Auth/Authenticate",
+                "auth/authenticate",
+                "Authenticate",
+                self.authenticate,
+            ),
         ]
-        self.rules = {method.json_path: RULES[ETCD, f"POST /v3/{method.json_path}"]
-                      for method in self.methods}
+        self.rules = {
+            method.json_path: RULES[ETCD, f"POST /v3/{method.json_path}"] for method in self.methods
+        }
 
-    def serve(self, method: Method, request: Any, caller: Caller, hold: Hold,
-              encode: Callable[[Fields], Awaitable[T]]) -> Awaitable[T]:
+    def serve(
+        self,
+        method: Method,
+        request: Any,
+        caller: Caller,
+        hold: Hold,
+        encode: Callable[[Fields], Awaitable[T]],
+    ) -> Awaitable[T]:
         """Run `call` and encode its response, within the limits on calls and on memory."""
+
         async def attempt() -> T:
             found = await self.call(method, request, caller)
             hold.is_final = name not in REPEATABLE
@@ -140,8 +181,9 @@ class Operations:
             return self.with_header(await method.handler(request, caller))
         return self.with_header(await method.handler(request))
 
-    async def call_each(self, method: Method, requests: Sequence[Any],
-                        caller: Caller) -> AsyncGenerator[Fields, None]:
+    async def call_each(
+        self, method: Method, requests: Sequence[Any], caller: Caller
+    ) -> AsyncGenerator[Fields, None]:
         """Run requests of a REPEATED method together, and yield their responses in order."""
         assert method.handler is not None
         async for found in method.handler(requests, caller):
@@ -149,6 +191,7 @@ class Operations:
 
     async def observe(self, request: Any, caller: Caller) -> AsyncGenerator[Fields, None]:
         """Check the caller's permission, and return the responses of the OBSERVE method."""
+
         async def responses() -> AsyncGenerator[Fields, None]:
             async with aclosing(self.elections.observe(request)) as leaders:
                 async for found in leaders:
@@ -161,8 +204,12 @@ class Operations:
         """Complete the response's header. Its revision defaults to the store's current one."""
         now, term, _, _ = history.position(self.engine)
         revision = found["header"]["revision"] if "header" in found else now + 1
-        found["header"] = {"cluster_id": self.cluster_id, "member_id": self.member_id,
-                           "revision": revision, "raft_term": term}
+        found["header"] = {
+            "cluster_id": self.cluster_id,
+            "member_id": self.member_id,
+            "revision": revision,
+            "raft_term": term,
+        }
         return found
 
     # ---------------------------------------------------------------------------- authentication
@@ -190,10 +237,11 @@ class Operations:
         token = password if "." in password else f"{request.name}.{password}"
         data = token.encode(errors="replace")
         if not self.admission.guard.authenticate(data, ()).name:
-            await self.admission.confirm()      # the token may not have replicated here yet
+            await self.admission.confirm()  # the token may not have replicated here yet
         if not self.admission.guard.authenticate(data, ()).name:
-            raise EtcdError(INVALID, "etcdserver: authentication failed, invalid user ID or "
-                            "password")
+            raise EtcdError(
+                INVALID, "etcdserver: authentication failed, invalid user ID or password"
+            )
         return {"token": token}
 
 

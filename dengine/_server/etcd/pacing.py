@@ -1,5 +1,6 @@
 """Keeps a burst of requests from occupying the event loop for so long that the node loses its
 leadership. One gRPC connection can start thousands of calls at once."""
+
 from __future__ import annotations
 
 import asyncio
@@ -7,15 +8,15 @@ from collections import deque
 from time import monotonic
 from weakref import WeakKeyDictionary
 
-ITERATION_S = 0.025         # after this long in one iteration of the loop, work is postponed
-RESUMED = 128               # postponed tasks that try again in each iteration
+ITERATION_S = 0.025  # after this long in one iteration of the loop, work is postponed
+RESUMED = 128  # postponed tasks that try again in each iteration
 
 
 class Iteration:
     """The current iteration of one loop."""
 
     def __init__(self) -> None:
-        self.started = 0.0                      # when `is_late` was first called in it; else 0
+        self.started = 0.0  # when `is_late` was first called in it; else 0
         self.postponed: deque[asyncio.Future[bool]] = deque()
 
     def start(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -70,7 +71,7 @@ class Slots:
         try:
             await waiter
         except asyncio.CancelledError:
-            if not waiter.cancelled():          # it had already been given the slot
+            if not waiter.cancelled():  # it had already been given the slot
                 self.release()
             raise
 

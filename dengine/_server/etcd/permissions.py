@@ -1,6 +1,7 @@
 """The operations and keys that each etcd request stands for, so that it is authorized like those
 on the other ports (dengine/_security/permissions.py). Leases are authorized where they are used.
 """
+
 from __future__ import annotations
 
 from collections.abc import Callable
@@ -43,7 +44,7 @@ def authorize_lock(caller: Caller, request: Any) -> None:
 
 
 def authorize_leader(caller: Caller, request: Any) -> None:
-    if request.leader is not None:              # otherwise validation rejects it
+    if request.leader is not None:  # otherwise validation rejects it
         authorize(caller, "lock", request.leader.key)
 
 
@@ -53,13 +54,22 @@ def authorize_watch(caller: Caller, create: Any) -> None:
 
 
 Check = Callable[[Caller, Any], None]
-IN_TXN: dict[str, Check] = {"request_range": authorize_range, "request_put": authorize_put,
-                            "request_delete_range": authorize_delete, "request_txn": authorize_txn}
+IN_TXN: dict[str, Check] = {
+    "request_range": authorize_range,
+    "request_put": authorize_put,
+    "request_delete_range": authorize_delete,
+    "request_txn": authorize_txn,
+}
 # By message, for the routes that leave the keys to their handler.
 CHECKS: dict[str, Check] = {
-    "Range": authorize_range, "Put": authorize_put, "DeleteRange": authorize_delete,
-    "Txn": authorize_txn, "Lock": authorize_lock, "Campaign": authorize_lock,
-    "Proclaim": authorize_leader, "Resign": authorize_leader,
+    "Range": authorize_range,
+    "Put": authorize_put,
+    "DeleteRange": authorize_delete,
+    "Txn": authorize_txn,
+    "Lock": authorize_lock,
+    "Campaign": authorize_lock,
+    "Proclaim": authorize_leader,
+    "Resign": authorize_leader,
     "Unlock": lambda caller, request: authorize(caller, "lock", request.key),
     "Leader": lambda caller, request: authorize(caller, "items", prefix=request.name + b"/"),
     **dict.fromkeys(("LeaseGrant", "LeaseRevoke", "LeaseTimeToLive"), lambda caller, request: None),

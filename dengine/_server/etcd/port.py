@@ -1,5 +1,6 @@
 """The etcd port. Its connections start as HTTP/1.1 for the JSON gateway, and become gRPC if their
 first bytes are those of HTTP/2."""
+
 from __future__ import annotations
 
 import asyncio
@@ -29,10 +30,12 @@ if TYPE_CHECKING:
     from dengine._server.http.health import Health
     from dengine.config import Config
 
-PREFACE = b"PRI "           # how HTTP/2 begins; no HTTP/1.1 request does
-SAMPLES = 16                # revisions noted per etcd.history_ms
-NO_GRPC = ("this installation of dengine has no gRPC; use a wheel, or install libnghttp2-dev and "
-           "then dengine again")
+PREFACE = b"PRI "  # how HTTP/2 begins; no HTTP/1.1 request does
+SAMPLES = 16  # revisions noted per etcd.history_ms
+NO_GRPC = (
+    "this installation of dengine has no gRPC; use a wheel, or install libnghttp2-dev and "
+    "then dengine again"
+)
 TOO_MANY = "too many connections, or the node is stopping"
 
 logger = logging.getLogger("dengine.server")
@@ -41,24 +44,40 @@ logger = logging.getLogger("dengine.server")
 class EtcdPort(Collector):
     """The port's protocol factory. `http_server` builds an HttpServer from a `find` function."""
 
-    def __init__(self, engine: EngineBase, node: Any, config: Config,
-                 http_server: Callable[[Any], HttpServer], max_connections: int, max_watches: int,
-                 admission: Admission | None, health: Health) -> None:
+    def __init__(
+        self,
+        engine: EngineBase,
+        node: Any,
+        config: Config,
+        http_server: Callable[[Any], HttpServer],
+        max_connections: int,
+        max_watches: int,
+        admission: Admission | None,
+        health: Health,
+    ) -> None:
         gateway = Gateway(engine, node, config, max_watches, admission)
         self.engine = engine
         metrics = Routes(protected(HEALTH, {"/metrics": health.routes()["/metrics"]}, admission))
-        self.http = http_server(lambda method, target, fields: (
-            metrics if target.partition(b"?")[0] == b"/metrics" else gateway
-        ).find(method, target, fields))
+        self.http = http_server(
+            lambda method, target, fields: (
+                metrics if target.partition(b"?")[0] == b"/metrics" else gateway
+            ).find(method, target, fields)
+        )
         self.http.translate = translate_problem
         self.grpc: Server | None = None
-        with suppress(ImportError):             # the optional module, or its library, is missing
+        with suppress(ImportError):  # the optional module, or its library, is missing
             from dengine._server.etcd.grpc import Grpc
 
-            self.grpc = Grpc(gateway.operations, config, max_connections, self.http,
-                             lambda: not health.stopping and node.is_ready()).server
-        self.recorder = Recorder(gateway.operations.deletions, node) if (
-            config.watch.history_bytes) else None
+            self.grpc = Grpc(
+                gateway.operations,
+                config,
+                max_connections,
+                self.http,
+                lambda: not health.stopping and node.is_ready(),
+            ).server
+        self.recorder = (
+            Recorder(gateway.operations.deletions, node) if (config.watch.history_bytes) else None
+        )
         self.limiter = LogRateLimiter()
         health.metrics.registry.register(self)
         if config.etcd.history_ms:
@@ -86,7 +105,7 @@ class EtcdPort(Collector):
         why = NO_GRPC if self.grpc is None else TOO_MANY
         if times := self.limiter.due(why):
             logger.warning("%s", with_count(f"refused a gRPC client: {why}", times))
-        with suppress(RuntimeError):            # the HTTP server has already refused it
+        with suppress(RuntimeError):  # the HTTP server has already refused it
             transport.write(refusal(why))
         transport.close()
         return None
@@ -97,23 +116,30 @@ class EtcdPort(Collector):
             revisions.append(history.position(self.engine)[0])
             if len(revisions) > SAMPLES:
                 history.trim(self.engine, revisions[0], HISTORY_BYTES)
-            asyncio.get_running_loop().call_later(interval_s, self.trim_history, revisions,
-                                                  interval_s)
+            asyncio.get_running_loop().call_later(
+                interval_s, self.trim_history, revisions, interval_s
+            )
 
     def collect(self) -> Iterator[Metric]:
         if self.grpc is None:
             return
-        requests = CounterMetricFamily("dengine_grpc_requests", "gRPC calls completed.",
-                                       labels=["method", "code"])
+        requests = CounterMetricFamily(
+            "dengine_grpc_requests", "gRPC calls completed.", labels=["method", "code"]
+        )
         for (method, code), count in self.grpc.counts.items():
             requests.add_metric([method.rpartition("/")[2], CODE_NAMES[code]], count)
         yield requests
-        yield GaugeMetricFamily("dengine_grpc_connections", "Open gRPC connections.",
-                                value=len(self.grpc.open))
-        yield GaugeMetricFamily("dengine_grpc_streams", "gRPC calls in progress.",
-                                value=self.grpc.calls)
-        yield GaugeMetricFamily("dengine_grpc_unsent_bytes", "Size of unsent gRPC responses.",
-                                value=self.grpc.usage.unsent)
+        yield GaugeMetricFamily(
+            "dengine_grpc_connections", "Open gRPC connections.", value=len(self.grpc.open)
+        )
+        yield GaugeMetricFamily(
+            "dengine_grpc_streams", "gRPC calls in progress.", value=self.grpc.calls
+        )
+        yield GaugeMetricFamily(
+            "dengine_grpc_unsent_bytes",
+            "Size of unsent gRPC responses.",
+            value=self.grpc.usage.unsent,
+        )
 
 
 class Undecided(asyncio.Protocol):
@@ -124,7 +150,7 @@ class Undecided(asyncio.Protocol):
     def __init__(self, port: EtcdPort) -> None:
         self.port = port
         self.protocol: asyncio.Protocol = port.http()
-        self.start: bytes | None = b""          # None once the protocol is decided
+        self.start: bytes | None = b""  # None once the protocol is decided
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)

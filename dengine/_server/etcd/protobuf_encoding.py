@@ -1,4 +1,5 @@
 """The Protocol Buffers encoding of etcd's messages."""
+
 from __future__ import annotations
 
 from collections.abc import Iterator
@@ -8,7 +9,7 @@ from dengine._core.http.protobuf import Codec, DecodeError, TooManyElements
 from dengine._server.etcd.errors import INTERNAL, EtcdError, over_limit
 from dengine._server.etcd.messages import ENUMS, FIELD_NUMBERS, MESSAGES
 
-PIECE_BYTES = 64 << 10      # a long list is encoded this much at a time
+PIECE_BYTES = 64 << 10  # a long list is encoded this much at a time
 
 
 def build_codecs() -> dict[str, Codec]:
@@ -17,8 +18,12 @@ def build_codecs() -> dict[str, Codec]:
     for message, fields in MESSAGES.items():
         for number, (name, kind) in enumerate(fields.items(), 1):
             element = kind[0] if isinstance(kind, list) else kind
-            codecs[message].add_field(name, FIELD_NUMBERS.get((message, name), number),
-                                      kinds.get(element, element), isinstance(kind, list))
+            codecs[message].add_field(
+                name,
+                FIELD_NUMBERS.get((message, name), number),
+                kinds.get(element, element),
+                isinstance(kind, list),
+            )
     return codecs
 
 

@@ -1,4 +1,5 @@
 """etcd range requests: bounds, filtering, sorting and historical reads."""
+
 from __future__ import annotations
 
 import asyncio
@@ -21,16 +22,20 @@ if TYPE_CHECKING:
     from dengine._core.calls.history import Row
     from dengine._core.store.kv import Pin
 
-THREADED_COUNT = 1_000_000          # keys; in a larger store, ranges are counted in a thread
-BATCH, BATCH_BYTES = 1000, 1 << 20      # rows read without yielding to the loop
-MAX_KEY = 4096              # bytes
-KEY, VERSION, CREATE, MOD, VALUE = range(5)         # sort targets
+THREADED_COUNT = 1_000_000  # keys; in a larger store, ranges are counted in a thread
+BATCH, BATCH_BYTES = 1000, 1 << 20  # rows read without yielding to the loop
+MAX_KEY = 4096  # bytes
+KEY, VERSION, CREATE, MOD, VALUE = range(5)  # sort targets
 DESCEND = 2
-ROWS = Part.ROWS            # looking up a member of an enum is slow
+ROWS = Part.ROWS  # looking up a member of an enum is slow
 # Extracts each sort target from a row.
 SORT_KEYS: dict[int, Callable[[Any], Any]] = {
-    KEY: itemgetter(0), VERSION: itemgetter(4), CREATE: itemgetter(3), MOD: itemgetter(2),
-    VALUE: itemgetter(1)}
+    KEY: itemgetter(0),
+    VERSION: itemgetter(4),
+    CREATE: itemgetter(3),
+    MOD: itemgetter(2),
+    VALUE: itemgetter(1),
+}
 
 
 class Bounds(NamedTuple):
@@ -70,8 +75,14 @@ def key_value(row: Row | None, *, value: bool = True) -> dict[str, Any] | None:
     """Convert a row to the fields of a KeyValue."""
     if row is None:
         return None
-    return {"key": row[0], "create_revision": row[3] + 1, "mod_revision": row[2] + 1,
-            "version": row[4], "value": row[1] if value else b"", "lease": row[5]}
+    return {
+        "key": row[0],
+        "create_revision": row[3] + 1,
+        "mod_revision": row[2] + 1,
+        "version": row[4],
+        "value": row[1] if value else b"",
+        "lease": row[5],
+    }
 
 
 # ------------------------------------------------------------------------------------- one range
@@ -84,9 +95,12 @@ async def read_range(engine: EngineBase, request: Any) -> dict[str, Any]:
     if request.range_end or request.revision > 0 or request.count_only or has_filters(request):
         span = bounds(key, request.range_end)
         return {"header": header, **await select(engine, pin, span, request)}
-    row = next(pin.scan(b"", key, key + b"\0", part=ROWS), None)    # the common case: one key
-    return {"header": header} if row is None else {
-        "header": header, "kvs": [key_value(row, value=not request.keys_only)], "count": 1}
+    row = next(pin.scan(b"", key, key + b"\0", part=ROWS), None)  # the common case: one key
+    return (
+        {"header": header}
+        if row is None
+        else {"header": header, "kvs": [key_value(row, value=not request.keys_only)], "count": 1}
+    )
 
 
 async def select(engine: EngineBase, pin: Pin, span: Bounds, request: Any) -> dict[str, Any]:
@@ -108,18 +122,26 @@ async def select(engine: EngineBase, pin: Pin, span: Bounds, request: Any) -> di
         return {"count": count}
     if not (has_filters(request) or request.sort_target != KEY or request.sort_order == DESCEND):
         return range_fields(request, view.rows(min(BATCH, limit or BATCH)), count, count)
-    runs = []                                   # sorted runs, without the values that `pin` has
+    runs = []  # sorted runs, without the values that `pin` has
     for rows in view.batches(limit):
-        runs.append([row if request.sort_target == VALUE or not view.is_current(row)
-                     else (row[0], None, *row[2:]) for row in filter_and_sort(request, rows)])
+        runs.append(
+            [
+                row
+                if request.sort_target == VALUE or not view.is_current(row)
+                else (row[0], None, *row[2:])
+                for row in filter_and_sort(request, rows)
+            ]
+        )
         view.reserve(runs[-1])
         await asyncio.sleep(0)
         await pace()
-    merged: Iterable[Any] = heapq.merge(*runs, key=SORT_KEYS[request.sort_target],
-                                        reverse=request.sort_order == DESCEND)
+    merged: Iterable[Any] = heapq.merge(
+        *runs, key=SORT_KEYS[request.sort_target], reverse=request.sort_order == DESCEND
+    )
     if not request.keys_only:
-        merged = (row if row[1] is not None else (*(pin.entry(row[0]) or ()), *row[3:])
-                  for row in merged)
+        merged = (
+            row if row[1] is not None else (*(pin.entry(row[0]) or ()), *row[3:]) for row in merged
+        )
     return range_fields(request, merged, sum(map(len, runs)), count)
 
 
@@ -135,12 +157,12 @@ class View:
     """A range of a pinned store, as it is or, after `rewind`, as it was."""
 
     def __init__(self, pin: Pin, span: Bounds, hold: Hold | None = None) -> None:
-        self.hold = hold                        # of the response that keeps these rows
+        self.hold = hold  # of the response that keeps these rows
         self.pin = pin
         self.span = span
         self.past: history.Rewind | None = None
-        self.replaced: list[list[Row]] = []     # sorted runs of the rows that have changed since
-        self.size = 0                           # bytes reserved in `hold`
+        self.replaced: list[list[Row]] = []  # sorted runs of the rows that have changed since
+        self.size = 0  # bytes reserved in `hold`
 
     def reserve(self, rows: list[Any]) -> None:
         if self.hold is not None:
@@ -187,8 +209,11 @@ class View:
         replaced = heapq.merge(*self.replaced)
         old = next(replaced, None)
         while not scan.ended:
-            rows = (scan.take(at_once, BATCH_BYTES) if self.past is None
-                    else self.past.unchanged(scan, at_once, BATCH_BYTES))
+            rows = (
+                scan.take(at_once, BATCH_BYTES)
+                if self.past is None
+                else self.past.unchanged(scan, at_once, BATCH_BYTES)
+            )
             for row in rows:
                 while old and old < row:
                     yield old
@@ -201,8 +226,12 @@ class View:
 
 
 def has_filters(request: Any) -> bool:
-    return bool(request.min_mod_revision or request.max_mod_revision
-                or request.min_create_revision or request.max_create_revision)
+    return bool(
+        request.min_mod_revision
+        or request.max_mod_revision
+        or request.min_create_revision
+        or request.max_create_revision
+    )
 
 
 def rows_needed(request: Any) -> int | None:
@@ -214,20 +243,29 @@ def rows_needed(request: Any) -> int | None:
 
 def filter_and_sort(request: Any, rows: list[Row]) -> list[Row]:
     """Filter and sort rows that are in key order."""
-    for by, low, high in ((MOD, request.min_mod_revision, request.max_mod_revision),
-                          (CREATE, request.min_create_revision, request.max_create_revision)):
+    for by, low, high in (
+        (MOD, request.min_mod_revision, request.max_mod_revision),
+        (CREATE, request.min_create_revision, request.max_create_revision),
+    ):
         if low or high:
             at = SORT_KEYS[by]
-            rows = [row for row in rows
-                    if (not low or at(row) + 1 >= low) and (not high or at(row) + 1 <= high)]
+            rows = [
+                row
+                for row in rows
+                if (not low or at(row) + 1 >= low) and (not high or at(row) + 1 <= high)
+            ]
     if request.sort_order or request.sort_target != KEY:
-        rows = sorted(rows, key=SORT_KEYS[request.sort_target],
-                      reverse=request.sort_order == DESCEND)
+        rows = sorted(
+            rows, key=SORT_KEYS[request.sort_target], reverse=request.sort_order == DESCEND
+        )
     return rows
 
 
 def range_fields(request: Any, rows: Iterable[Row], found: int, count: int) -> dict[str, Any]:
     """Build the response fields. `found` of the range's `count` rows passed the filters."""
     wanted = islice(rows, request.limit if request.limit > 0 else None)
-    return {"kvs": (key_value(row, value=not request.keys_only) for row in wanted),
-            "more": 0 < request.limit < found, "count": count}
+    return {
+        "kvs": (key_value(row, value=not request.keys_only) for row in wanted),
+        "more": 0 < request.limit < found,
+        "count": count,
+    }

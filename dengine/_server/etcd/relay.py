@@ -4,6 +4,7 @@ TLS must choose HTTP/2 whenever a client offers it, because gRPC needs it. curl 
 offer it too. Each of their requests counts as one connection of that server, so the same limits,
 timeouts and access checks apply.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -18,7 +19,7 @@ from dengine._server.etcd.errors import UNAVAILABLE, EtcdError
 
 # Headers that describe one HTTP/1.1 connection, or how a body is sent over it.
 HOP_BY_HOP = (b"connection", b"transfer-encoding", b"expect", b"upgrade")
-LINGER_S = 1.0              # for the rest of a request that was refused
+LINGER_S = 1.0  # for the rest of a request that was refused
 LINE_BREAK = re.compile(b"[\r\n]")
 
 
@@ -31,8 +32,8 @@ class Relay(asyncio.Transport):
         self.protocol = protocol
         self.pseudo = {name: value for name, value in self.stream.headers or () if name[:1] == b":"}
         self.parser: Any = HttpResponseParser(self)
-        self.headers: list[tuple[bytes, bytes]] = []    # of the response
-        self.complete = False                   # the whole response has been written
+        self.headers: list[tuple[bytes, bytes]] = []  # of the response
+        self.complete = False  # the whole response has been written
         self.reading = True
         self.paused = self.closing = False
 
@@ -49,26 +50,33 @@ class Relay(asyncio.Transport):
             finally:
                 self.protocol.connection_lost(None)
         finally:
-            self.parser = None                  # it refers back to this object
+            self.parser = None  # it refers back to this object
         if not self.complete:
             raise EtcdError(UNAVAILABLE, "the response is incomplete")
-        with suppress(TimeoutError):            # curl drops a response that ends its upload
+        with suppress(TimeoutError):  # curl drops a response that ends its upload
             async with asyncio.timeout(LINGER_S):
                 while not self.stream.ended:
                     self.read()
                     await self.call.changed()
 
     def read(self) -> bytes:
-        self.call.connection.mark()             # to send the new window
+        self.call.connection.mark()  # to send the new window
         return self.stream.read_body()
 
     def request_lines(self) -> list[bytes]:
-        headers = [(name, value) for name, value in self.stream.headers or ()
-                   if name not in self.pseudo and name not in (*HOP_BY_HOP, b"content-length")]
+        headers = [
+            (name, value)
+            for name, value in self.stream.headers or ()
+            if name not in self.pseudo and name not in (*HOP_BY_HOP, b"content-length")
+        ]
         if b":authority" in self.pseudo and b"host" not in dict(headers):
             headers.append((b"host", self.pseudo[b":authority"]))
-        return [b"%b %b HTTP/1.1" % (self.pseudo.get(b":method", b""), self.stream.path),
-                b"connection: close", b"transfer-encoding: chunked", *map(b": ".join, headers)]
+        return [
+            b"%b %b HTTP/1.1" % (self.pseudo.get(b":method", b""), self.stream.path),
+            b"connection: close",
+            b"transfer-encoding: chunked",
+            *map(b": ".join, headers),
+        ]
 
     async def exchange(self, head: bytes) -> None:
         self.protocol.data_received(head)

@@ -4,6 +4,7 @@ Each response carries the revision up to which its watch is complete, and client
 after a disconnect. Responses are produced as the client reads them, so a slow client costs only a
 position in the history. If the node loses quorum, the stream ends with an error.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -28,20 +29,20 @@ if TYPE_CHECKING:
     from dengine._core.http.access import Caller
     from dengine._server.etcd.operations import Fields, Operations
 
-ALL = 2                     # TaskWatcher mode that reports the rows before and after
-BATCH, BATCH_BYTES = 1000, 256 << 10    # a response ends with the revision that reaches either
-FRAGMENT_BYTES = 3 << 19    # of events per response, if the watch allows fragments
-EVENT_BYTES = 128           # encoded, at most, without keys and values
-REQUESTS = 32               # requests that a stream handles without yielding to the loop
-CHECKS = 2                  # ranges checked at once for watches that start before the history
-ATTEMPTS = 3                # of such a check, during which the history may move on
-PROGRESS_S = 5.0            # idle time before a progress notification, if requested
+ALL = 2  # TaskWatcher mode that reports the rows before and after
+BATCH, BATCH_BYTES = 1000, 256 << 10  # a response ends with the revision that reaches either
+FRAGMENT_BYTES = 3 << 19  # of events per response, if the watch allows fragments
+EVENT_BYTES = 128  # encoded, at most, without keys and values
+REQUESTS = 32  # requests that a stream handles without yielding to the loop
+CHECKS = 2  # ranges checked at once for watches that start before the history
+ATTEMPTS = 3  # of such a check, during which the history may move on
+PROGRESS_S = 5.0  # idle time before a progress notification, if requested
 EMPTY = "mvcc: watcher range is empty"
 DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
 DENIED = "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
 TOO_MANY = "etcdserver: too many watches"
-NO_WATCH = -1               # the ID in responses that belong to no watch, or to all
-PUT, DELETE = 0, 1          # event types, and the filters that exclude them
+NO_WATCH = -1  # the ID in responses that belong to no watch, or to all
+PUT, DELETE = 0, 1  # event types, and the filters that exclude them
 
 
 class Watch:
@@ -49,27 +50,29 @@ class Watch:
 
     def __init__(self, engine: EngineBase, create: Any, number: int) -> None:
         self.number = number
-        self.first = create.start_revision              # may be a future revision
+        self.first = create.start_revision  # may be a future revision
         self.filters = frozenset(create.filters) if create.filters else ()
         self.prev_kv, self.progress_notify = create.prev_kv, create.progress_notify
         self.fragment = create.fragment
-        self.end: Fields | None = None                  # the cancellation to send
+        self.end: Fields | None = None  # the cancellation to send
         self.waiter: asyncio.Future[bool | None] | None = None
-        self.idle = True                                # no events since the last progress timer
+        self.idle = True  # no events since the last progress timer
         revision, _, compacted, base = history.position(engine)
         span = bounds(create.key or b"\0", create.range_end)
         since = revision if create.start_revision <= 0 else create.start_revision - 2
         self.sent = since = max(0, min(since, revision))
-        self.compacted = compacted                      # its events have no previous state
+        self.compacted = compacted  # its events have no previous state
         oldest = max(compacted, base + 2 if base else 0)
         self.watcher = None
         if 0 < create.start_revision < oldest:
             self.end = {"canceled": True, "compact_revision": oldest}
         else:
             low, high = map(shortened, span)
-            self.watcher = (TaskWatcher(engine, None, None, low, high, since, ALL)
-                            if create.range_end else
-                            TaskWatcher(engine, span.low, None, None, None, since, ALL))
+            self.watcher = (
+                TaskWatcher(engine, None, None, low, high, since, ALL)
+                if create.range_end
+                else TaskWatcher(engine, span.low, None, None, None, since, ALL)
+            )
 
     def step(self) -> Fields | None:
         """Return the next response, if any. Afterwards `waiter` is set if it has caught up."""
@@ -135,8 +138,11 @@ def fragments(response: Fields) -> Iterator[Fields]:
     events: list[Fields] = []
     size = 0
     for event in response.get("events", ()):
-        more = EVENT_BYTES + sum(len(kv["key"]) + len(kv.get("value", b""))
-                                 for kv in (event["kv"], event.get("prev_kv")) if kv)
+        more = EVENT_BYTES + sum(
+            len(kv["key"]) + len(kv.get("value", b""))
+            for kv in (event["kv"], event.get("prev_kv"))
+            if kv
+        )
         if events and size + more > FRAGMENT_BYTES:
             yield {"events": events, "fragment": True}
             events, size = [], 0
@@ -159,8 +165,13 @@ class WatchStream:
     """One call. `receive` returns the next request, or None; call `wake` when there is another.
     `room` waits until more responses may be produced."""
 
-    def __init__(self, shared: Watches, caller: Caller, receive: Callable[[], Any],
-                 room: Callable[[], Awaitable[None]] = pace) -> None:
+    def __init__(
+        self,
+        shared: Watches,
+        caller: Caller,
+        receive: Callable[[], Any],
+        room: Callable[[], Awaitable[None]] = pace,
+    ) -> None:
         self.shared = shared
         self.engine = shared.operations.engine
         self.caller = caller
@@ -169,11 +180,11 @@ class WatchStream:
         self.memory = response_memory()
         self.watches: dict[int, Watch] = {}
         self.numbers = count()
-        self.ready: OrderedDict[Watch, None] = OrderedDict()    # those that may have a response
-        self.wants_progress = False             # a progress request has not been answered
+        self.ready: OrderedDict[Watch, None] = OrderedDict()  # those that may have a response
+        self.wants_progress = False  # a progress request has not been answered
         self.timer: asyncio.TimerHandle | None = None
         self.timer_expired = False
-        self.woken = False                      # `wake` was called during this round of work
+        self.woken = False  # `wake` was called during this round of work
         self.idle: asyncio.Future[None] | None = None
 
     def wake(self, _: object = None) -> None:
@@ -205,7 +216,7 @@ class WatchStream:
                         await pace()
                     for response in self.work():
                         yield response
-                        del response            # or it would stay in memory until the next one
+                        del response  # or it would stay in memory until the next one
                     if requests or self.ready or self.woken:
                         await asyncio.sleep(0)
                     else:
@@ -272,7 +283,7 @@ class WatchStream:
                 for part in fragments(found) if watch.fragment else [found]:
                     yield self.response(watch.number, watch.sent, part)
             if watch.waiter is None or is_late(loop) or self.memory.is_full():
-                break                           # it is catching up, or time or memory is used up
+                break  # it is catching up, or time or memory is used up
         if self.wants_progress and not self.ready:
             yield from self.progress()
         if self.timer_expired:
@@ -280,8 +291,9 @@ class WatchStream:
 
     def create(self, request: Any) -> Fields:
         if reason := self.refusal(request):
-            return self.response(NO_WATCH, None,
-                                 {"created": True, "canceled": True, "cancel_reason": reason})
+            return self.response(
+                NO_WATCH, None, {"created": True, "canceled": True, "cancel_reason": reason}
+            )
         number = request.watch_id or next(each for each in self.numbers if each not in self.watches)
         watch = self.watches[number] = Watch(self.engine, request, number)
         self.shared.count += 1

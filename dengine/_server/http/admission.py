@@ -3,6 +3,7 @@
 Compiled code (_core/http/access.pyx) does the same for single keys. Tokens are looked up in
 dengine/_security/tokens.py. With access control off, every request is allowed.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -53,7 +54,7 @@ class Rule(NamedTuple):
 
 
 PUBLIC, ANY_TOKEN = Rule(0, public=True), Rule(0)
-BY_OPERATION = Rule(0, by_key=True)             # the request names its operations
+BY_OPERATION = Rule(0, by_key=True)  # the request names its operations
 
 
 class Admission:
@@ -66,15 +67,18 @@ class Admission:
         self.eventual = eventual
         self.guard = Guard(engine.driver, self.find_caller, names_of, self.on_unknown)
 
-    def find_caller(self, records: dict[bytes, bytes], authorization: bytes | None,
-                    certificate: tuple[str, ...]) -> Caller:
+    def find_caller(
+        self, records: dict[bytes, bytes], authorization: bytes | None, certificate: tuple[str, ...]
+    ) -> Caller:
         if authorization is not None and hmac.compare_digest(
-                self.operator_hash, hashed(parse_authorization(authorization))):
+            self.operator_hash, hashed(parse_authorization(authorization))
+        ):
             return OPERATOR
         return find_caller(records, authorization, certificate)
 
     def protect(self, rule: Rule, handler: Handler, stale: bool) -> Handler:
         """Wrap the handler with its route's rule. For `stale`, see `identify`."""
+
         async def admit(request: Request) -> Response | Problem:
             caller = await self.identify(request, stale=stale or self.is_stale_read(request))
             if caller is None:
@@ -124,14 +128,18 @@ class Admission:
 
     async def on_unknown(self, writer: ResponseWriter) -> None:
         """Respond to a single-key request whose token was unknown here when it arrived."""
+
         async def handler(request: Request) -> Response | Problem:
             caller = await self.identify(request, stale=True)
             if caller is None:
                 return no_leader(request)
             return retry_now(request) if caller.name else unknown(request)
 
-        headers = {} if writer.authorization is None else {
-            "authorization": writer.authorization.decode("latin-1")}
+        headers = (
+            {}
+            if writer.authorization is None
+            else {"authorization": writer.authorization.decode("latin-1")}
+        )
         request = Request("", "", "", headers, b"", writer.caller, writer.current_caller)
         await respond(handler, request, writer)
 
@@ -156,9 +164,12 @@ def unknown(request: Request) -> Response | Problem:
     if is_operator(token):
         return unauthorized(
             "this admin.token is from another node or from before a restart; it is valid only on "
-            "its own node, so use an --admin token for the whole cluster")
-    return unauthorized(f"unknown token {token.partition('.')[0]} or wrong secret: it was revoked, "
-                        "or belongs to another cluster")
+            "its own node, so use an --admin token for the whole cluster"
+        )
+    return unauthorized(
+        f"unknown token {token.partition('.')[0]} or wrong secret: it was revoked, "
+        "or belongs to another cluster"
+    )
 
 
 def no_leader(request: Request) -> Problem:
@@ -169,8 +180,12 @@ def no_leader(request: Request) -> Problem:
 def retry_now(request: Request) -> Response:
     """Ask for an immediate retry, because the token has now replicated to this node."""
     row = OUTCOMES[no_leader(request).name]
-    return problem_response(f"{row.detail('the token has only just reached this node')}.",
-                            row.code, row.http, {"Retry-After": "0"})
+    return problem_response(
+        f"{row.detail('the token has only just reached this node')}.",
+        row.code,
+        row.http,
+        {"Retry-After": "0"},
+    )
 
 
 def unauthorized(why: str) -> Response:
@@ -182,7 +197,11 @@ def unauthorized(why: str) -> Response:
 def names_of(transport: asyncio.BaseTransport) -> tuple[str, ...]:
     """Return the common names and alternative names in the client's certificate."""
     certificate: Mapping[str, Any] = transport.get_extra_info("peercert") or {}
-    common = [value for part in certificate.get("subject", ()) for name, value in part
-              if name == "commonName"]
+    common = [
+        value
+        for part in certificate.get("subject", ())
+        for name, value in part
+        if name == "commonName"
+    ]
     names = [*common, *(name for _, name in certificate.get("subjectAltName", ()))]
     return tuple(dict.fromkeys(name for name in names if name))

@@ -18,6 +18,7 @@ handler is cancelled (`asyncio.CancelledError`) when the client disconnects. An 
 also cancelled when the server stops, and may then yield one last piece. The server imposes no other
 time limit, so handlers must set their own deadlines.
 """
+
 import asyncio
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping
@@ -34,26 +35,28 @@ from dengine.errors import Error, RequestError, TooLargeError
 
 KEY = re.compile(r"[!-~]{1,255}")
 BAD_ESCAPE = re.compile("%(?![0-9A-Fa-f]{2}).{0,2}")
-MAX_JSON_VALUES = 250_000       # per body: 25 for each operation of the largest transaction
-INLINE_BYTES = 64 << 10         # JSON up to this size is processed on the event loop, in a few ms
+MAX_JSON_VALUES = 250_000  # per body: 25 for each operation of the largest transaction
+INLINE_BYTES = 64 << 10  # JSON up to this size is processed on the event loop, in a few ms
 T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
 class Request:
     method: str
-    path: str                       # as sent, still percent-encoded
-    query: str                      # as sent, without the question mark
-    headers: Mapping[str, str]      # by lowercase name; repeated headers are joined with ", "
+    path: str  # as sent, still percent-encoded
+    query: str  # as sent, without the question mark
+    headers: Mapping[str, str]  # by lowercase name; repeated headers are joined with ", "
     body: bytes
-    caller: Caller = UNRESTRICTED       # as authenticated when the request arrived
-    current_caller: Callable[[], Caller] = lambda: UNRESTRICTED     # authenticates again
-    peer: str = ""                  # the client's address
+    caller: Caller = UNRESTRICTED  # as authenticated when the request arrived
+    current_caller: Callable[[], Caller] = lambda: UNRESTRICTED  # authenticates again
+    peer: str = ""  # the client's address
 
     def parameters(self, *names: str) -> dict[str, str]:
         """Return the query parameters. Raise RequestError for unknown or repeated ones."""
-        return {name: value.decode(errors="replace")
-                for name, value in self.raw_parameters(*names).items()}
+        return {
+            name: value.decode(errors="replace")
+            for name, value in self.raw_parameters(*names).items()
+        }
 
     def raw_parameters(self, *names: str) -> dict[str, bytes]:
         """Like `parameters`, but return bytes, since keys need not be text."""
@@ -62,11 +65,14 @@ class Request:
         fields = parse_qs(self.query, keep_blank_values=True, errors="surrogateescape")
         for name, values in fields.items():
             if name not in names:
-                raise RequestError(f"unknown parameter {raw(name).decode(errors='replace')}; "
-                                   f"this route accepts {', '.join(names) or 'none'}")
+                raise RequestError(
+                    f"unknown parameter {raw(name).decode(errors='replace')}; "
+                    f"this route accepts {', '.join(names) or 'none'}"
+                )
             if len(values) > 1:
-                raise RequestError(f"the parameter {name} is given {len(values)} times; give it "
-                                   "only once")
+                raise RequestError(
+                    f"the parameter {name} is given {len(values)} times; give it only once"
+                )
         return {name: raw(values[0]) for name, values in fields.items()}
 
 
@@ -80,11 +86,11 @@ class Response:
     body: bytes | AsyncGenerator[bytes, None] = b""
     content_type: str = "application/json"
     status: int = 200
-    code: str = "ok"                # label in the request metrics; the problem code for errors
+    code: str = "ok"  # label in the request metrics; the problem code for errors
     headers: Mapping[str, str] = field(default_factory=dict)
-    size: int | None = None         # length of a stream in bytes, if known
-    endless: bool = False           # a stream that runs until the client leaves or the server stops
-    head_first: bool = False        # send a stream's headers at once, not with its first piece
+    size: int | None = None  # length of a stream in bytes, if known
+    endless: bool = False  # a stream that runs until the client leaves or the server stops
+    head_first: bool = False  # send a stream's headers at once, not with its first piece
 
 
 Handler = Callable[[Request], Response | Problem | Awaitable[Response | Problem]]
@@ -94,8 +100,10 @@ def idempotency_key(request: Request) -> bytes | None:
     """Return the request's Idempotency-Key, if any. Raise RequestError if it is malformed."""
     key = request.headers.get("idempotency-key")
     if key is not None and not KEY.fullmatch(key):
-        raise RequestError("Idempotency-Key must be a single value of 1 to 255 visible characters; "
-                           "send a new random value with each request")
+        raise RequestError(
+            "Idempotency-Key must be a single value of 1 to 255 visible characters; "
+            "send a new random value with each request"
+        )
     return None if key is None else key.encode()
 
 
@@ -105,7 +113,7 @@ def check_json_size(body: bytes) -> None:
         return
     if b"\\" in body:
         body = body.replace(b"\\\\", b"").replace(b'\\"', b"")
-    parts = body.split(b'"', 4 * MAX_JSON_VALUES)       # a field has up to two strings
+    parts = body.split(b'"', 4 * MAX_JSON_VALUES)  # a field has up to two strings
     structure = b"".join(parts[::2])
     if len(parts) > 4 * MAX_JSON_VALUES or sum(map(structure.count, b",[{")) > MAX_JSON_VALUES:
         raise TooLargeError(f"the JSON has more than {MAX_JSON_VALUES} values; split the request")
@@ -120,6 +128,7 @@ async def offload(size: int, work: Callable[..., T], *arguments: Any) -> T:
 
 def body_of(pieces: Iterator[bytes]) -> bytes | AsyncGenerator[bytes, None]:
     """Return a short body as bytes, and a long one as a stream generated as the client reads."""
+
     def gathered() -> bytes:
         data = bytearray()
         for piece in pieces:
@@ -141,13 +150,20 @@ def as_json(value: object, status: int = 200) -> Response:
     return Response(msgspec.json.encode(value), status=status)
 
 
-def problem_response(why: str, code: str, status: int,
-                     headers: Mapping[str, str] | None = None) -> Response:
+def problem_response(
+    why: str, code: str, status: int, headers: Mapping[str, str] | None = None
+) -> Response:
     """Return a problem response (RFC 9457) that is not in the outcome table."""
-    body = {"type": f"urn:dengine:problem:{code}", "title": REASONS[status],
-            "status": status, "code": code, "detail": why}
-    return Response(msgspec.json.encode(body), "application/problem+json", status, code,
-                    headers or {})
+    body = {
+        "type": f"urn:dengine:problem:{code}",
+        "title": REASONS[status],
+        "status": status,
+        "code": code,
+        "detail": why,
+    }
+    return Response(
+        msgspec.json.encode(body), "application/problem+json", status, code, headers or {}
+    )
 
 
 def error_response(error: Error, code: str) -> Response:
@@ -158,12 +174,14 @@ def error_response(error: Error, code: str) -> Response:
         return problem_response(f"{sentence(str(error))}.", code, 400)
     row = row or OUTCOMES["HAS_STOPPED"]
     why = row.detail() if str(error) == row.message() else sentence(str(error))
-    return problem_response(f"{why}.", row.code, row.http,
-                            {"Retry-After": str(row.wait_s)} if row.wait_s else {})
+    return problem_response(
+        f"{why}.", row.code, row.http, {"Retry-After": str(row.wait_s)} if row.wait_s else {}
+    )
 
 
 def with_problems(handler: Callable[[Request], Awaitable[Response]], code: str) -> Handler:
     """Wrap a handler so that the errors it raises become responses; see `error_response`."""
+
     async def run(request: Request) -> Response:
         try:
             return await handler(request)

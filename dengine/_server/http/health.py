@@ -3,6 +3,7 @@
 Each connection gets one small request with a short timeout, so that no client can tie up the port.
 Note that without access control, anyone who can reach this port can download a backup.
 """
+
 import asyncio
 import os
 import re
@@ -28,14 +29,28 @@ from dengine._server.route_table import HEALTH, protected
 from dengine._system.files import Files
 from dengine.errors import Error, OutcomeUnknownError, RequestError
 
-REQUEST_BYTES = 8192        # limit for a whole request; health checks are much smaller
-CONNECTIONS = 128           # enough for a few checkers with one connection each
-TIMEOUT_MS = 5000           # for the whole connection, excluding the time in /admin handlers
-PIECE = 1 << 20             # bytes of a snapshot read at once
-STALLED_MS = 60_000         # for a client that stops reading a response
-PUBLIC = ("node_id", "role", "term", "leader", "commit", "applied", "formed", "ready",
-          "unavailable", "recovering", "disk_full", "memory_full", "level", "version")
-CHANGES = ("add", "promote", "remove", "replace")       # membership changes
+REQUEST_BYTES = 8192  # limit for a whole request; health checks are much smaller
+CONNECTIONS = 128  # enough for a few checkers with one connection each
+TIMEOUT_MS = 5000  # for the whole connection, excluding the time in /admin handlers
+PIECE = 1 << 20  # bytes of a snapshot read at once
+STALLED_MS = 60_000  # for a client that stops reading a response
+PUBLIC = (
+    "node_id",
+    "role",
+    "term",
+    "leader",
+    "commit",
+    "applied",
+    "formed",
+    "ready",
+    "unavailable",
+    "recovering",
+    "disk_full",
+    "memory_full",
+    "level",
+    "version",
+)
+CHANGES = ("add", "promote", "remove", "replace")  # membership changes
 
 
 class Node(Status, Protocol):
@@ -56,32 +71,53 @@ class Node(Status, Protocol):
 
     async def transfer(self, to: int = 0) -> int: ...
 
-    async def change_members(self, action: str, node: int, address: str = "", *,
-                             promote: bool = False) -> None: ...
+    async def change_members(
+        self, action: str, node: int, address: str = "", *, promote: bool = False
+    ) -> None: ...
 
 
 class Health:
     """The health port's routes, and the protocol factory for its listener."""
 
-    def __init__(self, node: Node, http: Requests | None, names: Set[str] = frozenset(),
-                 engine: EngineBase | None = None, admission: Admission | None = None,
-                 audit: Audit | None = None, cluster: str = "") -> None:
+    def __init__(
+        self,
+        node: Node,
+        http: Requests | None,
+        names: Set[str] = frozenset(),
+        engine: EngineBase | None = None,
+        admission: Admission | None = None,
+        audit: Audit | None = None,
+        cluster: str = "",
+    ) -> None:
         self.node = node
-        self.cluster = cluster          # cluster name
-        self.engine = engine or EngineBase()      # for routes that write
+        self.cluster = cluster  # cluster name
+        self.engine = engine or EngineBase()  # for routes that write
         self.audit = audit or Audit(0)
         self.access_required = admission is not None
         self.metrics = Metrics(node, http)
-        self.stopping = False           # if set, of the checks only /health returns 200
+        self.stopping = False  # if set, of the checks only /health returns 200
         self.page = Page(self.overview, lambda: self.stopping)
         self.server = HttpServer(
-            None, find=Routes(protected(HEALTH, self.routes(), admission), Problem.NO_CHECK,
-                              admission, self.audited).find,
-            guard=None if admission is None else admission.guard, single_request=True, names=names,
-            max_connections=CONNECTIONS, idle_timeout_ms=TIMEOUT_MS, header_timeout_ms=TIMEOUT_MS,
-            stalled_timeout_ms=STALLED_MS, max_header_bytes=REQUEST_BYTES,
+            None,
+            find=Routes(
+                protected(HEALTH, self.routes(), admission),
+                Problem.NO_CHECK,
+                admission,
+                self.audited,
+            ).find,
+            guard=None if admission is None else admission.guard,
+            single_request=True,
+            names=names,
+            max_connections=CONNECTIONS,
+            idle_timeout_ms=TIMEOUT_MS,
+            header_timeout_ms=TIMEOUT_MS,
+            stalled_timeout_ms=STALLED_MS,
+            max_header_bytes=REQUEST_BYTES,
             # The limit on the whole request applies before any of these.
-            max_line_bytes=REQUEST_BYTES, max_headers=REQUEST_BYTES, max_body_bytes=1 << 62)
+            max_line_bytes=REQUEST_BYTES,
+            max_headers=REQUEST_BYTES,
+            max_body_bytes=1 << 62,
+        )
 
     def __call__(self) -> Connection:
         return self.server()
@@ -116,7 +152,7 @@ class Health:
             return handler
 
         async def run(request: Request) -> Response | Problem:
-            status = 0                          # outcome unknown
+            status = 0  # outcome unknown
             try:
                 response = handler(request)
                 response = await response if isawaitable(response) else response
@@ -124,15 +160,19 @@ class Health:
                 return response
             finally:
                 action = redacted(f"{path}{request.query and f'?{request.query}'}")
-                await self.audit.record(request.current_caller().name, request.peer, method,
-                                        action, status)
+                await self.audit.record(
+                    request.current_caller().name, request.peer, method, action, status
+                )
 
         return run
 
     def overview(self) -> dict[str, object]:
         """Return the data for /admin/status and the status page."""
-        return self.node.overview() | {"cluster_name": self.cluster, "tls": self.tls(),
-                                       "access_required": self.access_required}
+        return self.node.overview() | {
+            "cluster_name": self.cluster,
+            "tls": self.tls(),
+            "access_required": self.access_required,
+        }
 
     def tls(self) -> dict[str, object] | None:
         """Return the TLS status, or None if TLS is off."""
@@ -140,9 +180,15 @@ class Health:
         if identity is None:
             return None
         left = {file: round(at - time.time()) for file, at in identity.contexts.expires.items()}
-        return {"mixed": identity.mixed, "expires_in_s": min(left.values()),
-                "expiring": [{"file": file, "in_s": seconds} for file, seconds in left.items()
-                             if seconds < EXPIRY_WARNING_S]}
+        return {
+            "mixed": identity.mixed,
+            "expires_in_s": min(left.values()),
+            "expiring": [
+                {"file": file, "in_s": seconds}
+                for file, seconds in left.items()
+                if seconds < EXPIRY_WARNING_S
+            ],
+        }
 
     def check_response(self, is_ok: Callable[[], bool]) -> Response:
         """Return 200 or 503, with the node's status as the body."""
@@ -154,8 +200,11 @@ class Health:
         status = self.node.status()
         if self.access_required and public:
             return {name: status[name] for name in PUBLIC if name in status}
-        return {name: value for name, value in status.items()
-                if name not in (without or ("counters", "latency"))}
+        return {
+            name: value
+            for name, value in status.items()
+            if name not in (without or ("counters", "latency"))
+        }
 
     async def transfer(self, request: Request) -> Response:
         """Transfer leadership to node ?to=ID, or the most up-to-date one. Return the new leader."""
@@ -188,8 +237,12 @@ class Health:
         try:
             fields = request.parameters("id", "address", "promote")
             promote = flag("promote", {"promote": fields.get("promote", "").encode() or b"0"})
-            await self.node.change_members(action, parse_node_id("id", fields.get("id", "")),
-                                           fields.get("address", ""), promote=promote)
+            await self.node.change_members(
+                action,
+                parse_node_id("id", fields.get("id", "")),
+                fields.get("address", ""),
+                promote=promote,
+            )
             return as_json(self.node.overview()["members"])
         except RequestError as error:
             return problem_response(str(error), "bad_change", 400)
@@ -222,8 +275,9 @@ class Health:
             return Problem.NO_CHECK
         path = self.node.newest_snapshot()
         if not path:
-            return problem_response("this node has no snapshot yet; POST /admin/snapshot first",
-                                    "no_snapshot", 503)
+            return problem_response(
+                "this node has no snapshot yet; POST /admin/snapshot first", "no_snapshot", 503
+            )
         try:
             size = os.stat(path, dir_fd=self.node.files.fd).st_size
         except OSError as error:

@@ -23,20 +23,21 @@ client that abandons a request to a proxy resets the connection (SO_LINGER of 0 
 stays in its own kernel. During a connection flood that triggers SYN cookies, a handshake may take
 two minutes.
 """
+
 from typing import NamedTuple
 
-CLIENT_MS = 16_000      # from a client's first attempt to its last
-PROXY_MS = 14_000       # the same for a proxy
-LINK_MS = 2_000         # a silent peer connection is dropped within this time
-HANDSHAKES = 1          # SYN-ACK retries, so that a half-open connection expires after 3 s
+CLIENT_MS = 16_000  # from a client's first attempt to its last
+PROXY_MS = 14_000  # the same for a proxy
+LINK_MS = 2_000  # a silent peer connection is dropped within this time
+HANDSHAKES = 1  # SYN-ACK retries, so that a half-open connection expires after 3 s
 HANDSHAKE_MS = 3_000
 
 
 class Timeouts(NamedTuple):
     """A node's timeouts for client connections, in milliseconds."""
 
-    idle: int           # until an idle connection is closed
-    late: int           # from a client's last response until its next write must start
+    idle: int  # until an idle connection is closed
+    late: int  # from a client's last response until its next write must start
 
 
 def safe_timeouts(idle_timeout_ms: int, retention_ms: int) -> Timeouts:

@@ -1,4 +1,5 @@
 """/leases: grant, renew, inspect and revoke leases. /item/KEY: a key with its metadata."""
+
 from __future__ import annotations
 
 import re
@@ -24,7 +25,7 @@ from dengine._server.http.handler import Request, Response, idempotency_key, pro
 from dengine._server.http.ranges import abbreviated, consistency, number, text_of
 from dengine.errors import RequestError
 
-PAGE = 1000                 # leases per response if no limit is given
+PAGE = 1000  # leases per response if no limit is given
 MAX_PAGE = 10_000
 
 
@@ -75,20 +76,22 @@ class Leases:
     async def grant(self, request: Request) -> Response:
         request.parameters()
         ttl = check_ttl(fields(request, "ttl")["ttl"])
-        id = await leases.grant(self.engine, round(ttl * 1000),
-                                idempotency=idempotency_key(request))
+        id = await leases.grant(
+            self.engine, round(ttl * 1000), idempotency=idempotency_key(request)
+        )
         return self.respond(LeaseInfo(id, ttl, ttl, []))
 
     async def renew(self, request: Request) -> Response:
         """Renew leases. This is always safe to retry, so Idempotency-Key is ignored."""
         request.parameters()
         ids = fields(request, "ids")["ids"]
-        if isinstance(ids, list):               # in JSON, 3.0 is the number 3
+        if isinstance(ids, list):  # in JSON, 3.0 is the number 3
             ids = [int(id) if type(id) is float and id.is_integer() else id for id in ids]
-        if not isinstance(ids, list) or not all(
-                type(id) is int and 0 < id < 2**63 for id in ids):
-            raise RequestError('ids must be a list of lease IDs; send {"ids": [N, …]} with the '
-                               "IDs returned by POST /leases")
+        if not isinstance(ids, list) or not all(type(id) is int and 0 < id < 2**63 for id in ids):
+            raise RequestError(
+                'ids must be a list of lease IDs; send {"ids": [N, …]} with the '
+                "IDs returned by POST /leases"
+            )
         # Clients renew all their leases at once, so one forbidden lease must not fail the others.
         gone, denied = await renew_leases(self.engine, request.caller, ids)
         if denied and len(denied) == len(ids):
@@ -106,22 +109,32 @@ class Leases:
 
     async def revoke(self, request: Request) -> Response:
         request.parameters()
-        ended = await revoke_lease(self.engine, request.caller, id_of(request),
-                                   idempotency_key(request))
+        ended = await revoke_lease(
+            self.engine, request.caller, id_of(request), idempotency_key(request)
+        )
         return self.respond(Revocation(ended))
 
     async def all(self, request: Request) -> Response:
-        params = {name: value for name, value in request.raw_parameters(
-            "start", "limit", "consistency").items() if value}
+        params = {
+            name: value
+            for name, value in request.raw_parameters("start", "limit", "consistency").items()
+            if value
+        }
         start = number("start", params, 2**63 - 1) or 1
         limit = number("limit", params, MAX_PAGE)
         limit = PAGE if limit is None else limit
-        found = await leases.leases(self.engine, start - 1, limit + 1,
-                                    consistency=consistency(params))
-        return self.respond(LeasePage(
-            [LeaseSummary(id, seconds(ttl), seconds(left), count)
-             for id, ttl, left, count in found[:limit]],
-            found[limit][0] if len(found) > limit else None))
+        found = await leases.leases(
+            self.engine, start - 1, limit + 1, consistency=consistency(params)
+        )
+        return self.respond(
+            LeasePage(
+                [
+                    LeaseSummary(id, seconds(ttl), seconds(left), count)
+                    for id, ttl, left, count in found[:limit]
+                ],
+                found[limit][0] if len(found) > limit else None,
+            )
+        )
 
     async def item(self, request: Request) -> Response:
         params = request.raw_parameters("consistency")
@@ -135,17 +148,26 @@ class Leases:
         if found is None:
             return missing("key", self.engine)
         value, created, changed, version, lease, left = found
-        return self.respond({**text_of("key", key), **text_of("value", value), "revision": changed,
-                             "created": created, "version": version, "lease": lease,
-                             "remaining": None if left is None else seconds(left)})
+        return self.respond(
+            {
+                **text_of("key", key),
+                **text_of("value", value),
+                "revision": changed,
+                "created": created,
+                "version": version,
+                "lease": lease,
+                "remaining": None if left is None else seconds(left),
+            }
+        )
 
     def respond(self, value: object) -> Response:
         return Response(msgspec.json.encode(value), headers=revision(self.engine))
 
 
 def only_post(_: Request) -> Response:
-    return problem_response("This path accepts only POST.", "method_not_allowed", 405,
-                            {"Allow": "POST"})
+    return problem_response(
+        "This path accepts only POST.", "method_not_allowed", 405, {"Allow": "POST"}
+    )
 
 
 def revision(engine: EngineBase) -> dict[str, str]:
@@ -160,8 +182,9 @@ def missing(what: str, engine: EngineBase) -> Response:
 def id_of(request: Request) -> int:
     name = request.path.rpartition("/")[2]
     if not re.fullmatch("[0-9]{1,19}", name) or not 0 < int(name) < 2**63:
-        raise RequestError(f"invalid lease ID {abbreviated(name.encode())}; use the ID returned by "
-                           "POST /leases")
+        raise RequestError(
+            f"invalid lease ID {abbreviated(name.encode())}; use the ID returned by POST /leases"
+        )
     return int(name)
 
 

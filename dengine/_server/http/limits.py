@@ -1,4 +1,5 @@
 """GET /limits: the size limits for writes to this node."""
+
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
@@ -31,7 +32,12 @@ class Limits:
 
     def __call__(self, request: Request) -> Response:
         state = status.report(self.engine.driver)
-        limits = NodeLimits(self.config.limits.key_bytes, self.config.limits.value_bytes,
-                            self.config.http.max_body_bytes, state["level"])
-        return Response(msgspec.json.encode(limits),
-                        headers={"Dengine-Revision": str(state["revision"])})
+        limits = NodeLimits(
+            self.config.limits.key_bytes,
+            self.config.limits.value_bytes,
+            self.config.http.max_body_bytes,
+            state["level"],
+        )
+        return Response(
+            msgspec.json.encode(limits), headers={"Dengine-Revision": str(state["revision"])}
+        )

@@ -1,4 +1,5 @@
 """GET /waiter: a key's position in a lock's queue, so that waiters need not read all of it."""
+
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
@@ -45,6 +46,7 @@ class Waiters:
         except Error as error:
             return error_response(error, "bad_query")
         ahead, revision, orphan = predecessor(self.engine.driver, pin, prefix, key, token)
-        position = QueuePosition(ahead is not None, quote(ahead[len(prefix):]) if ahead else None,
-                                 orphan)
+        position = QueuePosition(
+            ahead is not None, quote(ahead[len(prefix) :]) if ahead else None, orphan
+        )
         return Response(msgspec.json.encode(position), headers={"Dengine-Revision": str(revision)})

@@ -3,6 +3,7 @@
 Arguments are a JSON object (by name), a list (by position), or an object with the positional ones
 under the name `*`. With an Idempotency-Key, a command runs once and every retry gets its result.
 """
+
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
@@ -44,9 +45,14 @@ class Machines:
 
     def all(self, _: Request) -> Response:
         """List the machines with their methods and parameters."""
-        found = {name: {each.name: {"takes": each.takes, "changes": each.changes}
-                        for each in methods.values() if not each.retired}
-                 for name, methods in self.runner.runner.methods.items()}
+        found = {
+            name: {
+                each.name: {"takes": each.takes, "changes": each.changes}
+                for each in methods.values()
+                if not each.retired
+            }
+            for name, methods in self.runner.runner.methods.items()
+        }
         return Response(msgspec.json.encode(found), headers=revision(self.engine))
 
     def changes(self, machine: str, name: str) -> bool:
@@ -61,45 +67,62 @@ class Machines:
             changes = self.changes(machine, name)
             authorize(request.caller, "command" if changes else "query")
             require_room()
-            if self.engine.driver.core.unavailable:     # the runner would wait, as in an Engine
+            if self.engine.driver.core.unavailable:  # the runner would wait, as in an Engine
                 if changes:
                     raise failure("PROPOSED_NOTHING")
                 await self.engine.pin(consistency=policy)
             args, named = arguments(request.body, request.headers.get("content-type") == MSGPACK)
             key = idempotency_key(request)
-            request_id = b"" if key is None else (
-                hashed(key, 16) + hashed(request.path.encode() + b" " + request.body, 8))
+            request_id = (
+                b""
+                if key is None
+                else (hashed(key, 16) + hashed(request.path.encode() + b" " + request.body, 8))
+            )
             result = await self.runner.call(machine, name, args, named, policy, request_id)
         except Refused as error:
             return problem_response(str(error), "refused", 406, revision(self.engine))
         except Error as error:
-            summary = getattr(error, "summary", None)       # set for an exception in a query
+            summary = getattr(error, "summary", None)  # set for an exception in a query
             return error_response(error if summary is None else RequestError(summary), "bad_call")
         packed = request.headers.get("accept") == MSGPACK
         try:
             body = (msgspec.msgpack if packed else msgspec.json).encode(
-                {"result": result}, enc_hook=encode_model)
-        except (TypeError, ValueError, ArithmeticError) as error:       # such as a huge integer
-            return problem_response("The call succeeded, but its result cannot be encoded as JSON: "
-                                    f"{error}.", "no_json", 500)
+                {"result": result}, enc_hook=encode_model
+            )
+        except (TypeError, ValueError, ArithmeticError) as error:  # such as a huge integer
+            return problem_response(
+                f"The call succeeded, but its result cannot be encoded as JSON: {error}.",
+                "no_json",
+                500,
+            )
         if not changes:
             current_hold().reserve(len(body))
-        return Response(body, MSGPACK if packed else "application/json",
-                        headers=revision(self.engine))
+        return Response(
+            body, MSGPACK if packed else "application/json", headers=revision(self.engine)
+        )
 
 
 def arguments(body: bytes, is_msgpack: bool) -> tuple[list[Any], dict[str, Any]]:
     try:
-        decoded = (msgspec.msgpack.decode(body) if is_msgpack else
-                   msgspec.json.decode(without_bom(body)) if body.strip() else [])
+        decoded = (
+            msgspec.msgpack.decode(body)
+            if is_msgpack
+            else msgspec.json.decode(without_bom(body))
+            if body.strip()
+            else []
+        )
     except (TypeError, ValueError, RecursionError) as error:
-        raise RequestError(f"the body is not valid JSON: {error}; send the arguments as an object "
-                           'such as {"amount": 5}, or as a list') from None
+        raise RequestError(
+            f"the body is not valid JSON: {error}; send the arguments as an object "
+            'such as {"amount": 5}, or as a list'
+        ) from None
     if isinstance(decoded, list):
         return decoded, {}
     if isinstance(decoded, dict) and all(isinstance(name, str) for name in decoded):
-        first = decoded.pop("*", [])                # positional arguments
+        first = decoded.pop("*", [])  # positional arguments
         if isinstance(first, list):
             return first, decoded
-    raise RequestError("the body is neither an object nor a list; send the arguments as an object "
-                       'such as {"amount": 5}, or as a list')
+    raise RequestError(
+        "the body is neither an object nor a list; send the arguments as an object "
+        'such as {"amount": 5}, or as a list'
+    )

@@ -1,4 +1,5 @@
 """Prometheus metrics. Each scrape reads the current status of the node and the HTTP server."""
+
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
@@ -68,9 +69,9 @@ COUNTERS = {
 }
 CURRENT = {
     "longest_turn_us": "Longest step of the node's loop since startup, as CPU time plus time in "
-                       "blocking system calls, in microseconds.",
+    "blocking system calls, in microseconds.",
     "longest_turn_wall_us": "Longest step of the node's loop since startup, as wall-clock time, in "
-                            "microseconds.",
+    "microseconds.",
     "longest_sync_us": "Longest log fsync since startup, in microseconds.",
     "writes_in_flight": "Writes that this node has proposed or forwarded but not yet applied.",
     "writes_waiting": "Writes waiting for a leader.",
@@ -86,17 +87,25 @@ CURRENT = {
 BASE = {
     "lease_seconds": ("lease_ms", 1e3, "Remaining leader lease."),
     "longest_turn_seconds": (
-        "longest_turn_us", 1e6, "Longest step of the node's loop since startup, as CPU time plus "
-        "time in blocking system calls."),
+        "longest_turn_us",
+        1e6,
+        "Longest step of the node's loop since startup, as CPU time plus "
+        "time in blocking system calls.",
+    ),
     "longest_turn_wall_seconds": (
-        "longest_turn_wall_us", 1e6,
-        "Longest step of the node's loop since startup, as wall-clock time."),
+        "longest_turn_wall_us",
+        1e6,
+        "Longest step of the node's loop since startup, as wall-clock time.",
+    ),
     "longest_sync_seconds": ("longest_sync_us", 1e6, "Longest log fsync since startup."),
     "log_written_bytes_total": ("log_bytes_written", 1, "Bytes of entries written to the log."),
     "log_stall_seconds_total": ("log_stall_us", 1e6, "Time spent waiting for log preallocation."),
     "sync_seconds_total": ("sync_us", 1e6, "Time spent in log fsyncs."),
     "snapshot_received_bytes_total": (
-        "snapshot_bytes_received", 1, "Snapshot bytes received from a leader."),
+        "snapshot_bytes_received",
+        1,
+        "Snapshot bytes received from a leader.",
+    ),
 }
 LATENCY = {
     "put": "Write latency, from acceptance by this node to the response.",
@@ -147,18 +156,28 @@ class Metrics(Collector):
         counters = status["counters"]
         assert isinstance(counters, dict)
         yield labelled("build_info", "1 for the running version.", {(VERSION,): 1}, "version")
-        yield labelled("role", "1 for this node's current role.",
-                       {(name,): status["role"] == name for name in ROLES}, "role")
+        yield labelled(
+            "role",
+            "1 for this node's current role.",
+            {(name,): status["role"] == name for name in ROLES},
+            "role",
+        )
         for name, help_text in GAUGES.items():
             yield GaugeMetricFamily(f"dengine_{name}", help_text, value=number(status[name]))
         yield GaugeMetricFamily(
-            "dengine_unavailable", "1 while this node refuses writes and consistent reads because "
-            "it has no leader or cannot keep up with it.", value=status["unavailable"] is not None)
+            "dengine_unavailable",
+            "1 while this node refuses writes and consistent reads because "
+            "it has no leader or cannot keep up with it.",
+            value=status["unavailable"] is not None,
+        )
         lag = number(status["commit"]) - number(status["applied"])
         yield GaugeMetricFamily("dengine_lag", "Entries committed but not yet applied.", value=lag)
         if (free := status["disk"]["free_bytes"]) is not None:
-            yield GaugeMetricFamily("dengine_disk_free_bytes",
-                                    "Free space on the disk of the data directory.", value=free)
+            yield GaugeMetricFamily(
+                "dengine_disk_free_bytes",
+                "Free space on the disk of the data directory.",
+                value=free,
+            )
         yield from members(status)
         for name, value in counters.items():
             if name in CURRENT:
@@ -168,34 +187,44 @@ class Metrics(Collector):
         yield from in_base_units({**status, **counters})
         yield from histograms(status["latency"])
         if (identity := self.node.identity) is not None:
-            yield labelled("tls_certificate_expiry_timestamp_seconds",
-                           "Expiry of the certificate in this file, as Unix time.",
-                           {(file,): at for file, at in identity.contexts.expires.items()},
-                           "file")
+            yield labelled(
+                "tls_certificate_expiry_timestamp_seconds",
+                "Expiry of the certificate in this file, as Unix time.",
+                {(file,): at for file, at in identity.contexts.expires.items()},
+                "file",
+            )
         yield from self.http_metrics()
 
     def http_metrics(self) -> Iterator[Metric]:
-        if self.http is None:                   # no application port
+        if self.http is None:  # no application port
             return
         requests = CounterMetricFamily(
-            "dengine_http_requests", "HTTP requests served.", labels=["route", "status", "code"])
+            "dengine_http_requests", "HTTP requests served.", labels=["route", "status", "code"]
+        )
         for (route, code, label), count in self.http.requests().items():
             requests.add_metric([route, str(code), label], count)
         yield requests
         yield GaugeMetricFamily(
-            "dengine_http_connections", "Open HTTP connections.", value=self.http.connections)
+            "dengine_http_connections", "Open HTTP connections.", value=self.http.connections
+        )
 
 
 def members(status: Mapping[str, object]) -> Iterator[Metric]:
     """Yield metrics about the other members, as seen from this node."""
-    yield labelled("level_kept", "1 for each member that holds back the cluster version.",
-                   {(str(member["id"]), str(member["why"])): 1
-                    for member in listed(status["level_kept_by"])}, "node", "why")
+    yield labelled(
+        "level_kept",
+        "1 for each member that holds back the cluster version.",
+        {(str(member["id"]), str(member["why"])): 1 for member in listed(status["level_kept_by"])},
+        "node",
+        "why",
+    )
     seen: dict[tuple[str, ...], float] = {
-        (str(member["id"]),): 0 for member in listed(status["unreached"])}
+        (str(member["id"]),): 0 for member in listed(status["unreached"])
+    }
     seen |= {(str(node),): 1 for node in listed(status["connected"])}
-    yield labelled("connected", "1 for each connected peer, 0 for each unreachable one.", seen,
-                   "node")
+    yield labelled(
+        "connected", "1 for each connected peer, 0 for each unreachable one.", seen, "node"
+    )
 
 
 def in_base_units(values: Mapping[str, object]) -> Iterator[Metric]:
@@ -211,12 +240,16 @@ def histograms(latency: object) -> Iterator[Metric]:
         measured = latency[name]
         bounds = [*map(floatToGoString, measured["bounds_s"]), "+Inf"]
         yield HistogramMetricFamily(
-            f"dengine_{name}_duration_seconds", help_text, sum_value=measured["sum_s"],
-            buckets=list(zip(bounds, accumulate(measured["counts"]), strict=True)))
+            f"dengine_{name}_duration_seconds",
+            help_text,
+            sum_value=measured["sum_s"],
+            buckets=list(zip(bounds, accumulate(measured["counts"]), strict=True)),
+        )
 
 
-def labelled(name: str, help_text: str, values: Mapping[tuple[str, ...], float],
-             *labels: str) -> Metric:
+def labelled(
+    name: str, help_text: str, values: Mapping[tuple[str, ...], float], *labels: str
+) -> Metric:
     metric = GaugeMetricFamily(f"dengine_{name}", help_text, labels=labels)
     for named, value in values.items():
         metric.add_metric(named, value)

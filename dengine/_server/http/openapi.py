@@ -4,6 +4,7 @@ Schemas come from the msgspec structs that the handlers use, and error responses
 table. Only JSON that is parsed or written without a struct is spelled out. A test checks a running
 node against the document.
 """
+
 from __future__ import annotations
 
 import re
@@ -24,8 +25,12 @@ ANY_REQUEST = (400, 401, 403, 405, 408, 413, 414, 431)  # statuses below 500 tha
 
 
 def fields(required: str = "", *, closed: bool = False, **properties: Spec) -> Spec:
-    return {"type": "object", "properties": properties, "required": required.split(),
-            **({"additionalProperties": False} if closed else {})}
+    return {
+        "type": "object",
+        "properties": properties,
+        "required": required.split(),
+        **({"additionalProperties": False} if closed else {}),
+    }
 
 
 def array(items: Spec) -> Spec:
@@ -40,18 +45,40 @@ TEXT, BOOL, OBJECT = {"type": "string"}, {"type": "boolean"}, {"type": "object"}
 NAME, FLAG = TEXT | {"minLength": 1}, TEXT | {"enum": ["1", "0"]}
 NUMBER: Spec = {"type": "integer", "minimum": 0, "maximum": 2**63 - 1}
 LEASE = NUMBER | {"minimum": 1}
-TXN_OPERATIONS = array(OBJECT | {"minProperties": 1, "maxProperties": 1,
-                                 "additionalProperties": OBJECT})
+TXN_OPERATIONS = array(
+    OBJECT | {"minProperties": 1, "maxProperties": 1, "additionalProperties": OBJECT}
+)
 WRITTEN = fields("revision", revision=NUMBER)
 DELETED = fields("revision deleted", revision=NUMBER, deleted=NUMBER)
 SCHEMAS = {
-    "Problem": fields("type title status code detail", type=TEXT, title=TEXT, status=NUMBER,
-                      code=TEXT, detail=TEXT, revision=NUMBER),
-    "Item": fields("revision", key=TEXT, key_base64=TEXT, value=TEXT, value_base64=TEXT,
-                   revision=NUMBER, created=NUMBER, version=NUMBER,
-                   lease={"type": ["integer", "null"]}, remaining={"type": ["number", "null"]}),
-    "Outcome": fields("succeeded revision number results", succeeded=BOOL, revision=NUMBER,
-                      number=NUMBER | {"minimum": -2**63}, results={"type": ["array", "null"]}),
+    "Problem": fields(
+        "type title status code detail",
+        type=TEXT,
+        title=TEXT,
+        status=NUMBER,
+        code=TEXT,
+        detail=TEXT,
+        revision=NUMBER,
+    ),
+    "Item": fields(
+        "revision",
+        key=TEXT,
+        key_base64=TEXT,
+        value=TEXT,
+        value_base64=TEXT,
+        revision=NUMBER,
+        created=NUMBER,
+        version=NUMBER,
+        lease={"type": ["integer", "null"]},
+        remaining={"type": ["number", "null"]},
+    ),
+    "Outcome": fields(
+        "succeeded revision number results",
+        succeeded=BOOL,
+        revision=NUMBER,
+        number=NUMBER | {"minimum": -(2**63)},
+        results={"type": ["array", "null"]},
+    ),
 }
 
 # Schema and description by parameter name. An operation may override an entry.
@@ -60,10 +87,14 @@ PARAMETERS: dict[str, tuple[Spec, str]] = {
     "id": (LEASE, "The lease ID."),
     "machine": (NAME, "The name of the state machine."),
     "method": (NAME, "The name of the command or query."),
-    "consistency": (TEXT | {"enum": CONSISTENCIES},
-                    "The read consistency. Defaults to the node's configured policy."),
-    "ttl": ({"type": "number", "minimum": 0.001, "maximum": 3.1e9},
-            "Delete the key after this many seconds."),
+    "consistency": (
+        TEXT | {"enum": CONSISTENCIES},
+        "The read consistency. Defaults to the node's configured policy.",
+    ),
+    "ttl": (
+        {"type": "number", "minimum": 0.001, "maximum": 3.1e9},
+        "Delete the key after this many seconds.",
+    ),
     "lease": (LEASE, "Attach the key to this lease."),
     "lock": (TEXT, "Apply the write only while this lock is held with `token`."),
     "token": (NUMBER, "The fencing token of `lock`."),
@@ -74,11 +105,16 @@ PARAMETERS: dict[str, tuple[Spec, str]] = {
     "reverse": (FLAG, "Return the keys in descending order."),
     "keys": (FLAG, "Return only the keys, without values."),
     "count": (FLAG, "Return only the number of keys."),
-    "since": (NUMBER, "Send changes after this revision. Defaults to the current revision. A "
-                      "`Last-Event-ID` header takes precedence."),
+    "since": (
+        NUMBER,
+        "Send changes after this revision. Defaults to the current revision. A "
+        "`Last-Event-ID` header takes precedence.",
+    ),
     "previous": (FLAG, "Include the previous value with each change."),
-    "Idempotency-Key": (NAME | {"maxLength": 255, "pattern": "^[!-~]+$"},
-                        "A unique random value. Retries with the same value are applied once."),
+    "Idempotency-Key": (
+        NAME | {"maxLength": 255, "pattern": "^[!-~]+$"},
+        "A unique random value. Retries with the same value are applied once.",
+    ),
 }
 
 
@@ -88,14 +124,14 @@ class Operation:
 
     name: str
     summary: str
-    returns: str                            # description of the 200 response
+    returns: str  # description of the 200 response
     response: Mapping[str, Spec]
     query: Sequence[str] = ()
     body: Mapping[str, Spec] = field(default_factory=dict)
     optional_body: bool = False
-    errors: Sequence[int] = ()              # in addition to those implied by the other fields
-    not_found: str = ""                     # description of the 404 response
-    idempotency_key: bool = True            # accepted, unless this is a GET
+    errors: Sequence[int] = ()  # in addition to those implied by the other fields
+    not_found: str = ""  # description of the 404 response
+    idempotency_key: bool = True  # accepted, unless this is a GET
     overrides: Mapping[str, tuple[Spec, str]] = field(default_factory=dict)
 
 
@@ -106,12 +142,21 @@ def document(operations: Mapping[str, Operation], types: Sequence[type]) -> byte
         method, path = route.split()
         paths.setdefault(path, {})[method.lower()] = render(route, operation)
     _, structs = msgspec.json.schema_components(types, ref_template=REF)
-    return msgspec.json.encode({
-        "openapi": "3.1.0",
-        "info": {"title": "dengine", "version": VERSION, "description": (
-            "A strongly consistent key-value store. In JSON, bytes that are not UTF-8 are "
-            "base64-encoded, in a field whose name ends with _base64.")},
-        "paths": paths, "components": {"schemas": SCHEMAS | structs}})
+    return msgspec.json.encode(
+        {
+            "openapi": "3.1.0",
+            "info": {
+                "title": "dengine",
+                "version": VERSION,
+                "description": (
+                    "A strongly consistent key-value store. In JSON, bytes that are not UTF-8 are "
+                    "base64-encoded, in a field whose name ends with _base64."
+                ),
+            },
+            "paths": paths,
+            "components": {"schemas": SCHEMAS | structs},
+        }
+    )
 
 
 def render(route: str, operation: Operation) -> Spec:
@@ -119,19 +164,34 @@ def render(route: str, operation: Operation) -> Spec:
     is_write = not route.startswith("GET")
     keyed = is_write and operation.idempotency_key
     known = {**PARAMETERS, **operation.overrides}
-    locations = {"path": re.findall(r"{(\w+)}", route),
-                 "header": ["Idempotency-Key"] if keyed else [], "query": operation.query}
+    locations = {
+        "path": re.findall(r"{(\w+)}", route),
+        "header": ["Idempotency-Key"] if keyed else [],
+        "query": operation.query,
+    }
     errors = error_codes(is_write, *operation.errors, *((409, 422) if keyed else ()))
     if operation.not_found:
         errors[404] = operation.not_found
     spec: Spec = {
-        "operationId": operation.name, "summary": operation.summary,
-        "parameters": [{"name": name, "in": location, "required": location == "path",
-                        "schema": known[name][0], "description": known[name][1]}
-                       for location, names in locations.items() for name in names],
-        "responses": {"200": {"description": operation.returns, **content(operation.response)}} | {
+        "operationId": operation.name,
+        "summary": operation.summary,
+        "parameters": [
+            {
+                "name": name,
+                "in": location,
+                "required": location == "path",
+                "schema": known[name][0],
+                "description": known[name][1],
+            }
+            for location, names in locations.items()
+            for name in names
+        ],
+        "responses": {"200": {"description": operation.returns, **content(operation.response)}}
+        | {
             str(status): {"description": text, **content({PROBLEM: ref("Problem")})}
-            for status, text in sorted(errors.items())}}
+            for status, text in sorted(errors.items())
+        },
+    }
     if operation.body:
         spec["requestBody"] = {"required": not operation.optional_body, **content(operation.body)}
     return spec
@@ -147,5 +207,8 @@ def error_codes(is_write: bool, *extra: int) -> dict[int, str]:
     for row in OUTCOMES.values():
         if row.error is not None and (row.http >= 500 or row.http in (*ANY_REQUEST, *extra)):
             codes.setdefault(row.http, []).append(row.code)
-    return {status: ", ".join(dict.fromkeys(names)) for status, names in codes.items()
-            if is_write or status not in (504, 507)}
+    return {
+        status: ", ".join(dict.fromkeys(names))
+        for status, names in codes.items()
+        if is_write or status not in (504, 507)
+    }

@@ -2,6 +2,7 @@
 
 The items themselves are encoded by compiled code.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -30,19 +31,19 @@ if TYPE_CHECKING:
 
 LARGE = 1 << 20  # bytes: the largest value of version 0.2
 LINES = "application/x-ndjson"
-PIECE = 64 << 10            # bytes of lines generated at once
-PIN_S = 60.0                # how long a read view stays pinned for a streaming client
-THREADED_COUNT = 1_000_000          # keys; in a larger store, counting runs in a thread
+PIECE = 64 << 10  # bytes of lines generated at once
+PIN_S = 60.0  # how long a read view stays pinned for a streaming client
+THREADED_COUNT = 1_000_000  # keys; in a larger store, counting runs in a thread
 PARAMETERS = ("prefix", "start", "end", "limit", "reverse", "keys", "count", "consistency")
 
 
 @dataclass(frozen=True, slots=True)
 class RangeQuery:
     range: Range
-    keys: bool                  # omit the values
+    keys: bool  # omit the values
     count: bool
     lines: bool
-    consistency: Consistency | None     # None for the node's default
+    consistency: Consistency | None  # None for the node's default
 
 
 class Ranges:
@@ -68,8 +69,11 @@ class Ranges:
         if query.lines:
             require_room()
             # A buffering proxy would hide how fast the client reads.
-            return Response(self.stream(scan, pin.revision), LINES,
-                            headers={**headers, "X-Accel-Buffering": "no"})
+            return Response(
+                self.stream(scan, pin.revision),
+                LINES,
+                headers={**headers, "X-Accel-Buffering": "no"},
+            )
         return Response(page(scan, pin.revision), headers=headers)
 
     async def stream(self, scan: Scan[object], revision: int) -> AsyncGenerator[bytes, None]:
@@ -81,9 +85,13 @@ class Ranges:
             pinned.end()
             last = {"revision": revision, **text_of("next", pinned.rest)}
             if pinned.timed_out:
-                last |= {"code": "too_slow", "detail": (
-                    f"The read exceeded this node's time limit of {self.pin_s:g} s. The items so "
-                    "far are complete. Continue from `next`, which will read a newer revision.")}
+                last |= {
+                    "code": "too_slow",
+                    "detail": (
+                        f"The read exceeded this node's time limit of {self.pin_s:g} s. The items so "
+                        "far are complete. Continue from `next`, which will read a newer revision."
+                    ),
+                }
             yield msgspec.json.encode(last) + b"\n"
         finally:
             pinned.end()
@@ -96,7 +104,7 @@ class PinnedScan:
     def __init__(self, scan: Scan[object], seconds: float) -> None:
         self.scan = scan
         self.released = False
-        self.timed_out = False              # timed out before the end of the range
+        self.timed_out = False  # timed out before the end of the range
         self.rest: bytes | None = None  # first key not read
         self._timer = asyncio.get_running_loop().call_later(seconds, self.end)
 
@@ -117,8 +125,11 @@ def page(scan: Scan[object], revision: int) -> bytes:
 
 
 async def count_response(key_range: Range, pin: Pin) -> bytes:
-    number = (await asyncio.to_thread(key_range.count, pin) if len(pin) > THREADED_COUNT
-              else key_range.count(pin))
+    number = (
+        await asyncio.to_thread(key_range.count, pin)
+        if len(pin) > THREADED_COUNT
+        else key_range.count(pin)
+    )
     return msgspec.json.encode({"count": number, "revision": pin.revision})
 
 
@@ -129,7 +140,7 @@ def text_of(name: str, value: bytes | None) -> dict[str, object]:
     try:
         return {name: None if value is None else value.decode()}
     except UnicodeDecodeError:
-        return {f"{name}_base64": value}        # msgspec encodes bytes as base64
+        return {f"{name}_base64": value}  # msgspec encodes bytes as base64
 
 
 def problem_of(error: Error) -> Problem:
@@ -154,18 +165,23 @@ def parse_query(request: Request) -> RangeQuery:
         limit = PAGE_ITEMS
     prefix, start, end = (fields.get(name, b"") for name in ("prefix", "start", "end"))
     check(prefix, start, end)
-    return RangeQuery(Range(prefix, start, end, limit, reverse), keys, count, lines,
-                      consistency(fields))
+    return RangeQuery(
+        Range(prefix, start, end, limit, reverse), keys, count, lines, consistency(fields)
+    )
 
 
 def check(prefix: bytes, start: bytes, end: bytes) -> None:
     """Raise RequestError if the bounds contradict each other."""
     if start > prefix and not start.startswith(prefix):
-        raise RequestError("start is above all keys that begin with prefix; omit one of them, or "
-                           "use a start that begins with the prefix")
+        raise RequestError(
+            "start is above all keys that begin with prefix; omit one of them, or "
+            "use a start that begins with the prefix"
+        )
     if end and end < max(prefix, start):
-        raise RequestError(f"end is below {'start' if start > prefix else 'prefix'}; end is the "
-                           "exclusive upper bound, even with reverse=1")
+        raise RequestError(
+            f"end is below {'start' if start > prefix else 'prefix'}; end is the "
+            "exclusive upper bound, even with reverse=1"
+        )
 
 
 def flag(name: str, fields: dict[str, bytes]) -> bool:
@@ -181,16 +197,20 @@ def number(name: str, fields: dict[str, bytes], maximum: int) -> int | None:
         return None
     if not re.fullmatch(b"[0-9]{1,19}", value) or int(value) > maximum:
         longer = f"; read a longer range in pages, or as a stream with Accept: {LINES}"
-        raise RequestError(f"the parameter {name}={abbreviated(value)} must be a number from 0 to "
-                           f"{maximum}{longer * (maximum == MAX_PAGE_ITEMS)}")
+        raise RequestError(
+            f"the parameter {name}={abbreviated(value)} must be a number from 0 to "
+            f"{maximum}{longer * (maximum == MAX_PAGE_ITEMS)}"
+        )
     return int(value)
 
 
 def consistency(fields: dict[str, bytes]) -> Consistency | None:
     value = fields.get("consistency") or None
     if value is not None and value.decode(errors="replace") not in CONSISTENCIES:
-        raise RequestError(f"the parameter consistency={abbreviated(value)} must be "
-                           "linearizable, lease or eventual")
+        raise RequestError(
+            f"the parameter consistency={abbreviated(value)} must be "
+            "linearizable, lease or eventual"
+        )
     return None if value is None else cast("Consistency", value.decode())
 
 

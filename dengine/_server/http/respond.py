@@ -1,4 +1,5 @@
 """Runs a handler and writes its response, with chunking, backpressure and error handling."""
+
 import asyncio
 import logging
 from collections.abc import AsyncGenerator
@@ -19,10 +20,13 @@ from dengine._server.http.handler import (
 from dengine._server.response_memory import SMALL, Hold, current_hold, response_memory
 from dengine.errors import OverloadedError
 
-INTERNAL_ERROR = problem_response("Internal error; see the node's log. The request may or may not "
-                                  "have been applied.", "internal_error", 500)
-WRITE_BYTES = 2 * SMALL     # at once; more than a stream's usual piece
-WAIT_S = 1.0                # for memory; then the client is told to retry
+INTERNAL_ERROR = problem_response(
+    "Internal error; see the node's log. The request may or may not have been applied.",
+    "internal_error",
+    500,
+)
+WRITE_BYTES = 2 * SMALL  # at once; more than a stream's usual piece
+WAIT_S = 1.0  # for memory; then the client is told to retry
 
 logger = logging.getLogger("dengine.http")
 
@@ -55,11 +59,12 @@ async def respond(handler: Handler, request: Request, writer: ResponseWriter) ->
             finish(writer, INTERNAL_ERROR)
 
 
-async def prepare(handler: Handler, request: Request, writer: ResponseWriter,
-                  hold: Hold) -> Response | Problem:
+async def prepare(
+    handler: Handler, request: Request, writer: ResponseWriter, hold: Hold
+) -> Response | Problem:
     writes = request.method not in ("GET", "HEAD")
     if writes and "idempotency-key" in request.headers and writer.is_late:
-        return Problem.PROPOSED_NOTHING     # see idempotency.py
+        return Problem.PROPOSED_NOTHING  # see idempotency.py
     response = handler(request)
     if isawaitable(response):
         response = await response
@@ -72,7 +77,7 @@ async def prepare(handler: Handler, request: Request, writer: ResponseWriter,
 async def write_large(writer: ResponseWriter, data: bytes) -> None:
     """Write as the client reads, since what the transport buffers is not counted."""
     for at in range(0, len(data), WRITE_BYTES):
-        writer.write(data[at:at + WRITE_BYTES])
+        writer.write(data[at : at + WRITE_BYTES])
         if (writable := writer.writable()) is not None:
             await writable
 
@@ -84,8 +89,9 @@ def finish(writer: ResponseWriter, response: Response) -> None:
     writer.end(head(writer, response, len(response.body)) + body, response.status, response.code)
 
 
-async def stream(writer: ResponseWriter, response: Response,
-                 pieces: AsyncGenerator[bytes, None]) -> None:
+async def stream(
+    writer: ResponseWriter, response: Response, pieces: AsyncGenerator[bytes, None]
+) -> None:
     """Write a streamed response until it ends or the server stops it."""
     if writer.head_only:
         writer.end(head(writer, response, response.size), response.status, response.code)
@@ -113,13 +119,18 @@ async def stream(writer: ResponseWriter, response: Response,
     writer.end(last if writer.started else start + last, response.status, response.code)
 
 
-async def write_pieces(writer: ResponseWriter, start: bytes, pieces: AsyncGenerator[bytes, None],
-                       chunked: bool, endless: bool) -> int:
+async def write_pieces(
+    writer: ResponseWriter,
+    start: bytes,
+    pieces: AsyncGenerator[bytes, None],
+    chunked: bool,
+    endless: bool,
+) -> int:
     """Write the pieces as the client reads them and return their total size. The head is sent with
     the first piece, so that an earlier failure can still produce an error response."""
     sent, memory, hold = 0, response_memory(), current_hold()
     async for piece in pieces:
-        if piece:                       # an empty chunk would end the response
+        if piece:  # an empty chunk would end the response
             sent += len(piece)
             if chunked:
                 piece = b"%x\r\n%b\r\n" % (len(piece), piece)
@@ -141,7 +152,7 @@ async def write_counted(writer: ResponseWriter, piece: bytes) -> None:
     (hold := Hold()).set(len(piece))
     try:
         await write_large(writer, piece)
-    except asyncio.CancelledError:      # the stream cannot end in the middle of a chunk
+    except asyncio.CancelledError:  # the stream cannot end in the middle of a chunk
         writer.abort()
         raise
     finally:
@@ -150,14 +161,19 @@ async def write_counted(writer: ResponseWriter, piece: bytes) -> None:
 
 def head(writer: ResponseWriter, response: Response, size: int | None) -> bytes:
     """Return the status line and headers. `size` is the body length, or None if unknown."""
-    fields = {"Date": formatdate(usegmt=True), "Content-Type": response.content_type,
-              "Cache-Control": "no-store"}
+    fields = {
+        "Date": formatdate(usegmt=True),
+        "Content-Type": response.content_type,
+        "Cache-Control": "no-store",
+    }
     if size is not None:
         fields["Content-Length"] = str(size)
     elif not writer.is_http10:
         fields["Transfer-Encoding"] = "chunked"
     if writer.closes:
         fields["Connection"] = "close"
-    lines = [f"HTTP/1.1 {response.status} {REASONS[response.status]}",
-             *(f"{name}: {value}" for name, value in {**fields, **response.headers}.items())]
+    lines = [
+        f"HTTP/1.1 {response.status} {REASONS[response.status]}",
+        *(f"{name}: {value}" for name, value in {**fields, **response.headers}.items()),
+    ]
     return "\r\n".join([*lines, "", ""]).encode("latin-1")

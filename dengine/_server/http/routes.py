@@ -1,4 +1,5 @@
 """Routing: maps a request's method and path to a handler."""
+
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
 
@@ -20,16 +21,21 @@ WRONG_METHOD = {("GET",): Problem.METHOD_HEALTH, ("POST",): Problem.METHOD_ADMIN
 class Routes:
     """A port's routes. HttpServer calls `find` for requests that compiled code does not serve."""
 
-    def __init__(self, table: Table, missing: Problem | None = None,
-                 admission: Admission | None = None,
-                 audited: Callable[[str, str, Handler], Handler] | None = None) -> None:
+    def __init__(
+        self,
+        table: Table,
+        missing: Problem | None = None,
+        admission: Admission | None = None,
+        audited: Callable[[str, str, Handler], Handler] | None = None,
+    ) -> None:
         self.table = table
-        self.admission = admission      # for 404 and 405; the table's handlers have their own
-        self.audited = audited          # wraps a handler with audit logging
-        self.missing = missing      # for unknown paths; None leaves them to compiled code
+        self.admission = admission  # for 404 and 405; the table's handlers have their own
+        self.audited = audited  # wraps a handler with audit logging
+        self.missing = missing  # for unknown paths; None leaves them to compiled code
 
-    def find(self, method: bytes, target: bytes,
-             fields: list[tuple[bytes, bytes]]) -> Respond | None:
+    def find(
+        self, method: bytes, target: bytes, fields: list[tuple[bytes, bytes]]
+    ) -> Respond | None:
         """Return the function that serves this request, or None to leave it to compiled code."""
         path, _, query = target.decode("latin-1").partition("?")
         handler = self.handler(method.decode(), path)
@@ -41,28 +47,47 @@ class Routes:
 
     def handler(self, method: str, path: str) -> Handler | None:
         methods = self.table.get(path)
-        while methods is None and "/" in path.strip("/"):       # / matches only itself
-            path = path[:path.rstrip("/").rfind("/") + 1]
+        while methods is None and "/" in path.strip("/"):  # / matches only itself
+            path = path[: path.rstrip("/").rfind("/") + 1]
             methods = self.table.get(path)
         if methods is None:
             return None if self.missing is None else self.refusal(constant(self.missing))
-        return (methods.get("GET" if method == "HEAD" else method)
-                or self.refusal(methods.get("*") or constant(wrong_method(methods))))
+        return methods.get("GET" if method == "HEAD" else method) or self.refusal(
+            methods.get("*") or constant(wrong_method(methods))
+        )
 
     def refusal(self, handler: Handler) -> Handler:
         """Tell only known callers which paths and methods exist."""
         return self.admission.protect(ANY_TOKEN, handler, True) if self.admission else handler
 
 
-async def run(handler: Handler, method: str, path: str, query: str,
-              fields: list[tuple[bytes, bytes]], writer: ResponseWriter) -> None:
+async def run(
+    handler: Handler,
+    method: str,
+    path: str,
+    query: str,
+    fields: list[tuple[bytes, bytes]],
+    writer: ResponseWriter,
+) -> None:
     """Build the Request, now that its body has arrived, and respond to it."""
     headers: dict[str, str] = {}
     for name, value in fields:
         key, text = name.decode("latin-1").lower(), value.decode("latin-1").strip()
         headers[key] = f"{headers[key]}, {text}" if key in headers else text
-    await respond(handler, Request(method, path, query, headers, writer.body, writer.caller,
-                                   writer.current_caller, writer.peer), writer)
+    await respond(
+        handler,
+        Request(
+            method,
+            path,
+            query,
+            headers,
+            writer.body,
+            writer.caller,
+            writer.current_caller,
+            writer.peer,
+        ),
+        writer,
+    )
 
 
 def constant(response: Response | Problem) -> Handler:
@@ -74,5 +99,6 @@ def wrong_method(methods: Mapping[str, Handler]) -> Response | Problem:
     if names in WRONG_METHOD:
         return WRONG_METHOD[names]
     allowed = ", ".join(sorted({*names, "HEAD"} if "GET" in names else names))
-    return problem_response(f"This path accepts only {allowed}.", "method_not_allowed", 405,
-                            {"Allow": allowed})
+    return problem_response(
+        f"This path accepts only {allowed}.", "method_not_allowed", 405, {"Allow": allowed}
+    )

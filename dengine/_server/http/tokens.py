@@ -3,6 +3,7 @@
 Nodes never store a token's secret. A client may send only the hash, as `dengine token` does, so
 that they never see it either.
 """
+
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Annotated
@@ -55,16 +56,28 @@ class Tokens:
         self.engine = engine
 
     def routes(self) -> Table:
-        table = {PATH: {"GET": self.all},
-                 f"{PATH}/": {"PUT": self.create, "POST": self.change, "DELETE": self.revoke}}
-        return {path: {method: with_problems(handler, "bad_token")
-                       for method, handler in methods.items()} for path, methods in table.items()}
+        table = {
+            PATH: {"GET": self.all},
+            f"{PATH}/": {"PUT": self.create, "POST": self.change, "DELETE": self.revoke},
+        }
+        return {
+            path: {
+                method: with_problems(handler, "bad_token") for method, handler in methods.items()
+            }
+            for path, methods in table.items()
+        }
 
     async def all(self, request: Request) -> Response:
         request.parameters()
         await self.engine.pin(consistency="linearizable")
-        return as_json({"tokens": [public_fields(name.decode(), record)
-                                   for name, record in sorted(self.records.items())]})
+        return as_json(
+            {
+                "tokens": [
+                    public_fields(name.decode(), record)
+                    for name, record in sorted(self.records.items())
+                ]
+            }
+        )
 
     @property
     def records(self) -> dict[bytes, bytes]:
@@ -84,10 +97,14 @@ class Tokens:
             return conflict
         await self.prepare(record)
         if await tokens.create(self.engine, name.encode(), record.encode()):
-            return problem_response(f"The token {name} already exists. Choose another name, or "
-                                    "revoke it first.", "token_exists", 409)
-        return as_json({**public_fields(name, record.encode()),
-                        **({"token": token} if token else {})})
+            return problem_response(
+                f"The token {name} already exists. Choose another name, or revoke it first.",
+                "token_exists",
+                409,
+            )
+        return as_json(
+            {**public_fields(name, record.encode()), **({"token": token} if token else {})}
+        )
 
     async def change(self, request: Request) -> Response:
         """Replace a token's permissions. Keep its secret, and its prefixes unless given."""
@@ -100,11 +117,15 @@ class Tokens:
                 return missing(name)
             old = decode_record(before)
             if body.certificate != old.certificate and (
-                    conflict := self.other_owner(name, body.certificate)):
+                conflict := self.other_owner(name, body.certificate)
+            ):
                 return conflict
             record = msgspec.structs.replace(
                 build_record(body, "", () if "admin" in body.rights else old.prefixes),
-                hash=old.hash, made=old.made, certificate=body.certificate or old.certificate)
+                hash=old.hash,
+                made=old.made,
+                certificate=body.certificate or old.certificate,
+            )
             await self.prepare(record)
             if level(self.engine.driver) >= NEW_LEVEL:
                 failed = await tokens.swap(self.engine, name.encode(), before, record.encode())
@@ -112,15 +133,25 @@ class Tokens:
                 failed = await tokens.replace(self.engine, name.encode(), record.encode())
             if not failed:
                 return as_json(public_fields(name, record.encode()))
-        return problem_response(f"The token {name} kept being modified concurrently. Nothing was "
-                                "changed. Try again.", "token_changed", 409)
+        return problem_response(
+            f"The token {name} kept being modified concurrently. Nothing was changed. Try again.",
+            "token_changed",
+            409,
+        )
 
     def other_owner(self, name: str, certificate: str) -> Response | None:
         """Return an error response if the certificate is bound to another token."""
         owner = owners(self.records).get(certificate, name)
-        return None if owner == name else problem_response(
-            f"The certificate {certificate} is already bound to the token {owner}. Update or "
-            "revoke that token.", "token_exists", 409)
+        return (
+            None
+            if owner == name
+            else problem_response(
+                f"The certificate {certificate} is already bound to the token {owner}. Update or "
+                "revoke that token.",
+                "token_exists",
+                409,
+            )
+        )
 
     async def prepare(self, record: Record) -> None:
         """Raise the cluster version if older nodes would not honor the record."""
@@ -143,8 +174,10 @@ def token_name(request: Request) -> str:
     request.parameters()
     name = request.path.removeprefix(f"{PATH}/")
     if name == OPERATOR_NAME:
-        raise RequestError(f"the name {name} is reserved for the admin.token in each node's data "
-                           "directory; choose another")
+        raise RequestError(
+            f"the name {name} is reserved for the admin.token in each node's data "
+            "directory; choose another"
+        )
     return check_name(name)
 
 
@@ -153,8 +186,9 @@ def parse_body(request: Request) -> TokenRequest:
     try:
         return msgspec.json.decode(without_bom(request.body) or b"{}", type=TokenRequest)
     except ValueError as error:  # includes msgspec errors
-        raise RequestError(f"invalid body: {str(error).replace('`', '')}; send an object such as "
-                           f"{EXAMPLE}") from None
+        raise RequestError(
+            f"invalid body: {str(error).replace('`', '')}; send an object such as {EXAMPLE}"
+        ) from None
 
 
 def build_record(body: TokenRequest, token: str, kept: tuple[bytes, ...] = ()) -> Record:
@@ -164,11 +198,11 @@ def build_record(body: TokenRequest, token: str, kept: tuple[bytes, ...] = ()) -
     except ValueError:
         hash = b"?"
     if len(hash) not in (0, HASH_BYTES):
-        raise RequestError(f"hash must be the token's SHA-256 as {2 * HASH_BYTES} hexadecimal "
-                           "digits")
+        raise RequestError(
+            f"hash must be the token's SHA-256 as {2 * HASH_BYTES} hexadecimal digits"
+        )
     prefixes = body.prefixes_base64 or kept
     if body.prefixes is not msgspec.UNSET:
         prefixes = (*(text.encode() for text in body.prefixes), *body.prefixes_base64)
     record = new_record(body.rights, prefixes, token, body.certificate)
-    return msgspec.structs.replace(record, hash=hash or record.hash,
-                                   made=body.made or record.made)
+    return msgspec.structs.replace(record, hash=hash or record.hash, made=body.made or record.made)

@@ -4,6 +4,7 @@ Spans follow the OpenTelemetry HTTP conventions. The server reports requests in 
 responding, so tracing never delays a response. This module needs the opentelemetry packages and is
 imported only if tracing is enabled.
 """
+
 from __future__ import annotations
 
 import logging
@@ -38,9 +39,17 @@ class Provider:
     def __init__(self, node: int) -> None:
         if isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider):
             logging.getLogger("opentelemetry").addHandler(WarningForwarder())
-            self.own = TracerProvider(shutdown_on_exit=False, resource=Resource.create({
-                "service.name": "dengine", "service.version": VERSION,
-                "service.instance.id": str(node), **OTELResourceDetector().detect().attributes}))
+            self.own = TracerProvider(
+                shutdown_on_exit=False,
+                resource=Resource.create(
+                    {
+                        "service.name": "dengine",
+                        "service.version": VERSION,
+                        "service.instance.id": str(node),
+                        **OTELResourceDetector().detect().attributes,
+                    }
+                ),
+            )
             self.own.add_span_processor(BatchSpanProcessor(OTLPSpanExporter()))
             trace.set_tracer_provider(self.own)
         self.tracer = trace.get_tracer("dengine.http", VERSION)
@@ -77,25 +86,40 @@ class Spans:
         for each in ended:
             self.add(*each)
 
-    def add(self, began_ns: int, method: bytes, target: bytes, fields: list[tuple[bytes, bytes]],
-            ended_ns: int, status: int, code: str, waited_us: int, peer: object,
-            secure: bool) -> None:
+    def add(
+        self,
+        began_ns: int,
+        method: bytes,
+        target: bytes,
+        fields: list[tuple[bytes, bytes]],
+        ended_ns: int,
+        status: int,
+        code: str,
+        waited_us: int,
+        peer: object,
+        secure: bool,
+    ) -> None:
         """Record one request (see _core/http/server.pyi). The headers may name a parent span."""
         headers: dict[str, str] = {}
-        for field, value in fields:             # tracestate and baggage may be repeated
+        for field, value in fields:  # tracestate and baggage may be repeated
             key, text = field.decode("latin-1").lower(), value.decode("latin-1").strip()
             headers[key] = f"{headers[key]},{text}" if key in headers else text
         url = urlsplit(target.decode("latin-1"))
         verb, route = method.decode(), template_of(url.path)
         name = f"{verb if verb in METHODS else 'HTTP'} {route}".rstrip()
         span = self.tracer.start_span(
-            name, propagate.extract(headers), trace.SpanKind.SERVER,
+            name,
+            propagate.extract(headers),
+            trace.SpanKind.SERVER,
             attributes_of(verb, url.path, url.query, route, headers, peer, secure),
-            start_time=began_ns)
+            start_time=began_ns,
+        )
         if waited_us and span.is_recording():
             self.tracer.start_span(
-                "commit", trace.set_span_in_context(span),
-                start_time=max(began_ns, ended_ns - 1000 * waited_us)).end(ended_ns)
+                "commit",
+                trace.set_span_in_context(span),
+                start_time=max(began_ns, ended_ns - 1000 * waited_us),
+            ).end(ended_ns)
         if status:
             span.set_attribute("http.response.status_code", status)
         if status >= 500 or not status:
@@ -104,11 +128,20 @@ class Spans:
         span.end(ended_ns)
 
 
-def attributes_of(method: str, path: str, query: str, route: str, headers: dict[str, str],
-                  peer: object, secure: bool) -> dict[str, AttributeValue]:
+def attributes_of(
+    method: str,
+    path: str,
+    query: str,
+    route: str,
+    headers: dict[str, str],
+    peer: object,
+    secure: bool,
+) -> dict[str, AttributeValue]:
     found: dict[str, AttributeValue] = {
         "http.request.method": method if method in METHODS else "_OTHER",
-        "url.path": path, "url.scheme": "https" if secure else "http"}
+        "url.path": path,
+        "url.scheme": "https" if secure else "http",
+    }
     if method not in METHODS:
         found["http.request.method_original"] = method
     if query:
@@ -117,5 +150,6 @@ def attributes_of(method: str, path: str, query: str, route: str, headers: dict[
         found["http.route"] = route
     if isinstance(peer, tuple):
         found["network.peer.address"] = peer[0]
-    return found | {name: headers[header] for header, name in HEADER_ATTRIBUTES.items()
-                    if header in headers}
+    return found | {
+        name: headers[header] for header, name in HEADER_ATTRIBUTES.items() if header in headers
+    }

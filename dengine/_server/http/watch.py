@@ -1,4 +1,5 @@
 """GET /watch: changes to a key or range, as server-sent events."""
+
 from __future__ import annotations
 
 import asyncio
@@ -21,9 +22,9 @@ from dengine._server.response_memory import response_memory
 from dengine.errors import ClosedError, CompactedError, Error, RequestError, UnavailableError
 
 EVENTS = "text/event-stream"
-PIECE = 64 << 10            # bytes of an event written at once
+PIECE = 64 << 10  # bytes of an event written at once
 HEARTBEAT_S = 3.0  # idle streams report their revision this often, so proxies keep them
-ROUNDS = 3                  # buckets that idle streams are woken in, per interval
+ROUNDS = 3  # buckets that idle streams are woken in, per interval
 LAST_EVENT_ID = "last-event-id"
 PARAMETERS = ("key", "prefix", "start", "end", "since", "previous")
 
@@ -49,17 +50,26 @@ class WatchHandler:
         # Hashes of the query and last ID of streams that ended with `compacted`. An EventSource
         # keeps reconnecting with both until it gets an error status.
         self.ended: deque[int] = deque(maxlen=limit)
-        self.last: tuple[Event | None, bool, bytes] = None, False, b""      # shared by streams
+        self.last: tuple[Event | None, bool, bytes] = None, False, b""  # shared by streams
 
     async def __call__(self, request: Request) -> Response | Problem:
         if hash((request.query, request.headers.get(LAST_EVENT_ID))) in self.ended:
             return problem_response(
                 "The changes that this watch needs have been compacted. Read the keys "
-                "again, and watch from the revision of that read.", "compacted", 410)
+                "again, and watch from the revision of that read.",
+                "compacted",
+                410,
+            )
         try:
             query = parse_query(request)
-            authorize(request.caller, "watch", query["key"], query["prefix"] or b"",
-                      query["start"] or b"", query["end"])
+            authorize(
+                request.caller,
+                "watch",
+                query["key"],
+                query["prefix"] or b"",
+                query["start"] or b"",
+                query["end"],
+            )
             watchers = self.engine.driver.core.watchers
             if watchers.count >= self.limit and watchers.count_native() >= self.limit:
                 return Problem.TOO_MANY_WATCHES
@@ -71,11 +81,16 @@ class WatchHandler:
         except Error as error:
             return problem_of(error)
         stream = self.stream(watch, query["previous"], request.query)
-        return Response(stream, EVENTS, endless=True, headers={
-            "Dengine-Revision": str(watch.revision), "X-Accel-Buffering": "no"})
+        return Response(
+            stream,
+            EVENTS,
+            endless=True,
+            headers={"Dengine-Revision": str(watch.revision), "X-Accel-Buffering": "no"},
+        )
 
-    async def stream(self, watch: EngineWatch, previous: bool,
-                     query: str) -> AsyncGenerator[bytes, None]:
+    async def stream(
+        self, watch: EngineWatch, previous: bool, query: str
+    ) -> AsyncGenerator[bytes, None]:
         """Yield events as the client reads. A slow client costs only a position in the history."""
         sent, waits, memory = watch.revision, False, response_memory()
         try:
@@ -89,32 +104,33 @@ class WatchHandler:
                     hold = memory.share(id(text), len(text)) if len(text) > PIECE else None
                     del found
                     for at in range(0, len(text), PIECE):
-                        yield text[at:at + PIECE]
+                        yield text[at : at + PIECE]
                     del hold, text
                     continue
                 if found is None:
                     await asyncio.sleep(0)
                     continue
-                skipped = not waits and watch.revision > sent       # skipped unrelated changes
+                skipped = not waits and watch.revision > sent  # skipped unrelated changes
                 waits = True
                 try:
                     is_due = skipped or await self.heartbeats.wait(found)
-                except asyncio.CancelledError:      # the history may start here after a restart
+                except asyncio.CancelledError:  # the history may start here after a restart
                     if watch.revision > sent:
                         yield b"id: %d\n\n" % watch.revision
                     raise
                 if is_due:
                     watch.remove_waiter(found)
                     sent = watch.revision
-                    yield b"id: %d\n\n" % sent      # advances Last-Event-ID without an event
+                    yield b"id: %d\n\n" % sent  # advances Last-Event-ID without an event
         except CompactedError as error:
             self.ended.append(hash((query, str(sent))))
             yield b"event: compacted\ndata: %b\n\n" % msgspec.json.encode(
-                {"revision": error.revision, "detail": f"{sentence(str(error))}."})
-        except (ClosedError, UnavailableError):             # the client will retry on another node
+                {"revision": error.revision, "detail": f"{sentence(str(error))}."}
+            )
+        except (ClosedError, UnavailableError):  # the client will retry on another node
             return
         finally:
-            hold = None                         # a traceback may keep this frame
+            hold = None  # a traceback may keep this frame
             watch.close()
 
     def text(self, event: Event, previous: bool) -> bytes:
@@ -162,10 +178,13 @@ def parse_query(request: Request) -> WatchQuery:
         raise RequestError("key must not be empty; omit it to watch all keys")
     check(prefix or b"", start or b"", end or b"")
     since = number("since", fields, 10**18)
-    if last := request.headers.get(LAST_EVENT_ID):      # the client is resuming
+    if last := request.headers.get(LAST_EVENT_ID):  # the client is resuming
         if not (last.isascii() and last.isdigit() and len(last) < 20):
-            raise RequestError(f"the header Last-Event-ID: {abbreviated(last.encode())} is not a "
-                               "revision; send the ID of the last event, or omit the header")
+            raise RequestError(
+                f"the header Last-Event-ID: {abbreviated(last.encode())} is not a "
+                "revision; send the ID of the last event, or omit the header"
+            )
         since = int(last)
-    return WatchQuery(key=key, prefix=prefix, start=start, end=end, since=since,
-                      previous=flag("previous", fields))
+    return WatchQuery(
+        key=key, prefix=prefix, start=start, end=end, since=since, previous=flag("previous", fields)
+    )

@@ -1,4 +1,5 @@
 """Batches over HTTP: changes are collected, checked against limits, and sent as one transaction."""
+
 from __future__ import annotations
 
 import json
@@ -30,8 +31,13 @@ class Limits(NamedTuple):
 
 
 DEFAULTS = Limits()
-LIMITS = Request("GET", "/limits", "", b"",
-                 lambda response: Limits(*map(json.loads(response.body).get, Limits._fields)))
+LIMITS = Request(
+    "GET",
+    "/limits",
+    "",
+    b"",
+    lambda response: Limits(*map(json.loads(response.body).get, Limits._fields)),
+)
 
 
 class Changes(BaseBatch):
@@ -64,20 +70,27 @@ class Changes(BaseBatch):
         key, value = len(fields["key"]), len(fields.get("value", b""))
         max_value = MIB if value <= MIB else max(MIB, self._node_limits().value_bytes)
         if not 0 < key <= MAX_KEY_BYTES or value > max_value:
-            raise TooLargeError(f"keys must be 1 to {MAX_KEY_BYTES} bytes and values at most "
-                                f"{max_value} bytes; this change was not added")
+            raise TooLargeError(
+                f"keys must be 1 to {MAX_KEY_BYTES} bytes and values at most "
+                f"{max_value} bytes; this change was not added"
+            )
         if not self._open:
-            raise RuntimeError("a batch accepts changes only inside its `with` block; this change "
-                               "was not written")
+            raise RuntimeError(
+                "a batch accepts changes only inside its `with` block; this change was not written"
+            )
         operation = json.dumps({name: txn.to_json(fields)})
         large = self._large or value > MIB
-        if (len(self._operations) == MAX_CHANGES or self._data + key + value > MAX_DATA_BYTES
-                or not self._fits(self._size + len(operation), large)):
+        if (
+            len(self._operations) == MAX_CHANGES
+            or self._data + key + value > MAX_DATA_BYTES
+            or not self._fits(self._size + len(operation), large)
+        ):
             raise BatchFullError(
                 f"the batch is full with {len(self)} changes in {self._data} bytes (limits: "
                 f"{MAX_CHANGES} changes, 16 MiB, the node's http.max_body_bytes, and 1 MiB before "
                 "`dengine upgrade`); this change was not added, so commit the batch and start "
-                "another")
+                "another"
+            )
         self._operations.append(operation)
         self._size += len(operation) + 2
         self._data += key + value
@@ -95,8 +108,10 @@ class Changes(BaseBatch):
 
     def _begin(self) -> None:
         if self._open is not None:
-            raise RuntimeError("a batch is written once, at the end of its `with` block; create "
-                               "another with batch()")
+            raise RuntimeError(
+                "a batch is written once, at the end of its `with` block; create "
+                "another with batch()"
+            )
         self._open = True
 
     def _end(self, failed: bool) -> Request[Outcome] | None:
@@ -115,8 +130,12 @@ class Changes(BaseBatch):
 class ClientBatch(Changes, Batch):
     """The batch that `Client.batch` returns."""
 
-    def __init__(self, send: Callable[[Request[Any]], Any],
-                 if_revisions: Mapping[Bytes, int] | None, fence: Any) -> None:
+    def __init__(
+        self,
+        send: Callable[[Request[Any]], Any],
+        if_revisions: Mapping[Bytes, int] | None,
+        fence: Any,
+    ) -> None:
         super().__init__(if_revisions, fence)
         self._request = send
 
@@ -132,8 +151,12 @@ class ClientBatch(Changes, Batch):
         self._begin()
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None,
-                 trace: TracebackType | None) -> None:
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
         if (request := self._end(kind is not None)) is not None:
             self._finish(self._request(request))
 
@@ -141,9 +164,13 @@ class ClientBatch(Changes, Batch):
 class AsyncClientBatch(Changes, AsyncBatch):
     """The batch that `AsyncClient.batch` returns."""
 
-    def __init__(self, send: Callable[[Request[Outcome]], Awaitable[Outcome]],
-                 limits: Callable[[], Awaitable[Limits]],
-                 if_revisions: Mapping[Bytes, int] | None, fence: Any) -> None:
+    def __init__(
+        self,
+        send: Callable[[Request[Outcome]], Awaitable[Outcome]],
+        limits: Callable[[], Awaitable[Limits]],
+        if_revisions: Mapping[Bytes, int] | None,
+        fence: Any,
+    ) -> None:
         super().__init__(if_revisions, fence)
         self._get_limits = limits
         self._request = send
@@ -153,7 +180,11 @@ class AsyncClientBatch(Changes, AsyncBatch):
         self._limits = await self._get_limits()  # adding a change cannot wait for a request
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None,
-                        trace: TracebackType | None) -> None:
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
         if (request := self._end(kind is not None)) is not None:
             self._finish(await self._request(request))

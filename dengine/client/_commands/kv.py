@@ -1,4 +1,5 @@
 """The Request type, and the requests that read and write a single key."""
+
 from __future__ import annotations
 
 import json
@@ -52,8 +53,10 @@ class Request(NamedTuple, Generic[T]):
 
     def encode(self, host: str, headers: str = "") -> bytes:
         """Return the bytes to send to `host`, with extra `headers` that each end in CRLF."""
-        head = (f"{self.method} {self.path} HTTP/1.1\r\nHost: {host}\r\n"
-                f"Accept-Encoding: identity\r\n{headers}{self.headers}\r\n")
+        head = (
+            f"{self.method} {self.path} HTTP/1.1\r\nHost: {host}\r\n"
+            f"Accept-Encoding: identity\r\n{headers}{self.headers}\r\n"
+        )
         return head.encode() + self.body
 
     def explain(self, error: errors.Error) -> errors.Error:
@@ -64,12 +67,18 @@ class Request(NamedTuple, Generic[T]):
             return fence_error(*self.fence)
         if type(error) is errors.RequestError and NOT_FROM_NODE in str(error):
             path = unquote(self.path.partition("?")[0])
-            what = ("a NUL byte (%00 in the path)" if "\0" in path else
-                    "'..', which it resolves as in a path" if ".." in path.split("/") else "")
+            what = (
+                "a NUL byte (%00 in the path)"
+                if "\0" in path
+                else "'..', which it resolves as in a path"
+                if ".." in path.split("/")
+                else ""
+            )
             if what:
                 return errors.RequestError(
                     f"a proxy has refused the key because it contains {what}: nothing was "
-                    "changed; use txn() for such keys, or connect to the nodes directly")
+                    "changed; use txn() for such keys, or connect to the nodes directly"
+                )
         return error
 
 
@@ -88,15 +97,22 @@ def get(key: Bytes, default: T, consistency: Consistency | None) -> Request[byte
 
 def entry(key: Bytes, consistency: Consistency | None) -> Request[Entry | None]:
     def found(response: Response) -> Entry | None:
-        return None if response.status == 404 else Entry(
-            response.body, revision_in(response.headers[b"etag"]),
-            int(response.headers[b"dengine-revision"]))
+        return (
+            None
+            if response.status == 404
+            else Entry(
+                response.body,
+                revision_in(response.headers[b"etag"]),
+                int(response.headers[b"dengine-revision"]),
+            )
+        )
 
     return _read(key, consistency, found)
 
 
-def _read(key: Bytes, consistency: Consistency | None,
-          result: Callable[[Response], T]) -> Request[T]:
+def _read(
+    key: Bytes, consistency: Consistency | None, result: Callable[[Response], T]
+) -> Request[T]:
     if consistency:
         check_consistency(consistency)
     path = _path(key) + "?consistency=" + consistency if consistency else _path(key)
@@ -104,12 +120,23 @@ def _read(key: Bytes, consistency: Consistency | None,
 
 
 # ------------------------------------------------------------------------------------- writes
-def put(key: Bytes, value: Bytes, if_revision: int | None, ttl: Duration | None = None,
-        lease: Any = None, fence: Any = None) -> Request[int]:
+def put(
+    key: Bytes,
+    value: Bytes,
+    if_revision: int | None,
+    ttl: Duration | None = None,
+    lease: Any = None,
+    fence: Any = None,
+) -> Request[int]:
     if if_revision is None and ttl is None and lease is None and fence is None:
         body = value if type(value) is bytes else as_bytes(value)
-        return Request("PUT", _path(key), f"Content-Length: {len(body)}\r\n{idempotency_header()}",
-                       body, _revision)
+        return Request(
+            "PUT",
+            _path(key),
+            f"Content-Length: {len(body)}\r\n{idempotency_header()}",
+            body,
+            _revision,
+        )
     params = _fenced(fence)
     if ttl is not None:
         params["ttl"] = seconds(ttl)
@@ -119,8 +146,14 @@ def put(key: Bytes, value: Bytes, if_revision: int | None, ttl: Duration | None 
 
 
 def delete(key: Bytes, if_revision: int | None, fence: Any = None) -> Request[bool]:
-    return _write("DELETE", key, None, if_revision,
-                  lambda response: bool(_json(response)["deleted"]), _fenced(fence))
+    return _write(
+        "DELETE",
+        key,
+        None,
+        if_revision,
+        lambda response: bool(_json(response)["deleted"]),
+        _fenced(fence),
+    )
 
 
 def _fenced(fence: Any) -> dict[str, Any]:
@@ -131,17 +164,28 @@ def _fenced(fence: Any) -> dict[str, Any]:
     return {"lock": name, "token": token}
 
 
-def _write(method: str, key: Bytes, body: bytes | None, if_revision: int | None,
-           result: Callable[[Response], T], params: dict[str, Any]) -> Request[T]:
+def _write(
+    method: str,
+    key: Bytes,
+    body: bytes | None,
+    if_revision: int | None,
+    result: Callable[[Response], T],
+    params: dict[str, Any],
+) -> Request[T]:
     headers = "" if body is None else f"Content-Length: {len(body)}\r\n"
     headers += idempotency_header()
     condition = None
     if if_revision is not None:
         condition = Condition(as_bytes(key), check_revision(if_revision))
-        headers += f'If-Match: "{condition.revision}"\r\n' if condition.revision else (
-            "If-None-Match: *\r\n")
-    query = "&".join(f"{name}={quote(value if isinstance(value, bytes) else str(value), safe='')}"
-                     for name, value in params.items())
+        headers += (
+            f'If-Match: "{condition.revision}"\r\n'
+            if condition.revision
+            else ("If-None-Match: *\r\n")
+        )
+    query = "&".join(
+        f"{name}={quote(value if isinstance(value, bytes) else str(value), safe='')}"
+        for name, value in params.items()
+    )
     path = _path(key) + (query and f"?{query}")
     is_fenced = "lock" in params and "lease" not in params
     fence = (params["lock"], params["token"]) if is_fenced else None
@@ -150,7 +194,7 @@ def _write(method: str, key: Bytes, body: bytes | None, if_revision: int | None,
 
 def _revision(response: Response) -> int:
     body = response.body
-    digits = body[len(WRITTEN):-1]
+    digits = body[len(WRITTEN) : -1]
     if digits.isdigit() and body == WRITTEN + digits + b"}":
         return int(digits)
     return int(_json(response)["revision"])

@@ -1,4 +1,5 @@
 """Requests for leases, lock queues and key metadata."""
+
 from __future__ import annotations
 
 import json
@@ -26,35 +27,54 @@ def renew(ids: Collection[int]) -> Request[list[int]]:
 
 def revoke(id: int) -> Request[bool]:
     """Revoke a lease. The result is whether it existed."""
-    return Request("DELETE", f"/leases/{id}", idempotency_header(), b"",
-                   lambda response: bool(json.loads(response.body)["ended"]))
+    return Request(
+        "DELETE",
+        f"/leases/{id}",
+        idempotency_header(),
+        b"",
+        lambda response: bool(json.loads(response.body)["ended"]),
+    )
 
 
 def keys_of(id: int) -> Request[list[bytes] | None]:
     """List the keys of a lease. The result is None if the lease does not exist."""
+
     def keys(response: Response) -> list[bytes] | None:
         data = json.loads(response.body)
-        return None if response.status == 404 else [
-            each.encode() if isinstance(each, str) else a2b_base64(each["base64"])
-            for each in data["keys"]]
+        return (
+            None
+            if response.status == 404
+            else [
+                each.encode() if isinstance(each, str) else a2b_base64(each["base64"])
+                for each in data["keys"]
+            ]
+        )
 
     return Request("GET", f"/leases/{id}", "", b"", keys)
 
 
 def lock_position(key: bytes, token: int) -> Request[QueuePosition]:
     """Read a waiter's position in the queue of its lock."""
+
     def found(response: Response) -> QueuePosition:
         data = json.loads(response.body)
-        name = key[:-len("0123456789abcdef")]
-        return QueuePosition(None if not data["queued"] else b"" if data["ahead"] is None
-                             else name + unquote_to_bytes(data["ahead"]),
-                             int(response.headers[b"dengine-revision"]), bool(data["orphan"]))
+        name = key[: -len("0123456789abcdef")]
+        return QueuePosition(
+            None
+            if not data["queued"]
+            else b""
+            if data["ahead"] is None
+            else name + unquote_to_bytes(data["ahead"]),
+            int(response.headers[b"dengine-revision"]),
+            bool(data["orphan"]),
+        )
 
     return Request("GET", f"/waiter?key={quote(key, safe='')}&token={token}", "", b"", found)
 
 
 def page(start: int) -> Request[tuple[list[dict[str, Any]], int | None]]:
     """List leases from the id `start`. The result includes the start of the next page."""
+
     def found(response: Response) -> tuple[list[dict[str, Any]], int | None]:
         data = json.loads(response.body)
         return data["leases"], data["next"]
@@ -64,14 +84,20 @@ def page(start: int) -> Request[tuple[list[dict[str, Any]], int | None]]:
 
 def item(key: Bytes, consistency: Consistency | None) -> Request[Item | None]:
     """Read a key's value and metadata."""
+
     def found(response: Response) -> Item | None:
         data = json.loads(response.body)
         if response.status == 404:
             return None
         value = data.get("value")
-        return Item(a2b_base64(data["value_base64"]) if value is None else value.encode(),
-                    data["created"], data["revision"], data["version"], data["lease"],
-                    data["remaining"])
+        return Item(
+            a2b_base64(data["value_base64"]) if value is None else value.encode(),
+            data["created"],
+            data["revision"],
+            data["version"],
+            data["lease"],
+            data["remaining"],
+        )
 
     check_consistency(consistency)
     name = check_key(key)

@@ -1,4 +1,5 @@
 """Requests that call the commands and queries of a state machine."""
+
 from __future__ import annotations
 
 import json
@@ -21,9 +22,16 @@ if TYPE_CHECKING:
 Send = Callable[[Request[Any], float | None], Any]
 
 
-def call(machine: str, name: str, args: tuple[Any, ...], named: dict[str, Any],
-         consistency: Consistency | None, method: Method[Any, Any] | None = None) -> Request[Any]:
+def call(
+    machine: str,
+    name: str,
+    args: tuple[Any, ...],
+    named: dict[str, Any],
+    consistency: Consistency | None,
+    method: Method[Any, Any] | None = None,
+) -> Request[Any]:
     """Build POST /machines/MACHINE/NAME. With `method`, the arguments and result are typed."""
+
     def result(response: Response) -> Any:
         if method is None:
             return json.loads(response.body)["result"]
@@ -49,8 +57,13 @@ def call(machine: str, name: str, args: tuple[Any, ...], named: dict[str, Any],
     except (TypeError, ValueError, RecursionError):  # a Decimal, a dataclass, bytes, a date
         body, headers = encode_msgpack(arguments), f"{headers}Content-Type: {MSGPACK}\r\n"
     query = f"?consistency={consistency}" if consistency else ""
-    return Request("POST", f"/machines/{quote(machine, safe='')}/{quote(name, safe='')}{query}",
-                   f"Content-Length: {len(body)}\r\n{headers}", body, result)
+    return Request(
+        "POST",
+        f"/machines/{quote(machine, safe='')}/{quote(name, safe='')}{query}",
+        f"Content-Length: {len(body)}\r\n{headers}",
+        body,
+        result,
+    )
 
 
 def encode_msgpack(arguments: Any) -> bytes:
@@ -61,8 +74,9 @@ def encode_msgpack(arguments: Any) -> bytes:
     try:
         return msgspec.msgpack.encode(arguments, enc_hook=encode_model)
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
-        raise RequestError(f"the arguments cannot be encoded as JSON or MessagePack ({error}); "
-                           "use plain data") from None
+        raise RequestError(
+            f"the arguments cannot be encoded as JSON or MessagePack ({error}); use plain data"
+        ) from None
 
 
 class RemoteMachine(MachineProxy):
@@ -80,9 +94,14 @@ class RemoteMachine(MachineProxy):
         if name.startswith("__"):
             raise AttributeError(name)
 
-        def invoke(*args: Any, consistency: Consistency | None = None,
-                   timeout: float | None = None, **named: Any) -> Any:
-            return self._request(call(self._name, name, args, named, consistency,
-                                      self._methods.get(name)), timeout)
+        def invoke(
+            *args: Any,
+            consistency: Consistency | None = None,
+            timeout: float | None = None,
+            **named: Any,
+        ) -> Any:
+            return self._request(
+                call(self._name, name, args, named, consistency, self._methods.get(name)), timeout
+            )
 
         return invoke

@@ -1,4 +1,5 @@
 """Range requests, and the decoders of their responses: JSON pages and NDJSON streams."""
+
 from __future__ import annotations
 
 import json
@@ -48,16 +49,31 @@ class Bounds(NamedTuple):
         if self.is_empty:  # a node rejects contradictory bounds
             of = self._replace(prefix=b"", start=b"-", end=b"-")
         data: dict[str, bytes | str | int | None] = {
-            "prefix": of.prefix, "start": of.start, "end": of.end,
+            "prefix": of.prefix,
+            "start": of.start,
+            "end": of.end,
             "limit": None if self.limit is None else str(self.limit),
-            "reverse": int(self.reverse), "consistency": self.consistency, **more}
-        fields = [f"{name}={quote(value if isinstance(value, bytes) else str(value), safe='')}"
-                  for name, value in data.items() if value]
+            "reverse": int(self.reverse),
+            "consistency": self.consistency,
+            **more,
+        }
+        fields = [
+            f"{name}={quote(value if isinstance(value, bytes) else str(value), safe='')}"
+            for name, value in data.items()
+            if value
+        ]
         return f"/kv?{'&'.join(fields)}" if fields else "/kv"
 
 
-def bounds(prefix: Bytes, start: Bytes, end: Bytes | None, limit: int | None, reverse: bool,
-           consistency: Consistency | None, max_limit: int = sys.maxsize) -> Bounds:
+def bounds(
+    prefix: Bytes,
+    start: Bytes,
+    end: Bytes | None,
+    limit: int | None,
+    reverse: bool,
+    consistency: Consistency | None,
+    max_limit: int = sys.maxsize,
+) -> Bounds:
     """Validate the arguments of a range read and return its Bounds."""
     checked = check_range(prefix, start, end, limit, reverse, max_limit)
     check_consistency(consistency)
@@ -70,8 +86,13 @@ def page(selected: Bounds) -> Request[Page]:
 
 
 def count(selected: Bounds) -> Request[int]:
-    return Request("GET", selected.path(count=1), "Accept: application/json\r\n", b"",
-                   lambda response: int(json.loads(response.body)["count"]))
+    return Request(
+        "GET",
+        selected.path(count=1),
+        "Accept: application/json\r\n",
+        b"",
+        lambda response: int(json.loads(response.body)["count"]),
+    )
 
 
 def items(selected: Bounds) -> Request[Rows[Pair]]:
@@ -102,8 +123,11 @@ def _rows(path: str, decode: Callable[[Any], T]) -> Request[Rows[T]]:
 def _page(response: Response) -> Page:
     data = json.loads(response.body)
     more = data.get("next") is not None or "next_base64" in data
-    return Page([_pair(item) for item in data["items"]], int(data["revision"]),
-                bytes_in(data, "next") if more else None)
+    return Page(
+        [_pair(item) for item in data["items"]],
+        int(data["revision"]),
+        bytes_in(data, "next") if more else None,
+    )
 
 
 def _pair(item: Any) -> Pair:

@@ -2,6 +2,7 @@
 
 In JSON, bytes are sent as text if they are UTF-8, and otherwise in a field named NAME_base64.
 """
+
 from __future__ import annotations
 
 import contextlib
@@ -24,9 +25,14 @@ from dengine.errors import ConflictError, RequestError
 LONG_VALUE_BYTES = 4096  # longer values may be more compact in base64; keys are never longer
 
 
-def request(compare: Operations, then: Operations | Sequence[str], otherwise: Operations,
-            encoded: bool = False) -> Request[Outcome]:
+def request(
+    compare: Operations,
+    then: Operations | Sequence[str],
+    otherwise: Operations,
+    encoded: bool = False,
+) -> Request[Outcome]:
     """Build POST /txn. If `encoded`, `then` is already JSON and its results are not decoded."""
+
     def result(response: Response) -> Outcome:
         data = json.loads(response.body)
         if encoded and data["succeeded"]:
@@ -36,37 +42,70 @@ def request(compare: Operations, then: Operations | Sequence[str], otherwise: Op
     parts = {"compare": compare, "then": then, "otherwise": otherwise}
     for name, operations in parts.items():
         if not isinstance(operations, (list, tuple)):
-            raise RequestError(f"{name} must be a list of dicts, not {shortened(operations)}; "
-                               "nothing was changed")
+            raise RequestError(
+                f"{name} must be a list of dicts, not {shortened(operations)}; nothing was changed"
+            )
     try:
-        fields = ", ".join([
-            f'"{name}": [{", ".join(cast("Sequence[str]", part))}]' if part is then and encoded else
-            f'"{name}": {json.dumps(to_json(part))}' for name, part in parts.items() if part])
+        fields = ", ".join(
+            [
+                f'"{name}": [{", ".join(cast("Sequence[str]", part))}]'
+                if part is then and encoded
+                else f'"{name}": {json.dumps(to_json(part))}'
+                for name, part in parts.items()
+                if part
+            ]
+        )
         body = f"{{{fields}}}"
     except (TypeError, ValueError, RecursionError) as error:
-        raise RequestError(f"the transaction cannot be encoded as JSON ({error}); use only "
-                           "numbers, str and bytes") from None
-    return Request("POST", "/txn", f"Content-Length: {len(body)}\r\n{idempotency_header()}",
-                   body.encode(), result)
+        raise RequestError(
+            f"the transaction cannot be encoded as JSON ({error}); use only numbers, str and bytes"
+        ) from None
+    return Request(
+        "POST",
+        "/txn",
+        f"Content-Length: {len(body)}\r\n{idempotency_header()}",
+        body.encode(),
+        result,
+    )
 
 
 def add(key: Bytes, n: int, ttl: Duration | None) -> Request[int]:
     """Build a single-operation transaction. Even a deduplicated retry returns the new number."""
     inner = request((), [{"add": {"key": key, "n": n, "ttl": ttl}}], ())
-    return Request(inner.method, inner.path, inner.headers, inner.body,
-                   lambda response: int(json.loads(response.body)["number"]))
+    return Request(
+        inner.method,
+        inner.path,
+        inner.headers,
+        inner.body,
+        lambda response: int(json.loads(response.body)["number"]),
+    )
 
 
-def clear(prefix: Bytes | None, start: Bytes | None, end: Bytes | None,
-          limit: int | None) -> Request[int]:
+def clear(
+    prefix: Bytes | None, start: Bytes | None, end: Bytes | None, limit: int | None
+) -> Request[int]:
     """Build DELETE /kv for a range."""
     check_delete_limit(limit)
-    bounds = {"prefix": prefix, "start": start, "end": end,
-              "limit": None if limit is None else str(int(limit))}
-    query = "&".join([f"{name}={quote(as_bytes(value), safe='')}"
-                      for name, value in bounds.items() if value is not None])
-    return Request("DELETE", f"/kv?{query}", idempotency_header(), b"",
-                   lambda response: int(json.loads(response.body)["deleted"]))
+    bounds = {
+        "prefix": prefix,
+        "start": start,
+        "end": end,
+        "limit": None if limit is None else str(int(limit)),
+    }
+    query = "&".join(
+        [
+            f"{name}={quote(as_bytes(value), safe='')}"
+            for name, value in bounds.items()
+            if value is not None
+        ]
+    )
+    return Request(
+        "DELETE",
+        f"/kv?{query}",
+        idempotency_header(),
+        b"",
+        lambda response: int(json.loads(response.body)["deleted"]),
+    )
 
 
 # ----------------------------------------------------------------------------------------- to JSON
@@ -99,8 +138,10 @@ def outcome(data: Any, revision: int, then: Operations, otherwise: Operations) -
     results = data["results"]
     if results is not None:
         ran = then if data["succeeded"] else otherwise
-        results = [operation_result(*next(iter(operation.items())), result, revision)
-                   for operation, result in zip(ran, results, strict=True)]
+        results = [
+            operation_result(*next(iter(operation.items())), result, revision)
+            for operation, result in zip(ran, results, strict=True)
+        ]
     return Outcome(data["succeeded"], revision, results)
 
 
@@ -114,22 +155,28 @@ def operation_result(name: str, fields: Any, data: Any, revision: int) -> Any:
             return value
         return Entry(value, data["revision"], revision)
     if name in ("items", "keys"):
-        return [(bytes_in(each, "key"), bytes_in(each, "value")) if name == "items"
-                else bytes_in(each, "key") for each in data["items"]]
+        return [
+            (bytes_in(each, "key"), bytes_in(each, "value"))
+            if name == "items"
+            else bytes_in(each, "key")
+            for each in data["items"]
+        ]
     if name == "txn":
         return outcome(data, revision, fields.get("then") or (), fields.get("otherwise") or ())
     return None if data is None else next(iter(data.values()))
 
 
 # ----------------------------------------------------------------------------------------- batches
-def batch_conditions(if_revisions: Mapping[Bytes, int] | None,
-                     fence: Any) -> tuple[Operations, Operations]:
+def batch_conditions(
+    if_revisions: Mapping[Bytes, int] | None, fence: Any
+) -> tuple[Operations, Operations]:
     """Return the comparisons of a batch, and the `otherwise` reads that show which one failed."""
     compare: list[Mapping[str, Any]] = []
     otherwise: list[Mapping[str, Any]] = []
     if if_revisions is not None and not isinstance(if_revisions, Mapping):
-        raise RequestError("if_revisions must be a dict of keys and revisions, not "
-                           f"{shortened(if_revisions)}")
+        raise RequestError(
+            f"if_revisions must be a dict of keys and revisions, not {shortened(if_revisions)}"
+        )
     if fence is not None:
         name, token = check_fence(fence)
         compare.append({"prefix": name + WAITERS, "oldest": token})
@@ -146,8 +193,10 @@ def check(outcome: Outcome, if_revisions: Mapping[Bytes, int] | None, fence: Any
         return
     found = outcome.results
     if found is None:
-        raise ConflictError("a condition of the batch failed: nothing was changed; read its keys "
-                            "again before retrying")
+        raise ConflictError(
+            "a condition of the batch failed: nothing was changed; read its keys "
+            "again before retrying"
+        )
     if fence is not None and not found.pop(0).succeeded:
         raise fence_error(*check_fence(fence))
     for (key, expected), entry in zip((if_revisions or {}).items(), found, strict=True):

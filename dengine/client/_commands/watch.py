@@ -1,4 +1,5 @@
 """Watches over HTTP: parses server-sent events and tracks the revision from which to resume."""
+
 from __future__ import annotations
 
 import json
@@ -29,12 +30,23 @@ COMPACTED_ATTEMPTS = 3  # before giving up, since a proxy may pick another node 
 class WatchState:
     """The state of one watch across reconnections to different nodes. Never blocks."""
 
-    def __init__(self, key: Bytes | None, prefix: Bytes | None, start: Bytes | None,
-                 end: Bytes | None, since: int | None, previous: bool, silence: float) -> None:
+    def __init__(
+        self,
+        key: Bytes | None,
+        prefix: Bytes | None,
+        start: Bytes | None,
+        end: Bytes | None,
+        since: int | None,
+        previous: bool,
+        silence: float,
+    ) -> None:
         """The watch switches to another node after `silence` seconds without data."""
         bounds = {"key": key, "prefix": prefix, "start": start, "end": end}
-        self.query = [f"{name}={quote(as_bytes(value), safe='')}"
-                      for name, value in bounds.items() if value is not None and len(value)]
+        self.query = [
+            f"{name}={quote(as_bytes(value), safe='')}"
+            for name, value in bounds.items()
+            if value is not None and len(value)
+        ]
         self.query += ["previous=1"] if previous else []
         self.silence = silence
         self.revision = since  # None until a node has reported it
@@ -56,14 +68,22 @@ class WatchState:
 
     def check_process(self) -> None:
         if self.is_inherited():
-            raise errors.ForkedError("the watch was opened in the parent process; open a new one "
-                                     "with since=watch.revision")
+            raise errors.ForkedError(
+                "the watch was opened in the parent process; open a new one "
+                "with since=watch.revision"
+            )
 
     # --------------------------------------------------------------------------------- connecting
     def request(self) -> Request[ResponseStream]:
         query = self.query + ([] if self.revision is None else [f"since={self.revision}"])
-        return Request("GET", f"/watch?{'&'.join(query)}", "Accept: text/event-stream\r\n", b"",
-                       _stream, streamed=True)
+        return Request(
+            "GET",
+            f"/watch?{'&'.join(query)}",
+            "Accept: text/event-stream\r\n",
+            b"",
+            _stream,
+            streamed=True,
+        )
 
     def begin(self, stream: ResponseStream) -> None:
         """Start reading from a new stream. Raises CompactedError."""
@@ -172,7 +192,9 @@ class WatchState:
             raise errors.CompactedError(
                 f"the changes after revision {self.revision} have been compacted, and the nodes "
                 f"keep only those after {revision}; read the keys again and watch from the "
-                "revision of that read", revision)
+                "revision of that read",
+                revision,
+            )
 
 
 def _stream(response: Response) -> ResponseStream:
@@ -181,9 +203,18 @@ def _stream(response: Response) -> ResponseStream:
 
 
 def _event(revision: int, changes: list[Any]) -> Event:
-    return Event(revision, tuple(
-        Change(_bytes(item, "key") or b"", _bytes(item, "value"), revision,
-               _bytes(item, "previous")) for item in changes))
+    return Event(
+        revision,
+        tuple(
+            Change(
+                _bytes(item, "key") or b"",
+                _bytes(item, "value"),
+                revision,
+                _bytes(item, "previous"),
+            )
+            for item in changes
+        ),
+    )
 
 
 def _bytes(item: Any, name: str) -> bytes | None:

@@ -3,6 +3,7 @@
 An environment is rebuilt when its package list changes. The system Python is preferred, because the
 PostgreSQL user may not be able to read the interpreter that runs the tests.
 """
+
 import os
 import subprocess
 import sys
@@ -22,8 +23,9 @@ def interpreter(name: str, *packages: str, folder: Path = FOLDER) -> Path:
     if not stamp.exists() or stamp.read_text() != wanted:
         base = SYSTEM if SYSTEM.exists() else Path(sys.executable)
         subprocess.run([base, "-m", "venv", "--clear", home], check=True, env=variables())
-        subprocess.run([python, "-m", "pip", "install", "--quiet", *packages], check=True,
-                       env=variables())
+        subprocess.run(
+            [python, "-m", "pip", "install", "--quiet", *packages], check=True, env=variables()
+        )
         stamp.write_text(wanted)
     return python
 

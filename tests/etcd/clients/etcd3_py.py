@@ -1,7 +1,8 @@
 """Run a typical program with etcd3-py, a client generated from etcd's gateway specification.
 
-    python -m tests.etcd.clients.etcd3_py --etcd 1
+python -m tests.etcd.clients.etcd3_py --etcd 1
 """
+
 import subprocess
 import sys
 from pathlib import Path
@@ -18,10 +19,17 @@ PROGRAM_S = 300.0
 def main() -> int:
     args = options.parser("tests.etcd.clients.etcd3_py", __doc__).parse_args()
     python = environment.interpreter("etcd3_py", *PACKAGES, folder=args.environments)
-    with (options.store(args) as (store, folder), one_port(store, folder) as port,
-          killed_leaders(store, args.kill_every)):
-        return subprocess.run([python, "-I", PROGRAM, str(port)], cwd=folder, timeout=PROGRAM_S,
-                              env=environment.variables()).returncode
+    with (
+        options.store(args) as (store, folder),
+        one_port(store, folder) as port,
+        killed_leaders(store, args.kill_every),
+    ):
+        return subprocess.run(
+            [python, "-I", PROGRAM, str(port)],
+            cwd=folder,
+            timeout=PROGRAM_S,
+            env=environment.variables(),
+        ).returncode
 
 
 if __name__ == "__main__":

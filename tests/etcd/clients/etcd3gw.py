@@ -1,7 +1,8 @@
 """Run the integration tests of etcd3gw, OpenStack's etcd client.
 
-    python -m tests.etcd.clients.etcd3gw --etcd 1
+python -m tests.etcd.clients.etcd3gw --etcd 1
 """
+
 import sys
 
 from tests.etcd.clients.suite import Suite, main
@@ -10,8 +11,11 @@ SUITE = Suite(
     "etcd3gw",
     ["etcd3gw==2.7.0", "oslotest"],
     "etcd3gw.tests.test_etcd3gw",
-    lambda port: {"TOOZ_TEST_HTTP_URL": f"http://127.0.0.1:{port}",
-                  "TOOZ_TEST_ETCD_PORT": str(port)})
+    lambda port: {
+        "TOOZ_TEST_HTTP_URL": f"http://127.0.0.1:{port}",
+        "TOOZ_TEST_ETCD_PORT": str(port),
+    },
+)
 
 if __name__ == "__main__":
     sys.exit(main(SUITE, __doc__))

@@ -3,6 +3,7 @@
 Connections go to the first node that is listening; a node without a leader holds requests until
 there is one. A single node needs no proxy.
 """
+
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -37,8 +38,10 @@ def one_port(store: Store, folder: Path) -> Iterator[int]:
     assert binary is not None, "haproxy is not installed (apt install haproxy)"
     (front,) = free_ports(1)
     config = folder / "haproxy.cfg"
-    config.write_text(CONFIG.format(front=front) + "".join(
-        f"    server n{i} 127.0.0.1:{store.port(i)}\n" for i in store.urls))
+    config.write_text(
+        CONFIG.format(front=front)
+        + "".join(f"    server n{i} 127.0.0.1:{store.port(i)}\n" for i in store.urls)
+    )
     with (folder / "haproxy.log").open("ab") as log:
         process = subprocess.Popen([binary, "-db", "-f", str(config)], stdout=log, stderr=log)
     try:

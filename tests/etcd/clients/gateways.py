@@ -1,4 +1,5 @@
 """A dengine cluster with the etcd gateway enabled, as a store for third-party clients."""
+
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
@@ -9,8 +10,13 @@ from tests.support.cluster import Cluster, Node, free_ports
 class Gateways(Cluster):
     """A cluster in which each node has an etcd port and advertises those of all nodes."""
 
-    def __init__(self, root: Path, n: int, strategy: str = "MemFirst",
-                 settings: Mapping[str, object] | None = None) -> None:
+    def __init__(
+        self,
+        root: Path,
+        n: int,
+        strategy: str = "MemFirst",
+        settings: Mapping[str, object] | None = None,
+    ) -> None:
         self.ports = dict(enumerate(free_ports(n), 1))
         self.urls = {i: f"http://127.0.0.1:{port}" for i, port in self.ports.items()}
         super().__init__(root, n, strategy, settings)

@@ -1,11 +1,12 @@
 """Repeatedly kills and restarts the store's leader while a client is running."""
+
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from tests.etcd.clients.store import Store
 
-DOWN_S = 3.0        # delay before the killed node is restarted
+DOWN_S = 3.0  # delay before the killed node is restarted
 
 
 @contextmanager

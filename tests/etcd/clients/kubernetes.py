@@ -5,6 +5,7 @@
 kube-apiserver must be on the PATH. ConfigMaps are created, updated, listed in pages and deleted,
 and two watches must report every acknowledged change once and in order.
 """
+
 from __future__ import annotations
 
 import argparse
@@ -33,35 +34,51 @@ from tests.support.cluster import CONTEXTS, Answer, eventually, free_ports, requ
 HOST = "127.0.0.1"
 HEADERS = {"Authorization": "Bearer test", "Content-Type": "application/json"}
 MAPS, SECRETS = (f"/api/v1/namespaces/default/{kind}" for kind in ("configmaps", "secrets"))
-KEPT, PAGE = 25, 7              # ConfigMaps that exist at a time, and that one page lists
+KEPT, PAGE = 25, 7  # ConfigMaps that exist at a time, and that one page lists
 COMPACTION_S = 15
 WITHIN_S = 120.0
-Change = tuple[str, str, int]   # the event's type, the object's name and its resource version
+Change = tuple[str, str, int]  # the event's type, the object's name and its resource version
 
 
 @contextmanager
 def api_server(root: Path, cluster: Gateways, watch_cache: bool) -> Iterator[int]:
     """Start kube-apiserver, and yield its port once it is ready."""
-    port, = free_ports(1)
+    (port,) = free_ports(1)
     write_certificates(root / "certs", [CertSpec("api", (HOST,))], 1)
     (root / "tokens.csv").write_text("test,admin,1,system:masters\n")
     CONTEXTS[port] = ssl.create_default_context(cafile=root / "certs/ca.crt")
     options = {
-        "etcd-servers": ",".join(cluster.urls.values()), "bind-address": HOST, "secure-port": port,
-        "advertise-address": HOST, "endpoint-reconciler-type": "none",
-        "tls-cert-file": "certs/api.crt", "tls-private-key-file": "certs/api.key",
-        "token-auth-file": "tokens.csv", "authorization-mode": "RBAC",
-        "service-account-key-file": "certs/api.crt", "service-account-issuer": f"https://{HOST}",
+        "etcd-servers": ",".join(cluster.urls.values()),
+        "bind-address": HOST,
+        "secure-port": port,
+        "advertise-address": HOST,
+        "endpoint-reconciler-type": "none",
+        "tls-cert-file": "certs/api.crt",
+        "tls-private-key-file": "certs/api.key",
+        "token-auth-file": "tokens.csv",
+        "authorization-mode": "RBAC",
+        "service-account-key-file": "certs/api.crt",
+        "service-account-issuer": f"https://{HOST}",
         "service-account-signing-key-file": "certs/api.key",
-        "service-cluster-ip-range": "10.0.0.0/24", "watch-cache": watch_cache,
-        "etcd-compaction-interval": f"{COMPACTION_S}s"}
-    with (root / "log").open("wb") as log, subprocess.Popen(
+        "service-cluster-ip-range": "10.0.0.0/24",
+        "watch-cache": watch_cache,
+        "etcd-compaction-interval": f"{COMPACTION_S}s",
+    }
+    with (
+        (root / "log").open("wb") as log,
+        subprocess.Popen(
             ["kube-apiserver", *(f"--{name}={value}" for name, value in options.items())],
-            cwd=root, stderr=log) as process:
+            cwd=root,
+            stderr=log,
+        ) as process,
+    ):
+
         def is_ready() -> bool:
             assert process.poll() is None, (root / "log").read_text()[-2000:]
-            return all(send(port, "GET", path).status == 200
-                       for path in ("/readyz", "/api/v1/namespaces/default"))
+            return all(
+                send(port, "GET", path).status == 200
+                for path in ("/readyz", "/api/v1/namespaces/default")
+            )
 
         try:
             eventually("kube-apiserver is ready", is_ready, WITHIN_S)
@@ -79,7 +96,7 @@ class Workload:
 
     def __init__(self, port: int) -> None:
         self.port = port
-        self.changes: list[Change] = []         # a deletion's version is unknown, and 0 here
+        self.changes: list[Change] = []  # a deletion's version is unknown, and 0 here
         self.versions: dict[str, int] = {}
         self.counts: Counter[str] = Counter()
 
@@ -97,10 +114,13 @@ class Workload:
     def write(self, name: str, value: str) -> None:
         """Create or update. The version makes a retry fail if its first attempt succeeded."""
         version = self.versions.get(name)
-        body = {"metadata": {"name": name, "resourceVersion": str(version or "")},
-                "data": {"value": value}}
-        response = (self.retry("PUT", f"{MAPS}/{name}", body) if version
-                    else self.retry("POST", MAPS, body))
+        body = {
+            "metadata": {"name": name, "resourceVersion": str(version or "")},
+            "data": {"value": value},
+        }
+        response = (
+            self.retry("PUT", f"{MAPS}/{name}", body) if version else self.retry("POST", MAPS, body)
+        )
         if response.status == 409:
             response = self.retry("GET", f"{MAPS}/{name}")
         assert response.json["data"] == {"value": value}, response.body
@@ -117,8 +137,10 @@ class Workload:
         expected, found, token = dict(self.versions), {}, ""
         for page in count():
             listed = self.retry("GET", f"{MAPS}?limit={PAGE}&continue={quote(token)}").json
-            found |= {each["metadata"]["name"]: int(each["metadata"]["resourceVersion"])
-                      for each in listed["items"]}
+            found |= {
+                each["metadata"]["name"]: int(each["metadata"]["resourceVersion"])
+                for each in listed["items"]
+            }
             if not (token := listed["metadata"].get("continue")):
                 break
             self.write(max(self.versions), f"page {page} of {len(self.changes)}")
@@ -152,12 +174,13 @@ def watch(port: int, version: int) -> tuple[list[Change], int]:
     """Return the changes up to the last ConfigMap, and how often the watch had to be resumed."""
     seen: list[Change] = []
     for resumed in range(1000):
-        with closing(http.client.HTTPSConnection(HOST, port, timeout=WITHIN_S,
-                                                 context=CONTEXTS[port])) as connection:
+        with closing(
+            http.client.HTTPSConnection(HOST, port, timeout=WITHIN_S, context=CONTEXTS[port])
+        ) as connection:
             connection.request("GET", f"{MAPS}?watch=1&resourceVersion={version}", None, HEADERS)
             for event in map(json.loads, connection.getresponse()):
                 if event.get("type", "ERROR") == "ERROR":
-                    assert event.get("object", event)["code"] != 410, event     # history is lost
+                    assert event.get("object", event)["code"] != 410, event  # history is lost
                     break
                 kind, metadata = event["type"], event["object"]["metadata"]
                 version = int(metadata["resourceVersion"])
@@ -179,16 +202,21 @@ def kill_leaders(cluster: Gateways, every_s: float, stop: Event) -> int:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m tests.etcd.clients.kubernetes",
-                                     description=__doc__,
-                                     formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.etcd.clients.kubernetes",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument("--seconds", type=float, default=100.0)
     parser.add_argument("--kill-every", type=float, default=20.0, metavar="SECONDS")
     parser.add_argument("--watch-cache", action=argparse.BooleanOptionalAction, default=True)
     options = parser.parse_args()
-    with (tempfile.TemporaryDirectory(prefix="dengine-kubernetes-") as directory,
-          Gateways(Path(directory), 3, "DiskFirst") as cluster, ThreadPoolExecutor() as pool,
-          api_server(Path(directory), cluster, options.watch_cache) as port):
+    with (
+        tempfile.TemporaryDirectory(prefix="dengine-kubernetes-") as directory,
+        Gateways(Path(directory), 3, "DiskFirst") as cluster,
+        ThreadPoolExecutor() as pool,
+        api_server(Path(directory), cluster, options.watch_cache) as port,
+    ):
         work, stop = Workload(port), Event()
         first = int(work.retry("GET", MAPS).json["metadata"]["resourceVersion"])
         watches = [pool.submit(watch, port, first) for _ in range(2)]
@@ -197,8 +225,10 @@ def main() -> None:
             work.run(options.seconds)
         finally:
             stop.set()
-        print(f"{kills.result()} leaders killed, {len(work.changes)} changes,",
-              ", ".join(f"{n} {what}" for what, n in work.counts.items()))
+        print(
+            f"{kills.result()} leaders killed, {len(work.changes)} changes,",
+            ", ".join(f"{n} {what}" for what, n in work.counts.items()),
+        )
         for each in watches:
             seen, resumed = each.result()
             assert seen == work.changes, "a watch differs from the acknowledged changes"

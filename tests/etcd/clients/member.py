@@ -3,6 +3,7 @@
 Under root, the server runs as `postgres`, because PostgreSQL refuses to run as root. Killing a
 member simulates a machine crash: it kills Patroni and all PostgreSQL processes.
 """
+
 import contextlib
 import json
 import os
@@ -16,11 +17,14 @@ from tests.etcd.clients import environment
 from tests.support.cluster import eventually, free_ports, request
 
 SCOPE = "pair"
-USER = "postgres"           # Debian's packages create it
-TTL_S, LOOP_S, RETRY_S = 20, 2, 9       # the shortest TTL that Patroni accepts
+USER = "postgres"  # Debian's packages create it
+TTL_S, LOOP_S, RETRY_S = 20, 2, 9  # the shortest TTL that Patroni accepts
 STOP_S = 30.0
-TRUST = ["local all all trust", "host all all 127.0.0.1/32 trust",
-         "host replication all 127.0.0.1/32 trust"]
+TRUST = [
+    "local all all trust",
+    "host all all 127.0.0.1/32 trust",
+    "host replication all 127.0.0.1/32 trust",
+]
 
 
 def binaries() -> Path:
@@ -31,23 +35,38 @@ def binaries() -> Path:
 
 def settings(name: str, postgres: int, rest: int, stores: Iterable[str], folder: Path) -> str:
     """Return Patroni's configuration as JSON, which is valid YAML."""
-    return json.dumps({
-        "scope": SCOPE, "name": name,
-        "restapi": {"listen": f"127.0.0.1:{rest}", "connect_address": f"127.0.0.1:{rest}"},
-        "etcd3": {"hosts": list(stores)},
-        "bootstrap": {
-            "dcs": {"ttl": TTL_S, "loop_wait": LOOP_S, "retry_timeout": RETRY_S,
+    return json.dumps(
+        {
+            "scope": SCOPE,
+            "name": name,
+            "restapi": {"listen": f"127.0.0.1:{rest}", "connect_address": f"127.0.0.1:{rest}"},
+            "etcd3": {"hosts": list(stores)},
+            "bootstrap": {
+                "dcs": {
+                    "ttl": TTL_S,
+                    "loop_wait": LOOP_S,
+                    "retry_timeout": RETRY_S,
                     "synchronous_mode": True,
-                    "postgresql": {"use_pg_rewind": True, "parameters": {"wal_log_hints": "on"}}},
-            "initdb": [{"encoding": "UTF8"}, {"locale": "C"}, "data-checksums"]},
-        "postgresql": {
-            "listen": f"127.0.0.1:{postgres}", "connect_address": f"127.0.0.1:{postgres}",
-            "data_dir": str(folder / "data"), "bin_dir": str(binaries()),
-            "pgpass": str(folder / "pgpass"), "pg_hba": TRUST,
-            "authentication": {kind: {"username": USER, "password": "loopback"}
-                               for kind in ("superuser", "replication", "rewind")},
-            "parameters": {"unix_socket_directories": str(folder), "shared_buffers": "16MB"}},
-    }, indent=1)
+                    "postgresql": {"use_pg_rewind": True, "parameters": {"wal_log_hints": "on"}},
+                },
+                "initdb": [{"encoding": "UTF8"}, {"locale": "C"}, "data-checksums"],
+            },
+            "postgresql": {
+                "listen": f"127.0.0.1:{postgres}",
+                "connect_address": f"127.0.0.1:{postgres}",
+                "data_dir": str(folder / "data"),
+                "bin_dir": str(binaries()),
+                "pgpass": str(folder / "pgpass"),
+                "pg_hba": TRUST,
+                "authentication": {
+                    kind: {"username": USER, "password": "loopback"}
+                    for kind in ("superuser", "replication", "rewind")
+                },
+                "parameters": {"unix_socket_directories": str(folder), "shared_buffers": "16MB"},
+            },
+        },
+        indent=1,
+    )
 
 
 class Member:
@@ -64,13 +83,23 @@ class Member:
 
     def start(self) -> None:
         """Start Patroni. If the runner dies, Patroni gets SIGTERM and stops PostgreSQL."""
-        identity = (["--reuid", USER, "--regid", USER, "--init-groups"]
-                    if os.geteuid() == 0 else [])
+        identity = ["--reuid", USER, "--regid", USER, "--init-groups"] if os.geteuid() == 0 else []
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(
-                ["setpriv", *identity, "--pdeathsig", "TERM", self.programs / "patroni",
-                 self.config], cwd=self.folder, stdout=log, stderr=log, stdin=subprocess.DEVNULL,
-                env=environment.variables(HOME=str(self.folder)))
+                [
+                    "setpriv",
+                    *identity,
+                    "--pdeathsig",
+                    "TERM",
+                    self.programs / "patroni",
+                    self.config,
+                ],
+                cwd=self.folder,
+                stdout=log,
+                stderr=log,
+                stdin=subprocess.DEVNULL,
+                env=environment.variables(HOME=str(self.folder)),
+            )
 
     def kill(self) -> None:
         """Kill all processes of the member, Patroni first so that it restarts nothing."""
@@ -88,7 +117,7 @@ class Member:
         if not command.exists() or str(self.folder).encode() not in command.read_bytes():
             return
         family = {postmaster, *(pid for pid, parent in running().items() if parent == postmaster)}
-        for pid in sorted(family):          # the postmaster first, since it forks the others
+        for pid in sorted(family):  # the postmaster first, since it forks the others
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
         eventually(f"{self.name} is dead", lambda: not family & running().keys(), STOP_S)
@@ -107,8 +136,23 @@ class Member:
     def query(self, sql: str) -> str:
         """Run one statement with psql. Return its output, or "" if it fails."""
         done = subprocess.run(
-            [binaries() / "psql", "-h", "127.0.0.1", "-p", str(self.port), "-U", USER, "-d",
-             "postgres", "-XAtqc", sql], capture_output=True, text=True, timeout=STOP_S)
+            [
+                binaries() / "psql",
+                "-h",
+                "127.0.0.1",
+                "-p",
+                str(self.port),
+                "-U",
+                USER,
+                "-d",
+                "postgres",
+                "-XAtqc",
+                sql,
+            ],
+            capture_output=True,
+            text=True,
+            timeout=STOP_S,
+        )
         return done.stdout.strip()
 
     def is_synchronous(self) -> bool:
@@ -117,9 +161,13 @@ class Member:
 
     def control(self, *arguments: str) -> str:
         """Run patronictl and return its output."""
-        done = subprocess.run([self.programs / "patronictl", "-c", self.config, *arguments],
-                              capture_output=True, text=True, timeout=60.0,
-                              env=environment.variables())
+        done = subprocess.run(
+            [self.programs / "patronictl", "-c", self.config, *arguments],
+            capture_output=True,
+            text=True,
+            timeout=60.0,
+            env=environment.variables(),
+        )
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 

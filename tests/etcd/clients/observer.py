@@ -6,6 +6,7 @@ This runs in Patroni's environment, which has psycopg. On every change it prints
 the number of rounds so far, each server's state (primary, replica or down), and whether there were
 two primaries at once. It exits when standard input closes.
 """
+
 import json
 import select
 import sys
@@ -18,8 +19,10 @@ PRIMARY, REPLICA, DOWN = "primary", "replica", "down"
 
 class Server:
     def __init__(self, port: str) -> None:
-        self.address = (f"host=127.0.0.1 port={port} user=postgres dbname=postgres "
-                        "connect_timeout=2 options='-c statement_timeout=1000'")
+        self.address = (
+            f"host=127.0.0.1 port={port} user=postgres dbname=postgres "
+            "connect_timeout=2 options='-c statement_timeout=1000'"
+        )
         self.connection: psycopg.Connection | None = None
 
     def state(self) -> str:

@@ -1,10 +1,11 @@
 """Command-line options shared by all client runners: which store to use and which faults.
 
-    --endpoint http://127.0.0.1:2379    use a running node (repeat for each node)
-    --nodes 3                           start this many dengine nodes
-    --etcd 1                            start this many etcd nodes, for comparison
-    --kill-every 20                     kill -9 and restart the leader at this interval
+--endpoint http://127.0.0.1:2379    use a running node (repeat for each node)
+--nodes 3                           start this many dengine nodes
+--etcd 1                            start this many etcd nodes, for comparison
+--kill-every 20                     kill -9 and restart the leader at this interval
 """
+
 import argparse
 import tempfile
 from collections.abc import Iterator
@@ -18,17 +19,34 @@ from tests.etcd.clients.store import Etcd, Running, Store
 
 
 def parser(module: str, description: str | None) -> argparse.ArgumentParser:
-    result = argparse.ArgumentParser(prog=f"python -m {module}", description=description,
-                                     formatter_class=argparse.RawDescriptionHelpFormatter)
+    result = argparse.ArgumentParser(
+        prog=f"python -m {module}",
+        description=description,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     stores = result.add_mutually_exclusive_group(required=True)
-    stores.add_argument("--endpoint", action="append", metavar="URL",
-                        help="use a running node; repeat for each node")
+    stores.add_argument(
+        "--endpoint",
+        action="append",
+        metavar="URL",
+        help="use a running node; repeat for each node",
+    )
     stores.add_argument("--nodes", type=int, metavar="N", help="start N dengine nodes")
     stores.add_argument("--etcd", type=int, metavar="N", help="start N etcd nodes")
-    result.add_argument("--kill-every", type=float, default=0.0, metavar="SECONDS",
-                        help="kill -9 the leader at this interval (not with --endpoint)")
-    result.add_argument("--environments", type=Path, default=environment.FOLDER, metavar="FOLDER",
-                        help="directory for the clients' virtual environments")
+    result.add_argument(
+        "--kill-every",
+        type=float,
+        default=0.0,
+        metavar="SECONDS",
+        help="kill -9 the leader at this interval (not with --endpoint)",
+    )
+    result.add_argument(
+        "--environments",
+        type=Path,
+        default=environment.FOLDER,
+        metavar="FOLDER",
+        help="directory for the clients' virtual environments",
+    )
     return result
 
 

@@ -4,6 +4,7 @@
 
 This runs in the environment of that client. It checks each feature and prints the result.
 """
+
 import sys
 import threading
 import uuid
@@ -95,8 +96,10 @@ def watches(client: Client) -> None:
     client.delete_range(f"{NAME}/w/0")
     assert complete.wait(WAIT_S), seen
     watcher.stop()
-    assert seen == [*((EventEventType.PUT, str(i).encode(), i) for i in range(5)),
-                    (EventEventType.DELETE, None, 5)]
+    assert seen == [
+        *((EventEventType.PUT, str(i).encode(), i) for i in range(5)),
+        (EventEventType.DELETE, None, 5),
+    ]
 
 
 def locks(client: Client) -> None:
@@ -135,7 +138,16 @@ def maintenance(client: Client) -> None:
 
 
 CHECKS: list[Callable[[Client], None]] = [
-    keys, ranges, transactions, leases, expiry, watches, locks, server_side_locks, maintenance]
+    keys,
+    ranges,
+    transactions,
+    leases,
+    expiry,
+    watches,
+    locks,
+    server_side_locks,
+    maintenance,
+]
 
 
 def main(port: int) -> int:

@@ -7,6 +7,7 @@ the store's leader and then of the whole store, and another switchover. After ea
 must have every row. They are polled ten times a second and must never both be primary. With
 --kill-every, the store's leader is killed periodically instead.
 """
+
 import argparse
 import contextlib
 import shutil
@@ -24,7 +25,7 @@ from tests.support.cluster import eventually
 
 PACKAGES = ("patroni[etcd3]==4.1.5", "psycopg[binary]>=3.2")
 BOOT_S, STEP_S = 60.0, 60.0
-LOG_CHARACTERS = 4000           # log tail shown per member when a step fails
+LOG_CHARACTERS = 4000  # log tail shown per member when a step fails
 
 
 class Pair:
@@ -47,8 +48,11 @@ class Pair:
         primary, replica = self.members[first], self.members[second]
         eventually(f"{second} is the synchronous replica", replica.is_synchronous, STEP_S)
         self.write(first)
-        eventually(f"{second} has {self.rows} rows", lambda: replica.query(
-            "SELECT count(*) FROM kept") == str(self.rows), STEP_S)
+        eventually(
+            f"{second} has {self.rows} rows",
+            lambda: replica.query("SELECT count(*) FROM kept") == str(self.rows),
+            STEP_S,
+        )
         assert primary.query("SELECT count(*) FROM kept") == str(self.rows), "rows are lost"
         self.log(f"    {first} is primary, {second} is replica, both have all {self.rows} rows")
 
@@ -71,9 +75,16 @@ class Pair:
         first, second = self.roles
         self.log(f"switchover from {first} to {second}")
         # Patroni refuses while a new primary is still choosing its synchronous replica.
-        eventually("the switchover", lambda: "Successfully switched over" in self.members[
-            first].control("switchover", "--leader", first, "--candidate", second, "--force"),
-            STEP_S)
+        eventually(
+            "the switchover",
+            lambda: (
+                "Successfully switched over"
+                in self.members[first].control(
+                    "switchover", "--leader", first, "--candidate", second, "--force"
+                )
+            ),
+            STEP_S,
+        )
         self.seen.wait("the switchover", STEP_S, **{first: REPLICA, second: PRIMARY})
         self.check()
         self.log(self.members[first].control("list"))
@@ -105,7 +116,6 @@ class Pair:
             self.log(f"restarting node {leader} of the store")
             store.start(leader)
 
-
     def kill_store(self, store: Store) -> None:
         """Kill the whole store. The primary must step down until the store is back."""
         first, _ = self.roles
@@ -127,9 +137,10 @@ class Pair:
 
 
 @contextlib.contextmanager
-def pair(store: Store, folder: Path, python: Path, transcript: Transcript,
-         logs: Path | None) -> Iterator[Pair]:
-    folder.chmod(0o711)                 # the PostgreSQL user must be able to traverse it
+def pair(
+    store: Store, folder: Path, python: Path, transcript: Transcript, logs: Path | None
+) -> Iterator[Pair]:
+    folder.chmod(0o711)  # the PostgreSQL user must be able to traverse it
     stores = [f"127.0.0.1:{store.port(i)}" for i in store.urls]
     members = {name: Member(name, folder, stores, python) for name in ("pg1", "pg2")}
     ports = {name: member.port for name, member in members.items()}
@@ -159,8 +170,10 @@ def main() -> int:
     python = environment.interpreter("patroni", *PACKAGES, folder=args.environments)
     transcript = Transcript(args.transcript)
     with options.store(args) as (store, folder):
-        with (killed_leaders(store, args.kill_every) as killed,
-              pair(store, folder, python, transcript, args.logs) as both):
+        with (
+            killed_leaders(store, args.kill_every) as killed,
+            pair(store, folder, python, transcript, args.logs) as both,
+        ):
             both.bootstrap()
             both.switchover()
             both.kill_primary()
@@ -171,9 +184,11 @@ def main() -> int:
                 both.kill_store(store)
             both.switchover()
         seen = both.seen
-        transcript.log(f"{seen.rounds} polls, {seen.violations} with two primaries; "
-                       f"{both.rows} rows written, none lost; "
-                       f"{len(killed)} periodic leader kills")
+        transcript.log(
+            f"{seen.rounds} polls, {seen.violations} with two primaries; "
+            f"{both.rows} rows written, none lost; "
+            f"{len(killed)} periodic leader kills"
+        )
     return 1 if seen.violations else 0
 
 

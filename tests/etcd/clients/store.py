@@ -2,6 +2,7 @@
 
 Nodes are inspected only through their client URLs, so etcd and dengine are treated alike.
 """
+
 import operator
 import shutil
 import subprocess
@@ -39,6 +40,7 @@ class Store(ABC):
 
     def leader(self) -> int:
         """Wait until one of the nodes is the leader, and return it."""
+
         def one() -> int:
             return next((i for i in self.urls if operator.eq(*self.status(i))), 0)
 
@@ -69,8 +71,12 @@ class Store(ABC):
             raise
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None,
-                 trace: TracebackType | None) -> None:
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
         self.end()
 
 
@@ -111,12 +117,29 @@ class Etcd(Store):
         for i in ids:
             with (self.root / f"etcd{i}.log").open("ab") as log:
                 self.processes[i] = subprocess.Popen(
-                    [self.binary, "--name", f"n{i}", "--data-dir", str(self.root / f"etcd{i}"),
-                     "--listen-client-urls", self.urls[i], "--advertise-client-urls", self.urls[i],
-                     "--listen-peer-urls", self.peers[i],
-                     "--initial-advertise-peer-urls", self.peers[i],
-                     "--initial-cluster", founders, "--logger", "zap"],
-                    stdout=log, stderr=log, stdin=subprocess.DEVNULL)
+                    [
+                        self.binary,
+                        "--name",
+                        f"n{i}",
+                        "--data-dir",
+                        str(self.root / f"etcd{i}"),
+                        "--listen-client-urls",
+                        self.urls[i],
+                        "--advertise-client-urls",
+                        self.urls[i],
+                        "--listen-peer-urls",
+                        self.peers[i],
+                        "--initial-advertise-peer-urls",
+                        self.peers[i],
+                        "--initial-cluster",
+                        founders,
+                        "--logger",
+                        "zap",
+                    ],
+                    stdout=log,
+                    stderr=log,
+                    stdin=subprocess.DEVNULL,
+                )
         for i in ids:
             eventually(f"etcd {i} responds", partial(self.serves, i, "/health"), START_S)
 

@@ -1,4 +1,5 @@
 """A log with timestamps in seconds since the start, printed and optionally saved to a file."""
+
 import time
 from pathlib import Path
 from threading import Lock

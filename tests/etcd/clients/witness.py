@@ -1,4 +1,5 @@
 """Tracks the server states that observer.py reports, and counts moments with two primaries."""
+
 import json
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
@@ -41,10 +42,12 @@ class Witness:
         """Wait until the given members are in the given states."""
         self.wait_for(what, lambda now: states.items() <= now.items(), seconds)
 
-    def wait_for(self, what: str, condition: Callable[[dict[str, str]], bool],
-                 seconds: float) -> None:
+    def wait_for(
+        self, what: str, condition: Callable[[dict[str, str]], bool], seconds: float
+    ) -> None:
         assert self._within(lambda: condition(self.states), seconds), (
-            f"{what}: not within {seconds:g} s: {self.states}")
+            f"{what}: not within {seconds:g} s: {self.states}"
+        )
 
     def is_stable_for(self, seconds: float) -> bool:
         """Wait, and return whether no state changed in that time."""
@@ -60,9 +63,13 @@ class Witness:
 def witness(python: Path, ports: dict[str, int], transcript: Transcript) -> Iterator[Witness]:
     """Run the observer for the duration of the block."""
     seen = Witness(list(ports), transcript)
-    process = subprocess.Popen([python, "-I", OBSERVER, *map(str, ports.values())], text=True,
-                               stdin=subprocess.PIPE, stdout=subprocess.PIPE,
-                               env=environment.variables())
+    process = subprocess.Popen(
+        [python, "-I", OBSERVER, *map(str, ports.values())],
+        text=True,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        env=environment.variables(),
+    )
     assert process.stdin is not None
     assert process.stdout is not None
     thread = Thread(target=seen.consume, args=(process.stdout,))

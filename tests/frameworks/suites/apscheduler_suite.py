@@ -1,4 +1,5 @@
 """APScheduler's tests of job stores. See ../upstream.py."""
+
 import inspect
 import os
 
@@ -9,9 +10,14 @@ from tests import test_jobstores  # APScheduler's package, which comes first on 
 from tests.conftest import create_job, job_defaults, timezone  # noqa: F401
 
 create_add_job = test_jobstores.create_add_job
-globals().update({
-    name: test for name, test in vars(test_jobstores).items() if name.startswith("test_")
-    and {"jobstore", "persistent_jobstore"} & set(inspect.signature(test).parameters)})
+globals().update(
+    {
+        name: test
+        for name, test in vars(test_jobstores).items()
+        if name.startswith("test_")
+        and {"jobstore", "persistent_jobstore"} & set(inspect.signature(test).parameters)
+    }
+)
 
 
 @pytest.fixture

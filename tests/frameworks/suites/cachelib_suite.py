@@ -1,4 +1,5 @@
 """cachelib's tests of all backends. See ../upstream.py."""
+
 import os
 import sys
 from unittest.mock import Mock

@@ -1,4 +1,5 @@
 """Django's tests of cache backends and of cache sessions. See ../upstream.py."""
+
 import os
 
 import django
@@ -9,10 +10,13 @@ from django.test.utils import setup_test_environment
 
 CACHE = {"BACKEND": "dengine.contrib.django.DengineCache", "LOCATION": os.environ["SUITE_URL"]}
 settings.configure(
-    SECRET_KEY="test", USE_TZ=False, CACHES={"default": CACHE},
+    SECRET_KEY="test",
+    USE_TZ=False,
+    CACHES={"default": CACHE},
     DEFAULT_AUTO_FIELD="django.db.models.AutoField",
     INSTALLED_APPS=["django.contrib.sessions", "cache", "sessions_tests"],
-    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}})
+    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
+)
 django.setup()
 setup_test_environment()
 call_command("migrate", run_syncdb=True, verbosity=0)

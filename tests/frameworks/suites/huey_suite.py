@@ -1,4 +1,5 @@
 """huey's tests of storages and of priorities. See ../upstream.py."""
+
 import os
 import sys
 from importlib.util import find_spec, module_from_spec

@@ -1,4 +1,5 @@
 """The tests of `limits` for storages and for its three strategies. See ../upstream.py."""
+
 import os
 import sys
 from unittest.mock import Mock
@@ -17,9 +18,15 @@ URI = f"dengine+{os.environ['SUITE_URL']}"
 
 def for_dengine(original):
     """Return a class with the same tests, but without the fixed list of storages."""
-    return type(original.__name__, (), {
-        name: test for name, test in vars(original).items()
-        if name.startswith("test_") and name not in os.environ["SUITE_SKIP"].split()})
+    return type(
+        original.__name__,
+        (),
+        {
+            name: test
+            for name, test in vars(original).items()
+            if name.startswith("test_") and name not in os.environ["SUITE_SKIP"].split()
+        },
+    )
 
 
 @pytest.fixture

@@ -10,6 +10,7 @@ no lost lock or lease, no missed event, a linearizable history, no request longe
 of the majority. Logs of cells that miss their goal or are void are kept under logs/sick. The exit
 status is 1 if a cell missed its goal, and otherwise 2 if one was void.
 """
+
 from __future__ import annotations
 
 import argparse
@@ -37,8 +38,17 @@ from tests.support.cluster import ROOT
 KEPT = ROOT / "logs" / "sick"
 ROLES = ("leader", "follower")
 SHORT = "frozen leader,cut off leader,disk full follower"
-COLUMNS = {"requests": ">8", "failures": ">8", "longest s": ">9", "by": "<19", "slow %": ">6",
-           "locks lost": ">10", "leases lost": ">11", "events missed": ">13", "verdict": ""}
+COLUMNS = {
+    "requests": ">8",
+    "failures": ">8",
+    "longest s": ">9",
+    "by": "<19",
+    "slow %": ">6",
+    "locks lost": ">10",
+    "leases lost": ">11",
+    "events missed": ">13",
+    "verdict": "",
+}
 
 
 class Cell(NamedTuple):
@@ -49,11 +59,16 @@ class Cell(NamedTuple):
 
 
 def all_cells(strategy: str, seconds: float) -> dict[str, Cell]:
-    cells = {f"{name} {role}": Cell(partial(sick_node, fault=fault, role=role, seconds=seconds),
-                                    strategy, fault.needs_root)
-             for name, fault in FAULTS.items() for role in ROLES}
-    cells |= {f"only {role} left": Cell(partial(majority_lost, role=role), strategy)
-              for role in ROLES}
+    cells = {
+        f"{name} {role}": Cell(
+            partial(sick_node, fault=fault, role=role, seconds=seconds), strategy, fault.needs_root
+        )
+        for name, fault in FAULTS.items()
+        for role in ROLES
+    }
+    cells |= {
+        f"only {role} left": Cell(partial(majority_lost, role=role), strategy) for role in ROLES
+    }
     cells["overload"] = Cell(overload.overload, overload.STRATEGY, settings=overload.SETTINGS)
     return cells
 
@@ -65,12 +80,13 @@ def run(name: str, cell: Cell, namespaces: bool, timed: bool) -> dict[str, Any]:
     gc.collect()
     with scratch("dengine-sick-") as root:
         (root / "callers").mkdir()
-        logging.basicConfig(filename=root / "callers" / "log", format="%(asctime)s %(message)s",
-                            force=True)
+        logging.basicConfig(
+            filename=root / "callers" / "log", format="%(asctime)s %(message)s", force=True
+        )
         try:
             with deploy(root, cell.strategy, namespaces, cell.settings) as cluster:
                 result = cell.run(cluster)
-        except Exception:       # the other cells can still run
+        except Exception:  # the other cells can still run
             result = Result(void=traceback.format_exc().splitlines())
         if (verdict := result.verdict(timed)) != "ok":
             kept.mkdir(parents=True)
@@ -88,13 +104,18 @@ def run(name: str, cell: Cell, namespaces: bool, timed: bool) -> dict[str, Any]:
 
 
 def print_row(name: str, figures: dict[str, Any]) -> None:
-    print(f"{name:26}", *(f"{figures.get(column, '-'):{layout}}"
-                          for column, layout in COLUMNS.items()), sep="  ", flush=True)
+    print(
+        f"{name:26}",
+        *(f"{figures.get(column, '-'):{layout}}" for column, layout in COLUMNS.items()),
+        sep="  ",
+        flush=True,
+    )
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser("python -m tests.life.sick",
-                                     description=__doc__.split("\n")[0])
+    parser = argparse.ArgumentParser(
+        "python -m tests.life.sick", description=__doc__.split("\n")[0]
+    )
     parser.add_argument("--only", help="cells whose names contain one of these, with commas")
     parser.add_argument("--strategy", choices=["MemFirst", "DiskFirst"], default="MemFirst")
     parser.add_argument("--seconds", type=float, default=15.0, help="how long a fault lasts")
@@ -113,7 +134,7 @@ def main() -> int:
         enter_namespaces("tests.life.sick")
     _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
-    gc.disable()                # a full collection would show as slow requests
+    gc.disable()  # a full collection would show as slow requests
     begun, rows = time.monotonic(), {}
     print_row("cell", {column: column for column in COLUMNS})
     for name, cell in cells.items():
@@ -123,13 +144,22 @@ def main() -> int:
             print(f"{name:26}  skipped, because it needs namespaces: {why_not}")
             continue
         rows[name] = run(name, cell, not why_not, timed=not a.short)
-        if rows[name]["verdict"] == "VOID":     # perhaps by chance, such as an early election
+        if rows[name]["verdict"] == "VOID":  # perhaps by chance, such as an early election
             rows[name] = run(name, cell, not why_not, timed=not a.short)
-    missed, void = ([name for name, row in rows.items() if row["verdict"] == verdict]
-                    for verdict in ("MISS", "VOID"))
-    evidence.note(a.evidence, {
-        "sick nodes with": a.strategy, "seconds": round(time.monotonic() - begun),
-        **({"cells": rows} if a.evidence else {}), "void": void, "violations": missed})
+    missed, void = (
+        [name for name, row in rows.items() if row["verdict"] == verdict]
+        for verdict in ("MISS", "VOID")
+    )
+    evidence.note(
+        a.evidence,
+        {
+            "sick nodes with": a.strategy,
+            "seconds": round(time.monotonic() - begun),
+            **({"cells": rows} if a.evidence else {}),
+            "void": void,
+            "violations": missed,
+        },
+    )
     return 1 if missed else 2 if void else 0
 
 

@@ -3,6 +3,7 @@
 Direct callers begin with the node that will be sick. There are three of each through Nginx, whose
 round robin gives one to every node.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -25,9 +26,9 @@ from tests.life.sick.traffic import WATCHED, Traffic
 from tests.support.cluster import START_S, eventually
 
 POLL_S = 0.1
-CATCH_UP_S = 5.0            # for the watchers to deliver the last write, while the fault lasts
+CATCH_UP_S = 5.0  # for the watchers to deliver the last write, while the fault lasts
 LARGE_WRITES, LARGE_BYTES, LARGE_PAUSE_S = 32, 256 << 10, 0.02
-THREADS = 32                # more than there are callers
+THREADS = 32  # more than there are callers
 
 
 class Callers:
@@ -36,15 +37,17 @@ class Callers:
     def __init__(self, cluster: Deployment, first: Node, rate: int) -> None:
         order = [first, *cluster.others(first)]
         direct = [url((node.host, node.http)) for node in order]
-        self.ways = {"direct": direct,
-                     **{f"nginx {n}": [url(cluster.proxies["nginx"])] for n in (1, 2, 3)}}
+        self.ways = {
+            "direct": direct,
+            **{f"nginx {n}": [url(cluster.proxies["nginx"])] for n in (1, 2, 3)},
+        }
         self.traffic = Traffic(direct, cluster.proxies, rate)
         self.etcd = LeaseHolder([cluster.etcd[node.id] for node in order])
         self.watches: dict[str, WatchLog] = {}
         self.held: set[str] = set()
         self.lost_locks: list[tuple[float, str, Exception]] = []
-        self.errors: list[tuple[float, str, Exception]] = []    # of all but traffic and etcd
-        self.led: dict[str, list[float]] = {}                   # times of each candidate's writes
+        self.errors: list[tuple[float, str, Exception]] = []  # of all but traffic and etcd
+        self.led: dict[str, list[float]] = {}  # times of each candidate's writes
         self.stopping, self.watched = threading.Event(), threading.Event()
         self.stopped = 0.0
 
@@ -62,8 +65,13 @@ class Callers:
                 others.append(pool.submit(self.note, name, self.follow, watch))
             for way, urls in self.ways.items():
                 others.append(pool.submit(self.note, f"lock, {way}", self.hold, urls))
-            others.append(pool.submit(self.note, "async lock, direct", lambda name: uvloop.run(
-                self.hold_async(name, self.ways["direct"]))))
+            others.append(
+                pool.submit(
+                    self.note,
+                    "async lock, direct",
+                    lambda name: uvloop.run(self.hold_async(name, self.ways["direct"])),
+                )
+            )
             for way in ("direct", "nginx 1") if candidates else ():
                 self.led[f"lead, {way}"] = []
                 others.append(pool.submit(self.note, f"lead, {way}", self.lead, self.ways[way]))
@@ -97,7 +105,7 @@ class Callers:
             self.held.add(name)
             while not self.stopping.wait(POLL_S):
                 lock.check()
-            client.put(f"fenced/{name}", "v", fence=lock)       # the cluster must agree
+            client.put(f"fenced/{name}", "v", fence=lock)  # the cluster must agree
 
     async def hold_async(self, name: str, urls: list[str]) -> None:
         async with AsyncClient(urls) as client, client.lock(name) as lock:
@@ -123,7 +131,7 @@ class Callers:
                     self.watches[name].take(next(watch))
                 except TimeoutError:
                     pass
-                except errors.UnavailableError as error:        # the watch is still open
+                except errors.UnavailableError as error:  # the watch is still open
                     self.errors.append((time.monotonic(), name, error))
 
     def write_large_values(self, end: float) -> None:
@@ -137,11 +145,17 @@ class Callers:
 
     def acknowledged(self) -> dict[int, dict[bytes, bytes | None]]:
         """Return the acknowledged writes of watched keys, by revision."""
-        return {op.revision: {op.key.encode(): (op.value or "").encode()}
-                for op in self.traffic.history()
-                if op.kind == "put" and op.outcome == "ok" and op.key.encode().startswith(WATCHED)}
+        return {
+            op.revision: {op.key.encode(): (op.value or "").encode()}
+            for op in self.traffic.history()
+            if op.kind == "put" and op.outcome == "ok" and op.key.encode().startswith(WATCHED)
+        }
 
     def missed_events(self) -> Counter[str]:
         writes = self.acknowledged().items()
-        return +Counter({name: sum(log.changes.get(at) != changes for at, changes in writes)
-                         for name, log in self.watches.items()})
+        return +Counter(
+            {
+                name: sum(log.changes.get(at) != changes for at, changes in writes)
+                for name, log in self.watches.items()
+            }
+        )

@@ -1,4 +1,5 @@
 """Runs one cell of the table, or the loss of the majority, and judges what the callers saw."""
+
 from __future__ import annotations
 
 import re
@@ -22,11 +23,11 @@ RATE = 500
 WARM_S = 1.5
 LONGEST_S = 4.0
 SETTLED_S, SLOW_S, SLOW_SHARE = 10.0, 0.1, 0.01
-OUTAGE_RATE = 100           # each blocking request of an outage occupies a thread for 6 s
-OUTAGE_S = 12.0             # longer than a lock's TTL
-ERROR_S = 7.0               # the clients' default timeout, and a second to spare
+OUTAGE_RATE = 100  # each blocking request of an outage occupies a thread for 6 s
+OUTAGE_S = 12.0  # longer than a lock's TTL
+ERROR_S = 7.0  # the clients' default timeout, and a second to spare
 RESUME_S = 3.0
-STALL_S = 0.25              # a load generator that was this late explains slow requests
+STALL_S = 0.25  # a load generator that was this late explains slow requests
 
 
 @dataclass
@@ -34,11 +35,11 @@ class Result:
     """Times in these texts are seconds since the fault."""
 
     figures: dict[str, Any] = field(default_factory=dict)
-    wrong: list[str] = field(default_factory=list)      # failures, losses and wrong results
-    late: list[str] = field(default_factory=list)       # missed goals of speed
-    void: list[str] = field(default_factory=list)       # why the run proves nothing
+    wrong: list[str] = field(default_factory=list)  # failures, losses and wrong results
+    late: list[str] = field(default_factory=list)  # missed goals of speed
+    void: list[str] = field(default_factory=list)  # why the run proves nothing
     notes: list[str] = field(default_factory=list)
-    subject: str = "all nodes"                          # where to look in the logs
+    subject: str = "all nodes"  # where to look in the logs
 
     def verdict(self, timed: bool) -> str:
         return "MISS" if self.wrong or (timed and self.late) else "VOID" if self.void else "ok"
@@ -83,11 +84,24 @@ def judge_requests(requests: list[Request], struck: float) -> Result:
     settled = [r for r in requests if r.due >= struck + SETTLED_S]
     slow = Counter(r.caller for r in settled if r.seconds > SLOW_S)
     share = slow.total() / max(1, len(settled))
-    result = Result({"requests": len(requests), "failures": len(failed),
-                     "longest s": round(longest.seconds, 2), "by": longest.caller,
-                     "slow %": round(100 * share, 1)}, summary(failed, struck))
-    result.late = summary([(r.due, r.caller, f"{r.op.kind} took over {LONGEST_S:g} s")
-                           for r in requests if r.seconds > LONGEST_S and not r.error], struck)
+    result = Result(
+        {
+            "requests": len(requests),
+            "failures": len(failed),
+            "longest s": round(longest.seconds, 2),
+            "by": longest.caller,
+            "slow %": round(100 * share, 1),
+        },
+        summary(failed, struck),
+    )
+    result.late = summary(
+        [
+            (r.due, r.caller, f"{r.op.kind} took over {LONGEST_S:g} s")
+            for r in requests
+            if r.seconds > LONGEST_S and not r.error
+        ],
+        struck,
+    )
     if longest.seconds > LONGEST_S:
         result.late.append(f"the longest was due at {longest.due - struck:.2f} s")
     if share > SLOW_SHARE:
@@ -104,8 +118,10 @@ def judge_data(result: Result, callers: Callers) -> None:
     for name, log in callers.watches.items():
         result.wrong += [f"{name}: {what}" for what in log.violations]
         if missed[name]:
-            result.wrong.append(f"{name}: missed {missed[name]} events, and ended at revision "
-                                f"{log.revision} of {max(callers.acknowledged())}")
+            result.wrong.append(
+                f"{name}: missed {missed[name]} events, and ended at revision "
+                f"{log.revision} of {max(callers.acknowledged())}"
+            )
         values = Counter(value for changes in log.changes.values() for value in changes.values())
         if twice := [value for value, n in values.items() if n > 1]:
             result.wrong.append(f"{name}: writes were applied twice: {twice[:5]}")
@@ -132,9 +148,13 @@ def majority_lost(cluster: Deployment, role: str) -> Result:
     judge_data(result, callers)
     longest = max(requests, key=lambda r: r.seconds)
     result.figures |= {
-        "requests": len(requests), "failures": sum(r.error is not None for r in requests),
-        "longest s": round(longest.seconds, 2), "by": longest.caller,
-        "locks lost": len(callers.lost_locks), "leases lost": callers.etcd.lost(callers.stopped)}
+        "requests": len(requests),
+        "failures": sum(r.error is not None for r in requests),
+        "longest s": round(longest.seconds, 2),
+        "by": longest.caller,
+        "locks lost": len(callers.lost_locks),
+        "leases lost": callers.etcd.lost(callers.stopped),
+    }
     result.subject = f"node {survivor.id} was left alone at {wall_time(struck)}"
     if not all(died) or not result.figures["failures"]:
         result.void.append("the fault did not take effect")
@@ -144,29 +164,58 @@ def majority_lost(cluster: Deployment, role: str) -> Result:
 def judge_outage(callers: Callers, struck: float, back: float) -> Result:
     requests, result = callers.traffic.requests, Result()
     failed = [(r.due, r.caller, r.error) for r in requests if r.error]
-    result.wrong = summary([(at, f"{name}, unclear error", error)
-                            for at, name, error in [*failed, *callers.errors]
-                            if not is_clear(error)], struck)
+    result.wrong = summary(
+        [
+            (at, f"{name}, unclear error", error)
+            for at, name, error in [*failed, *callers.errors]
+            if not is_clear(error)
+        ],
+        struck,
+    )
     result.wrong += summary([e for e in callers.errors if e[1] in callers.led], struck)
-    result.late = summary([(r.due, r.caller, f"no response within {ERROR_S:g} s")
-                           for r in requests if r.seconds > ERROR_S], struck)
-    result.late += summary([(at, f"{name}, after the return", error) for at, name, error in failed
-                            if at > back + RESUME_S], struck)
-    if not any(struck < at < struck + ERROR_S and isinstance(error, grpc_client.StatusError)
-               for at, error in callers.etcd.errors):
+    result.late = summary(
+        [
+            (r.due, r.caller, f"no response within {ERROR_S:g} s")
+            for r in requests
+            if r.seconds > ERROR_S
+        ],
+        struck,
+    )
+    result.late += summary(
+        [
+            (at, f"{name}, after the return", error)
+            for at, name, error in failed
+            if at > back + RESUME_S
+        ],
+        struck,
+    )
+    if not any(
+        struck < at < struck + ERROR_S and isinstance(error, grpc_client.StatusError)
+        for at, error in callers.etcd.errors
+    ):
         result.late.append(f"etcd client: no error within {ERROR_S:g} s")
-    served = {"etcd client": [at for times in callers.etcd.confirmed.values() for at in times],
-              **callers.led, **{r.caller: [] for r in requests}}
+    served = {
+        "etcd client": [at for times in callers.etcd.confirmed.values() for at in times],
+        **callers.led,
+        **{r.caller: [] for r in requests},
+    }
     for request in requests:
         if not request.error:
             served[request.caller].append(request.ended)
-    resumed = {name: min((at - back for at in times if at > back), default=float("inf"))
-               for name, times in served.items()}
-    result.late += [f"{name}: resumed after {seconds:.2f} s" for name, seconds in resumed.items()
-                    if seconds > RESUME_S]
+    resumed = {
+        name: min((at - back for at in times if at > back), default=float("inf"))
+        for name, times in served.items()
+    }
+    result.late += [
+        f"{name}: resumed after {seconds:.2f} s"
+        for name, seconds in resumed.items()
+        if seconds > RESUME_S
+    ]
     last = max(resumed, key=resumed.__getitem__)
-    result.notes.append(f"the majority was back at {back - struck:.2f} s; the last caller to "
-                        f"resume was {last}, {resumed[last]:.2f} s later")
+    result.notes.append(
+        f"the majority was back at {back - struck:.2f} s; the last caller to "
+        f"resume was {last}, {resumed[last]:.2f} s later"
+    )
     return result
 
 
@@ -187,6 +236,8 @@ def summary(events: Iterable[tuple[float, str, object]], struck: float) -> list[
     for at, caller, what in events:
         kind = str(what) if isinstance(what, str | StatusError) else type(what).__name__
         groups[caller, kind].append((at - struck, what))
-    return [f"{caller}: {len(seen)} x {kind}, from {seen[0][0]:.2f} to {seen[-1][0]:.2f} s"
-            + (f": {seen[0][1]}" if str(seen[0][1]) != kind else "")
-            for (caller, kind), seen in sorted(groups.items())]
+    return [
+        f"{caller}: {len(seen)} x {kind}, from {seen[0][0]:.2f} to {seen[-1][0]:.2f} s"
+        + (f": {seen[0][1]}" if str(seen[0][1]) != kind else "")
+        for (caller, kind), seen in sorted(groups.items())
+    ]

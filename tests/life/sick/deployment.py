@@ -2,6 +2,7 @@
 
 With root, each node has its own network namespace and volume. Otherwise they run on loopback.
 """
+
 from __future__ import annotations
 
 import json
@@ -54,8 +55,11 @@ class Deployment:
     def is_formed(self) -> bool:
         """Return whether all nodes are ready, and connected as leases require."""
         leader = self.leader()
-        return (leader is not None and all(check(n, "/ready") == 200 for n in self.nodes.values())
-                and ask((leader.host, leader.health), "POST", "/admin/upgrade")[0] == 200)
+        return (
+            leader is not None
+            and all(check(n, "/ready") == 200 for n in self.nodes.values())
+            and ask((leader.host, leader.health), "POST", "/admin/upgrade")[0] == 200
+        )
 
     def address_of(self, shipped: re.Match[str]) -> str:
         node = self.nodes[int(shipped[3])]
@@ -64,8 +68,9 @@ class Deployment:
 
 
 @contextmanager
-def deploy(root: Path, strategy: str, namespaces: bool,
-           settings: dict[str, object] | None = None) -> Iterator[Deployment]:
+def deploy(
+    root: Path, strategy: str, namespaces: bool, settings: dict[str, object] | None = None
+) -> Iterator[Deployment]:
     """Start the nodes and both proxies. Their files and logs are under `root`."""
     with ExitStack() as stack:
         network = Network(next(_networks), 3) if namespaces else None
@@ -77,9 +82,11 @@ def deploy(root: Path, strategy: str, namespaces: bool,
         for i, node in cluster.nodes.items():
             set_disk(node, Mode.FINE)
             node.wall_library = None
-            node.environment = {"LD_PRELOAD": str(preload),
-                                "TORTURE_DISK": str(node.directory / "disk-mode"),
-                                "DENGINE__ETCD__PORT": str(cluster.etcd[i][1])}
+            node.environment = {
+                "LD_PRELOAD": str(preload),
+                "TORTURE_DISK": str(node.directory / "disk-mode"),
+                "DENGINE__ETCD__PORT": str(cluster.etcd[i][1]),
+            }
             node.start()
             stack.callback(lambda node=node: node.process and node.kill())
         eventually("the cluster is formed", cluster.is_formed, START_S)
@@ -115,7 +122,7 @@ def proxy(name: str, cluster: Deployment, folder: Path) -> Iterator[None]:
 def set_disk(node: Node, mode: Mode) -> None:
     switch = node.directory / "disk-mode"
     switch.touch()
-    with switch.open("r+b") as file:            # the node has it mapped, so never truncate it
+    with switch.open("r+b") as file:  # the node has it mapped, so never truncate it
         file.write(struct.pack("i", mode))
 
 

@@ -3,6 +3,7 @@
 Like etcd's Go client, it renews all leases on one stream that requires a leader, moves to the next
 node when the stream fails, and otherwise waits for as long as the node is silent.
 """
+
 from __future__ import annotations
 
 import signal
@@ -34,7 +35,7 @@ class LeaseHolder:
     def __init__(self, nodes: list[Address]) -> None:
         self.nodes = nodes
         self.errors: list[tuple[float, Exception]] = []
-        self.expired: set[int] = set()          # according to a node
+        self.expired: set[int] = set()  # according to a node
         with Channel(nodes[0][1], host=nodes[0][0]) as channel:
             begun = time.monotonic()
             calls = [channel.start("LeaseGrant", TTL=TTL_S) for _ in range(LEASES)]
@@ -71,8 +72,10 @@ class LeaseHolder:
 
     def lost(self, end: float) -> int:
         """Return how many leases expired, or were unconfirmed for their TTL before `end`."""
-        return sum(lease in self.expired or any(b - a > TTL_S for a, b in pairwise([*times, end]))
-                   for lease, times in self.confirmed.items())
+        return sum(
+            lease in self.expired or any(b - a > TTL_S for a, b in pairwise([*times, end]))
+            for lease, times in self.confirmed.items()
+        )
 
 
 def on_frozen_etcd(root: Path, role: str, seconds: float) -> dict[str, Any]:
@@ -91,8 +94,13 @@ def on_frozen_etcd(root: Path, role: str, seconds: float) -> dict[str, Any]:
         running.result()
         with Channel(ports[1]) as channel:
             left = len(channel("LeaseLeases").leases)
-        return {"etcd with a frozen": role, "leases": LEASES, "errors seen": len(holder.errors),
-                "lost for the client": holder.lost(time.monotonic()), "expired": LEASES - left}
+        return {
+            "etcd with a frozen": role,
+            "leases": LEASES,
+            "errors seen": len(holder.errors),
+            "lost for the client": holder.lost(time.monotonic()),
+            "expired": LEASES - left,
+        }
 
 
 @contextmanager
@@ -102,16 +110,36 @@ def real_etcd(root: Path) -> Iterator[dict[int, subprocess.Popen[bytes]]]:
     nodes = {}
     with ExitStack() as stack:
         for port, peer in peers.items():
-            nodes[port] = stack.enter_context(subprocess.Popen(
-                ["etcd", "--name", str(port), "--data-dir", root / str(port),
-                 "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
-                 "--listen-client-urls", f"http://127.0.0.1:{port}",
-                 "--advertise-client-urls", f"http://127.0.0.1:{port}",
-                 "--initial-cluster", ",".join(f"{n}={url}" for n, url in peers.items())],
-                stderr=subprocess.DEVNULL))
+            nodes[port] = stack.enter_context(
+                subprocess.Popen(
+                    [
+                        "etcd",
+                        "--name",
+                        str(port),
+                        "--data-dir",
+                        root / str(port),
+                        "--listen-peer-urls",
+                        peer,
+                        "--initial-advertise-peer-urls",
+                        peer,
+                        "--listen-client-urls",
+                        f"http://127.0.0.1:{port}",
+                        "--advertise-client-urls",
+                        f"http://127.0.0.1:{port}",
+                        "--initial-cluster",
+                        ",".join(f"{n}={url}" for n, url in peers.items()),
+                    ],
+                    stderr=subprocess.DEVNULL,
+                )
+            )
             stack.callback(nodes[port].kill)
-        eventually("etcd is ready", lambda: all(
-            request(port, "GET", "/health", timeout=1.0).status == 200 for port in nodes), START_S)
+        eventually(
+            "etcd is ready",
+            lambda: all(
+                request(port, "GET", "/health", timeout=1.0).status == 200 for port in nodes
+            ),
+            START_S,
+        )
         yield nodes
 
 

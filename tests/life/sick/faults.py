@@ -2,6 +2,7 @@
 
 A fault lasts until the end of its cell, except for the restart.
 """
+
 from __future__ import annotations
 
 import os
@@ -22,7 +23,7 @@ from tests.support.cluster import START_S, eventually
 from tests.torture.disks import Mode
 
 Proof = Callable[[], bool]
-SPARE_BYTES = 16 << 20          # memory left to a node; it wants 32 MiB to accept data
+SPARE_BYTES = 16 << 20  # memory left to a node; it wants 32 MiB to accept data
 BATCHES, BATCH_KEYS = 40, 5000  # the data that a restarting node has to load
 DROP_ALL = """table ip unreachable {
     chain in { type filter hook input priority 0; policy drop; }
@@ -33,8 +34,8 @@ DROP_ALL = """table ip unreachable {
 class Fault(NamedTuple):
     inject: Callable[[Deployment, Node], Proof]
     needs_root: bool = False
-    silent: bool = False        # the node neither responds nor closes its connections
-    needs_data: bool = False    # it shows only once the node has used up what it had in reserve
+    silent: bool = False  # the node neither responds nor closes its connections
+    needs_data: bool = False  # it shows only once the node has used up what it had in reserve
     prepare: Callable[[Deployment], None] = lambda _: None
 
 
@@ -52,8 +53,11 @@ def cut(cluster: Deployment, node: Node, *, sending: bool, receiving: bool) -> P
     """Drop packets between the node and its peers. Callers and proxies still reach it."""
     network, peers = cluster.network, [other.id for other in cluster.others(node)]
     assert network is not None
-    network.begin(1, [(node.id, i) for i in peers if sending]
-                  + [(i, node.id) for i in peers if receiving], "drop")
+    network.begin(
+        1,
+        [(node.id, i) for i in peers if sending] + [(i, node.id) for i in peers if receiving],
+        "drop",
+    )
     return lambda: check(node, "/health") == 200 and network.end(1) > 0
 
 
@@ -89,14 +93,18 @@ def limit_memory(cluster: Deployment, node: Node) -> Proof:
     kib = re.findall(r"VmData:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[0]
     limit = (int(kib) << 10) + SPARE_BYTES
     resource.prlimit(pid, resource.RLIMIT_DATA, (limit, limit))
-    return lambda: bool(re.search(
-        "(?i)memory", logged() + ask((node.host, node.http), "PUT", "/kv/more", b"v")[1].decode()))
+    return lambda: bool(
+        re.search(
+            "(?i)memory",
+            logged() + ask((node.host, node.http), "PUT", "/kv/more", b"v")[1].decode(),
+        )
+    )
 
 
 def remove_directory(cluster: Deployment, node: Node) -> Proof:
     data = Path(node.disk.host_path if node.disk else node.directory) / "db"
     existed = (data / "meta").exists()
-    shutil.rmtree(data, ignore_errors=True)     # the node may be creating a file
+    shutil.rmtree(data, ignore_errors=True)  # the node may be creating a file
     gone = not (data / "meta").exists()
     return lambda: existed and gone
 

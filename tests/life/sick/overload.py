@@ -3,6 +3,7 @@
 All writes of one fsync are committed together, so a slow disk limits the rate only through the
 number of writes that may wait. Both are lowered until a small machine can offer twice the peak.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -20,9 +21,9 @@ STRATEGY = "DiskFirst"
 SETTINGS: dict[str, object] = {"http.max_connections": 128}
 FIRST_RATE, GROWTH, STEPS = 300, 1.4, 8
 SETTLE_S, STEP_S, OVERLOAD_S = 1.0, 2.0, 10.0
-SATURATED = 0.85            # the cluster is at its limit if it takes less of the offered rate
+SATURATED = 0.85  # the cluster is at its limit if it takes less of the offered rate
 GOAL = 0.7
-BEHIND_S = 0.5              # a load generator that ends this late did not offer its rate
+BEHIND_S = 0.5  # a load generator that ends this late did not offer its rate
 
 
 class Offer:
@@ -70,12 +71,21 @@ async def measure(http: PlainHttp) -> Result:
         return Result(wrong=[f"no write succeeded: {dict(steps[0].errors)}"])
     twice = await Offer(http, 2 * peak, OVERLOAD_S).run()
     http.close()
-    result = Result({"requests": twice.requests, "failures": twice.errors.total(),
-                     "longest s": round(twice.longest, 2), "by": "HTTP, nginx",
-                     "peak": round(peak), "at twice the peak": round(twice.served)})
-    result.notes = ["served of offered writes a second: " + ", ".join(
-        f"{offer.served:.0f} of {offer.rate:.0f}" for offer in [*steps, twice]),
-        f"{twice.served / peak:.0%} of the peak at twice the peak; errors: {dict(twice.errors)}"]
+    result = Result(
+        {
+            "requests": twice.requests,
+            "failures": twice.errors.total(),
+            "longest s": round(twice.longest, 2),
+            "by": "HTTP, nginx",
+            "peak": round(peak),
+            "at twice the peak": round(twice.served),
+        }
+    )
+    result.notes = [
+        "served of offered writes a second: "
+        + ", ".join(f"{offer.served:.0f} of {offer.rate:.0f}" for offer in [*steps, twice]),
+        f"{twice.served / peak:.0%} of the peak at twice the peak; errors: {dict(twice.errors)}",
+    ]
     errors = sum((offer.errors for offer in steps), twice.errors)
     result.wrong = [f"{n} x {error}" for error, n in errors.items() if error.startswith("502")]
     if twice.served < GOAL * peak:

@@ -1,4 +1,5 @@
 """The campaign must notice each way of missing its goal."""
+
 from __future__ import annotations
 
 import pytest
@@ -16,13 +17,26 @@ JSON = {"content-type": "application/problem+json"}
 
 
 def put(revision: int, due: float, seconds: float = 0.001) -> Request:
-    return Request("caller", due, Operation(
-        process=revision, kind="put", key=KEY, value=str(revision), revision=revision, outcome="ok",
-        start=int(due * 1e9), end=int((due + seconds) * 1e9)))
+    return Request(
+        "caller",
+        due,
+        Operation(
+            process=revision,
+            kind="put",
+            key=KEY,
+            value=str(revision),
+            revision=revision,
+            outcome="ok",
+            start=int(due * 1e9),
+            end=int((due + seconds) * 1e9),
+        ),
+    )
 
 
-@pytest.mark.parametrize(("due", "seconds", "count", "verdict"), [
-    (1, 3.9, 50, "ok"), (1, 4.1, 1, "MISS"), (11, 0.2, 1, "ok"), (11, 0.2, 2, "MISS")])
+@pytest.mark.parametrize(
+    ("due", "seconds", "count", "verdict"),
+    [(1, 3.9, 50, "ok"), (1, 4.1, 1, "MISS"), (11, 0.2, 1, "ok"), (11, 0.2, 2, "MISS")],
+)
 def test_speed_is_judged_only_in_the_full_form(due, seconds, count, verdict) -> None:
     result = judge_requests([put(1, 12)] * 100 + [put(1, due, seconds)] * count, struck=0)
     assert (result.verdict(timed=True), result.verdict(timed=False)) == (verdict, "ok")
@@ -36,11 +50,15 @@ def test_one_failure_is_a_miss() -> None:
     assert result.wrong == ["caller: 1 x 502 from the proxy, from 2.50 to 2.50 s"]
 
 
-@pytest.mark.parametrize(("revisions", "events", "complaint"), [
-    ([1, 2], [b"1", b"2"], ""),
-    ([2, 1], [b"1", b"2"], "not linearizable"),
-    ([1, 2], [b"1"], "missed 1 events"),
-    ([1, 2], [b"1", b"2", b"1"], "applied twice")])
+@pytest.mark.parametrize(
+    ("revisions", "events", "complaint"),
+    [
+        ([1, 2], [b"1", b"2"], ""),
+        ([2, 1], [b"1", b"2"], "not linearizable"),
+        ([1, 2], [b"1"], "missed 1 events"),
+        ([1, 2], [b"1", b"2", b"1"], "applied twice"),
+    ],
+)
 def test_history_and_watches_are_checked(revisions, events, complaint) -> None:
     callers, log, result = object.__new__(Callers), WatchLog(WATCHED), Result()
     callers.traffic, callers.watches = Traffic([], {}, 1), {"watcher": log}

@@ -2,6 +2,7 @@
 
 No request waits for an earlier one, and its latency counts from when it was due.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -22,9 +23,9 @@ from tests.life.sick.deployment import Address, url
 
 KEYS = [f"{prefix}/{n}" for prefix in ("watched", "a", "b", "c") for n in range(5)]
 WATCHED = b"watched/"
-PATIENCE_S = 15.0           # of plain HTTP; longer than a proxy retries
-IDLE_S = 5.0                # a connection is dropped after this, well before a proxy closes it
-THREADS = 400               # of each blocking client: all its requests of more than 4 s
+PATIENCE_S = 15.0  # of plain HTTP; longer than a proxy retries
+IDLE_S = 5.0  # a connection is dropped after this, well before a proxy closes it
+THREADS = 400  # of each blocking client: all its requests of more than 4 s
 Send = Callable[[Operation], Awaitable[None]]
 
 
@@ -41,7 +42,7 @@ class StatusError(Exception):
 @dataclass(slots=True)
 class Request:
     caller: str
-    due: float              # on the monotonic clock, like all times of this campaign
+    due: float  # on the monotonic clock, like all times of this campaign
     op: Operation
     error: Exception | None = None
 
@@ -91,13 +92,20 @@ class Traffic:
         self.nodes, self.proxies, self.rate = nodes, proxies, rate
         self.requests: list[Request] = []
         self.initial: list[Operation] = []
-        self.lag = 0.0          # how late a request was started at worst: a stall of the machine
+        self.lag = 0.0  # how late a request was started at worst: a stall of the machine
 
     def create_keys(self) -> None:
         with Client(self.nodes) as client:
             for key in KEYS:
-                op = Operation(process=0, kind="put", key=key, value=f"first {key}", outcome="ok",
-                               start=time.monotonic_ns(), end=0)
+                op = Operation(
+                    process=0,
+                    kind="put",
+                    key=key,
+                    value=f"first {key}",
+                    outcome="ok",
+                    start=time.monotonic_ns(),
+                    end=0,
+                )
                 send_blocking(client, op)
                 op.end = time.monotonic_ns()
                 self.initial.append(op)
@@ -117,8 +125,15 @@ class Traffic:
                 if (early := due - time.monotonic()) > 0:
                     await asyncio.sleep(early)
                 self.lag = max(self.lag, time.monotonic() - due)
-                op = Operation(process=n + 1, kind="get", policy="lease", key=rng.choice(KEYS),
-                               outcome="ok", start=0, end=0)
+                op = Operation(
+                    process=n + 1,
+                    kind="get",
+                    policy="lease",
+                    key=rng.choice(KEYS),
+                    outcome="ok",
+                    start=0,
+                    end=0,
+                )
                 if rng.random() < 0.5:
                     op.kind, op.policy, op.value = "put", "", f"value {n}"
                 caller, send = callers[n % len(callers)]
@@ -134,10 +149,13 @@ class Traffic:
         for way, urls in (("direct", self.nodes), ("nginx", [url(self.proxies["nginx"])])):
             callers[f"Client, {way}"] = partial(
                 asyncio.get_running_loop().run_in_executor,
-                stack.enter_context(started_threads()), send_blocking,
-                stack.enter_context(Client(urls)))
+                stack.enter_context(started_threads()),
+                send_blocking,
+                stack.enter_context(Client(urls)),
+            )
             callers[f"AsyncClient, {way}"] = partial(
-                send_async, await stack.enter_async_context(AsyncClient(urls)))
+                send_async, await stack.enter_async_context(AsyncClient(urls))
+            )
         return callers
 
 

@@ -3,6 +3,7 @@
 The content comes from view.py and the layout from page.html and page.css. With no viewers, the
 only work is sampling the counters.
 """
+
 from __future__ import annotations
 
 import asyncio
@@ -22,12 +23,14 @@ FILES = {"page.css": "text/css", "page.js": "text/javascript", "icon.svg": "imag
 # The page loads nothing from other origins and runs no inline code, whatever data it displays.
 HEADERS = {
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; "
-                               "img-src 'self'; connect-src 'self'; base-uri 'none'; "
-                               "form-action 'none'; frame-ancestors 'none'",
-    "X-Content-Type-Options": "nosniff", "Referrer-Policy": "no-referrer"}
+    "img-src 'self'; connect-src 'self'; base-uri 'none'; "
+    "form-action 'none'; frame-ancestors 'none'",
+    "X-Content-Type-Options": "nosniff",
+    "Referrer-Policy": "no-referrer",
+}
 MAX_STREAMS = 16  # live pages at once; the other connections are left for health checks
-PERIOD_S = 1.0              # between updates
-POLL_S = 5              # polling interval for pages beyond MAX_STREAMS
+PERIOD_S = 1.0  # between updates
+POLL_S = 5  # polling interval for pages beyond MAX_STREAMS
 
 
 class Page:
@@ -37,8 +40,8 @@ class Page:
         self.state = state
         self.stopping = stopping
         self.history = History()
-        self.open = 0                           # number of open streams
-        self.newest = 0.0, b""                  # (creation time, event), shared by all streams
+        self.open = 0  # number of open streams
+        self.newest = 0.0, b""  # (creation time, event), shared by all streams
 
     def view(self) -> View:
         return build_view(self.state(), self.history, stopping=self.stopping())
@@ -60,8 +63,9 @@ class Page:
         event and let the browser reconnect later."""
         if self.open >= MAX_STREAMS:
             return Response(pace(POLL_S) + self.event(), "text/event-stream")
-        return Response(self.events(), "text/event-stream", endless=True,
-                        headers={"X-Accel-Buffering": "no"})
+        return Response(
+            self.events(), "text/event-stream", endless=True, headers={"X-Accel-Buffering": "no"}
+        )
 
     async def events(self) -> AsyncGenerator[bytes, None]:
         self.open += 1

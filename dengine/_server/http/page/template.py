@@ -10,6 +10,7 @@ A placeholder is an element with one of these attributes, whose value names a fi
 
 Values are always escaped as text.
 """
+
 import re
 from collections.abc import Iterator
 from html import escape
@@ -27,7 +28,7 @@ def render(page: str, view: dict[str, Any]) -> str:
 def parts(page: str, view: dict[str, Any]) -> Iterator[str]:
     at = 0
     for template in TEMPLATE.finditer(page):
-        yield fill_placeholders(page[at:template.start()], view)
+        yield fill_placeholders(page[at : template.start()], view)
         yield template[1]
         yield from (fill_placeholders(template[3], row) for row in view[template[2]])
         at = template.end()
@@ -36,6 +37,7 @@ def parts(page: str, view: dict[str, Any]) -> Iterator[str]:
 
 def fill_placeholders(part: str, view: dict[str, Any]) -> str:
     """Fill in a fragment that contains no <template>."""
+
     def fill(found: re.Match[str]) -> str:
         tag, names = found[0], dict(NAMED.findall(found[0]))
         if "mark" in names:

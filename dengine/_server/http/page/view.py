@@ -2,6 +2,7 @@
 
 Also computes rates, latencies and chart paths from earlier samples. Contains no HTML.
 """
+
 from __future__ import annotations
 
 import time
@@ -10,17 +11,17 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import Any, NamedTuple
 
-State = dict[str, Any]          # the result of Node.overview
+State = dict[str, Any]  # the result of Node.overview
 # The value of each placeholder by name: a text, a list of rows with their own placeholders, or an
 # SVG path.
 View = dict[str, Any]
 
-SAMPLE_S = 2.0          # between samples
-HISTORY_S = 300.0       # period covered by the charts and latencies
-WINDOW_S = 4.0          # minimum period for the current rate
-WIDTH, HEIGHT = 300, 60         # a chart's viewBox in page.html
-SLOW_S = 1.0            # an fsync that takes longer produces a warning
-EVENTS = 12             # recent events shown; /admin/status has more
+SAMPLE_S = 2.0  # between samples
+HISTORY_S = 300.0  # period covered by the charts and latencies
+WINDOW_S = 4.0  # minimum period for the current rate
+WIDTH, HEIGHT = 300, 60  # a chart's viewBox in page.html
+SLOW_S = 1.0  # an fsync that takes longer produces a warning
+EVENTS = 12  # recent events shown; /admin/status has more
 UNKNOWN = "–"
 LATENCIES = {"put": "write", "read": "read", "sync": "log fsync", "apply": "apply"}
 
@@ -28,7 +29,7 @@ LATENCIES = {"put": "write", "read": "read", "sync": "log fsync", "apply": "appl
 class Sample(NamedTuple):
     """The parts of a state that later states are compared with."""
 
-    at: float           # monotonic
+    at: float  # monotonic
     commit: int
     counters: dict[str, int]
     latency: dict[str, dict[str, Any]]
@@ -47,7 +48,7 @@ class History:
         """Return the samples to display, oldest first, ending with one of this state."""
         now = take_sample(state)
         samples = [sample for sample in self.samples if 0 < now.at - sample.at <= HISTORY_S]
-        if len(samples) > 1 and now.at - samples[-1].at < SAMPLE_S / 2:     # too short for a rate
+        if len(samples) > 1 and now.at - samples[-1].at < SAMPLE_S / 2:  # too short for a rate
             samples.pop()
         return [*samples, now]
 
@@ -63,8 +64,11 @@ def build_view(state: State, history: History, *, stopping: bool = False) -> Vie
     troubles = list(warnings_of(state))
     return {
         "title": f"{verdict} – node {state['node_id']} of {state['cluster_name']}",
-        "name": state["cluster_name"], "security": security_of(state),
-        "node": f"node {state['node_id']}", "verdict": verdict, "standing": describe_role(state),
+        "name": state["cluster_name"],
+        "security": security_of(state),
+        "node": f"node {state['node_id']}",
+        "verdict": verdict,
+        "standing": describe_role(state),
         "mark": "warn" if mark == "good" and troubles else mark,
         "troubles": [{"trouble": trouble} for trouble in troubles],
         "lag": number(state["commit"] - state["applied"]),
@@ -73,9 +77,13 @@ def build_view(state: State, history: History, *, stopping: bool = False) -> Vie
         **disk_of(state, samples[-1], samples[0] if len(samples) > 1 else None),
         **members_of(state),
         "facts": [{"name": name, "value": value} for name, value in facts_of(state)],
-        "events": [{"time": clock(event["at"]), "what": event["what"]}
-                   for event in state["events"][:-EVENTS - 1:-1]],
-        "at": clock(time.time()), "version": state["version"], "cluster": state["cluster_id"],
+        "events": [
+            {"time": clock(event["at"]), "what": event["what"]}
+            for event in state["events"][: -EVENTS - 1 : -1]
+        ],
+        "at": clock(time.time()),
+        "version": state["version"],
+        "cluster": state["cluster_id"],
     }
 
 
@@ -104,18 +112,25 @@ def describe_role(state: State) -> str:
     voters = [member for member in members if member["role"] != "learner"]
     reached = sum(member["connected"] for member in voters)
     if not state["formed"]:
-        return (f"{node}. The cluster forms once all initial members are connected; "
-                f"{reached} of {len(voters)} are.")
+        return (
+            f"{node}. The cluster forms once all initial members are connected; "
+            f"{reached} of {len(voters)} are."
+        )
     if len(members) == 1:
         return f"{node}, a single-node cluster."
     if not state["leader"]:
-        return (f"{node}, in term {term}. An election needs {len(voters) // 2 + 1} of the "
-                f"{len(voters)} voters, and this node reaches {reached}, including itself. Writes "
-                "need a leader.")
+        return (
+            f"{node}, in term {term}. An election needs {len(voters) // 2 + 1} of the "
+            f"{len(voters)} voters, and this node reaches {reached}, including itself. Writes "
+            "need a leader."
+        )
     unreachable = sum(not member["connected"] for member in members)
-    others = (f"All {len(members)} members are connected." if not unreachable else
-              f"{unreachable} of {len(members)} members {'is' if unreachable == 1 else 'are'} not "
-              "connected.")
+    others = (
+        f"All {len(members)} members are connected."
+        if not unreachable
+        else f"{unreachable} of {len(members)} members {'is' if unreachable == 1 else 'are'} not "
+        "connected."
+    )
     role = "the leader of" if state["leader"] == state["node_id"] else "a follower in"
     return f"{node}, {role} term {term}. {others}"
 
@@ -124,29 +139,40 @@ def warnings_of(state: State) -> Iterator[str]:
     """Yield warnings for the operator, most severe first."""
     disk = state["disk"]
     if state["diverged"]:
-        yield ("This node's log has diverged from the leader's. The node does not acknowledge "
-               "writes and does not vote.")
+        yield (
+            "This node's log has diverged from the leader's. The node does not acknowledge "
+            "writes and does not vote."
+        )
     if state["disk_full"]:
-        yield ("The disk is full: there is no space for the next log segment, so writes are "
-               f"rejected. Free space: {size(disk['free_bytes'])}.")
+        yield (
+            "The disk is full: there is no space for the next log segment, so writes are "
+            f"rejected. Free space: {size(disk['free_bytes'])}."
+        )
     if state["memory_full"]:
         yield "Memory is full: new data is rejected unless a majority of the nodes has room."
     if disk["busy_s"] > SLOW_S:
-        yield (f"The disk is slow: an fsync has taken {disk['busy_s']:.0f} s so far. This node "
-               "cannot acknowledge writes until it completes.")
+        yield (
+            f"The disk is slow: an fsync has taken {disk['busy_s']:.0f} s so far. This node "
+            "cannot acknowledge writes until it completes."
+        )
     if state["recovering"]:
-        yield ("This node is recovering: it may have lost entries that it acknowledged, so its "
-               "vote does not count until it has caught up.")
+        yield (
+            "This node is recovering: it may have lost entries that it acknowledged, so its "
+            "vote does not count until it has caught up."
+        )
     for each in state["tls"]["expiring"] if state["tls"] else ():
         when = f"expires in {span(each['in_s'])}" if each["in_s"] > 0 else "has expired"
         yield f"The certificate in {each['file']} {when}. Renew it; no restart is needed."
     for other in state["unreached"]:
-        yield (f"Node {other['id']} at {other['address']} has been unreachable for "
-               f"{span(other['for_s'])}: {other['why']}.")
+        yield (
+            f"Node {other['id']} at {other['address']} has been unreachable for "
+            f"{span(other['for_s'])}: {other['why']}."
+        )
     for other in state["level_kept_by"]:
-        if "version" in other["why"]:           # unreachable nodes are reported above
-            yield (f"The cluster stays at level {state['level']}: node {other['id']} "
-                   f"{other['why']}.")
+        if "version" in other["why"]:  # unreachable nodes are reported above
+            yield (
+                f"The cluster stays at level {state['level']}: node {other['id']} {other['why']}."
+            )
 
 
 def security_of(state: State) -> str:
@@ -165,17 +191,32 @@ def members_of(state: State) -> View:
     for member in state["members"]:
         node, own = member["id"], member["id"] == state["node_id"]
         role = "leader" if node == state["leader"] else member["role"]
-        link = ("this node" if own else "connected" if member["connected"] else
-                f"unreachable for {span(unreachable[node]['for_s'])}" if node in unreachable
-                else "not connected")
+        link = (
+            "this node"
+            if own
+            else "connected"
+            if member["connected"]
+            else f"unreachable for {span(unreachable[node]['for_s'])}"
+            if node in unreachable
+            else "not connected"
+        )
         behind = member["match"]
-        rows.append({
-            "id": str(node), "address": member["address"],
-            "role": f"{role}, being promoted" if member["promoting"] else role, "link": link,
-            "link_mark": "good" if member["connected"] else "bad",
-            "behind": UNKNOWN if behind is None else number(max(0, state["commit"] - behind))})
-    return {"members": rows, "unseen": "" if state["leader"] == state["node_id"] or len(rows) == 1
-            else "Only the leader knows how far behind the other members are."}
+        rows.append(
+            {
+                "id": str(node),
+                "address": member["address"],
+                "role": f"{role}, being promoted" if member["promoting"] else role,
+                "link": link,
+                "link_mark": "good" if member["connected"] else "bad",
+                "behind": UNKNOWN if behind is None else number(max(0, state["commit"] - behind)),
+            }
+        )
+    return {
+        "members": rows,
+        "unseen": ""
+        if state["leader"] == state["node_id"] or len(rows) == 1
+        else "Only the leader knows how far behind the other members are.",
+    }
 
 
 # -------------------------------------------------------------------------- disk, latency and store
@@ -183,28 +224,38 @@ def disk_of(state: State, now: Sample, before: Sample | None) -> View:
     disk = state["disk"]
     syncs = 0 if before is None else now.counters["syncs"] - before.counters["syncs"]
     took = 0 if before is None else now.counters["sync_us"] - before.counters["sync_us"]
-    rows = [("full", "yes" if state["disk_full"] else "no"),
-            ("recovering", "yes" if state["recovering"] else "no"),
-            ("log", size(disk["log_bytes"])),
-            ("latest snapshot", size(disk["snapshot_bytes"]) if disk["snapshot_bytes"] else "none"),
-            ("fsyncs", UNKNOWN if before is None else
-             f"{number(syncs / (now.at - before.at))} per second"),
-            ("mean fsync", duration(took / syncs / 1e6) if syncs else "no fsyncs"),
-            ("longest fsync", duration(now.counters["longest_sync_us"] / 1e6))]
-    return {"free": size(disk["free_bytes"]),
-            "taken": size(disk["log_bytes"] + disk["snapshot_bytes"]),
-            "disk": [{"name": name, "value": value} for name, value in rows]}
+    rows = [
+        ("full", "yes" if state["disk_full"] else "no"),
+        ("recovering", "yes" if state["recovering"] else "no"),
+        ("log", size(disk["log_bytes"])),
+        ("latest snapshot", size(disk["snapshot_bytes"]) if disk["snapshot_bytes"] else "none"),
+        (
+            "fsyncs",
+            UNKNOWN if before is None else f"{number(syncs / (now.at - before.at))} per second",
+        ),
+        ("mean fsync", duration(took / syncs / 1e6) if syncs else "no fsyncs"),
+        ("longest fsync", duration(now.counters["longest_sync_us"] / 1e6)),
+    ]
+    return {
+        "free": size(disk["free_bytes"]),
+        "taken": size(disk["log_bytes"] + disk["snapshot_bytes"]),
+        "disk": [{"name": name, "value": value} for name, value in rows],
+    }
 
 
 def throughput_of(samples: list[Sample]) -> View:
     """Return the current commit rate and its chart."""
     now = samples[-1]
     rates = [rate(*pair) for pair in pairwise(samples)]
-    before = next((sample for sample in reversed(samples) if now.at - sample.at >= WINDOW_S),
-                  samples[0])
+    before = next(
+        (sample for sample in reversed(samples) if now.at - sample.at >= WINDOW_S), samples[0]
+    )
     top = max(rates, default=0)
-    return {"rate": number(rate(before, now)) if rates else UNKNOWN,
-            "rate_line": line(samples, rates, top), "rate_top": number(top)}
+    return {
+        "rate": number(rate(before, now)) if rates else UNKNOWN,
+        "rate_line": line(samples, rates, top),
+        "rate_top": number(top),
+    }
 
 
 def rate(before: Sample, after: Sample) -> float:
@@ -215,20 +266,26 @@ def latencies_of(samples: list[Sample]) -> View:
     """Return the median and 99th percentile of each measured operation. The chart shows writes, or
     log fsyncs on a node that receives no writes."""
     first, now = samples[0], samples[-1]
-    rows = {key: {"name": name, "median": quantile(*found, 0.5), "most": quantile(*found, 0.99)}
-            for key, name in LATENCIES.items()
-            if key in now.latency and any((found := histogram_between(first, now, key))[1])}
+    rows = {
+        key: {"name": name, "median": quantile(*found, 0.5), "most": quantile(*found, 0.99)}
+        for key, name in LATENCIES.items()
+        if key in now.latency and any((found := histogram_between(first, now, key))[1])
+    }
     key = "sync" if "sync" in rows and "put" not in rows else "put"
     steps = [histogram_between(*pair, key) for pair in pairwise(samples)] if key in rows else []
     medians, most = ([seconds_of(*step, part) for step in steps] for part in (0.5, 0.99))
     top = max(filter(None, most), default=0)
     row = rows.get(key, {})
-    return {"latencies": [*rows.values()],
-            "latency_of": "Write latency" if key == "put" else "Log fsync latency",
-            "median": row.get("median", ""), "most": row.get("most", ""),
-            "idle": "" if row else "no writes",
-            "median_line": line(samples, medians, top), "most_line": line(samples, most, top),
-            "latency_top": duration(top) if top else ""}
+    return {
+        "latencies": [*rows.values()],
+        "latency_of": "Write latency" if key == "put" else "Log fsync latency",
+        "median": row.get("median", ""),
+        "most": row.get("most", ""),
+        "idle": "" if row else "no writes",
+        "median_line": line(samples, medians, top),
+        "most_line": line(samples, most, top),
+        "latency_top": duration(top) if top else "",
+    }
 
 
 def histogram_between(before: Sample, after: Sample, key: str) -> tuple[list[float], list[int]]:
@@ -261,6 +318,7 @@ def quantile(bounds: list[float], counts: list[int], part: float) -> str:
 def line(samples: list[Sample], values: Sequence[float | None], top: float) -> str:
     """Return an SVG path with one value per pair of consecutive samples, and gaps for None. The
     right edge is now and the left edge is HISTORY_S ago."""
+
     def x(sample: Sample) -> str:
         return f"{WIDTH * (1 - (samples[-1].at - sample.at) / HISTORY_S):.1f}"
 
@@ -305,8 +363,11 @@ def size(count: int | None) -> str:
 
 def duration(seconds: float) -> str:
     """Format a latency with two significant digits."""
-    value, unit = next((seconds * n, unit) for n, least, unit in (
-        (1, 1, "s"), (1e3, 1e-4, "ms"), (1e6, 0, "µs")) if seconds >= least)
+    value, unit = next(
+        (seconds * n, unit)
+        for n, least, unit in ((1, 1, "s"), (1e3, 1e-4, "ms"), (1e6, 0, "µs"))
+        if seconds >= least
+    )
     return f"{value:.0f} {unit}" if value >= 10 else f"{value:.2g} {unit}"
 
 
