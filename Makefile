@@ -135,6 +135,7 @@ STYLE := --filename='*.pyx,*.pxd' --max-line-length=100 \
          --ignore=E121,E123,E126,E133,E203,E211,E225,E226,E227,E241,E242,E251,E271,E272,E275,E4,E704,E9,W5
 lint: $(INSTALLED) ## run ruff, cython-lint, pycodestyle, mypy
 	$(RUN) -m ruff check .
+	$(RUN) -m ruff format --check .
 	.venv/bin/cython-lint --no-pycodestyle dengine tests
 	$(RUN) -m pycodestyle $(STYLE) dengine tests
 	$(RUN) -m mypy dengine site/reference.py tests/project/typed_program.py tests/project/wheel_check.py

@@ -89,8 +89,8 @@ COLD = set(
     inspect/reader node/change node/cluster_version node/control node/membership node/open
     node/renewals node/restore node/snapshots node/status raft/members snapshot/checkpoint
     snapshot/file snapshot/leases snapshot/metadata snapshot/transfer store/numbers store/tokens
-""".split()
-)  # noqa: SIM905
+""".split()  # noqa: SIM905
+)
 # Cython's support code is compiled once, into this module, instead of into every module.
 RUNTIME = "dengine._core.base.cython_runtime"
 HTTP2 = Path("dengine/_core/http/http2.pyx")  # optional: it needs the headers of libnghttp2

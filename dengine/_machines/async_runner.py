@@ -293,9 +293,9 @@ class AsyncRunner:
         named: Mapping[str, Any],
         consistency: Consistency | None,
         idempotency: bytes,
-        timeout: float | None = None,
+        timeout: float | None = None,  # noqa: ASYNC109
         in_session: bool = False,
-    ) -> Any:  # noqa: ASYNC109
+    ) -> Any:
         """Run a command or query for a remote client.
 
         `idempotency` identifies a command that may be retried (see `propose_once`), or is empty.
@@ -324,8 +324,8 @@ class AsyncRunner:
         machine: str,
         args: Sequence[Any],
         consistency: Consistency | None,
-        timeout: float | None = None,
-    ) -> Any:  # noqa: ASYNC109
+        timeout: float | None = None,  # noqa: ASYNC109
+    ) -> Any:
         """Run a query. Unless it is eventual, wait until the commands that it saw are final."""
         runner = self.runner
         query = partial(run_query, runner.machines[machine], method, args)
@@ -415,9 +415,9 @@ class AsyncCalls:
         async def call(
             *args: Any,
             consistency: Consistency | None = None,
-            timeout: float | None = None,
+            timeout: float | None = None,  # noqa: ASYNC109
             **named: Any,
-        ) -> Any:  # noqa: ASYNC109
+        ) -> Any:
             decoded = method.decoder.decode(method.encode(args, named))
             return await runner.read(method, machine, decoded, consistency, timeout)
 

@@ -237,9 +237,9 @@ class Method(Generic[P, T]):
     def with_defaults(self, kinds: tuple[Any, ...]) -> Any:
         """Return a tuple type that also decodes calls logged before optional arguments existed."""
         fields = [f"a{position}" for position in range(len(kinds))]
-        kind: Any = namedtuple(
+        kind: Any = namedtuple(  # type: ignore[misc]
             "Arguments",
-            fields,  # type: ignore[misc]
+            fields,
             defaults=[*self.defaults.values()],
         )
         kind.__annotations__ = dict(zip(fields, kinds, strict=True))

@@ -61,8 +61,8 @@ PLAIN = frozenset(
 def is_plain(kind: object) -> bool:
     """Return whether instances of this class count as plain data."""
     return isinstance(kind, type) and (
-        kind in PLAIN or issubclass(kind, Enum) or (field_names(kind) is not None)
-    )  # type: ignore[arg-type]
+        kind in PLAIN or issubclass(kind, Enum) or (field_names(kind) is not None)  # type: ignore[arg-type]
+    )
 
 
 @cache

@@ -34,8 +34,8 @@ def opening(where: str) -> Iterator[None]:
         GRACE_S,
         log.warning,
         [
-            "still opening %s after %d s: either syncs are slow or there is a lot to read; the node "
-            "will serve requests when it is done",
+            "still opening %s after %d s: either syncs are slow or there is a lot to read; the "
+            "node will serve requests when it is done",
             where,
             GRACE_S,
         ],

@@ -452,8 +452,8 @@ def fenced(
             if otherwise:
                 raise OutcomeUnknownError(
                     OUTCOMES["OUTCOME_UNKNOWN"].message(
-                        "an earlier attempt ran this transaction, but its response was lost, so it is "
-                        "unknown whether the lock was still held"
+                        "an earlier attempt ran this transaction, but its response was lost, so it "
+                        "is unknown whether the lock was still held"
                     )
                 )
             return outcome

@@ -119,8 +119,8 @@ def own_lock_error(path: str) -> LockedError | None:
     here = [lock for lock in list(_held) if lock._file == (file.st_dev, file.st_ino)]
     return (
         LockedError(
-            f"{printable(path)} is open in this process (pid {os.getpid()}); close it there first, use "
-            "another directory, or open it with shared=True each time",
+            f"{printable(path)} is open in this process (pid {os.getpid()}); close it there first, "
+            "use another directory, or open it with shared=True each time",
             here=not here[0].releasing,
         )
         if here

@@ -160,7 +160,8 @@ def _handle(entry: tuple[logging.LogRecord, int, Context], lost: int) -> None:
                     "levelno": logging.WARNING,
                     "levelname": "WARNING",
                     "args": (lost,),
-                    "msg": "%d log lines were dropped: the log was not read, or a handler was too slow",
+                    "msg": "%d log lines were dropped: the log was not read, or a handler was too "
+                    "slow",
                 }
             )
         )

@@ -16,7 +16,8 @@ def explain_tls_error(error: ssl.SSLError, authority: str = "ca") -> str:
                     ("not yet valid", "check the clocks of both machines"),
                     (
                         "mismatch, certificate is not valid for",
-                        "use a name or address that is in the certificate, or issue one for this host",
+                        "use a name or address that is in the certificate, or issue one for this "
+                        "host",
                     ),
                     *(
                         (word, f"set {authority} to the file of the CA that signed it")

@@ -77,8 +77,8 @@ class Cluster(Section, frozen=True, kw_only=True):
     listen_address: Annotated[
         str,
         _text(
-            "Address to listen on for peer traffic. May differ from the address that peers connect to, "
-            "for wildcard binds, containers and proxies",
+            "Address to listen on for peer traffic. May differ from the address that peers connect "
+            "to, for wildcard binds, containers and proxies",
             ADDRESS,
             range="`host:port`",
             flag="--listen-address",
@@ -90,17 +90,17 @@ class Cluster(Section, frozen=True, kw_only=True):
         msgspec.Meta(
             min_length=1,
             max_length=14,
-            description="Initial members, including this node. Role 1 is a voter; role 4 is a learner "
-            "that waits to be added. Status 3 means active (2 is treated as 3)",
+            description="Initial members, including this node. Role 1 is a voter; role 4 is a "
+            "learner that waits to be added. Status 3 means active (2 is treated as 3)",
             extra={"range": '1 to 14 of `{ id = 1, address = "host:port", role = 1, status = 3 }`'},
         ),
     ]
     join: Annotated[
         bool,
         _text(
-            "Never bootstrap a new cluster: if the data directory is empty, wait for `dengine member` "
-            "or `dengine restore`. Equivalent to role 4 in this node's own entry, but usable in a file "
-            "shared by all nodes",
+            "Never bootstrap a new cluster: if the data directory is empty, wait for `dengine "
+            "member` or `dengine restore`. Equivalent to role 4 in this node's own entry, but "
+            "usable in a file shared by all nodes",
             range="`true`, `false`",
         ),
     ] = False
@@ -163,8 +163,8 @@ class ReadConsistency(Section, frozen=True, kw_only=True):
     default_policy: Annotated[
         Policy,
         _text(
-            "`LinearizableRead` confirms leadership with a quorum, `LeaseRead` relies on the leader "
-            "lease, and `EventualRead` reads local state, which may be stale"
+            "`LinearizableRead` confirms leadership with a quorum, `LeaseRead` relies on the "
+            "leader lease, and `EventualRead` reads local state, which may be stale"
         ),
     ] = "LinearizableRead"
     lease_duration_ms: Annotated[
@@ -248,8 +248,8 @@ class Election(Section, frozen=True, kw_only=True):
             10,
             HOUR_MS,
             "Minimum election timeout. A follower grants no vote for this long "
-            "after hearing from the leader. A node whose value differs from the cluster's refuses to "
-            "start",
+            "after hearing from the leader. A node whose value differs from the cluster's refuses "
+            "to start",
         ),
     ] = 600
     election_timeout_max_ms: Annotated[
@@ -346,8 +346,8 @@ class Http(Section, frozen=True, kw_only=True):
         tuple[str, ...],
         msgspec.Meta(
             max_length=64,
-            description="Additional host names at which browsers reach this node, such as a proxy's. "
-            "Requests from web pages under an unknown name are rejected",
+            description="Additional host names at which browsers reach this node, such as a "
+            "proxy's. Requests from web pages under an unknown name are rejected",
             extra={"default": "none", "range": "host names, without port"},
         ),
     ] = ()
@@ -373,8 +373,8 @@ class Http(Section, frozen=True, kw_only=True):
             "ms",
             20_000,
             HOUR_MS,
-            "How long a retry with the same Idempotency-Key returns the original result. If you lower "
-            "it, shorten the timeouts of your proxies accordingly",
+            "How long a retry with the same Idempotency-Key returns the original result. If you "
+            "lower it, shorten the timeouts of your proxies accordingly",
         ),
     ] = 55_000
     idle_timeout_ms: Annotated[
@@ -499,8 +499,8 @@ class Limits(Section, frozen=True, kw_only=True):
             -1,
             1 << 50,
             "Limit on the anonymous memory of the node's process. At about 75% "
-            "of it, the node has no room for new data. -1 uses the cgroup's limit, and 0 disables the "
-            "check",
+            "of it, the node has no room for new data. -1 uses the cgroup's limit, and 0 disables "
+            "the check",
         ),
     ] = -1
 
@@ -521,8 +521,8 @@ class Log(Section, frozen=True, kw_only=True):
     mmap: Annotated[
         Mmap,
         _text(
-            "Whether to memory-map the newest segments for reads and MemFirst writes. `Auto` enables "
-            "it on ext4, XFS, tmpfs and overlayfs. `/health` reports the mode in use"
+            "Whether to memory-map the newest segments for reads and MemFirst writes. `Auto` "
+            "enables it on ext4, XFS, tmpfs and overlayfs. `/health` reports the mode in use"
         ),
     ] = "Auto"
 
@@ -564,8 +564,8 @@ class Etcd(Section, frozen=True, kw_only=True):
         tuple[str, ...],
         msgspec.Meta(
             max_length=14,
-            description="URLs of all nodes' etcd ports, in order of node ID. They are advertised to "
-            "clients, which use them for failover",
+            description="URLs of all nodes' etcd ports, in order of node ID. They are advertised "
+            "to clients, which use them for failover",
             extra={
                 "default": "the host of each member's address, with this port",
                 "range": "`http://host:port`",
@@ -648,8 +648,8 @@ class Tls(Section, frozen=True, kw_only=True):
     authority: Annotated[
         str,
         _text(
-            "PEM file with the root or intermediate CAs for verifying peers. A peer's certificate must "
-            "be valid for the host in its address",
+            "PEM file with the root or intermediate CAs for verifying peers. A peer's certificate "
+            "must be valid for the host in its address",
             "^[^\0]*$",
             range="path",
             default="required with `certificate`",
@@ -684,7 +684,8 @@ class Access(Section, frozen=True, kw_only=True):
     required: Annotated[
         bool,
         _text(
-            "Require a token, or a client certificate registered with `dengine token`, for requests",
+            "Require a token, or a client certificate registered with `dengine token`, for "
+            "requests",
             range="`true`, `false`",
         ),
     ] = False
@@ -706,8 +707,9 @@ class Tracing(Section, frozen=True, kw_only=True):
     enabled: Annotated[
         bool,
         _text(
-            "Emit a span for each HTTP request. Requires `pip install 'dengine[tracing]'`. Configure "
-            "export and sampling with the standard variables, such as `OTEL_EXPORTER_OTLP_ENDPOINT`",
+            "Emit a span for each HTTP request. Requires `pip install 'dengine[tracing]'`. "
+            "Configure export and sampling with the standard variables, such as "
+            "`OTEL_EXPORTER_OTLP_ENDPOINT`",
             range="`true`, `false`",
         ),
     ] = False
@@ -729,8 +731,8 @@ class Config(Section, frozen=True, kw_only=True):
     machines: Annotated[
         dict[str, str],
         msgspec.Meta(
-            description="User-defined state machines, as a mapping from name to the import path of the "
-            "class. Must be the same on all nodes",
+            description="User-defined state machines, as a mapping from name to the import path of "
+            "the class. Must be the same on all nodes",
             extra={"range": '`"module:Class"`', "default": "none"},
         ),
     ] = msgspec.field(default_factory=dict)

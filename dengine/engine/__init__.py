@@ -358,8 +358,12 @@ class Engine(EngineBase, BaseEngine):
         return EngineWatch(self, key, prefix, start, end, since, previous, timeout)
 
     async def _lock_position(
-        self, prefix: bytes, key: bytes, token: int, timeout: float
-    ) -> QueuePosition:  # noqa: ASYNC109
+        self,
+        prefix: bytes,
+        key: bytes,
+        token: int,
+        timeout: float,  # noqa: ASYNC109
+    ) -> QueuePosition:
         pin = await self.pin(consistency="linearizable", timeout=min(timeout, RECHECK_S))
         return QueuePosition(*leases.predecessor(self.driver, pin, prefix, key, token))
 

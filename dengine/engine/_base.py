@@ -203,8 +203,11 @@ class BaseEngine(AsyncValueMethods, ABC):
         return self.commit(writes.add(key, n, ttl), timeout=timeout)
 
     async def get_many(
-        self, keys: Iterable[Bytes], *, timeout: float | None = None
-    ) -> list[bytes | None]:  # noqa: ASYNC109
+        self,
+        keys: Iterable[Bytes],
+        *,
+        timeout: float | None = None,  # noqa: ASYNC109
+    ) -> list[bytes | None]:
         """Return the values of several keys at one revision. See `Store.get_many`."""
         return many.from_pin(await self.pin(timeout=timeout), keys)
 
@@ -221,8 +224,8 @@ class BaseEngine(AsyncValueMethods, ABC):
         end: Bytes | None = None,
         limit: int | None = None,
         *,
-        timeout: float | None = None,
-    ) -> int:  # noqa: ASYNC109
+        timeout: float | None = None,  # noqa: ASYNC109
+    ) -> int:
         """Delete a range and return the number of keys deleted. See `Store.delete_range`."""
         deleted = 0
         try:
@@ -259,8 +262,8 @@ class BaseEngine(AsyncValueMethods, ABC):
         function: Callable[[AsyncTransaction], Awaitable[T]],
         *,
         fence: Any = None,
-        timeout: float | None = None,
-    ) -> T:  # noqa: ASYNC109
+        timeout: float | None = None,  # noqa: ASYNC109
+    ) -> T:
         """Await `function(t)` as a transaction and return its result. See `Store.transact`.
 
         `t` is an `AsyncTransaction`. `timeout` applies to each request and to all retries together,

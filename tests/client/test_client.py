@@ -467,7 +467,8 @@ def test_ipv6():
     [
         b"HTTP/1.1 200 OK\r\n{}\r\n",  # the body ends at EOF
         b"HTTP/1.1 200 OK\r\n{}Transfer-Encoding: chunked\r\n\r\n3\r\na b\r\n1\r\nc\r\n0\r\n\r\n",
-        b"HTTP/1.1 103 Early Hints\r\nLink: a\r\n\r\nHTTP/1.1 200 OK\r\n{}Content-Length: 4\r\n\r\n",
+        b"HTTP/1.1 103 Early Hints\r\nLink: a\r\n\r\nHTTP/1.1 200 OK\r\n{}Content-Length: "
+        b"4\r\n\r\n",
         b"HTTP/1.0 200 OK\r\n{}content-length: 4\r\n\r\n",
     ],
     ids=["until the end", "chunks", "hints first", "HTTP 1.0"],

@@ -91,7 +91,8 @@ def test_success_is_recorded_without_raising_the_cluster_version(tmp_path):
             "-c",
             "\n".join(
                 [
-                    f"import os, sys, dengine; os.chdir({str(home)!r}); from journal import Journal",
+                    f"import os, sys, dengine; os.chdir({str(home)!r}); from journal import "
+                    "Journal",
                     "store = dengine.open('data', machines={'journal': Journal()})",
                     f"journal = store.machine('journal'); print({code}, flush=True); os._exit(0)",
                 ]

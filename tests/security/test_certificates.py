@@ -148,7 +148,8 @@ def test_clients_and_peers_see_different_certificates(tmp_path: Path) -> None:
             .replace(
                 "{ certificate = ",
                 (
-                    f'{{ certificate = "{tmp_path}/public/db.crt", key = "{tmp_path}/public/db.key", '
+                    f'{{ certificate = "{tmp_path}/public/db.crt", key = '
+                    f'"{tmp_path}/public/db.key", '
                     f'client_authority = "{tmp_path}/public/ca.crt", peer_certificate = '
                 ),
             )

@@ -88,8 +88,9 @@ class Ranges:
                 last |= {
                     "code": "too_slow",
                     "detail": (
-                        f"The read exceeded this node's time limit of {self.pin_s:g} s. The items so "
-                        "far are complete. Continue from `next`, which will read a newer revision."
+                        f"The read exceeded this node's time limit of {self.pin_s:g} s. The items "
+                        "so far are complete. Continue from `next`, which will read a newer "
+                        "revision."
                     ),
                 }
             yield msgspec.json.encode(last) + b"\n"
