@@ -137,7 +137,9 @@ class Index:
                     victims, {"key": self.used, "value": {">": b"%d" % (ZERO + limit)}}
                 )
             elif victims := await self.scan(self.records, limit=BATCH):
-                await self.evict(victims)
+                # They may be new, if another process has just created the sum or made room.
+                if (size := await self.size()) is None or size > limit:
+                    await self.evict(victims)
             else:
                 await self.commit(
                     [{"prefix": self.records, "exists": False}],

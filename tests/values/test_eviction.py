@@ -94,6 +94,19 @@ def test_the_reads_of_an_async_cache_count(tmp_path, monkeypatch):
         asyncio.run(main(dengine.Cache(shared, max_bytes=50_000)))
 
 
+@pytest.mark.parametrize("turn", range(8))
+def test_the_first_writers_of_a_cache_do_not_evict_each_other(store, turn):
+    class Overtaken(Counted):
+        def __getattr__(self, name):
+            if self.calls.total() == turn and "other" not in other:
+                other.set("other", next(values))
+            return super().__getattr__(name)
+
+    other, values = dengine.Cache(store), iter(range(100))
+    dengine.Cache(Overtaken(store)).set("own", 1)
+    assert other.get_many(["other", "own"]) == {"other": 0, "own": 1}
+
+
 def test_few_reads_write(store):
     def read():
         before = store.revision
