@@ -39,6 +39,25 @@ cdef enum:
     USEFUL = 8                  # a snapshot taken for space must free 1/USEFUL of its own size
     FULL_CHECK_US = 50000       # interval between free space checks on a full disk
     RATIO_MIN_BYTES = 1 << 20   # minimum snapshot size for a reliable compression ratio
+    LOG_MARGIN = 128 << 20      # what the log's files may take besides two snapshot intervals
+
+
+cdef bint is_log_near_bound(Core core) noexcept:
+    """Return whether the next segment would take the log beyond the size in docs/production.md.
+
+    Segments are deleted whole, so two intervals of entries can occupy two segments more. This is
+    not for members of a cluster, which would all take their snapshots at the same entry.
+    """
+    cdef uint64_t interval = max(core.checkpoint.bytes, core.checkpoint.size)
+    cdef uint64_t files = 2 * core.prealloc.segment_bytes      # the prepared one and its successor
+    cdef int i
+    if core.log.bytes_written - core.checkpoint.written < max(interval // 2, files):
+        return False
+    for i in range(core.log.segments.count):
+        files += core.log.segments.live[i].size
+    if core.prealloc.reserve != NULL:
+        files += core.prealloc.reserve.size
+    return files > 2 * interval + LOG_MARGIN
 
 
 @cython.final
@@ -67,6 +86,7 @@ cdef class Snapshots:
         return self.core.prealloc.budget.segment_size(self.core.prealloc.segment_bytes)
 
     cdef bint needs_space(self, uint64_t now_us) except -1:
+        """A single node's log needs space too when it nears its bound."""
         cdef Core core = self.core
         cdef Budget budget = core.prealloc.budget
         cdef uint64_t next = self.next_snapshot(), segment = self.segment_size()
@@ -82,6 +102,8 @@ cdef class Snapshots:
             budget.due_us = now_us + FULL_CHECK_US
             if budget.free > was_free and not core.prealloc.dropping_reserve:
                 core.prealloc.retry_us = 0              # space was freed, so the log can retry now
+        if core.alone and core.machine.applied < core.checkpoint.replayed:
+            budget.due_bytes = 0                        # decide before it serves; see is_starting
         if (core.checkpoint.writer is not None or now_us < core.checkpoint.retry_us
                 or core.machine.applied <= core.checkpoint.base.index
                 or core.machine.applied < min(core.checkpoint.replayed, core.log.last)):
@@ -89,6 +111,8 @@ cdef class Snapshots:
         if core.prealloc.full or budget.rejected_record:
             budget.rejected_record = False
             return self.frees_space(next)
+        if core.alone and is_log_near_bound(core):
+            return True
         return (core.log.bytes_written - core.checkpoint.written >= max(segment, next // USEFUL)
                 and budget.is_low(next, segment) and budget.free >= next)
 
