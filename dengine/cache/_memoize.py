@@ -69,7 +69,22 @@ class MemoizeMethod:
             @wraps(function)
             def memoized(*args: P.args, **named: P.kwargs) -> R:
                 name = results.key_of(args, named)
-                value: R = results.get(name)
+                # This is `Results.get_async`, written out because a hit takes only a few calls.
+                entries, entry, owner = results.cache._entries, None, results.owner
+                try:
+                    if not (results.resume_at and results.is_paused()):
+                        entry = entries.store.get(
+                            entries.key(name)
+                            if owner or len(name) >= LONG_KEY
+                            else entries.short + name
+                        )
+                except STORE_ERRORS as error:
+                    results.note(name, error)
+                value: R = entries.value_of(
+                    name, entry, results.codec or results.make_codec(), results
+                )
+                if owner:
+                    value = results.if_own(name, entry, value)
                 if value is results:
                     with Miss(results, name) as miss:  # so that a recursion adds no other frame
                         if not miss.has_value:
@@ -150,20 +165,8 @@ class Results:
         self.codec = codec
         return codec
 
-    def get(self, key: str) -> Any:
-        entries, entry = self.cache._entries, None
-        try:
-            if not (self.resume_at and self.is_paused()):
-                entry = entries.store.get(
-                    entries.key(key) if self.owner or len(key) >= LONG_KEY else entries.short + key
-                )
-        except STORE_ERRORS as error:
-            self.note(key, error)
-        value = entries.value_of(key, entry, self.codec or self.make_codec(), self)
-        return self.if_own(key, entry, value) if self.owner else value
-
     async def get_async(self, key: str) -> Any:
-        """The same as `get`, for any store."""
+        """Return the result, or `self` if there is none. This works on any store."""
         entries, entry = self.cache._entries, None
         try:
             if not self.is_paused():
