@@ -247,11 +247,7 @@ class Service:
         )
         servers: list[HttpServer | EtcdPort] = [http]
         health_port = HealthPort(self.node, self.config, http, engine, admission)
-        Gauge(
-            "dengine_response_bytes",
-            "Memory held for unsent responses, on all ports.",
-            registry=health_port.health.metrics.registry,
-        ).set_function(lambda: response_memory().used)
+        export_response_memory(health_port)
         set_client_timeouts(application, self.config.http.idle_timeout_ms)
         for each in etcd:  # a timeout would also end the watch of a client that is only slow
             set_client_timeouts(each, 0)
@@ -293,17 +289,7 @@ class Service:
             self.announce_ports(application, health)
             await wait_first(self.node.failed, self.stop)
             if not self.node.failed.done():
-                logger.info("stopping: finishing requests in progress")
-                health_port.mark_stopping()
-                await wait_first(self.loop.create_task(self.node.resign()), self.stop_now)
-                for listener in listeners:
-                    listener.close()
-                await wait_first(
-                    asyncio.gather(*(server.drain() for server in servers)),
-                    self.node.failed,
-                    self.stop_now,
-                    timeout_s=self.config.http.request_timeout_ms / 1000 + DRAIN_S,
-                )
+                await self.drain(health_port, listeners, servers)
         finally:
             for listener in listeners:
                 listener.close()
@@ -312,6 +298,24 @@ class Service:
             health_port.close()
         if self.node.failed.done():
             self.node.failed.result()
+
+    async def drain(
+        self,
+        health_port: HealthPort,
+        listeners: list[Listener | asyncio.Server | SharedServer],
+        servers: list[HttpServer | EtcdPort],
+    ) -> None:
+        logger.info("stopping: finishing requests in progress")
+        health_port.mark_stopping()
+        await wait_first(self.loop.create_task(self.node.resign()), self.stop_now)
+        for listener in listeners:
+            listener.close()
+        await wait_first(
+            asyncio.gather(*(server.drain() for server in servers)),
+            self.node.failed,
+            self.stop_now,
+            timeout_s=self.config.http.request_timeout_ms / 1000 + DRAIN_S,
+        )
 
     def announce_ports(self, application: socket.socket, health: socket.socket) -> None:
         host = self.config.http.host
@@ -475,3 +479,11 @@ def http_server(
         guard=guard,
         trace=spans,
     )
+
+
+def export_response_memory(health_port: HealthPort) -> None:
+    Gauge(
+        "dengine_response_bytes",
+        "Memory held for unsent responses, on all ports.",
+        registry=health_port.health.metrics.registry,
+    ).set_function(lambda: response_memory().used)

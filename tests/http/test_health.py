@@ -243,6 +243,24 @@ def test_connection_limit_leaves_spare_file_descriptors(
     assert service.connection_limit(1024) == expected
 
 
+def check_metrics(metrics: str) -> None:
+    assert "dengine_lag 1.0" in metrics
+    assert "dengine_disk_free_bytes 700.0" in metrics
+    assert "dengine_turns_total 3.0" in metrics
+    assert "dengine_sync_us_total 1.5e+06\n" in metrics
+    assert "dengine_sync_seconds_total 1.5\n" in metrics
+    assert 'dengine_connected{node="2"} 1.0\n' in metrics
+    assert 'dengine_connected{node="3"} 0.0\n' in metrics
+    for line in (
+        'bucket{le="0.5"} 2.0',
+        'bucket{le="1.0"} 3.0',
+        'bucket{le="+Inf"} 7.0',
+        "count 7.0",
+        "sum 9.25",
+    ):  # buckets are cumulative
+        assert f"dengine_read_duration_seconds_{line}\n" in metrics
+
+
 def test_routes() -> None:
     async def test(server: Server) -> None:
         node = FakeNode()
@@ -283,21 +301,7 @@ def test_routes() -> None:
             refused = await fetch(request(b"POST", target))
             assert "is not a valid node ID" in refused.json["detail"]
         assert (await fetch(request(b"POST", b"/admin/transfers"))).status == 404
-        assert "dengine_lag 1.0" in metrics
-        assert "dengine_disk_free_bytes 700.0" in metrics
-        assert "dengine_turns_total 3.0" in metrics
-        assert "dengine_sync_us_total 1.5e+06\n" in metrics
-        assert "dengine_sync_seconds_total 1.5\n" in metrics
-        assert 'dengine_connected{node="2"} 1.0\n' in metrics
-        assert 'dengine_connected{node="3"} 0.0\n' in metrics
-        for line in (
-            'bucket{le="0.5"} 2.0',
-            'bucket{le="1.0"} 3.0',
-            'bucket{le="+Inf"} 7.0',
-            "count 7.0",
-            "sum 9.25",
-        ):  # buckets are cumulative
-            assert f"dengine_read_duration_seconds_{line}\n" in metrics
+        check_metrics(metrics)
         assert {"counters", "latency"} <= (await fetch(get(b"/admin/status"))).json.keys()
         body = (await fetch(get(b"/health"))).json
         assert "counters" in body

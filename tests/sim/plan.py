@@ -127,6 +127,30 @@ class Plan:
         return "\n".join(lines)
 
 
+def add_faults(p: Plan, r: random.Random) -> None:
+    allowed = [
+        k for k in KINDS if p.nodes > 1 or k in SINGLE_NODE or (k in CHANGES and k != "replace")
+    ]
+    if p.spare == 0:
+        allowed = [k for k in allowed if k not in CHANGES]
+    chosen = [k for k in allowed if r.random() < 0.6] or ["kill"]
+    every = r.uniform(100, 1500)
+    at = r.expovariate(1 / every)
+    while at < p.load_ms:
+        kind = r.choices(chosen, [KINDS[k] for k in chosen])[0]
+        longest = r.choice((50, 500, 3000))
+        p.faults.append(
+            Fault(
+                int(at),
+                kind,
+                -1 if r.random() < 0.4 else r.randrange(p.nodes + p.spare),
+                r.randrange(1 << 20),
+                int(r.uniform(5, longest)),
+            )
+        )
+        at += r.expovariate(1 / every)
+
+
 def plan(seed: int, **fixed: Any) -> Plan:
     """Return the plan for a seed. `fixed` overrides fields before others are derived from them."""
     r = random.Random(seed)
@@ -163,27 +187,7 @@ def plan(seed: int, **fixed: Any) -> Plan:
     if p.sessions > 3 and p.think_us <= 3 * MS:  # avoid hundreds of segments
         p.options["segment_bytes"] = max(p.options["segment_bytes"], 64 << 10)
     p.spare = fixed.get("spare", r.choice((0, 0, 1, 2)))
-    allowed = [
-        k for k in KINDS if nodes > 1 or k in SINGLE_NODE or (k in CHANGES and k != "replace")
-    ]
-    if p.spare == 0:
-        allowed = [k for k in allowed if k not in CHANGES]
-    chosen = [k for k in allowed if r.random() < 0.6] or ["kill"]
-    every = r.uniform(100, 1500)
-    at = r.expovariate(1 / every)
-    while at < p.load_ms:
-        kind = r.choices(chosen, [KINDS[k] for k in chosen])[0]
-        longest = r.choice((50, 500, 3000))
-        p.faults.append(
-            Fault(
-                int(at),
-                kind,
-                -1 if r.random() < 0.4 else r.randrange(nodes + p.spare),
-                r.randrange(1 << 20),
-                int(r.uniform(5, longest)),
-            )
-        )
-        at += r.expovariate(1 / every)
+    add_faults(p, r)
     p.options["snapshot_entries"] = r.choice((5, 20, 50, 1000))
     p.keyed_percent = r.choice((0, 0, 30, 100))
     p.options["idempotency_retention_ms"] = r.choice((20_000, 20_000, 300))
