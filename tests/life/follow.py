@@ -18,11 +18,12 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+import numpy as np
+
 from dengine import Client, errors
 from tests.chaos.changes import Changes, WatchLog
 from tests.support import evidence
 from tests.support.cluster import Cluster, eventually, request
-from tests.support.stats import quantile
 
 PREFIX = b"followed/"
 MARK, END = PREFIX + b"mark", PREFIX + b"the end"
@@ -139,7 +140,6 @@ def campaign(root: Path, kills: int) -> dict[str, Any]:
     with Cluster(root / "nodes") as cluster:
         race = Campaign(cluster)
         violations = race.run(kills)
-    ordered = sorted(race.waits)
     return {
         "leaders killed under a watch": kills,
         "which told it": race.moved,
@@ -147,7 +147,7 @@ def campaign(root: Path, kills: int) -> dict[str, Any]:
         "acknowledged": len(race.writers.acked),
         "writes without an answer": race.writers.unknown,
         "next change after s": {
-            name: round(quantile(ordered, q), 2)
+            name: round(np.quantile(race.waits or np.nan, q, method="inverted_cdf").item(), 2)
             for name, q in (("p50", 0.5), ("p99", 0.99), ("max", 1))
         },
         "seconds": round(time.monotonic() - begun),

@@ -18,10 +18,11 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
+import numpy as np
+
 from tests.life.load import Clients, Results
 from tests.support import evidence
 from tests.support.cluster import Cluster
-from tests.support.stats import quantile
 
 CLIENTS = 16
 KEYS = 1000  # per client, so that restarts do not load an ever larger store
@@ -68,14 +69,13 @@ async def campaign(root: Path, strategy: str, how: str, count: int) -> dict[str,
         finally:
             results = await clients.stop()
     print(file=sys.stderr)
-    ordered = sorted(gaps)
     return {
         "how": how,
         "strategy": strategy,
         "blows": count,
         "writes": len(results.revisions),
         "gap ms": {
-            name: round(quantile(ordered, q), 1)
+            name: round(np.quantile(gaps or np.nan, q, method="inverted_cdf").item(), 1)
             for name, q in (("min", 0), ("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("max", 1))
         },
         "repeated": results.retries,

@@ -17,13 +17,14 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import numpy as np
+
 from tests.chaos.ground import enter_namespaces, missing, obey_signals, scratch
 from tests.chaos.net import Network
 from tests.chaos.nodes import Node, build
 from tests.chaos.plan import Plan
 from tests.chaos.watch import Watch, follow, request
 from tests.support import evidence
-from tests.support.stats import quantile
 
 FORM_S = 20.0
 NEXT_S = 10.0
@@ -97,11 +98,10 @@ async def campaign(root: Path, times: int) -> dict[str, Any]:
             if node.process is not None:
                 node.kill()
         network.close()
-    ordered = sorted(waits)
     return {
         "isolations": times,
         "next primary after ms": {
-            name: round(quantile(ordered, q) * 1e3)
+            name: round(np.quantile(waits, q, method="inverted_cdf").item() * 1e3)
             for name, q in (("min", 0), ("p50", 0.5), ("p99", 0.99), ("max", 1))
         },
         "samples": watch.samples,

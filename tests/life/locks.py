@@ -24,11 +24,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+import numpy as np
+
 from dengine import Client, errors
 from tests.chaos.changes import decreasing_tokens, overlaps
 from tests.support import evidence
 from tests.support.cluster import ROOT, Cluster, eventually
-from tests.support.stats import quantile
 
 CONTENDERS = 6
 RATES = ("1.0", "1.045", "1.09")
@@ -202,7 +203,6 @@ def campaign(root: Path, times: int, seed: int, contenders: int = CONTENDERS) ->
     notes = [
         (int(token), float(at)) for token, _, at in (line.partition(" ") for line in lines) if at
     ]
-    ordered = sorted(race.waits)
     return {
         "hand-overs of a lock": times,
         "tokens": len({token for token, _ in notes}),
@@ -210,7 +210,7 @@ def campaign(root: Path, times: int, seed: int, contenders: int = CONTENDERS) ->
         "faults": dict(race.faults),
         "clocks apart": "9 %" if library else "0 %: no compiler",
         "next holder after s": {
-            name: round(quantile(ordered, q), 2)
+            name: round(np.quantile(race.waits or np.nan, q, method="inverted_cdf").item(), 2)
             for name, q in (("p50", 0.5), ("p99", 0.99), ("max", 1))
         },
         "longest s": race.longest,

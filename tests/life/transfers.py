@@ -18,12 +18,12 @@ from collections import Counter
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import uvloop
 
 from dengine import AsyncClient, errors
 from tests.support import evidence
 from tests.support.cluster import Cluster
-from tests.support.stats import quantile
 
 TASKS = 30  # per node
 RISEN_S = 1.0  # minimum time from a restart to the next kill
@@ -87,7 +87,7 @@ class Run:
             "leaders killed": self.kills,
             "seconds": round(seconds, 1),
             "longest ms": round(1e3 * max(self.waits)),
-            "p99 ms": round(1e3 * quantile(sorted(self.waits), 0.99), 1),
+            "p99 ms": round(1e3 * np.quantile(self.waits, 0.99, method="inverted_cdf").item(), 1),
             "wrong": [each for found in wrong for each in found],
         }
 
