@@ -36,7 +36,7 @@ export DENGINE_BUILD
 .PHONY: help install runnable start-cluster start-node1 start-node2 start-node3 start-nginx test \
         test-long test-portable cross sim mutants chaos torture life spec sanitize guard fuzz \
         histories released lint bench bench-quick bench-peers wheel pure-wheel wheels image docs \
-        site release clean
+        site release clean bench-baseline bench-compare
 
 help: ## show this list
 	@echo "make ..."
@@ -140,14 +140,21 @@ lint: $(INSTALLED) ## run ruff, cython-lint, pycodestyle, mypy
 	$(RUN) -m pycodestyle $(STYLE) dengine tests
 	$(RUN) -m mypy dengine site/reference.py tests/project/typed_program.py tests/project/wheel_check.py
 
-bench: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## latency and throughput against peers, four minutes: ONLY=
+bench: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## latency and throughput against peers, five minutes: ONLY=
 	$(RUN) -m benchmarks all $(if $(ONLY),--only $(ONLY))
 
 bench-quick: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## one short round of each benchmark, about a minute
 	$(RUN) -m benchmarks quick $(if $(ONLY),--only $(ONLY))
 
-bench-peers: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## more rounds, for the published figures, ten minutes
+bench-peers: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## more rounds, for the published figures, 15 minutes
 	$(RUN) -m benchmarks peers $(if $(ONLY),--only $(ONLY))
+
+bench-baseline: $(BUILT_TESTS) $(INSTALLED) ## save the latency of single calls as a baseline: TESTS=
+	$(RUN) -m benchmarks.calls --benchmark-autosave $(TESTS)
+
+SLOWER ?= 20%
+bench-compare: $(BUILT_TESTS) $(INSTALLED) ## fail if a call is slower than in the last baseline: SLOWER=20% TESTS=
+	$(RUN) -m benchmarks.calls --benchmark-compare --benchmark-compare-fail=median:$(SLOWER) $(TESTS)
 
 # auditwheel tags the wheel with the oldest systems that it runs on.
 wheel: $(INSTALLED) ## build the sdist and a wheel into dist/

@@ -1,11 +1,12 @@
 """Runs the benchmarks against the installed peers and prints a summary.
 
     python -m benchmarks quick      one short round of each, about a minute (make bench-quick)
-    python -m benchmarks all        about four minutes (make bench)
+    python -m benchmarks all        about five minutes (make bench)
     python -m benchmarks peers      more and longer rounds, for publishing (make bench-peers)
 
 The results are saved as build/bench/MODE.json, or MODE-NAMES.json with --only. The exit status is 1
-if a program failed. A missed goal is not a failure.
+if a program failed. A missed goal is not a failure. `quick` gives a program a second attempt, since
+an overloaded machine can cause an election, which fails the requests in flight.
 """
 
 import argparse
@@ -27,17 +28,22 @@ from benchmarks.report.figures import Run
 COMMANDS = {"quick": "make bench-quick", "all": "make bench", "peers": "make bench-peers"}
 # The arguments of each program for "quick" and "all". "peers" uses the program's defaults.
 PROGRAMS = {
-    "cluster": ("--rounds 1 --seconds 1", "--rounds 3 --seconds 2"),
-    "events": ("--rounds 1 --seconds 1", "--rounds 3 --seconds 2"),
+    "calls": ("--seconds 0.005", "--seconds 0.1"),
+    "cluster": ("--rounds 1 --seconds 0.2 --keys 1000", "--rounds 3 --seconds 1.5"),
+    "events": ("--rounds 1 --seconds 0.3", "--rounds 3 --seconds 1.5"),
     "failover": ("--rounds 1", "--rounds 3"),
-    "memory": ("--rounds 1", "--rounds 1"),
-    "embedded": ("--rounds 1 --seconds 0.5", "--rounds 3 --seconds 1.5"),
-    "store": ("--rounds 1 --seconds 0.1", "--rounds 3 --seconds 0.3"),
-    "tls": ("--rounds 1 --seconds 0.3", "--rounds 3 --seconds 1"),
-    "processes": ("--rounds 1 --seconds 0.1 --keys 1000 --store-mb 50", "--rounds 3 --seconds 0.4"),
+    "memory": ("--rounds 1 --keys 1000", "--rounds 1"),
+    "embedded": ("--rounds 1 --seconds 0.2 --keys 1000", "--rounds 3 --seconds 1"),
+    "store": ("--rounds 1 --seconds 0.03 --keys 300 --new-keys 10000", "--rounds 3 --seconds 0.2"),
+    "tls": ("--rounds 1 --seconds 0.1 --keys 1000", "--rounds 3 --seconds 0.5"),
+    "processes": ("--rounds 1 --seconds 0.03 --keys 300 --store-mb 5", "--rounds 3 --seconds 0.25"),
+    "replicated": ("--rounds 1 --seconds 0.2 --keys 1000", "--rounds 3 --seconds 1"),
 }
-# These have no peer and no goal, and run only if --only names them.
+# These have no published figure, and run only if --only names them.
 DIAGNOSTICS = {
+    "cpu": ("--rounds 1 --seconds 0.1 --keys 1000", "--rounds 3 --seconds 1"),
+    "reopen": ("--rounds 1 --keys 10000", "--rounds 3"),
+    "startup": ("--rounds 1", "--rounds 5"),
     "durability": ("--rounds 1 --seconds 0.3", "--rounds 2 --seconds 1"),
     "install": ("--gib 0.02 --slices 1", "--gib 0.1 --slices 3"),
     "snapshots": ("--keys 100000 --seconds 1", "--keys 1000000"),
@@ -114,6 +120,9 @@ def main() -> None:
         versions={"dengine": dengine.__version__, "Python": platform.python_version()},
     )
     failed = execute(run, programs, options.dir)
+    if failed and options.mode == "quick":
+        print(f"failed, and run once more: {', '.join(failed)}", file=sys.stderr)
+        failed = execute(run, {name: programs[name] for name in failed}, options.dir)
     path = ROOT / "build" / "bench" / f"{'-'.join([options.mode, *options.only])}.json"
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(json.dumps(asdict(run), indent=1) + "\n")

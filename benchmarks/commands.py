@@ -1,7 +1,8 @@
-"""State machine commands on three embedded nodes: this version against release 0.3.
+"""State machine commands or puts on three embedded nodes: this version against release 0.3.
 
-Release 0.3 acknowledges a success before the log records it, and so needs one commit instead of
-two. The goal is 0.8 times its rate with 100 tasks. `python -m tests.released.versions` builds it.
+Release 0.3 acknowledges a command before the log records its success, and so needs one commit
+instead of two. The goal for commands is 0.8 times its rate with 100 tasks.
+`python -m tests.released.versions` builds it.
 """
 
 import sys
@@ -19,12 +20,16 @@ COMMIT = "5ba338b"
 
 
 def main() -> None:
-    options = argument_parser(
+    parser = argument_parser(
         __doc__, rounds=7, seconds=1.0, tasks=100, keys=10_000, value_bytes=256
-    ).parse_args()
+    )
+    parser.add_argument("--operation", choices=["command", "put"], default="command")
+    options = parser.parse_args()
     if not is_built(COMMIT):
         sys.exit("release 0.3 is not built; run `python -m tests.released.versions`")
-    load = Load("command", options.tasks, options.seconds, options.keys, options.value_bytes)
+    load = Load(
+        options.operation, options.tasks, options.seconds, options.keys, options.value_bytes
+    )
     name = f"{options.tasks} tasks"
     with scratch(options) as directory, ExitStack() as stack:
         samples = in_turns(
@@ -40,7 +45,10 @@ def main() -> None:
                 for version, tree in (("current", ROOT), ("0.3", RELEASED[COMMIT]))
             },
         )
-    save(options, report("Commands on three embedded nodes, no fsync", {name: samples}))
+    save(
+        options,
+        report(f"{options.operation.title()}s on three embedded nodes, no fsync", {name: samples}),
+    )
     current, old = (median(sample.rate for sample in rounds) for rounds in samples.values())
     print(f"{current / old:.2f} times the rate of 0.3")
 

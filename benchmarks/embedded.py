@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from functools import partial
 
 from benchmarks.harness.load import HOST, Load
-from benchmarks.harness.program import argument_parser, in_turns, installed, save, scratch
+from benchmarks.harness.program import argument_parser, in_turns, installed, present, save, scratch
 from benchmarks.harness.sample import report
 from benchmarks.harness.workers import Workers, engines
 from tests.support.cluster import free_ports
@@ -20,11 +20,12 @@ def main() -> None:
     options = argument_parser(
         __doc__, rounds=5, seconds=2.0, keys=10_000, value_bytes=256
     ).parse_args()
-    title, versions, samples = "Three embedded nodes, no fsync", {}, {}
+    title, samples = "Three embedded nodes, no fsync", {}
+    versions = present({"PySyncObj": installed("pysyncobj")})
     with scratch(options) as directory, ExitStack() as stack:
         clusters = {"dengine": stack.enter_context(engines(directory, "MemFirst"))}
-        if version := installed("pysyncobj"):
-            title, versions = f"{title} (PySyncObj {version})", {"PySyncObj": version}
+        if versions:
+            title += f" (PySyncObj {versions['PySyncObj']})"
             addresses = [f"{HOST}:{port}" for port in free_ports(3)]
             clusters["PySyncObj"] = stack.enter_context(
                 Workers(

@@ -17,9 +17,8 @@ from statistics import median
 
 import uvloop
 
-from benchmarks.harness import servers
+from benchmarks.harness import machine, servers
 from benchmarks.harness.load import HOST, Load, Round, drive, preload
-from benchmarks.harness.machine import resident_bytes
 from benchmarks.harness.program import argument_parser, in_turns, print_table, save, scratch
 from benchmarks.harness.sample import Sample
 from benchmarks.report.figures import amount
@@ -68,8 +67,7 @@ Server = Dengine | etcd.Etcd
 
 
 def cpu_seconds(server: Server) -> float:
-    """Return the CPU time of all nodes, from the clocks that clock_getcpuclockid(3) would give."""
-    return sum(time.clock_gettime(~server.pid(node) << 3 | 2) for node in server.alive())
+    return sum(machine.cpu_seconds(server.pid(node)) for node in server.alive())
 
 
 def measure(
@@ -180,7 +178,7 @@ class WatchConnection(GrpcConnection):
 async def hold_watches(port: int, pid: int, streams: int) -> Figures:
     """Return the node's resident memory with this many streams that each watch their own key."""
     await asyncio.sleep(SETTLE_S)
-    before = resident_bytes(pid)
+    before = machine.resident_bytes(pid)
     requests = [call("Watch/Watch", field(1, field(1, b"w%d" % i)), 0) for i in range(streams)]
     with ExitStack() as stack:
         for at in range(0, streams, STREAMS_PER_CONNECTION):
@@ -191,7 +189,10 @@ async def hold_watches(port: int, pid: int, streams: int) -> Figures:
             async with asyncio.timeout(60):
                 await connection.done.wait()
         await asyncio.sleep(SETTLE_S)
-        return {"memory": resident_bytes(pid), "growth": resident_bytes(pid) - before}
+        return {
+            "memory": machine.resident_bytes(pid),
+            "growth": machine.resident_bytes(pid) - before,
+        }
 
 
 def measure_watches(server: Server, streams: int) -> Figures:
@@ -202,7 +203,7 @@ def main() -> None:
     options = argument_parser(
         __doc__, rounds=5, seconds=3.0, changes=120_000, streams=10_000
     ).parse_args()
-    kinds = {"dengine": Dengine, "etcd": etcd.Etcd} if etcd.newest() else {"dengine": Dengine}
+    kinds = {"dengine": Dengine, "etcd": etcd.Etcd} if servers.versions() else {"dengine": Dengine}
     results: dict[str, dict[str, list[Figures]]] = {}
     with scratch(options) as directory, ExitStack() as stack:
 

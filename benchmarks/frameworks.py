@@ -10,15 +10,10 @@ A huey operation enqueues a task, runs one as a worker does, and stores its resu
 as MemFirst against SQLite without fsync, and as DiskFirst against SQLite with it, their defaults.
 """
 
-import multiprocessing
-import random
-import shutil
 import statistics
-import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
-from concurrent.futures import ProcessPoolExecutor
+from argparse import Namespace
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
@@ -27,15 +22,20 @@ from typing import Any
 import msgspec
 
 import dengine
+from benchmarks.harness.pool import Pool
 from benchmarks.harness.program import (
+    ROOT,
+    add_against,
     argument_parser,
     in_turns,
     installed,
     print_table,
     save,
     scratch,
+    trees,
 )
-from tests.support.cluster import eventually
+from benchmarks.rivals import redis
+from benchmarks.rivals.stores import Loops
 
 VALUE = "v" * 256
 WAIT_S = 300
@@ -46,6 +46,9 @@ class User(msgspec.Struct):
     name: str
     age: int
     admin: bool
+
+
+USER = User("Ada Lovelace", 36, False)
 
 
 def url(directory: Path, strategy: str = "MemFirst") -> str:
@@ -127,138 +130,58 @@ WORK = {
 }
 
 
-def worker(
-    name: str,
-    system: str,
-    directory: Path,
-    keys: list[str],
-    seconds: float,
-    barrier: Any,
-    results: Any,
-) -> None:
+@contextmanager
+def open_work(name: str, system: str, directory: Path) -> Iterator[Loops]:
+    """Yield loops whose `put` stores what the work reads, and whose `get` does the work."""
     workload, _, _, reads = WORK[name]
     operation = workload(system, directory)
-    random.shuffle(keys)
-    for key in keys if reads else keys[:50]:
-        assert operation(key) or not reads, "a read missed"
-    batches = [keys[i : i + 50] for i in range(0, len(keys), 50)]
-    barrier.wait(WAIT_S)
-    done, began = 0, time.perf_counter()
-    while (elapsed := time.perf_counter() - began) < seconds:
-        for key in (batch := batches[done // 50 % len(batches)]):
+
+    def fill(keys: Sequence[Any]) -> None:
+        if workload in (django_get, django_set):
+            django_cache(system, directory).set_many(dict.fromkeys(keys, VALUE), 3600)
+        elif workload is typed_get:
+            with dengine.connect(url(directory)) as store:
+                store.typed("users/", User).update(dict.fromkeys(keys, USER))
+        assert not reads or all(map(operation, keys)), "a read missed"
+
+    def work(keys: Sequence[Any]) -> None:
+        for key in keys:
             operation(key)
-        done += len(batch)
-    results.put(done / elapsed)
+
+    yield Loops(fill, work)
 
 
-@contextmanager
-def importing_from(tree: Path | None) -> Iterator[None]:
-    """Make the processes that are spawned meanwhile use the dengine in `tree`."""
-    before = sys.path.copy()
-    sys.path[:0] = [str(tree.resolve())] if tree else []
-    try:
-        yield
-    finally:
-        sys.path[:] = before
-
-
-def fill(directory: Path, keys: list[str]) -> str:
-    """Store the keys, and keep the store open. Return the path of the dengine that did it."""
-    cache = django_cache("dengine", directory)
-    cache.store.typed("users/", User).update(dict.fromkeys(keys, User("Ada Lovelace", 36, False)))
-    cache.set_many(dict.fromkeys(keys, VALUE), 3600)
-    return dengine.__file__
-
-
-@contextmanager
-def filled_store(directory: Path, keys: list[str], tree: Path | None = None) -> Iterator[None]:
-    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
-        with importing_from(tree):
-            used = Path(pool.submit(fill, directory, keys).result())
-        if tree and used.parents[1] != tree.resolve():
-            sys.exit(f"{tree} contains no dengine")
-        yield
-
-
-def measure(
-    name: str, system: str, directory: Path, keys: list[str], options: Any, tree: Path | None = None
-) -> float:
-    """Return the operations per second of all processes together."""
-    context = multiprocessing.get_context("spawn")
-    barrier, results = context.Barrier(options.processes), context.Queue()
-    processes = [
-        context.Process(
-            target=worker,
-            daemon=True,
-            args=(name, system, directory, keys, options.seconds, barrier, results),
-        )
-        for _ in range(options.processes)
-    ]
-    with importing_from(tree):
-        for process in processes:
-            process.start()
-    rate = sum(results.get(timeout=WAIT_S) for _ in processes)
-    for process in processes:
-        process.join()
-    return float(rate)
-
-
-@contextmanager
-def redis_server(directory: Path) -> Iterator[None]:
-    socket = directory / "redis.sock"
-    with subprocess.Popen(
-        [
-            "redis-server",
-            "--port",
-            "0",
-            "--unixsocket",
-            socket,
-            "--dir",
-            directory,
-            "--appendonly",
-            "yes",
-        ],
-        stdout=subprocess.DEVNULL,
-    ) as process:
-        try:
-            eventually("Redis starts", socket.exists, WAIT_S)
-            yield
-        finally:
-            process.kill()
+def compare(name: str, directory: Path, options: Namespace) -> dict[str, list[float]]:
+    """Return the operations per second of all processes together, for dengine and its peer."""
+    (_, peer, _, reads), keys = WORK[name], [f"key{i}" for i in range(options.keys)]
+    sides = trees(options) if options.against else {"dengine": ROOT, peer: ROOT}
+    with ExitStack() as stack:
+        rates = {}
+        for (side, tree), path in zip(sides.items(), (directory, directory / "peer"), strict=True):
+            open_ = partial(open_work, name, "dengine" if options.against else side, path)
+            pool = stack.enter_context(Pool(options.processes, keys, tree))
+            stack.enter_context(pool.opened({side: open_}, len(keys) if reads else 50))
+            rates[side] = partial(pool.rate, options.processes, side, "get", options.seconds)
+        return in_turns(name, options.rounds, rates)
 
 
 def main() -> None:
     parser = argument_parser(__doc__, seconds=2.0, rounds=3, processes=4, keys=10_000)
     parser.add_argument("--only", default="", help="run the work whose name contains this text")
-    parser.add_argument("--against", type=Path, help="a built checkout to use as the only peer")
+    add_against(parser)
     options = parser.parse_args()
     versions = {name: installed(name) or "" for name in ("django", "redis", "diskcache", "huey")}
-    if not all(versions.values()) or not shutil.which("redis-server"):
+    if not all(versions.values()) or not redis.version():
         sys.exit("this needs redis-server and the extra `bench`")
-    keys, measurements, rows = [f"key{i}" for i in range(options.keys)], {}, []
-    with scratch(options) as directory, filled_store(directory, keys), ExitStack() as stack:
-        if tree := options.against:
-            stack.enter_context(filled_store(directory / "peer", keys, tree))
-        else:
-            stack.enter_context(redis_server(directory))
-            django_cache("Redis", directory).set_many(dict.fromkeys(keys, VALUE), 3600)
-        for name, (_, peer, goal, _) in WORK.items():
+    measurements, rows = {}, []
+    with (
+        scratch(options) as directory,
+        redis.running(directory / "peer", "--unixsocket", "redis.sock"),
+    ):
+        for name, (_, _, goal, _) in WORK.items():
             if options.only in name:
-                other = partial(measure, name, peer, directory, keys, options)
-                if tree:
-                    peer, goal, other = (
-                        f"{tree.name}/",
-                        1,
-                        partial(measure, name, "dengine", directory / "peer", keys, options, tree),
-                    )
-                measurements[name] = rates = in_turns(
-                    name,
-                    options.rounds,
-                    {
-                        "dengine": partial(measure, name, "dengine", directory, keys, options),
-                        peer: other,
-                    },
-                )
+                measurements[name] = rates = compare(name, directory, options)
+                (_, peer), goal = rates, 1 if options.against else goal
                 ours, theirs = map(statistics.median, rates.values())
                 rows.append(
                     [

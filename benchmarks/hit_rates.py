@@ -14,6 +14,7 @@ from contextlib import ExitStack
 from typing import Any
 
 import dengine
+from benchmarks.harness.load import skewed
 from benchmarks.harness.program import argument_parser, print_table, scratch
 from dengine.cache._layout import HEADER_BYTES, size_of
 
@@ -35,8 +36,7 @@ def hit_rates(stores: Sequence[Any], workload: str, entries: int, seed: int) -> 
     caches[0].clear()
     for number in range(entries if begins_full else 0):
         caches[0].set(f"-{number:07}", VALUE)
-    ranks = range(1, entries * KEYS_PER_ENTRY + 1)
-    requests = rng.choices(ranks, [1 / rank for rank in ranks], k=entries * REQUESTS_PER_ENTRY)
+    requests = skewed(entries * KEYS_PER_ENTRY, entries * REQUESTS_PER_ENTRY, seed)
     lru: OrderedDict[int, bool] = OrderedDict()
     ours, theirs = [], []
     for rank in requests:

@@ -5,13 +5,23 @@ Every round starts new processes, because allocators rarely return memory.
 
 import time
 from argparse import Namespace
+from collections.abc import Callable
 from functools import partial
 from statistics import median
 
 from benchmarks.harness import servers
 from benchmarks.harness.load import Connection, preload
 from benchmarks.harness.machine import resident_bytes
-from benchmarks.harness.program import argument_parser, in_turns, print_table, save, scratch
+from benchmarks.harness.program import (
+    add_against,
+    argument_parser,
+    in_turns,
+    present,
+    print_table,
+    save,
+    scratch,
+    trees,
+)
 from benchmarks.report.figures import amount
 from benchmarks.rivals import redis
 
@@ -28,7 +38,7 @@ def fill(port: int, protocol: type[Connection], pid: int, keys: int) -> tuple[in
     return empty, resident_bytes(pid)
 
 
-def measure_server(kind: type[servers.Server], options: Namespace) -> tuple[int, int]:
+def measure_server(kind: Callable[..., servers.Server], options: Namespace) -> tuple[int, int]:
     with scratch(options) as directory, kind(directory / "node", 1) as server:
         return fill(server.leader_port(), server.protocol, server.pid(1), options.keys)
 
@@ -39,13 +49,16 @@ def measure_redis(options: Namespace) -> tuple[int, int]:
 
 
 def main() -> None:
-    options = argument_parser(__doc__, rounds=3, keys=100_000).parse_args()
-    systems = {
-        name: partial(measure_server, kind, options) for name, kind in servers.available().items()
+    parser = argument_parser(__doc__, rounds=3, keys=100_000)
+    add_against(parser)
+    options = parser.parse_args()
+    kinds = servers.available() | {
+        name: partial(servers.Dengine, tree=tree) for name, tree in trees(options).items()
     }
-    versions = servers.versions()
-    if version := redis.version():
-        systems["Redis"], versions["Redis"] = partial(measure_redis, options), version
+    systems = {name: partial(measure_server, kind, options) for name, kind in kinds.items()}
+    versions = servers.versions() | present({"Redis": redis.version()})
+    if "Redis" in versions:
+        systems["Redis"] = partial(measure_redis, options)
     results = in_turns("memory", options.rounds, systems)
     columns = {
         name: {system: [float(pair[i]) for pair in pairs] for system, pairs in results.items()}

@@ -29,6 +29,7 @@ from benchmarks.harness.program import (
     comma_separated,
     in_turns,
     installed,
+    present,
     print_table,
     save,
     scratch,
@@ -163,9 +164,7 @@ def installed_peers() -> dict[str, str]:
     """Return the versions of the peers that are installed, and print which are not."""
     found = {name: installed(name) for name in ("lmdb", "diskcache", "redis", "hiredis")}
     found["redis-server"] = redis.version()
-    if missing := [name for name, version in found.items() if not version]:
-        print(f"not installed, so not compared: {', '.join(missing)}")
-    if found["redis"] and found["hiredis"] and found["redis-server"]:
+    if {"redis", "hiredis", "redis-server"} <= present(found).keys():
         found["redis-py"], found["Redis"] = found["redis"], found["redis-server"]
     return {
         name: version
@@ -190,7 +189,7 @@ def main() -> None:
         parser.error(f"unknown row {', '.join(sorted(unknown))}; choose from {', '.join(ROWS)}")
     peers = installed_peers()
     results: Measurements = {}
-    with Pool(PROCESSES, options.keys) as pool:
+    with Pool(PROCESSES, [b"k%07d" % i for i in range(options.keys)]) as pool:
         if "shared" in options.only:
             results |= compare_shared(options, pool, peers)
         if {"client", "async"} & set(options.only):

@@ -9,6 +9,8 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
+import numpy as np
+
 import dengine
 from benchmarks.harness.machine import anonymous_bytes
 from benchmarks.harness.program import (
@@ -20,7 +22,6 @@ from benchmarks.harness.program import (
     scratch,
 )
 from benchmarks.report.figures import amount
-from tests.support.stats import quantile
 
 VALUE = b"v" * 64
 MEMORY_EVERY = 500  # puts between two readings of the memory use
@@ -43,8 +44,7 @@ def overwrite(
         if len(latencies) % MEMORY_EVERY == 0:
             peak = max(peak, anonymous_bytes())
     elapsed = clock() - started
-    latencies.sort()
-    return [elapsed, *(quantile(latencies, q) for q in (0.5, 0.999, 1.0)), peak]
+    return [elapsed, *np.quantile(latencies, (0.5, 0.999, 1), method="inverted_cdf"), peak]
 
 
 def measure(store: dengine.Store, keys: int, rate: float, seconds: float) -> dict[str, list[float]]:

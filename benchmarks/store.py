@@ -24,6 +24,7 @@ from benchmarks.harness.program import (
     comma_separated,
     in_turns,
     installed,
+    present,
     print_table,
     save,
     scratch,
@@ -60,6 +61,15 @@ def rate(loop: Loop, keys: Sequence[bytes], seconds: float) -> float:
         loop(chunk)
         calls += len(chunk)
     return calls / elapsed
+
+
+def ascending_rate(open_: Open, options: Namespace) -> float:
+    """Return the puts per second that fill a new store in key order, without fsync."""
+    keys, value = [b"k%07d" % i for i in range(options.new_keys)], bytes(options.value_bytes)
+    with scratch(options) as directory, open_(directory / "store", False, value) as loops:
+        started = time.perf_counter()
+        loops.put(keys)
+        return len(keys) / (time.perf_counter() - started)
 
 
 def threaded_rate(put: Loop, keys: Sequence[bytes]) -> float:
@@ -110,7 +120,12 @@ def compare(options: Namespace, peers: Sequence[str], fsync: bool) -> Measuremen
                 },
             }
         else:
-            workloads = {"get": gets, "put, no fsync": puts}
+            new = {
+                name: partial(ascending_rate, open_, options)
+                for name, open_ in openers.items()
+                if name in ("dengine", "lmdb")
+            }
+            workloads = {"get": gets, "put, no fsync": puts, "put, new ascending keys": new}
         results = {
             f"store {name}": in_turns(name, options.rounds, systems)
             for name, systems in workloads.items()
@@ -122,7 +137,9 @@ def compare(options: Namespace, peers: Sequence[str], fsync: bool) -> Measuremen
 
 
 def main() -> None:
-    parser = argument_parser(__doc__, rounds=7, seconds=0.5, keys=10_000, value_bytes=256)
+    parser = argument_parser(
+        __doc__, rounds=7, seconds=0.5, keys=10_000, new_keys=200_000, value_bytes=256
+    )
     names = [name.lower() for name in PEERS]
     parser.add_argument(
         "--peers",
@@ -134,11 +151,7 @@ def main() -> None:
     options = parser.parse_args()
     if unknown := set(options.peers) - set(names):
         parser.error(f"unknown peer {', '.join(sorted(unknown))}; choose from {', '.join(names)}")
-    versions = {
-        name: version
-        for name, (_, version) in PEERS.items()
-        if version and name.lower() in options.peers
-    }
+    versions = present({name: PEERS[name][1] for name in PEERS if name.lower() in options.peers})
     results: Measurements = {}
     for strategy in ("MemFirst", "DiskFirst"):
         if options.strategy in (strategy, "both"):

@@ -20,7 +20,14 @@ import uvloop
 
 from benchmarks.harness.load import HOST, WARMUP_S, Connection, Load, drive
 from benchmarks.harness.machine import cpu_seconds
-from benchmarks.harness.program import argument_parser, in_turns, print_table, save, scratch
+from benchmarks.harness.program import (
+    argument_parser,
+    in_turns,
+    present,
+    print_table,
+    save,
+    scratch,
+)
 from benchmarks.harness.servers import Dengine
 from benchmarks.report.figures import amount
 from benchmarks.rivals import nginx
@@ -129,7 +136,7 @@ def main() -> None:
         for name, (operation, nodes) in WORKLOADS.items():
             with leaders(options, certificates, tls, nodes, loads[operation]) as targets:
                 results[name] = compare(name, options.rounds, targets, loads[operation])
-        if program := nginx.binary():
+        if program := present({"Nginx": nginx.binary()}).get("Nginx"):
             body = loads["get"].value.decode()
             with nginx.running(program, certificates, body) as (plain, secure, pid):
                 targets = {"plain": Target(plain, pid, None), "TLS": Target(secure, pid, tls)}

@@ -53,7 +53,7 @@ async def closed_loop(call: Callable[[str], Awaitable[object]], load: Load) -> S
                 await call(key)
                 continue
             sent = clock()
-            if sent > deadline:
+            if sent > deadline and latencies:
                 break
             await call(key)
             latencies.append(clock() - sent)

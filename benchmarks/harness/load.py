@@ -1,18 +1,21 @@
 """A closed-loop load generator: each connection sends a request when the previous one completes.
 
 Requests are encoded in advance and responses are barely parsed, so the generator costs far less CPU
-than a client library. Connection speaks HTTP/1.1, and rivals/grpc.py subclasses it for gRPC, which
+than a client library. Connection speaks HTTP/1.1, and rivals/ subclasses it for each peer, which
 gives both sides of a comparison the same generator.
 """
 
 import asyncio
 import ssl
 import time
+from array import array
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from functools import cached_property
 from itertools import cycle
 from typing import cast
 
+import numpy as np
 import uvloop
 
 from benchmarks.harness.sample import Sample
@@ -33,7 +36,7 @@ class Load:
     key_count: int = 10_000
     value_bytes: int = 256
 
-    @property
+    @cached_property
     def keys(self) -> list[str]:
         return [
             f"k{i:07d}"
@@ -43,6 +46,12 @@ class Load:
     @property
     def value(self) -> bytes:
         return (b"dengine-" * (self.value_bytes // 8 + 1))[: self.value_bytes]
+
+
+def skewed(keys: int, count: int, seed: int = 1) -> list[int]:
+    """Draw numbers below `keys` by Zipf's law: the nth is 1/n times as frequent as the first."""
+    weights = 1 / np.arange(1, keys + 1)
+    return np.random.default_rng(seed).choice(keys, count, p=weights / weights.sum()).tolist()
 
 
 class Round:
@@ -58,7 +67,7 @@ class Round:
 
     def reset(self) -> None:
         """Discard the latencies recorded so far."""
-        self.latencies_ns: list[int] = []
+        self.latencies_ns = array("q")  # numpy uses this buffer, but is slower at appending
         self.started = time.perf_counter()
 
     def stop(self) -> None:

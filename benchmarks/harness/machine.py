@@ -27,15 +27,14 @@ def resident_bytes(pid: int) -> int:
     return 1024 * int(_field(f"/proc/{pid}/status", "VmRSS").split()[0])
 
 
-def anonymous_bytes() -> int:
-    """Return the resident memory of this process, excluding mapped files."""
-    return 1024 * int(_field("/proc/self/status", "RssAnon").split()[0])
+def anonymous_bytes(pid: int | str = "self") -> int:
+    """Return the resident memory of a process, excluding mapped files."""
+    return 1024 * int(_field(f"/proc/{pid}/status", "RssAnon").split()[0])
 
 
 def cpu_seconds(pid: int) -> float:
-    """Return the CPU time of a process's running threads, in user and kernel mode."""
-    threads = Path(f"/proc/{pid}/task").glob("*/schedstat")
-    return sum(int(thread.read_text().split()[0]) for thread in threads) / 1e9
+    """Return the CPU time of a process, from the clock that clock_getcpuclockid(3) would give."""
+    return time.clock_gettime(~pid << 3 | 2)
 
 
 def ticks() -> Ticks:

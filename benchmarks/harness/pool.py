@@ -3,6 +3,7 @@
 import asyncio
 import multiprocessing
 import random
+import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
@@ -13,8 +14,10 @@ from contextlib import (
     contextmanager,
 )
 from itertools import cycle
+from pathlib import Path
 from typing import Any, Self
 
+from benchmarks.harness.program import ROOT
 from benchmarks.rivals.stores import Loops
 
 CALLS = 100_000  # random keys per process, which are then repeated
@@ -30,12 +33,17 @@ _handles = ExitStack()
 
 
 class Pool:
-    """Worker processes. They are spawned, so arguments must be picklable."""
+    """Worker processes that use the dengine in `tree`. Arguments must be picklable."""
 
-    def __init__(self, processes: int, keys: int) -> None:
+    def __init__(self, processes: int, keys: Sequence[Any], tree: Path = ROOT) -> None:
         context = multiprocessing.get_context("spawn")
         self.workers = [ProcessPoolExecutor(1, context) for _ in range(processes)]
         self.keys = keys
+        sys.path.insert(0, str(tree))  # a worker inherits the path when its first call starts it
+        try:
+            self.run(processes, _close)
+        finally:
+            del sys.path[0]
 
     def __enter__(self) -> Self:
         return self
@@ -52,7 +60,7 @@ class Pool:
                 for worker in self.workers:
                     worker.submit(_open, name, open_).result()
                 self.run(1, _call, name, "put", self.keys)
-                self.run(len(self.workers), _call, name, "get", warm_keys)
+                self.run(len(self.workers), _call, name, "get", self.keys[:warm_keys])
             yield
         finally:
             self.run(len(self.workers), _close)
@@ -70,10 +78,6 @@ class Pool:
         return [future.result() for future in futures]
 
 
-def _keys(count: int) -> list[bytes]:
-    return [b"k%07d" % i for i in range(count)]
-
-
 def _open(name: str, open_: Open) -> None:
     _opened[name] = _handles.enter_context(open_())
 
@@ -83,12 +87,12 @@ def _close() -> None:
     _handles.close()
 
 
-def _call(name: str, load: str, keys: int) -> None:
-    getattr(_opened[name], load)(_keys(keys))
+def _call(name: str, load: str, keys: Sequence[Any]) -> None:
+    getattr(_opened[name], load)(keys)
 
 
-def _rate(name: str, load: str, keys: int, seconds: float) -> float:
-    loops, chosen = _opened[name], random.choices(_keys(keys), k=CALLS)
+def _rate(name: str, load: str, keys: Sequence[Any], seconds: float) -> float:
+    loops, chosen = _opened[name], random.choices(keys, k=CALLS)
 
     def mixed(block: Sequence[bytes]) -> None:
         for i in range(0, BLOCK, MIXED):
@@ -104,8 +108,10 @@ def _rate(name: str, load: str, keys: int, seconds: float) -> float:
     return calls / elapsed
 
 
-def _async_rate(open_: OpenAsync, tasks: int, load: str, keys: int, seconds: float) -> float:
-    chosen = cycle(random.choices(_keys(keys), k=CALLS))
+def _async_rate(
+    open_: OpenAsync, tasks: int, load: str, keys: Sequence[Any], seconds: float
+) -> float:
+    chosen = cycle(random.choices(keys, k=CALLS))
 
     async def work(call: Callable[[bytes], Awaitable[object]], until: float) -> int:
         calls = 0

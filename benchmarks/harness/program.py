@@ -8,11 +8,15 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from importlib import metadata
 from pathlib import Path
+from statistics import median
 from typing import TypeVar
 
 from rich import box
 from rich.console import Console
 from rich.table import Table
+
+from benchmarks.report import tables
+from benchmarks.report.figures import Figure, Row, Unit, amount
 
 ROOT = Path(__file__).resolve().parents[2]
 T = TypeVar("T")
@@ -37,6 +41,25 @@ def argument_parser(doc: str | None, **defaults: float) -> argparse.ArgumentPars
     return parser
 
 
+def add_against(parser: argparse.ArgumentParser) -> None:
+    """Add --against, which names another version of dengine."""
+
+    def checkout(text: str) -> Path:
+        if not any(Path(text).glob("dengine/_core/*/*.so")):
+            raise argparse.ArgumentTypeError(f"{text} contains no built dengine")
+        return Path(text).resolve()
+
+    parser.add_argument(
+        "--against", type=checkout, help="a built checkout, such as build/released/5ba338b"
+    )
+
+
+def trees(options: argparse.Namespace) -> dict[str, Path]:
+    """Return this checkout and the one given by --against, by their names in the results."""
+    other = {f"{options.against.name}/": options.against} if options.against else {}
+    return {"dengine": ROOT} | other
+
+
 def positive(kind: type[float]) -> Callable[[str], float]:
     """Return an argparse type for a number above zero."""
 
@@ -58,7 +81,7 @@ def scratch(options: argparse.Namespace) -> Iterator[Path]:
     """Yield a temporary directory, after flushing what earlier programs left in the page cache."""
     os.sync()
     with tempfile.TemporaryDirectory(prefix="dengine-bench-", dir=options.dir) as directory:
-        yield Path(directory)
+        yield Path(directory).resolve()
 
 
 def in_turns(label: str, rounds: int, systems: Mapping[str, Callable[[], T]]) -> dict[str, list[T]]:
@@ -77,6 +100,26 @@ def installed(package: str) -> str | None:
         return metadata.version(package)
     except metadata.PackageNotFoundError:
         return None
+
+
+def present(versions: Mapping[str, str | None]) -> dict[str, str]:
+    """Return the versions of what is installed, and print what is not."""
+    if missing := [name for name, version in versions.items() if not version]:
+        print(f"not installed, so skipped: {', '.join(missing)}")
+    return {name: version for name, version in versions.items() if version}
+
+
+def print_ratios(title: str, measurements: Measurements, unit_of: Callable[[str], Unit]) -> None:
+    """Print each measurement of dengine against every other system. Above 1x, dengine is better."""
+    rows = []
+    for name, systems in measurements.items():
+        unit, ours = unit_of(name), systems["dengine"]
+        rows += [
+            tables.cells(Row(Figure("", name, name, unit, peer), ours, theirs))[:-1]
+            for peer, theirs in systems.items()
+            if peer != "dengine"
+        ] or [[name, amount(median(ours), unit)]]
+    print_table(title, ["", *tables.HEAD[:-1]], rows)
 
 
 def print_table(title: str, head: Sequence[str], rows: Iterable[Sequence[str]]) -> None:

@@ -1,16 +1,17 @@
 """The throughput and latency percentiles of one round."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from statistics import median
 from typing import Self
 
-from benchmarks.harness.program import Measurements, print_table
-from benchmarks.report.figures import amount
-from tests.support.stats import quantile
+import numpy as np
 
-# The fields of a Sample, with their units.
-COLUMNS = {"p50": "s", "p99": "s", "p999": "s", "rate": "/s"}
+from benchmarks.harness.program import Measurements, print_table
+from benchmarks.report.figures import QUANTILES, Unit, amount
+
+# The fields of a Sample that are reported, with their units.
+COLUMNS: dict[str, Unit] = {"p50": "s", "p99": "s", "p999": "s", "rate": "/s"}
 
 
 @dataclass(frozen=True)
@@ -21,15 +22,17 @@ class Sample:
     p99: float
     p999: float
     rate: float
+    curve: list[float]  # the latency at each of QUANTILES
 
     @classmethod
-    def of(cls, latencies_ns: Iterable[int], seconds: float, operations: int = 0) -> Self:
+    def of(cls, latencies_ns: Sequence[int], seconds: float, operations: int = 0) -> Self:
         """Summarize a round. Pass `operations` if only some of them were timed."""
-        ordered = sorted(latencies_ns)
-        if not ordered:
+        latencies = np.asarray(latencies_ns) / 1e9
+        if not latencies.size:
             raise RuntimeError("no operation completed; increase --seconds")
-        p50, p99, p999 = (quantile(ordered, q) / 1e9 for q in (0.5, 0.99, 0.999))
-        return cls(p50, p99, p999, (operations or len(ordered)) / seconds)
+        quantiles = [0.5, 0.99, 0.999, *QUANTILES]
+        p50, p99, p999, *curve = np.quantile(latencies, quantiles, method="inverted_cdf").tolist()
+        return cls(p50, p99, p999, (operations or latencies.size) / seconds, curve)
 
 
 def report(title: str, workloads: Mapping[str, Mapping[str, Sequence[Sample]]]) -> Measurements:

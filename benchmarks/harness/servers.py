@@ -2,20 +2,26 @@
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from functools import cache
 from pathlib import Path
 
 from benchmarks.harness.load import Connection
+from benchmarks.harness.program import ROOT, present
 from benchmarks.rivals import etcd
 from tests.support.cluster import Cluster
 
 
 class Dengine(Cluster):
-    """A DiskFirst cluster, with the same methods as rivals.etcd.Etcd."""
+    """A cluster of the dengine in `tree`, with the same methods as rivals.etcd.Etcd."""
 
     protocol = Connection
 
-    def __init__(self, directory: Path, nodes: int = 3) -> None:
-        super().__init__(directory, nodes, "DiskFirst")
+    def __init__(
+        self, directory: Path, nodes: int = 3, strategy: str = "DiskFirst", tree: Path = ROOT
+    ) -> None:
+        super().__init__(directory, nodes, strategy)
+        if tree != ROOT:
+            self.prelude = f"import sys; sys.path.insert(0, {str(tree)!r})"
 
     def leader_port(self) -> int:
         return self.nodes[self.wait_leader()].http
@@ -34,9 +40,10 @@ def available() -> dict[str, type[Server]]:
     return {"dengine": Dengine, "etcd": etcd.Etcd} if etcd.newest() else {"dengine": Dengine}
 
 
+@cache
 def versions() -> dict[str, str]:
     binary = etcd.newest()
-    return {"etcd": binary.version} if binary else {}
+    return present({"etcd": binary.version if binary else None})
 
 
 def title(text: str) -> str:

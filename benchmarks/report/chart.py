@@ -1,12 +1,14 @@
-"""Draws the chart of the README. Only this module needs matplotlib."""
+"""Draws the chart of the README, and latency plots. Only this module needs matplotlib."""
 
 from pathlib import Path
 from typing import Any
 
 import matplotlib
+import numpy as np
 from matplotlib.figure import Figure
 
-from benchmarks.report.figures import Run, number
+from benchmarks.harness.sample import Sample
+from benchmarks.report.figures import QUANTILES, Run, number
 
 BETTER, WORSE, TEXT, GRID = "#2b6c99", "#d9722b", "#1f2933", "#e1e6eb"
 STYLE: Any = {
@@ -52,3 +54,26 @@ def draw(run: Run, path: Path) -> None:
         axes.set_axisbelow(True)
         axes.grid(axis="x", color=GRID)
         figure.savefig(path, facecolor="white", metadata={"Date": None, "Creator": None})
+
+
+def draw_percentiles(title: str, workloads: dict[str, dict[str, list[Sample]]], path: Path) -> None:
+    """Plot latency by percentile: the median of each system's rounds, and their range as a band."""
+    one_in = 1 / (1 - QUANTILES)
+    with matplotlib.rc_context(STYLE):
+        figure = Figure(figsize=(1 + 3.2 * len(workloads), 3.6), layout="constrained")
+        panels = figure.subplots(1, len(workloads), sharey=True, squeeze=False)[0]
+        for axes, (workload, systems) in zip(panels, workloads.items(), strict=True):
+            for system, samples in systems.items():
+                curves_ms = 1e3 * np.array([sample.curve for sample in samples])
+                axes.loglog(one_in, np.median(curves_ms, axis=0), label=system)
+                axes.fill_between(one_in, curves_ms.min(axis=0), curves_ms.max(axis=0), alpha=0.15)
+            axes.set_xticks([2, 10, 100, 1000, 10_000], ["50", "90", "99", "99.9", "99.99"])
+            axes.set(title=workload, xlabel="Percentile")
+            axes.yaxis.set_major_formatter("{x:g}")
+            axes.tick_params(axis="x", which="minor", length=0)
+            axes.grid(color=GRID)
+        panels[0].set_ylabel("Latency in ms")
+        panels[0].legend()
+        figure.suptitle(title)
+        path.parent.mkdir(parents=True, exist_ok=True)
+        figure.savefig(path, facecolor="white")

@@ -9,12 +9,17 @@ from dataclasses import dataclass, field
 from statistics import median
 from typing import Literal
 
+import numpy as np
+
 Unit = Literal["s", "/s", "B"]  # more is better only for "/s"
 SERVERS = "Servers, fsync"
 ENGINE = "Embedded cluster, no fsync"
 STORE = "Embedded store"
 PROCESSES = "Several processes, no fsync"
+REPLICATED = "Servers, no fsync"
 LIMIT = "limit"  # in place of a peer, for a goal that is a fixed amount
+QUANTILES = 1 - np.geomspace(0.5, 0.0001, 50)  # of a latency plot: from p50 to p99.99
+RESAMPLES = 10_000
 
 
 @dataclass(frozen=True)
@@ -76,6 +81,11 @@ FIGURES = [
         headline=True,
     ),
     Figure(SERVERS, "memory, 100,000 keys", "memory, 100,000 keys", "B", "etcd"),
+    Figure(REPLICATED, "put p50, 1 client", "replicated put, 1 client: p50", "s", "Redis", 0.75),
+    Figure(REPLICATED, "put p99.9, 1 client", "replicated put, 1 client: p999", "s", "NATS", 1.5),
+    Figure(REPLICATED, "put p99, 64 clients", "replicated put, 64 clients: p99", "s", "Redis"),
+    Figure(REPLICATED, "put, 64 clients", "replicated put, 64 clients: rate", "/s", "Redis"),
+    Figure(REPLICATED, "put, 64 clients", "replicated put, 64 clients: rate", "/s", "NATS"),
     Figure(ENGINE, "command, 1 task", "command, 1 task: rate", "/s", "PySyncObj", 100),
     Figure(
         ENGINE,
@@ -128,8 +138,12 @@ class Row:
         return self._ratio(median(self.ours), median(self.theirs))
 
     @property
-    def round_ratios(self) -> list[float]:
-        return [self._ratio(*pair) for pair in zip(self.ours, self.theirs, strict=True)]
+    def interval(self) -> tuple[float, float]:
+        """The ratio's 95% bootstrap confidence interval. Both values of a round stay together."""
+        rounds = np.column_stack([self.ours, self.theirs])
+        resampled = np.random.default_rng(1).choice(rounds, (RESAMPLES, len(rounds)))
+        low, high = np.quantile(self._ratio(*np.median(resampled, axis=1).T), [0.025, 0.975])
+        return low, high
 
     @property
     def is_met(self) -> bool:

@@ -4,17 +4,17 @@ from collections.abc import Iterable
 from itertools import groupby
 from statistics import median
 
-from benchmarks.report.figures import LIMIT, PROCESSES, Row, Run, amount, number
+from benchmarks.report.figures import LIMIT, PROCESSES, REPLICATED, Row, Run, amount, number
 
 NOISY = 0.1  # above this share of background load, a run should be repeated
-HEAD = ["dengine", "peer", "ratio (range)", "goal"]
+HEAD = ["dengine", "peer", "ratio (95% CI)", "goal"]
 LINE = "{:<30}{:>12}  {:>20}  {:<21} {}"
 
 
 def cells(row: Row) -> list[str]:
     """Return the row's label and its values under HEAD."""
-    figure, ratios = row.figure, row.round_ratios
-    spread = f" ({number(min(ratios))}–{number(max(ratios))})" if len(ratios) > 1 else ""
+    figure, (low, high) = row.figure, row.interval
+    spread = f" ({number(low)}–{number(high)})" if len(row.ours) > 1 else ""
     verdict = "met" if row.is_met else "missed"
     return [
         figure.label,
@@ -25,13 +25,13 @@ def cells(row: Row) -> list[str]:
     ]
 
 
-def setup(run: Run) -> list[str]:
+def setup(run: Run, rows: Iterable[Row]) -> list[str]:
     """Return a line for the machine, and one for the versions of the peers that have a row."""
 
     def versions(*names: str) -> str:
         return ", ".join(f"{name} {run.versions[name]}" for name in dict.fromkeys(names))
 
-    peers = versions(*(row.figure.peer for row in run.rows() if row.figure.peer != LIMIT))
+    peers = versions(*(row.figure.peer for row in rows if row.figure.peer != LIMIT))
     return [f"{run.machine}, {versions('Python', 'dengine')}", *([peers] if peers else [])]
 
 
@@ -52,10 +52,10 @@ def goals(rows: Iterable[Row]) -> list[str]:
 def summary(run: Run) -> list[str]:
     """Return the lines that end a run, which fit on one screen.
 
-    The rows of `processes` would not fit. It runs last, and prints them itself.
+    The rows of `processes` and `replicated` would not fit. These run last, and print their own.
     """
-    rows = [row for row in run.rows() if row.figure.group != PROCESSES]
-    return [*goals(rows), *setup(run), *noise_warning(run)]
+    rows = [row for row in run.rows() if row.figure.group not in (PROCESSES, REPLICATED)]
+    return [*goals(rows), *setup(run, rows), *noise_warning(run)]
 
 
 def markdown(run: Run) -> str:
@@ -63,7 +63,7 @@ def markdown(run: Run) -> str:
     table = [["", *HEAD], ["---", "--:", "--:", "--:", "---"]]
     for group, rows in groupby(run.rows(), lambda row: row.figure.group):
         table += [[f"**{group}**", *[""] * len(HEAD)], *map(cells, rows)]
-    source = f"Measured by `{run.command}` on\n" + ",\nwith ".join(setup(run)) + "."
+    source = f"Measured by `{run.command}` on\n" + ",\nwith ".join(setup(run, run.rows())) + "."
     return "".join(f"| {' | '.join(line)} |\n" for line in table) + f"\n{source}\n"
 
 

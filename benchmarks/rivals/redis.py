@@ -1,10 +1,10 @@
-"""Runs one Redis server on loopback with an append-only file, and opens redis-py clients."""
+"""Runs Redis servers on loopback with append-only files, and opens redis-py clients."""
 
 import shutil
 import socket
 import subprocess
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +14,7 @@ from benchmarks.rivals.stores import Loops, method_loops
 from tests.support.cluster import eventually, free_ports
 
 WAIT_S = 20.0
+WAIT_FOR_ONE = b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n0\r\n"
 
 
 class RedisConnection(Connection):
@@ -31,6 +32,28 @@ class RedisConnection(Connection):
             self.complete(response == b"+OK\r\n")
 
 
+class WaitingConnection(RedisConnection):
+    """Sends `WAIT 1` together with each put, so that a replica has it when it completes."""
+
+    @staticmethod
+    def encode_put(key: str, value: bytes) -> bytes:
+        return RedisConnection.encode_put(key, value) + WAIT_FOR_ONE
+
+    def data_received(self, data: bytes) -> None:
+        self.buffer += data
+        if self.buffer.count(b"\r\n") == 2:
+            response, self.buffer = self.buffer, b""
+            self.complete(response in (b"+OK\r\n:1\r\n", b"+OK\r\n:2\r\n"))
+
+
+def call(port: int, command: str) -> str:
+    """Return the response to a command, as it is on the wire."""
+    with socket.create_connection((HOST, port), WAIT_S) as server, server.makefile("rb") as file:
+        server.sendall(f"{command}\r\n".encode())
+        line = file.readline()
+        return (line + file.read(int(line[1:])) if line[:1] == b"$" else line).decode().strip()
+
+
 def version() -> str | None:
     """Return the version of redis-server, or None if it is not installed."""
     if not shutil.which("redis-server"):
@@ -42,11 +65,14 @@ def version() -> str | None:
 @contextmanager
 def running(directory: Path, *arguments: str) -> Iterator[tuple[int, int]]:
     """Yield the server's port and process ID."""
+    directory.mkdir(exist_ok=True)
     port = free_ports(1)[0]
 
-    def is_listening() -> bool:
-        with socket.socket() as probe:
-            return probe.connect_ex((HOST, port)) == 0
+    def responds() -> bool:  # its port opens earlier, and before its Unix socket
+        try:
+            return bool(call(port, "PING"))
+        except ConnectionError:
+            return False
 
     with subprocess.Popen(
         [
@@ -68,10 +94,20 @@ def running(directory: Path, *arguments: str) -> Iterator[tuple[int, int]]:
         stdout=subprocess.DEVNULL,
     ) as process:
         try:
-            eventually("Redis starts", is_listening, WAIT_S)
+            eventually("Redis starts", responds, WAIT_S)
             yield port, process.pid
         finally:
             process.kill()
+
+
+@contextmanager
+def replicated(directory: Path) -> Iterator[Callable[[], int]]:
+    """Run a primary with two replicas, and yield a function that returns its port."""
+    with running(directory, "--repl-diskless-sync", "no") as (port, _), ExitStack() as stack:
+        for name in ("replica1", "replica2"):
+            stack.enter_context(running(directory / name, "--replicaof", HOST, str(port)))
+        eventually("the replicas connect", lambda: call(port, "WAIT 2 100") == ":2", WAIT_S)
+        yield lambda: port
 
 
 @contextmanager

@@ -2,27 +2,32 @@
 
 import asyncio
 import json
-import math
+import os
+import pkgutil
 import re
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from dataclasses import asdict
 from itertools import cycle
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 from benchmarks import page
 from benchmarks.__main__ import PROGRAMS, select
-from benchmarks.harness.load import Connection, Load, drive
+from benchmarks.harness.arrivals import drive_at
+from benchmarks.harness.load import Connection, Load, drive, preload, skewed
+from benchmarks.harness.pool import Pool
 from benchmarks.harness.program import in_turns
+from benchmarks.harness.sample import Sample
 from benchmarks.harness.workers import engines
 from benchmarks.report import tables
 from benchmarks.report.figures import FIGURES, Figure, Row, Run, Unit, amount
-from benchmarks.rivals import etcd
+from benchmarks.rivals import etcd, nats, redis
 from tests.support.cluster import ROOT
-from tests.support.stats import quantile
 
 
 def complete_run(machine: str = "Intel(R) Xeon(R) Processor @ 2.60GHz, 2 cores, Linux 6.1") -> Run:
@@ -41,16 +46,36 @@ def saved(path: Path, run: Run) -> Path:
     return path
 
 
-def test_quantile_uses_the_nearest_rank() -> None:
-    assert [quantile([10, 20, 30, 40], q) for q in (0.0, 0.25, 0.5, 0.51, 0.99, 1.0)] == [
-        10,
-        10,
-        20,
-        30,
-        40,
-        40,
-    ]
-    assert math.isnan(quantile([], 0.5))
+def program(command: str, *more: str | Path) -> subprocess.CompletedProcess[str]:
+    """Run a benchmark program with no servers of peers on the PATH."""
+    environment = {name: value for name, value in os.environ.items() if "PYTEST" not in name}
+    return subprocess.run(
+        [sys.executable, "-m", *f"benchmarks.{command}".split(), *more],
+        cwd=ROOT,
+        env=environment | {"PATH": ""},
+        capture_output=True,
+        text=True,
+        timeout=120,
+    )
+
+
+def test_percentiles_use_the_nearest_rank() -> None:
+    sample = Sample.of([n * 10**9 for n in (40, 10, 30, 20)], seconds=2)
+    assert (sample.p50, sample.p99, sample.rate) == (20, 40, 2)
+    assert list(dict.fromkeys(sample.curve)) == [20, 30, 40]
+    with pytest.raises(RuntimeError):
+        Sample.of([], 1)
+
+
+def test_skewed_keys_follow_zipfs_law() -> None:
+    counts = np.bincount(skewed(4, 50_000))
+    assert counts[0] / counts == pytest.approx([1, 2, 3, 4], rel=0.05)
+
+
+def test_the_confidence_interval_ignores_common_drift_and_one_outlier() -> None:
+    figure, drift = Figure("", "", "", "/s", "peer"), range(1, 12)
+    assert Row(figure, [2 * n for n in drift], drift).interval == (2, 2)
+    assert Row(figure, [*drift[:-1], 1000], [1] * 11).interval == (3, 9)
 
 
 def test_systems_are_measured_in_turns() -> None:
@@ -92,6 +117,101 @@ def test_warmup_is_not_counted() -> None:
 def test_failed_requests_invalidate_a_round() -> None:
     with pytest.raises(RuntimeError, match="failed"):
         asyncio.run(drive_fake_server(b"503 Service Unavailable", 0.01, 0.0))
+
+
+async def drive_at_fake_server(stall_s: float | None) -> tuple[list[int], float]:
+    """Send 100 requests in 0.1 s. The first one stalls, or ends its connection if given None.
+
+    Return the latencies, and the time from the start of the schedule to the end.
+    """
+    loop, numbers = asyncio.get_running_loop(), iter(range(101))
+
+    class Server(asyncio.Protocol):
+        def connection_made(self, transport: asyncio.BaseTransport) -> None:
+            assert isinstance(transport, asyncio.Transport)
+            self.transport = transport
+
+        def data_received(self, data: bytes) -> None:
+            if (delay := stall_s if next(numbers) == 1 else 0) is None:
+                self.transport.close()
+            else:
+                loop.call_later(delay, self.transport.write, b"HTTP/1.1 200 OK\r\n\r\n")
+
+    async with await loop.create_server(Server, "127.0.0.1", 0) as server:
+        port, requests = server.sockets[0].getsockname()[1], cycle([Connection.encode_get("k")])
+        round = await drive_at(1000, 100, port, Connection, requests, 1)
+    return list(round.latencies_ns), time.perf_counter() - round.started
+
+
+@pytest.mark.parametrize("stall_ms", [0, 200])
+def test_latency_at_a_fixed_rate_counts_from_when_a_request_was_due(stall_ms: int) -> None:
+    latencies, seconds = asyncio.run(drive_at_fake_server(stall_ms / 1000))
+    assert len(latencies) == 100
+    assert seconds >= 0.099
+    assert all(ns >= max(0, stall_ms - due_ms) * 1e6 for due_ms, ns in enumerate(latencies))
+
+
+def test_a_lost_connection_invalidates_a_round_at_a_fixed_rate() -> None:
+    with pytest.raises(RuntimeError, match="failed"):
+        asyncio.run(drive_at_fake_server(None))
+
+
+@pytest.mark.long
+def test_nats_keeps_the_last_value_of_each_key_on_three_replicas(tmp_path: Path) -> None:
+    if not nats.version():
+        pytest.skip("nats-server is not installed")
+    with nats.replicated(tmp_path) as leader_port:
+        preload(leader_port(), nats.NatsConnection, [(f"k{i % 10}", b"v") for i in range(100)])
+        info = nats.call(leader_port(), "INFO")
+        assert (info["state"]["messages"], info["state"]["last_seq"]) == (10, 100)
+        assert len(info["cluster"]["replicas"]) == 2
+        nats.call(leader_port(), "UPDATE", json.dumps(nats.BUCKET | {"max_msg_size": 1}))
+        with pytest.raises(RuntimeError, match="failed"):
+            preload(leader_port(), nats.NatsConnection, [("k", b"too long")])
+
+
+@pytest.mark.long
+def test_redis_waits_for_a_replica_after_each_put(tmp_path: Path) -> None:
+    if not redis.version():
+        pytest.skip("redis-server is not installed")
+    with redis.replicated(tmp_path) as port:
+        redis.call(port(), "CONFIG RESETSTAT")
+        preload(port(), redis.WaitingConnection, [(f"k{i}", b"v") for i in range(100)])
+        assert "cmdstat_wait:calls=100," in redis.call(port(), "INFO commandstats")
+        assert "connected_slaves:2" in redis.call(port(), "INFO replication")
+        redis.call(port(), "CONFIG SET maxmemory 1")
+        with pytest.raises(RuntimeError, match="failed"):
+            preload(port(), redis.WaitingConnection, [("k", b"v")])
+
+
+@pytest.mark.long
+def test_replicated_measures_its_figures_and_skips_missing_peers(tmp_path: Path) -> None:
+    files = "--json", tmp_path / "json", "--plot", tmp_path / "plot.svg"
+    done = program("replicated --rounds 1 --seconds 0.01 --keys 10", *files)
+    assert done.returncode == 0, done.stderr
+    assert "skipped: NATS, Redis" in done.stdout
+    results = json.loads((tmp_path / "json").read_text())["measurements"]
+    assert set(results) > {f.measurement for f in FIGURES if "replicated" in f.measurement}
+
+
+@pytest.mark.long
+def test_a_call_that_is_slower_than_its_baseline_fails(tmp_path: Path) -> None:
+    command, storage = "calls --seconds 0.001 -k log_encoding", f"--benchmark-storage={tmp_path}"
+    done = program(f"{command} --benchmark-autosave", storage)
+    assert done.returncode == 0, done.stdout + done.stderr
+    (path,) = tmp_path.rglob("*.json")
+    baseline = json.loads(path.read_text())
+    baseline["benchmarks"][0]["stats"]["median"] = 1e-12
+    path.write_text(json.dumps(baseline))
+    done = program(f"{command} --benchmark-compare --benchmark-compare-fail=median:20%", storage)
+    assert done.returncode == 1
+    assert "regressed" in done.stderr
+
+
+def test_a_pool_imports_from_the_given_checkout(tmp_path: Path) -> None:
+    (tmp_path / "dengine.py").write_text("NAME = 'other'")
+    with Pool(1, [], tmp_path) as pool:
+        assert pool.run(1, pkgutil.resolve_name, "dengine:NAME") == ["other"]
 
 
 def test_an_embedded_node_reports_samples_and_errors(tmp_path: Path) -> None:

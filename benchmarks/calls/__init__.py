@@ -1,0 +1,1 @@
+"""Benchmarks for pytest-benchmark: single calls, and the hot paths of the core."""
