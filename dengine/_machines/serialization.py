@@ -60,9 +60,10 @@ PLAIN = frozenset(
 @cache
 def is_plain(kind: object) -> bool:
     """Return whether instances of this class count as plain data."""
-    return isinstance(kind, type) and (
-        kind in PLAIN or issubclass(kind, Enum) or (field_names(kind) is not None)  # type: ignore[arg-type]
-    )
+    if not isinstance(kind, type):
+        return False
+    fields = field_names(kind)  # type: ignore[arg-type]
+    return kind in PLAIN or issubclass(kind, Enum) or fields is not None
 
 
 @cache
