@@ -93,7 +93,7 @@ def test_sdist_contains_all_sources_and_documents(tmp_path: Path) -> None:
     """The only test that it contains is the installation check."""
     checkout = tmp_path / "checkout"
     for folder in ("config", "dengine", "docs", "examples"):
-        shutil.copytree(ROOT / folder, checkout / folder, ignore=GENERATED)
+        shutil.copytree(ROOT / folder, checkout / folder, symlinks=True, ignore=GENERATED)
     (checkout / "tests" / "project").mkdir(parents=True)
     for name in (
         *EXTRA_FILES,
@@ -108,6 +108,9 @@ def test_sdist_contains_all_sources_and_documents(tmp_path: Path) -> None:
     subprocess.run(command, cwd=checkout, check=True, capture_output=True, timeout=60)
     with tarfile.open(next(tmp_path.glob("dengine-*.tar.gz"))) as packed:
         members = {name.partition("/")[2] for name in packed.getnames()}
+        top = packed.getnames()[0]
+        for file in (ROOT / "config").iterdir():  # some are links into the package
+            assert packed.extractfile(f"{top}/config/{file.name}").read() == file.read_bytes()
     sources = source_files(checkout, "config", "dengine", "docs", "examples")
     assert sources | {*EXTRA_FILES} <= members
     tests = {name for name in members if name.startswith("tests/")}
@@ -127,6 +130,8 @@ def test_docker_context_contains_what_the_image_needs() -> None:
     """Detect files that .dockerignore wrongly excludes, without building the image."""
     sent = {str(path.relative_to(ROOT)) for path in context(ROOT)}
     assert source_files(ROOT, "dengine") <= sent
+    targets = {str((ROOT / name).resolve().relative_to(ROOT)) for name in sent}
+    assert targets <= sent, "Docker sends a link without its target"
     assert {"setup.py", "pyproject.toml", "README.md", "LICENSE"} <= sent
     assert not {name for name in sent if name.startswith(("tests/", "docs/", "build/"))}
     assert not {name for name in sent if name.endswith((".so", ".c"))}
