@@ -4,6 +4,7 @@ Screenshots are saved in the directory that $SCREENSHOTS names, if it is set.
 """
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -11,9 +12,10 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
+from playwright.sync_api import expect
 
 from tests.frameworks.upstream import SETUPS, url_of
-from tests.page.browser import PROGRAM, Browser
+from tests.page.browser import chromium, errors_of, needs_chromium
 from tests.support.cluster import ROOT, eventually, free_ports, request
 
 WAIT_S = 60
@@ -36,12 +38,8 @@ def running(url, port, directory):
             process.kill()
 
 
-def text(name):
-    return f"document.getElementById('{name}').textContent"
-
-
 @pytest.mark.long
-@pytest.mark.skipif(not PROGRAM and not os.environ.get("DENGINE_CI"), reason="needs Chromium")
+@needs_chromium
 @pytest.mark.parametrize("setup", SETUPS)
 def test_two_copies_share_their_state(setup, tmp_path):
     ports = free_ports(2)
@@ -53,17 +51,20 @@ def test_two_copies_share_their_state(setup, tmp_path):
             lambda: all(request(port, "GET", "/").status == 200 for port in ports),
             WAIT_S,
         )
-        browser = stack.enter_context(Browser())
-        tabs = [browser.open(f"http://127.0.0.1:{port}/", width=760, height=600) for port in ports]
-        assert [tab.run(text("visits")) for tab in tabs] == ["1", "2"]
-        tabs[1].until(f"{text('report')} == 'No job has run yet.'", WAIT_S)
-        tabs[0].run("document.getElementById('flag').onclick().then(() => 0)")
-        tabs[1].until("document.documentElement.className == 'dark'", WAIT_S)
-        assert not tabs[0].errors() + tabs[1].errors()
-        click = f"document.getElementById('job').onclick().then(() => {text('status')})"
-        assert [tab.run(click) for tab in tabs * 2] == ["Queued."] * 3 + [
-            "Rate limit reached: 3 jobs a minute."
-        ]
-        tabs[1].until(f"{text('report')}.startsWith('5133 primes below 50000')", WAIT_S)
+        browser = stack.enter_context(chromium(WAIT_S))
+        session = browser.new_context(viewport={"width": 760, "height": 600})
+        tabs = [session.new_page() for _ in ports]
+        for tab, port in zip(tabs, ports, strict=True):
+            tab.goto(f"http://127.0.0.1:{port}/")
+        assert [tab.text_content("#visits") for tab in tabs] == ["1", "2"]
+        expect(tabs[1].locator("#report")).to_have_text("No job has run yet.")
+        tabs[0].click("#flag")
+        expect(tabs[1].locator("html")).to_have_class("dark")
+        assert not errors_of(tabs[0]) + errors_of(tabs[1])
+        statuses = ["Queued."] * 3 + ["Rate limit reached: 3 jobs a minute."]
+        for tab, status in zip(tabs * 2, statuses, strict=True):
+            tab.locator("#job").evaluate("(button) => button.onclick()")  # awaits the response
+            assert tab.text_content("#status") == status
+        expect(tabs[1].locator("#report")).to_have_text(re.compile("^5133 primes below 50000"))
         if directory := os.environ.get("SCREENSHOTS"):
-            tabs[1].picture(Path(directory, f"webapp-{setup}.png"))
+            tabs[1].screenshot(path=Path(directory, f"webapp-{setup}.png"), full_page=True)

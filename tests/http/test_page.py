@@ -7,7 +7,6 @@ DENGINE_CI=1.
 import asyncio
 import contextlib
 import logging
-import os
 import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -15,13 +14,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from playwright.sync_api import Page, expect
 
 from dengine import Engine
 from dengine._server.http import page
 from dengine._server.http.health import CONNECTIONS
 from dengine._server.http.page.view import HISTORY_S, SAMPLE_S, History, build_view, quantile
-from tests.page.browser import PROGRAM, Browser
-from tests.support.cluster import Answer, free_ports, request
+from tests.contract.blocking import Blocking, loop_in_thread
+from tests.page.browser import WAIT_S, chromium, errors_of, needs_chromium
+from tests.support.cluster import Answer, eventually, free_ports, request
 from tests.support.engines import run, until
 
 MARKUP = "<script>alert(1)</script> & <b data-text='x'>"
@@ -209,9 +210,9 @@ def test_quantile() -> None:
 
 # ----------------------------------------------------------------------------------------- serving
 @asynccontextmanager
-async def served(root: Path, port: int = 0) -> AsyncIterator[tuple[Engine, int]]:
+async def served(root: Path) -> AsyncIterator[tuple[Engine, int]]:
     """Yield an engine that has one key and one logged event, and its health port."""
-    port = port or free_ports(1)[0]
+    [port] = free_ports(1)
     async with Engine.open(root / "n", health_port=port) as engine:
         await engine.put("k", "v")
         assert engine._node is not None
@@ -292,42 +293,45 @@ def test_stream_ends_when_the_node_stops(tmp_path: Path) -> None:
 
 
 # ------------------------------------------------------------------------------------ in a browser
-LINK = "document.getElementById('link').textContent"
-TEXT = "document.querySelector('main').innerText"
+PHONE = {"viewport": {"width": 390, "height": 800}, "is_mobile": True}
 DRAWN = "[...document.querySelectorAll('.plot path')].every((path) => path.getTotalLength() > 0)"
 
 
-@pytest.mark.skipif(
-    not PROGRAM and os.environ.get("DENGINE_CI") != "1", reason="chromium is not installed"
-)
+@needs_chromium
 def test_page_updates_live_and_reconnects_after_a_restart(tmp_path: Path) -> None:
-    def check_page(port: int) -> Any:
-        still = browser.open(f"http://127.0.0.1:{port}/", script=False)
-        assert "Without JavaScript this page does not update." in still.run(TEXT)
-        assert re.search(r"keys\s+1\b", still.run(TEXT))
-        assert still.run(DRAWN)
-        tab = browser.open(f"http://127.0.0.1:{port}/", width=390)
-        first = tab.run("document.querySelector('.verdict').outerHTML")
-        tab.until(f"{LINK} == 'Live' && {DRAWN}")
-        assert tab.run("document.querySelector('.verdict').outerHTML") == first
-        assert MARKUP in tab.run(TEXT)
-        assert tab.run("document.documentElement.scrollWidth") == 390
-        assert tab.errors() == []
-        quiet = browser.open(f"http://127.0.0.1:{port}/", still=True)
-        quiet.until(DRAWN)
-        assert quiet.run("document.querySelector('.plot svg').getClientRects().length") == 0
-        assert tab.run("document.querySelector('.plot svg').getClientRects().length") == 1
+    def visit(**options: Any) -> Page:
+        tab = browser.new_page(**options)
+        tab.goto(f"http://127.0.0.1:{port}/")
         return tab
 
-    async def main() -> None:
-        async with served(tmp_path) as (engine, port):
-            tab = await asyncio.to_thread(check_page, port)
-            await engine.put("one", "more")
-            await asyncio.to_thread(tab.until, f"/keys\\s+2/.test({TEXT})")
-        await asyncio.to_thread(tab.until, f"{LINK} == 'Connection lost'")
-        assert "last update" in tab.run("document.getElementById('heard').textContent")
-        async with served(tmp_path, port):
-            await asyncio.to_thread(tab.until, f"{LINK} == 'Live'")
+    [port] = free_ports(1)
+    with loop_in_thread() as loop, chromium() as browser:
+        with Blocking(Engine.open(tmp_path, health_port=port), loop) as engine:
+            engine.put("k", "v")
+            engine._node.diagnostics.report(logging.WARNING, MARKUP)
+            still = visit(java_script_enabled=False)
+            assert "Without JavaScript this page does not update." in still.inner_text("main")
+            assert re.search(r"keys\s+1\b", still.inner_text("main"))
+            assert still.evaluate(DRAWN)
 
-    with Browser() as browser:
-        run(main())
+            tab = visit(**PHONE)
+            link, verdict = tab.locator("#link"), "document.querySelector('.verdict').outerHTML"
+            first = tab.evaluate(verdict)
+            expect(link).to_have_text("Live")
+            eventually("the charts are drawn", lambda: tab.evaluate(DRAWN), WAIT_S)
+            assert tab.evaluate(verdict) == first
+            assert MARKUP in tab.inner_text("main")
+            assert tab.evaluate("document.documentElement.scrollWidth") == 390
+            assert errors_of(tab) == []
+            expect(tab.locator(".plot svg").first).to_be_visible()
+            tab.emulate_media(reduced_motion="reduce")
+            expect(tab.locator(".plot svg").first).to_be_hidden()
+
+            engine.put("one", "more")
+            expect(tab.locator("main")).to_contain_text(
+                re.compile(r"keys\s+2"), use_inner_text=True
+            )
+        expect(link).to_have_text("Connection lost")
+        expect(tab.locator("#heard")).to_contain_text("last update")
+        with Blocking(Engine.open(tmp_path, health_port=port), loop):
+            expect(link).to_have_text("Live")

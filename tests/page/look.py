@@ -15,13 +15,16 @@ import threading
 from argparse import ArgumentParser
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
+from playwright.sync_api import Browser, Page, expect
+
 import dengine
 from dengine.errors import Error
-from tests.page.browser import WAIT_S, Browser, Tab
-from tests.support.cluster import Cluster
+from tests.page.browser import WAIT_S, chromium, errors_of
+from tests.support.cluster import Cluster, eventually
 
 AXE = "axe-core@4"
 CHECK = """
@@ -31,7 +34,8 @@ axe.run({runOnly: ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa", "best
     faults: found.violations.map((rule) => `${rule.id}: ${rule.nodes.map((node) => node.html)}`),
     undecided: found.incomplete.map((rule) => rule.id),
   }))"""
-DESK, PHONE = {"width": 1120}, {"width": 390, "height": 844}
+DESK = {"viewport": {"width": 1120, "height": 800}}
+PHONE = {"viewport": {"width": 390, "height": 844}, "is_mobile": True}
 SECONDS = 280  # of writes before the first screenshot, to fill the charts
 PLOTTED = "document.querySelector('.plot path').getBBox().width"  # seconds
 PAUSE_S = 0.003  # between writes
@@ -48,7 +52,7 @@ def main() -> int:
     options.folder.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory() as scratch:
         audit = Audit(options.folder, axe_in(Path(scratch)))
-        with Cluster(Path(scratch, "nodes")) as cluster, Browser() as browser:
+        with Cluster(Path(scratch, "nodes")) as cluster, chromium() as browser:
             audit.all(cluster, browser, options.seconds)
     if options.evidence:
         options.evidence.write_text(json.dumps(audit.found, indent=1) + "\n")
@@ -77,34 +81,34 @@ class Audit:
         alone = open_themes(browser, cluster.nodes[one].health, DESK)
         with writing(cluster.nodes[leader].http):
             for tab in (*healthy, *phone):
-                tab.until(f"{PLOTTED} >= {seconds}", seconds + WAIT_S)
+                filled = partial(tab.evaluate, f"{PLOTTED} >= {seconds}")
+                eventually("the charts fill", filled, seconds + WAIT_S)
             self.at("healthy", healthy)
             self.at("phone", phone)
         cluster.kill(leader)
         cluster.kill(another)
         for tab in alone:
-            tab.until(
-                "document.querySelector('h1').textContent == 'No leader is known'"
-                " && document.querySelectorAll('.troubles li').length == 2"
-            )
+            expect(tab.locator("h1")).to_have_text("No leader is known")
+            expect(tab.locator(".troubles li")).to_have_count(2)
         self.at("no-leader", alone)
         cluster.kill(one)
         for tab in alone:
-            tab.until("document.getElementById('link').textContent == 'Connection lost'")
+            expect(tab.locator("#link")).to_have_text("Connection lost")
         self.at("lost", alone)
 
-    def at(self, state: str, tabs: tuple[Tab, Tab]) -> None:
+    def at(self, state: str, tabs: tuple[Page, Page]) -> None:
         for theme, tab in zip(("light", "dark"), tabs, strict=True):
             name = f"{state}-{theme}"
-            tab.picture(picture := self.folder / f"{name}.png")
+            picture = self.folder / f"{name}.png"
+            tab.screenshot(path=picture, full_page=True)
             if SMALLER:
                 subprocess.run([SMALLER, "--force", "--output", picture, picture], check=True)
-            console = [line for line in tab.errors() if GONE not in line]
-            tab.run(self.axe)
+            console = [line for line in errors_of(tab) if GONE not in line]
+            tab.evaluate(self.axe)
             look = self.found[name] = {
-                **tab.run(CHECK),
+                **tab.evaluate(CHECK),
                 "console": console,
-                "too wide": tab.run("document.documentElement.scrollWidth > innerWidth"),
+                "too wide": tab.evaluate("document.documentElement.scrollWidth > innerWidth"),
             }
             print(
                 f"{name}: {look['passed']} axe rules passed",
@@ -115,10 +119,12 @@ class Audit:
             )
 
 
-def open_themes(browser: Browser, port: int, window: dict[str, int]) -> tuple[Tab, Tab]:
+def open_themes(browser: Browser, port: int, window: dict[str, Any]) -> tuple[Page, Page]:
     """Open the page in the light and the dark theme."""
-    url = f"http://127.0.0.1:{port}/"
-    return browser.open(url, **window), browser.open(url, dark=True, **window)
+    light, dark = (browser.new_page(color_scheme=theme, **window) for theme in ("light", "dark"))
+    for tab in light, dark:
+        tab.goto(f"http://127.0.0.1:{port}/")
+    return light, dark
 
 
 @contextmanager
