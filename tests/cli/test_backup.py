@@ -12,14 +12,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from click.testing import CliRunner, Result
 
 import dengine
 from dengine._core.base.interfaces import Work
 from dengine._node import datadir
-from dengine.cli import backup, root
+from dengine.cli import backup
 from dengine.errors import CorruptionError, StorageError
 from examples.ledger import Ledger
+from tests.cli.invoke import dengine as run
 from tests.support.cluster import ROOT, Cluster
 from tests.support.fake_node import Handler, Peer, drop
 from tests.support.volumes import needs_mounts, run_on_volume
@@ -45,10 +45,6 @@ with cluster:
     assert alone.exit_code or "may be stale" in alone.stderr, alone.output
     assert "80 keys" in dengine("backup", ",".join(urls), root / "any").stdout
 """
-
-
-def run(*words: object) -> Result:
-    return CliRunner().invoke(root, [str(w) for w in words])
 
 
 @pytest.fixture
@@ -414,7 +410,7 @@ def test_restore_from_stdin_writes_only_inside_the_target(directory: Path, tmp_p
     assert "is not empty" in run("restore", "-", volume).output  # that also leaves its lock
     (volume / "lock").touch()
     os.utime(volume.parent, (0, 0))
-    done = CliRunner().invoke(root, ["restore", "-", str(volume)], (tmp_path / "file").read_bytes())
+    done = run("restore", "-", volume, input=(tmp_path / "file").read_bytes())
     assert (done.exit_code, volume.parent.stat().st_mtime) == (0, 0), done.output
     assert not (volume / backup.COPY).exists()
 

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner, Result
+from click.testing import Result
 
 import dengine
 from dengine._core.base.crc import checksum
@@ -22,8 +22,8 @@ from dengine._core.inspect.reader import SLOT_BYTES
 from dengine._fsck.findings import Severity
 from dengine._fsck.scan import scan_directory
 from dengine._node import datadir
-from dengine.cli import root
 from dengine.errors import CorruptionError, FormatError, StorageError
+from tests.cli.invoke import dengine as run
 from tests.core.histories import COMMAND
 from tests.core.small_logs import of_format
 from tests.sim.bench_log import LogBench
@@ -43,12 +43,6 @@ def directory(tmp_path: Path, request: pytest.FixtureRequest) -> Path:
             store[b"key %02d" % i] = b"value"
         del store[b"key 00"]
     return tmp_path / "d"
-
-
-def run(*arguments: object) -> Result:
-    result = CliRunner().invoke(root, [str(a) for a in arguments])
-    assert not result.exception or isinstance(result.exception, SystemExit), result.exception
-    return result
 
 
 def objects(*arguments: object) -> list[dict[str, object]]:

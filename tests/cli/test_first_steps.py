@@ -7,19 +7,17 @@ import shutil
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
 
 import dengine
-from dengine.cli import root
 from dengine.cli.status import advice
 from dengine.errors import ConfigError, RequestError
+from tests.cli.invoke import dengine as cli
 from tests.support.cluster import Cluster, free_ports
 
 
 def output(*arguments: object, status: int = 0) -> str:
     """Run a command, assert its exit status, and return its output as one line."""
-    result = CliRunner().invoke(root, [*map(str, arguments)])
-    assert result.exit_code == status, result.output
+    result = cli(*arguments, status=status)
     return " ".join(result.output.split())
 
 

@@ -12,21 +12,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from click.testing import CliRunner, Result
 
 import dengine
 from dengine import config
-from dengine.cli import root
 from dengine.client import Client
 from dengine.errors import ConfigError, CorruptionError
+from tests.cli.invoke import dengine as run
 from tests.support.data_directory import overwrite, populate
 from tests.support.processes import WAIT_S
 
 PAGE = 4096
-
-
-def run(*words: object) -> Result:
-    return CliRunner().invoke(root, [str(w) for w in words])
 
 
 @pytest.fixture

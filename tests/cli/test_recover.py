@@ -4,18 +4,12 @@ import shutil
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner, Result
 
 import dengine
-from dengine.cli import root
 from tests.cli.invoke import dengine as command
 from tests.support.cluster import Cluster, eventually
 
 JUMP = 1_000_000_000
-
-
-def run(*arguments: object, typed: str = "") -> Result:
-    return CliRunner().invoke(root, ["recover", *map(str, arguments)], input=typed)
 
 
 @pytest.fixture
@@ -39,7 +33,7 @@ def files(directory: Path) -> dict[Path, bytes]:
 
 def test_recover_without_a_target_only_reports(survivor: Path) -> None:
     before = files(survivor)
-    result = run(survivor)
+    result = command("recover", survivor)
     assert result.exit_code == 0, result.output
     assert "whose voters are 1, 2, 3" in result.output
     assert "is lost" in result.output
@@ -49,7 +43,7 @@ def test_recover_without_a_target_only_reports(survivor: Path) -> None:
 
 def test_recover_copies_all_data_into_a_new_cluster(survivor: Path, tmp_path: Path) -> None:
     before = files(survivor)
-    result = run(survivor, tmp_path / "new", "--yes")
+    result = command("recover", survivor, tmp_path / "new", "--yes")
     assert result.exit_code == 0, result.output
     assert files(survivor) == before, "the old directory must not change"
     with dengine.open(tmp_path / "new") as store:
@@ -67,7 +61,7 @@ def test_damaged_log_is_recovered_up_to_the_damage(survivor: Path, tmp_path: Pat
     at = data.rindex(b"k9")
     data[at] ^= 1
     log.write_bytes(data)
-    result = run(survivor, tmp_path / "new", "--yes")
+    result = command("recover", survivor, tmp_path / "new", "--yes")
     assert result.exit_code == 0, result.output
     assert "does not match its checksum" in result.output
     with dengine.open(tmp_path / "new") as store:
@@ -77,15 +71,15 @@ def test_damaged_log_is_recovered_up_to_the_damage(survivor: Path, tmp_path: Pat
 def test_non_empty_target_and_missing_meta_are_refused(survivor: Path, tmp_path: Path) -> None:
     (tmp_path / "full").mkdir()
     (tmp_path / "full" / "file").write_text("")
-    result = run(survivor, tmp_path / "full", "--yes")
+    result = command("recover", survivor, tmp_path / "full", "--yes")
     assert (result.exit_code, "is not empty" in result.output) == (1, True)
     (survivor / "meta").unlink()
-    result = run(survivor)
+    result = command("recover", survivor)
     assert (result.exit_code, "has no readable `meta`" in result.output) == (1, True)
 
 
 def test_recover_asks_for_confirmation(survivor: Path, tmp_path: Path) -> None:
-    result = run(survivor, tmp_path / "new", typed="n\n")
+    result = command("recover", survivor, tmp_path / "new", input="n\n")
     assert result.exit_code == 1
     assert not (tmp_path / "new").exists()
 
@@ -97,7 +91,7 @@ def test_documented_procedure_rebuilds_the_cluster(tmp_path: Path) -> None:
         assert cluster.put(3, "k", "v").status == 200
         cluster.kill(1, 2, 3)
         survivor = cluster.nodes[3]
-        assert run(survivor.data, tmp_path / "new", "--yes").exit_code == 0
+        assert command("recover", survivor.data, tmp_path / "new", "--yes").exit_code == 0
         for node in cluster.nodes.values():
             shutil.rmtree(node.data)
             node.config.write_text(

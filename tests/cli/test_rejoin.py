@@ -5,10 +5,10 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner, Result
+from click.testing import Result
 
 from dengine._fsck.scan import scan_directory
-from dengine.cli import root
+from tests.cli.invoke import dengine as cli
 from tests.support.cluster import Cluster, eventually
 
 SETTLE_S = 5.0
@@ -39,16 +39,13 @@ def older(meta: Path, before: bytes) -> None:
 
 def rejoin(cluster: Cluster, node: int, *others: int) -> Result:
     own = cluster.nodes[node]
-    return CliRunner().invoke(
-        root,
-        [
-            "rejoin",
-            str(own.data),
-            "--config-path",
-            str(own.config),
-            "--health",
-            ",".join(f"127.0.0.1:{cluster.nodes[i].health}" for i in others),
-        ],
+    return cli(
+        "rejoin",
+        own.data,
+        "--config-path",
+        own.config,
+        "--health",
+        ",".join(f"127.0.0.1:{cluster.nodes[i].health}" for i in others),
     )
 
 
@@ -186,16 +183,13 @@ def test_rejoin_refuses_nodes_of_another_cluster(cluster: Cluster, tmp_path: Pat
     meta.unlink()
     with Cluster(tmp_path / "other", settings={"cluster.name": "other"}) as other:
         own = cluster.nodes[victim]
-        refused = CliRunner().invoke(
-            root,
-            [
-                "rejoin",
-                str(own.data),
-                "--config-path",
-                str(own.config),
-                "--health",
-                ",".join(f"127.0.0.1:{n.health}" for n in other.nodes.values()),
-            ],
+        refused = cli(
+            "rejoin",
+            own.data,
+            "--config-path",
+            own.config,
+            "--health",
+            ",".join(f"127.0.0.1:{n.health}" for n in other.nodes.values()),
         )
     assert refused.exit_code == 1
     assert "belongs to cluster" in refused.output

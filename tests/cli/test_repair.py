@@ -5,20 +5,15 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner, Result
 
 import dengine
-from dengine.cli import root
 from dengine.errors import CorruptionError
+from tests.cli.invoke import dengine as run
 from tests.released.make import archive
 from tests.torture.directories import contents, fill, small_store
 
 PUTS = 120
 JUMP = 1_000_000_000
-
-
-def run(*words: str | Path, typed: str = "") -> Result:
-    return CliRunner().invoke(root, [str(w) for w in words], input=typed)
 
 
 def segments(directory: Path) -> list[Path]:
@@ -88,7 +83,7 @@ def test_store_is_usable_after_repair(directory: Path, damage: Callable[[Path], 
     with pytest.raises(CorruptionError, match="dengine repair"):
         dengine.open(directory)
     before = contents(directory)
-    refused = run("repair", directory, typed="n\n")
+    refused = run("repair", directory, input="n\n")
     assert refused.exit_code == 1
     assert "are lost" in refused.output
     assert contents(directory) == before
@@ -193,7 +188,7 @@ def test_repair_rebuilds_meta(directory: Path, damage: Callable[[Path], None], s
     with pytest.raises(CorruptionError, match="vote is lost"):
         dengine.open(directory)
     before = contents(directory) if damage is zeros_for_meta else {}
-    refused = run("repair", directory, typed="n\n")
+    refused = run("repair", directory, input="n\n")
     assert "can be rebuilt from them" in refused.output
     assert not before or contents(directory) == before
     done = run("repair", directory, "--yes")

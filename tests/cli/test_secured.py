@@ -17,11 +17,11 @@ from pathlib import Path
 
 import click
 import pytest
-from click.testing import CliRunner
 
 import dengine
 from dengine.cli import root
 from examples.ledger import Ledger
+from tests.cli.invoke import dengine as cli
 from tests.support.cluster import CONTEXTS, ROOT, START_S, Cluster, eventually
 from tests.support.deployments import three_ports
 
@@ -75,12 +75,12 @@ class Secured(Cluster):
         return f"https://127.0.0.1:{self.nodes[i].health}"
 
     def do(self, command: str, *words: object, status: int = 0, token: str = "") -> str:
-        done = CliRunner().invoke(
-            root,
-            [*command.split(), *map(str, words)],
+        done = cli(
+            *command.split(),
+            *words,
             env={"DENGINE_ACCESS_TOKEN": token} if token else {},
+            status=status,
         )
-        assert done.exit_code == status, (command, done.output, done.exception)
         if not status:
             self.used.add(command)
         return done.output.strip()

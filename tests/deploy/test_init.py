@@ -22,12 +22,11 @@ from typing import Any
 
 import pytest
 import yaml
-from click.testing import CliRunner
 
-from dengine.cli import root
 from dengine.config import load, loads
 from dengine.deploy import program, templates
 from dengine.errors import ConfigError
+from tests.cli.invoke import dengine as cli
 from tests.support.cluster import ROOT, eventually, free_ports, request
 from tests.support.deployments import (
     SBIN,
@@ -261,9 +260,7 @@ def test_hostname_without_a_node_id_is_rejected(
     name: str, why: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("HOSTNAME", name)
-    done = CliRunner().invoke(
-        root, ["serve", "--config-path", str(ROOT / "config/n1.toml"), "--node-id", "hostname"]
-    )
+    done = cli("serve", "--config-path", ROOT / "config/n1.toml", "--node-id", "hostname")
     assert done.exit_code == 2
     assert name in done.stderr
     assert why in done.stderr

@@ -9,12 +9,11 @@ from typing import Any
 
 import pytest
 import uvloop
-from click.testing import CliRunner
 
 import dengine
 from dengine import Engine, errors
 from dengine._node.node import Node
-from dengine.cli import root
+from tests.cli.invoke import dengine as cli
 from tests.support.cluster import Answer, Cluster, free_ports, request
 from tests.support.data_directory import fail_log
 from tests.support.engines import Loop, others, run, three, until
@@ -27,8 +26,7 @@ async def fetch(port: int, path: str, method: str = "GET") -> Answer:
 
 def command(*arguments: object) -> str:
     """Run `dengine` with these arguments, require success, and return its output."""
-    done = CliRunner().invoke(root, [str(a) for a in arguments])
-    assert done.exit_code == 0, done.output
+    done = cli(*arguments, status=0)
     return done.stdout
 
 

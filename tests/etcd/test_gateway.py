@@ -14,14 +14,13 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from click.testing import CliRunner
 
 from dengine import Client, Engine, config
 from dengine._core.calls import leases
 from dengine._core.http.access import UNRESTRICTED
 from dengine._server.etcd.cluster import configured_urls
-from dengine.cli import root
 from dengine.errors import UnavailableError
+from tests.cli.invoke import dengine as cli
 from tests.etcd.clients.gateways import Gateways
 from tests.etcd.harness import WITHIN_S, Stream, b64, call, locks_of
 from tests.support.cluster import eventually, free_ports, request
@@ -111,18 +110,15 @@ def test_status_tells_a_learner(tmp_path: Path) -> None:
         [cluster.ports[2]] = free_ports(1)
         learner = cluster.join(2)
         learner.process = cluster.spawn(2)
-        added = CliRunner().invoke(
-            root,
-            [
-                "member",
-                "add",
-                "2",
-                f"127.0.0.1:{learner.raft}",
-                "--health",
-                f"127.0.0.1:{cluster.nodes[1].health}",
-            ],
+        cli(
+            "member",
+            "add",
+            "2",
+            f"127.0.0.1:{learner.raft}",
+            "--health",
+            f"127.0.0.1:{cluster.nodes[1].health}",
+            status=0,
         )
-        assert added.exit_code == 0, added.output
         eventually(
             "it reports that it is a learner",
             lambda: (

@@ -21,12 +21,12 @@ from dengine._core.store.txn_builder import build_txn
 from dengine._security.tokens import ADMIN_TOKEN_FILE
 from dengine._server.http.handler import MAX_JSON_VALUES, check_json_size
 from dengine.errors import RequestError, TooLargeError
+from tests.cli.invoke import dengine as cli
 from tests.etcd.clients.gateways import Gateways
 from tests.etcd.harness import b64
 from tests.released import versions
 from tests.released.make import unpacked
 from tests.support.cluster import Answer, Cluster, eventually, free_ports, request
-from tests.support.run_cli import run_cli
 
 MIB = 1 << 20
 EDGE = (-1, 0, 1)
@@ -115,8 +115,8 @@ def check_survives(cluster: Cluster, accepted: dict[bytes, int], directory: Path
         check_nodes()
         for node in cluster.nodes.values():
             assert request(node.health, "POST", "/admin/snapshot", timeout=30).status == 200
-    run_cli("backup", f"http://127.0.0.1:{cluster.nodes[1].health}", directory / "saved")
-    run_cli("restore", directory / "saved", directory / "restored")
+    cli("backup", f"http://127.0.0.1:{cluster.nodes[1].health}", directory / "saved", status=0)
+    cli("restore", directory / "saved", directory / "restored", status=0)
     with dengine.open(directory / "restored") as store:
         assert checksums(store) == accepted
 

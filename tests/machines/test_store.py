@@ -11,11 +11,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from click.testing import CliRunner
 
 import dengine
 from dengine import Store, errors
-from dengine.cli import root
+from tests.cli.invoke import dengine as cli
 from tests.machines.ledger import Ledger
 from tests.support.cluster import ROOT
 
@@ -109,10 +108,8 @@ def test_restore_and_recover_keep_the_state(tmp_path: Path) -> None:
         store.machine("ledger").pay_in("ann", 10)
         file = store.snapshot()
         store.machine("ledger").pay_in("ann", 5)
-    done = CliRunner().invoke(root, ["restore", file, str(tmp_path / "r")])
-    assert done.exit_code == 0, done.output
-    done = CliRunner().invoke(root, ["recover", str(tmp_path / "s"), str(tmp_path / "n"), "--yes"])
-    assert done.exit_code == 0, done.output
+    cli("restore", file, tmp_path / "r", status=0)
+    cli("recover", tmp_path / "s", tmp_path / "n", "--yes", status=0)
     for copy, sum in (("r", 10), ("n", 15)):
         with opened(tmp_path / copy) as store:
             assert store.machine("ledger").balance("ann") == sum

@@ -8,11 +8,10 @@ import time
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
 
 import dengine
-from dengine.cli import root
 from dengine.errors import RequestError, UnavailableError
+from tests.cli.invoke import dengine as cli
 from tests.support.cluster import START_S, Cluster, eventually, request
 from tests.support.engines import Loop, leader_of, others, run, three, until
 
@@ -44,7 +43,7 @@ def healths(cluster: Cluster) -> str:
 
 
 def transfer(cluster: Cluster, *arguments: str) -> tuple[int, str]:
-    done = CliRunner().invoke(root, ["transfer", "--health", healths(cluster), *arguments])
+    done = cli("transfer", "--health", healths(cluster), *arguments)
     return done.exit_code, done.output
 
 

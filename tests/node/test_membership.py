@@ -7,11 +7,11 @@ import json
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner, Result
+from click.testing import Result
 
 import dengine
-from dengine.cli import root
 from dengine.errors import FormatError
+from tests.cli.invoke import dengine as cli
 from tests.life import members
 from tests.support.cluster import Cluster, eventually
 
@@ -28,7 +28,7 @@ def test_cluster_grows_replaces_members_and_shrinks_under_load(tmp_path: Path) -
 
 def run(cluster: Cluster, *arguments: object) -> Result:
     health = ",".join(f"127.0.0.1:{n.health}" for n in cluster.nodes.values() if n.alive)
-    return CliRunner().invoke(root, ["member", *map(str, arguments), "--health", health])
+    return cli("member", *arguments, "--health", health)
 
 
 def roles(cluster: Cluster) -> dict[int, str]:

@@ -15,7 +15,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from click.testing import CliRunner
 
 import dengine
 from dengine import AsyncClient, Client, Engine, Store
@@ -23,8 +22,8 @@ from dengine._core.calls import leases as calls
 from dengine._model.arguments import MAX_TTL_S
 from dengine._recipes.async_leases import AsyncLease, AsyncRenewer
 from dengine._recipes.leases import ENDED, SAFE_FRACTION, now
-from dengine.cli import root
 from dengine.errors import LeaseLostError, RequestError
+from tests.cli.invoke import dengine as cli
 from tests.support.cluster import ROOT, Cluster, eventually, request
 from tests.support.engines import run, until
 
@@ -96,10 +95,8 @@ def test_restore_and_recover_keep_ttls(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "s") as s:
         s.put("k", "v", ttl=60)
         file = s.snapshot()
-        done = CliRunner().invoke(root, ["restore", file, str(tmp_path / "r")])
-        assert done.exit_code == 0, done.output
-    done = CliRunner().invoke(root, ["recover", str(tmp_path / "s"), str(tmp_path / "n"), "--yes"])
-    assert done.exit_code == 0, done.output
+        cli("restore", file, tmp_path / "r", status=0)
+    cli("recover", tmp_path / "s", tmp_path / "n", "--yes", status=0)
     for copy in ("r", "n"):
         with dengine.open(tmp_path / copy) as s:
             found = s.item("k")
@@ -113,8 +110,7 @@ def test_restored_store_does_not_reuse_lease_ids(tmp_path: Path, leases_before: 
     with dengine.open(tmp_path / "s") as s:
         s.put("k", "v", ttl=60 if leases_before else None)
         file = s.snapshot()
-        done = CliRunner().invoke(root, ["restore", file, str(tmp_path / "r")])
-        assert done.exit_code == 0, done.output
+        cli("restore", file, tmp_path / "r", status=0)
         with s.lease(60) as old, dengine.open(tmp_path / "r") as r, r.lease(60) as new:
             assert new.id > old.id
 
@@ -345,8 +341,7 @@ async def check_async_client(url: str) -> None:
 
 def check_cli(url: str) -> None:
     def dengine(*arguments: object, status: int = 0) -> str:
-        done = CliRunner().invoke(root, ["lease", *map(str, arguments), "--endpoint", url])
-        assert done.exit_code == status, done.output
+        done = cli("lease", *arguments, "--endpoint", url, status=status)
         return done.output.strip()
 
     ids = [int(dengine("grant", 60)) for _ in range(2)]

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from click.testing import CliRunner, Result
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -21,8 +20,8 @@ from dengine._security import ca
 from dengine._security.ca import CertSpec, Signer, write_certificates
 from dengine._security.tls import Identity, hosts_of, identity_of, peer_rejection
 from dengine._system.tls_errors import explain_tls_error
-from dengine.cli import root
 from dengine.client._auth import Credentials
+from tests.cli.invoke import dengine
 from tests.support.cluster import CONTEXTS, Cluster, free_ports, request
 
 HOST = "127.0.0.1"
@@ -32,10 +31,6 @@ NODE_FILES = {"certificate": "n1.crt", "key": "n1.key", "authority": "ca.crt"}
 @pytest.fixture(autouse=True)
 def in_tmp_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-
-
-def dengine(*words: str) -> Result:
-    return CliRunner().invoke(root, words)
 
 
 def new_ca(name: str, days: float, issuer: Signer | None = None) -> Signer:

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from click.testing import CliRunner
 
 from dengine import Client, Engine
 from dengine._core.calls import tokens
@@ -18,7 +17,7 @@ from dengine._security.callers import find_caller
 from dengine._security.tokens import decode_record, hashed, new_record, new_token, redacted
 from dengine._server.http.handler import Request
 from dengine._server.http.tokens import Tokens
-from dengine.cli import root
+from tests.cli.invoke import dengine as cli
 from tests.released import versions
 from tests.security.harness import SecuredNode, create_token, run_node, token_request
 from tests.support.cluster import Answer, eventually, request
@@ -175,12 +174,16 @@ def test_token_passed_as_a_name_is_neither_echoed_nor_logged(node: SecuredNode) 
 # ----------------------------------------------------------------------------------- token updates
 def test_update_keeps_prefixes_by_default(node: SecuredNode) -> None:
     def changed(*flags: str, status: int = 0) -> list[str]:
-        done = CliRunner().invoke(
-            root,
-            ["token", "change", "kept", *flags, "--health", f"127.0.0.1:{port}"],
+        cli(
+            "token",
+            "change",
+            "kept",
+            *flags,
+            "--health",
+            f"127.0.0.1:{port}",
             env={"DENGINE_ACCESS_TOKEN": admin},
+            status=status,
         )
-        assert done.exit_code == status, done.output
         listed = token_request(port, admin, "GET", "").json["tokens"]
         return next(list(each["prefixes_base64"]) for each in listed if each["name"] == "kept")
 
@@ -248,9 +251,8 @@ def test_tokens_in_a_mixed_version_cluster(tmp_path: Path) -> None:
 
     def command(i: int, *words: object) -> tuple[int, str]:
         url = f"http://127.0.0.1:{cluster.nodes[i].health}"
-        done = CliRunner().invoke(
-            root,
-            [str(word).replace("URL", url) for word in words],
+        done = cli(
+            *[str(word).replace("URL", url) for word in words],
             env={
                 "DENGINE_HEALTH": url,
                 "DENGINE_TOKEN_FILE": str(cluster.nodes[i].data / "admin.token"),

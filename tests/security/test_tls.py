@@ -12,13 +12,12 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
 
 from dengine import Client, config, errors
 from dengine._security import ca as certificates
 from dengine._security.ca import CertSpec, write_certificates
 from dengine._security.tls import Identity, is_for
-from dengine.cli import root
+from tests.cli.invoke import dengine as cli
 from tests.support.cluster import CONTEXTS, Cluster, eventually, request
 
 HOST = "127.0.0.1"
@@ -307,10 +306,7 @@ def test_restarted_node_accepts_a_leader_that_joined_while_it_was_down(
 
     def command(*words: object) -> None:
         health = ",".join(f"https://{HOST}:{nodes.nodes[i].health}" for i in nodes.alive())
-        result = CliRunner().invoke(
-            root, [*map(str, words), "--health", health, "--ca", str(certs / "ca.crt")]
-        )
-        assert result.exit_code == 0, result.output
+        cli(*words, "--health", health, "--ca", certs / "ca.crt", status=0)
 
     try:
         nodes.wait_leader()

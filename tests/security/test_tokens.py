@@ -12,15 +12,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from click.testing import CliRunner
 
 from dengine import Client, Engine, errors
 from dengine._core.calls import tokens
 from dengine._core.http.access import Permission, prefix_end
 from dengine._security.callers import ANONYMOUS, find_caller
 from dengine._security.tokens import new_record, new_token, token_error
-from dengine.cli import root
 from dengine.errors import RequestError
+from tests.cli.invoke import dengine as cli
 from tests.support.cluster import Answer, Cluster, eventually, request
 from tests.support.engines import run
 
@@ -213,8 +212,7 @@ def test_backup_includes_tokens(tmp_path: Path) -> None:
 
     run(write())
     for command, *names in (("backup", "old", "file"), ("restore", "file", "new")):
-        done = CliRunner().invoke(root, [command, *(str(tmp_path / name) for name in names)])
-        assert done.exit_code == 0, done.output
+        cli(command, *(str(tmp_path / name) for name in names), status=0)
     assert run(read()) == {b"web": record}
 
 

@@ -13,13 +13,12 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner, Result
 
 import dengine
 from dengine._node.datadir import Directory
 from dengine._system.unix import address_of
-from dengine.cli import root
 from dengine.errors import CorruptionError, LockedError, StorageError
+from tests.cli.invoke import dengine as run
 from tests.support.cluster import Cluster, eventually
 from tests.support.engines import run as run_async
 from tests.torture.directories import fill, small_store
@@ -40,10 +39,6 @@ def directory(tmp_path: Path) -> Path:
 def items(directory: Path) -> dict[bytes, bytes]:
     with dengine.open(directory) as store:
         return dict(store.items())
-
-
-def run(*words: str | Path) -> Result:
-    return CliRunner().invoke(root, [str(w) for w in words])
 
 
 def segments(directory: Path) -> list[Path]:

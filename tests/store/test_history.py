@@ -7,14 +7,13 @@ from random import Random
 from typing import Any
 
 import pytest
-from click.testing import CliRunner
 
 from dengine import Engine
 from dengine._core.calls import history
 from dengine._core.store.scan import Part
 from dengine._server.etcd.ranges import Bounds, View
-from dengine.cli import root
 from dengine.errors import CompactedError
+from tests.cli.invoke import dengine as cli
 from tests.support.engines import run
 
 KEYS = [b"a", b"b", b"b/1", b"b/2", b"c"]
@@ -66,8 +65,7 @@ def test_compaction_is_durable_and_takes_no_revision(tmp_path: Path) -> None:
 
     assert run(compact("e", 2, 2, 1, 4, 3)) == ([0, 1, 1, 2, 0], 4)
     assert run(compact("e", 3)) == ([1], 4)  # after a restart from a snapshot
-    done = CliRunner().invoke(root, ["recover", str(tmp_path / "e"), str(tmp_path / "r"), "--yes"])
-    assert done.exit_code == 0, done.output
+    cli("recover", tmp_path / "e", tmp_path / "r", "--yes", status=0)
     assert run(compact("r", 3)) == ([1], 4)
 
 

@@ -8,9 +8,9 @@ import pytest
 
 import dengine
 from dengine.errors import BatchFullError, TooLargeError
+from tests.cli.invoke import dengine as cli
 from tests.released.load import Load
 from tests.support.cluster import Cluster, eventually, free_ports, request
-from tests.support.run_cli import run_cli
 
 MIB = 1 << 20
 LARGEST = random.Random(1).randbytes(16 * MIB)
@@ -30,9 +30,9 @@ def test_store_snapshot_backup_and_restart(tmp_path, strategy):
             with pytest.raises(BatchFullError):
                 batch["second"] = LARGEST[:MIB]
         store.put("ttl", LARGEST, ttl=3600)
-    run_cli("check", tmp_path / "db")
-    run_cli("backup", tmp_path / "db", tmp_path / "saved")
-    run_cli("restore", tmp_path / "saved", tmp_path / "restored")
+    cli("check", tmp_path / "db", status=0)
+    cli("backup", tmp_path / "db", tmp_path / "saved", status=0)
+    cli("restore", tmp_path / "saved", tmp_path / "restored", status=0)
     for name in ("db", "restored"):
         with dengine.open(tmp_path / name) as store:
             assert {key: value == LARGEST for key, value in store.items()} == {

@@ -8,9 +8,9 @@ import pytest
 import dengine
 from dengine._system.backend import PORTABLE
 from dengine.errors import StorageError
+from tests.cli.invoke import dengine as cli
 from tests.shared.processes import kill, node_pid
 from tests.support.cluster import Cluster
-from tests.support.run_cli import run_cli
 
 DATA = {b"%d" % i: bytes([i]) * 100_000 for i in range(40)}  # needs several new segments
 
@@ -91,8 +91,8 @@ def test_backup_of_a_server(tmp_path: Path) -> None:
         node.data.rename(tmp_path / "moved")
         before = create_other(node.data)
         cluster.put(1, "k", "v")
-        run_cli("backup", f"127.0.0.1:{node.health}", tmp_path / "backup")
+        cli("backup", f"127.0.0.1:{node.health}", tmp_path / "backup", status=0)
     assert contents(node.data) == before
-    run_cli("restore", tmp_path / "backup", tmp_path / "restored")
+    cli("restore", tmp_path / "backup", tmp_path / "restored", status=0)
     with dengine.open(tmp_path / "restored") as store:
         assert dict(store) == {b"k": b"v"}

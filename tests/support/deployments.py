@@ -10,9 +10,9 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
-from click.testing import CliRunner, Result
+from click.testing import Result
 
-from dengine.cli import root
+from tests.cli.invoke import dengine as cli
 from tests.support.cluster import ROOT, eventually, free_ports, request
 
 WAIT_S = 20.0
@@ -20,16 +20,12 @@ SBIN = "/usr/sbin:/usr/bin:/usr/local/sbin"
 
 
 def init(*arguments: object) -> Result:
-    result = CliRunner().invoke(root, ["init", *map(str, arguments)])
-    assert not result.exception or isinstance(result.exception, SystemExit), result.exception
-    return result
+    return cli("init", *arguments)
 
 
 def run_init(folder: Path, *arguments: object) -> str:
     """Run `dengine init`, assert that it succeeds, and return its standard output."""
-    result = init(folder, *arguments)
-    assert result.exit_code == 0, result.output
-    return result.stdout
+    return cli("init", folder, *arguments, status=0).stdout
 
 
 def printed_commands(output: str) -> list[str]:
