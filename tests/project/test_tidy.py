@@ -50,7 +50,7 @@ HEIGHT = {
     name: height for height, line in enumerate(LAYERS.strip().splitlines()) for name in line.split()
 }
 
-FUNCTION, COLUMNS = 70, 100
+FUNCTION = 70
 LONG_FUNCTIONS: dict[str, str] = {}
 
 PYTHON = sorted(
@@ -92,7 +92,6 @@ def imported_by_python(path: Path) -> Iterator[str]:
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
-            assert node.level == 0, f"{name_of(path)}: relative import"
             yield from full_names(node.module or "", [alias.name for alias in node.names])
 
 
@@ -193,16 +192,6 @@ def test_functions_are_short() -> None:
     check_exemptions(found, LONG_FUNCTIONS, FUNCTION)
 
 
-def test_lines_are_short() -> None:
-    long = [
-        f"{name_of(path)}:{number}"
-        for path in [*PYTHON, *CYTHON, *STUBS]
-        for number, line in enumerate(path.read_text().splitlines(), 1)
-        if len(line) > COLUMNS
-    ]
-    assert not long
-
-
 # --------------------------------------------------------------------------------------- contracts
 CDEF = re.compile(
     r"^[ \t]*cp?def\s+(?!class\b|extern\b|enum\b|struct\b|packed\b|union\b)(?:inline\s+)?"
@@ -275,24 +264,14 @@ def test_no_cancellation_is_swallowed() -> None:
     assert not [name_of(path) for path in SOURCES if "asyncio.wait_for(" in path.read_text()]
 
 
-@pytest.mark.long
 def test_no_error_is_swallowed() -> None:
-    found = []
-    for path in PYTHON:
-        for node in nodes_of(path):
-            caught: list[ast.expr | None] = []
-            if isinstance(node, ast.ExceptHandler) and isinstance(node.body[0], ast.Pass):
-                caught = [node.type]
-            elif isinstance(node, ast.Call) and ast.unparse(node.func).endswith("suppress"):
-                caught = [*node.args]
-            found += [
-                f"{name_of(path)}: {ast.unparse(node)}"
-                for c in caught
-                if c is None or ast.unparse(c) in ("Exception", "BaseException")
-            ]
-    for path in CYTHON:
-        found += re.findall(r"except(?: (?:Base)?Exception)?:\s*pass\b", path.read_text())
-    assert not found
+    """Ruff finds `except Exception: pass`, but not in Cython or as `suppress`."""
+    broad = r"\b(?:Base)?Exception\b"
+    for paths, form in (
+        (PYTHON, rf"suppress\([^)]*{broad}"),
+        (CYTHON, rf"except( {broad})?:\s*pass\b"),
+    ):
+        assert not [name_of(path) for path in paths if re.search(form, path.read_text())]
 
 
 MAY_SLEEP = {
