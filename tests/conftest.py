@@ -19,6 +19,7 @@ import pytest
 
 import dengine
 from dengine._system import logs
+from tests.support.client_clock import ClientClock
 from tests.support.cluster import ROOT, eventually
 from tests.support.fake_node import Peer, serving
 
@@ -76,6 +77,11 @@ def store(tmp_path: Path, strategy: Any) -> Iterator[dengine.Store]:
 def peer() -> Iterator[Peer]:
     with serving() as peer:
         yield peer
+
+
+@pytest.fixture
+def client_clock(monkeypatch: pytest.MonkeyPatch) -> ClientClock:
+    return ClientClock(monkeypatch)
 
 
 class DrainedLogCapture(pytest.LogCaptureFixture):

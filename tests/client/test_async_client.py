@@ -1,103 +1,66 @@
-"""AsyncClient against a fake node: the tests of `Client`, plus concurrency and cancellation.
+"""AsyncClient against a fake node: concurrency and cancellation.
 
-test_async_cluster.py tests it against real nodes.
+Most of test_client.py runs with it too. test_async_cluster.py tests it against real nodes.
 """
 
 import asyncio
+import select
 import threading
 
 import pytest
 
 from dengine import AsyncClient, errors
 from tests.client import test_client
-from tests.support.blocking_client import RUNS, Awaited
+from tests.support.client_clock import ClientClock
 from tests.support.engines import run, until
 from tests.support.fake_node import Handler, Peer, drop
-
-# Tests of `Client` that also run with an AsyncClient. Those of threads and legacy names do not.
-SHARED = [
-    "test_put_get_delete",
-    "test_empty_key_is_rejected_without_a_request",
-    "test_forked_child_uses_its_own_connection",
-    "test_arguments_shared_with_store_and_engine",
-    "test_refused_connection_fails_over",
-    "test_not_proposed_fails_over",
-    "test_outcome_is_unknown_if_a_proxy_may_have_retried",
-    "test_write_is_not_retried_after_the_retry_window",
-    "test_write_without_a_response_has_an_unknown_outcome",
-    "test_connection_closed_while_idle_is_not_an_unknown_outcome",
-    "test_interrupted_response_is_not_mistaken_for_the_next",
-    "test_infinite_timeout",
-    "test_all_nodes_are_unreachable",
-    "test_server_that_is_not_dengine",
-    "test_silent_node_does_not_use_up_the_timeout",
-    "test_late_response_is_still_used",
-    "test_no_hedged_requests_to_a_cluster_that_is_usually_slow",
-    "test_write_without_a_leader_is_known_to_have_failed",
-    "test_no_retry_is_sent_after_the_retry_window",
-    "test_trickling_response_does_not_outlast_the_timeout",
-    "test_early_rejection_is_read_while_still_sending",
-    "test_host_name_with_several_addresses",
-    "test_host_name_is_resolved_again_when_the_node_has_moved",
-    "test_host_name_is_resolved_again_when_its_address_is_silent",
-    "test_silent_proxy_is_asked_again",
-    "test_silent_address_gets_at_most_three_attempts",
-    "test_hanging_dns_lookup_does_not_outlast_the_timeout",
-    "test_unresolvable_host_name",
-    "test_error_identifies_the_health_port",
-    "test_error_identifies_the_raft_port",
-]
-silent = test_client.silent
-
-
-@pytest.mark.parametrize("loop", RUNS)
-@pytest.mark.parametrize("name", SHARED)
-def test_behaves_like_the_blocking_client(
-    name: str, loop: str, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(test_client, "Client", Awaited)
-    monkeypatch.setattr(Awaited, "run", staticmethod(RUNS[loop]))
-    test = getattr(test_client, name)
-    fixtures = test.__code__.co_varnames[: test.__code__.co_argcount]
-    test(**{fixture: request.getfixturevalue(fixture) for fixture in fixtures})
 
 
 # ------------------------------------------------------------------------------------ safe retries
 def test_no_retry_is_sent_after_the_loop_was_blocked(
-    peer: Peer, monkeypatch: pytest.MonkeyPatch
+    peer: Peer, monkeypatch: pytest.MonkeyPatch, client_clock: ClientClock
 ) -> None:
     """A blocked loop could delay a retry until the nodes have forgotten its idempotency key."""
     monkeypatch.setattr("dengine.client._retry.RETRY_WINDOW_S", 0.3)
-    received = threading.Event()
-    peer.fail = lambda h: received.set() or drop(h)  # type: ignore[func-returns-value]
+    released = threading.Event()
+    peer.fail = lambda h: released.wait(20) and drop(h)
 
     async def main() -> None:
         async with AsyncClient(peer.url, timeout=60) as client:
             writing = asyncio.create_task(client.put("k", "v"))
-            await until("the first attempt arrives", received.is_set)
-            before = len(peer.requests)
-            threading.Event().wait(0.5)
+            await until("the first attempt arrives", lambda: peer.requests)
+            client_clock.now += 0.5
+            released.set()
             with pytest.raises(errors.OutcomeUnknownError):
                 await writing
-            assert len(peer.requests) <= before + 1, "one retry may have been in flight"
+            assert len(peer.requests) == 1
 
     run(main())
 
 
-def test_response_that_arrived_while_the_loop_was_blocked_is_used(peer: Peer) -> None:
+def test_response_that_arrived_while_the_loop_was_blocked_is_used(
+    peer: Peer, client_clock: ClientClock
+) -> None:
     """This holds even if the call's timeout has expired by then."""
+    released = threading.Event()
+    response = b'HTTP/1.1 200 OK\r\nDengine-Revision: 1\r\nContent-Length: 14\r\n\r\n{"revision":1}'
+    peer.fail = lambda h: released.wait(20) and h.wfile.write(response) > 0
 
     async def main() -> None:
         async with AsyncClient(peer.url, timeout=0.5) as client:
             writing = asyncio.create_task(client.put("k", "v"))
             await until("the request arrives", lambda: peer.requests)
-            threading.Event().wait(0.7)
+            (connection,) = client._endpoints[0].addresses[0].busy
+            released.set()
+            assert select.select([connection.sock], [], [], 20)[0]
+            client_clock.now += 0.7
             assert await writing == 1
 
     run(main())
 
 
 # ------------------------------------------------------------------------------------- concurrency
+@pytest.mark.usefixtures("client_clock")
 @pytest.mark.parametrize("uv", [False, True])
 def test_many_calls_share_few_connections(peer: Peer, uv: bool) -> None:
     ports: set[int] = set()
@@ -172,6 +135,7 @@ def test_open_range_does_not_hold_a_call_slot(peer: Peer) -> None:
 
 
 # ------------------------------------------------------------------------------- cancellation
+@pytest.mark.usefixtures("client_clock")
 @pytest.mark.parametrize("uv", [False, True])
 def test_cancelled_call_discards_its_connection(peer: Peer, uv: bool) -> None:
     """Otherwise the next call on that connection would receive the wrong response."""
@@ -233,6 +197,7 @@ def test_abandoned_range_releases_its_connection(peer: Peer) -> None:
 
 
 # -------------------------------------------------------------------------------------- life cycle
+@pytest.mark.usefixtures("client_clock")
 def test_close_lets_pending_calls_finish(peer: Peer) -> None:
     released = threading.Event()
     peer.fail = lambda _: not released.wait(20)

@@ -6,7 +6,6 @@ import os
 import select
 import socket
 import threading
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -27,13 +26,13 @@ from dengine.client._connection import (
 )
 from dengine.client._response import retry_after
 from dengine.client._retry import RETRY_WINDOW_S
-from tests.support.cluster import eventually
+from tests.support.cluster import eventually, free_ports
 from tests.support.fake_node import Handler, drop, serving
 from tests.support.processes import in_fork
 
 
-def test_put_get_delete(peer):
-    with Client(peer.url) as client:
+def test_put_get_delete(kind, peer):
+    with kind(peer.url) as client:
         assert client.put("a/b ü%", b"\x00\xff") == 1
         assert client.get("a/b ü%".encode(), consistency="eventual") == b"\x00\xff"
         assert client.entry("a/b ü%") == (b"\x00\xff", 1, 1)
@@ -43,16 +42,16 @@ def test_put_get_delete(peer):
     assert peer.requests[1] == "GET /kv/a%2Fb%20%C3%BC%25?consistency=eventual"
 
 
-def test_empty_key_is_rejected_without_a_request(peer):
-    with Client(peer.url) as client, pytest.raises(errors.RequestError, match="not be empty"):
+def test_empty_key_is_rejected_without_a_request(kind, peer):
+    with kind(peer.url) as client, pytest.raises(errors.RequestError, match="not be empty"):
         client.put("", "v")
     assert not peer.requests
 
 
-def test_forked_child_uses_its_own_connection(peer):
+def test_forked_child_uses_its_own_connection(kind, peer):
     ports = []
     peer.fail = lambda h: ports.append(h.client_address[1])
-    with Client(peer.url) as client:
+    with kind(peer.url) as client:
         client.put("k", "v")
         in_fork(lambda: client.get("k"))
         assert client.get("k") == b"v"
@@ -75,8 +74,8 @@ def test_legacy_condition_arguments(peer):
         assert client.delete("k", if_match=second)
 
 
-def test_arguments_shared_with_store_and_engine(peer):
-    with Client(peer.url) as client:
+def test_arguments_shared_with_store_and_engine(kind, peer, client_clock):
+    with kind(peer.url) as client:
         assert client.get("k", b"none") == b"none"
         assert client.get("k", 7) == 7
         first = client.put("k", "1", if_revision=0)
@@ -87,11 +86,11 @@ def test_arguments_shared_with_store_and_engine(peer):
         assert client.delete("k", if_revision=first) is True
         assert client.delete("k", if_revision=0) is False
         peer.fail = drop
-        started = time.monotonic()
+        started = client_clock.now
         for call in (client.get, client.entry, client.delete):
             with pytest.raises(errors.UnavailableError):
                 call("k", timeout=0.1)
-        assert time.monotonic() - started < 3
+        assert client_clock.now - started == pytest.approx(0.3, abs=0.01)
         with pytest.raises(ValueError, match=r"timeout.*not nan"):
             client.get("k", timeout=math.nan)
 
@@ -121,15 +120,16 @@ def test_invalid_arguments_are_rejected_without_a_request(peer):
     assert peer.requests == []
 
 
-def test_refused_connection_fails_over(peer, closed):
-    with Client([closed, peer.url]) as client:
+def test_refused_connection_fails_over(kind, peer, closed):
+    with kind([closed, peer.url]) as client:
         assert client.put("k", "v") == 1
         assert client.get("k") == b"v"
     assert len(peer.requests) == 2
 
 
-def test_not_proposed_fails_over(peer):
-    with serving() as other, Client([peer.url, other.url]) as client:
+@pytest.mark.usefixtures("client_clock")
+def test_not_proposed_fails_over(kind, peer):
+    with serving() as other, kind([peer.url, other.url]) as client:
         peer.fail = lambda h: h.problem(503, "not_proposed") or True
         assert client.put("k", "v") == 1
         assert client.put("k", "v") == 2
@@ -137,6 +137,7 @@ def test_not_proposed_fails_over(peer):
     assert len(other.requests) == 2
 
 
+@pytest.mark.usefixtures("client_clock")
 @pytest.mark.parametrize("fail", [
     drop,
     lambda h: h.problem(504, "outcome_unknown") or True,
@@ -159,6 +160,7 @@ def test_unknown_outcome_is_retried_with_the_same_idempotency_key(peer, fail):
             client.put("k", "v")
 
 
+@pytest.mark.usefixtures("client_clock")
 @pytest.mark.parametrize(("status", "code"), [(507, "no_space"), (413, "value_too_large")])
 def test_rejection_after_an_unknown_outcome_is_still_unknown(peer, status, code):
     with serving() as other, Client([peer.url, other.url]) as client:
@@ -168,39 +170,40 @@ def test_rejection_after_an_unknown_outcome_is_still_unknown(peer, status, code)
             client.put("k", "v")
 
 
-def test_outcome_is_unknown_if_a_proxy_may_have_retried(peer):
+@pytest.mark.usefixtures("client_clock")
+def test_outcome_is_unknown_if_a_proxy_may_have_retried(kind, peer):
     """The Idempotency-Key in the response shows that an earlier attempt may have been applied."""
     peer.fail = lambda h: h.answer(503, b'{"code":"not_proposed"}', Idempotency_Key="k") or True
-    with Client(peer.url, timeout=0.2) as client, pytest.raises(errors.OutcomeUnknownError):
+    with kind(peer.url, timeout=0.2) as client, pytest.raises(errors.OutcomeUnknownError):
         client.put("k", "v")
 
 
-def test_write_is_not_retried_after_the_retry_window(peer, monkeypatch):
+@pytest.mark.usefixtures("client_clock")
+def test_write_is_not_retried_after_the_retry_window(kind, peer, monkeypatch):
     monkeypatch.setattr("dengine.client._retry.RETRY_WINDOW_S", 0.0)
-    with serving() as other, Client([peer.url, other.url]) as client:
+    with serving() as other, kind([peer.url, other.url]) as client:
         peer.fail = drop
         with pytest.raises(errors.OutcomeUnknownError):
             client.put("k", "v")
         assert not other.requests
 
 
-def test_write_without_a_response_has_an_unknown_outcome(peer):
-    released = threading.Event()
-    peer.fail = lambda _: released.wait(10)
-    with Client(peer.url, timeout=0.05) as client, pytest.raises(errors.OutcomeUnknownError):
+def test_write_without_a_response_has_an_unknown_outcome(kind, peer, client_clock):
+    peer.fail = hang
+    client_clock.silent = lambda _: True
+    with kind(peer.url, timeout=0.05) as client, pytest.raises(errors.OutcomeUnknownError):
         client.put("k", "v")
-    with Client(peer.url, timeout=0.05) as client, pytest.raises(errors.UnavailableError):
+    with kind(peer.url, timeout=0.05) as client, pytest.raises(errors.UnavailableError):
         client.get("k")
-    released.set()
 
 
-def test_connection_closed_while_idle_is_not_an_unknown_outcome(peer):
+def test_connection_closed_while_idle_is_not_an_unknown_outcome(kind, peer):
     def close_after(handler: Handler) -> bool:
         handler.close_connection = True
         return False
 
     peer.fail = close_after
-    with Client(peer.url, timeout=60) as client:
+    with kind(peer.url, timeout=60) as client:
         for n in range(1, 4):
             assert client.put("k", "v") == n
             for connection in client._endpoints[0].addresses[0].idle:
@@ -208,11 +211,11 @@ def test_connection_closed_while_idle_is_not_an_unknown_outcome(peer):
     assert len(peer.keys) == 3
 
 
-def test_interrupted_response_is_not_mistaken_for_the_next(peer, monkeypatch):
+def test_interrupted_response_is_not_mistaken_for_the_next(kind, peer, monkeypatch):
     def interrupt(*_: object) -> None:
         raise KeyboardInterrupt
 
-    with Client(peer.url) as client:
+    with kind(peer.url) as client:
         client.put("a", "1")
         with monkeypatch.context() as patch:
             patch.setattr(Connection, "receive", interrupt)
@@ -224,17 +227,19 @@ def test_interrupted_response_is_not_mistaken_for_the_next(peer, monkeypatch):
         assert client.get("none") is None
 
 
-def test_infinite_timeout(peer, closed, monkeypatch):
+@pytest.mark.usefixtures("client_clock")
+def test_infinite_timeout(kind, peer, closed, monkeypatch):
     """It applies to the wait for a response. Unreachable nodes are not retried forever."""
     monkeypatch.setattr("dengine.client._retry.UNLIMITED_RETRY_S", 0.2)
-    with Client([closed, peer.url], timeout=math.inf) as client:
+    with kind([closed, peer.url], timeout=math.inf) as client:
         assert client.put("k", "v") == 1
-    with Client(closed, timeout=math.inf) as client, pytest.raises(errors.NotProposedError):
+    with kind(closed, timeout=math.inf) as client, pytest.raises(errors.NotProposedError):
         client.put("k", "v")
 
 
-def test_all_nodes_are_unreachable(closed):
-    with Client([closed, closed], timeout=0.2) as client:
+@pytest.mark.usefixtures("client_clock")
+def test_all_nodes_are_unreachable(kind, closed):
+    with kind([closed, closed], timeout=0.2) as client:
         with pytest.raises(errors.NotProposedError, match=r"nothing was changed.*refused.*refused"):
             client.put("k", "v")
         with pytest.raises(errors.UnavailableError, match="refused") as e:
@@ -256,10 +261,11 @@ def test_error_statuses_map_to_exceptions(peer, status, code, kind):
     assert type(e.value) is kind
 
 
-def test_server_that_is_not_dengine(peer):
+@pytest.mark.usefixtures("client_clock")
+def test_server_that_is_not_dengine(kind, peer):
     """The server may have applied the write, whatever its response was."""
     peer.fail = lambda h: h.answer(200, b"<html>") or True
-    with Client(peer.url, timeout=0.2) as client:
+    with kind(peer.url, timeout=0.2) as client:
         with pytest.raises(errors.UnavailableError, match="not from a node"):
             client.get("k")
         with pytest.raises(errors.OutcomeUnknownError, match="not from a node"):
@@ -278,12 +284,13 @@ def url_of(listener: socket.socket) -> str:
     return f"http://127.0.0.1:{listener.getsockname()[1]}"
 
 
-def test_silent_node_does_not_use_up_the_timeout(peer, silent):
-    with Client([url_of(silent), peer.url], timeout=60) as client:
-        started = time.monotonic()
+def test_silent_node_does_not_use_up_the_timeout(kind, peer, silent, client_clock):
+    with kind([url_of(silent), peer.url], timeout=60) as client:
+        started = client_clock.now
+        client_clock.silent = lambda _: client_clock.now == started
         assert client.put("k", "v") == 1
         assert client.get("k") == b"v"
-        assert time.monotonic() - started < 5
+        assert client_clock.now - started < 0.5
     kept, _ = silent.accept()
     with kept:
         request = kept.recv(4096)
@@ -295,30 +302,41 @@ def test_silent_node_does_not_use_up_the_timeout(peer, silent):
         silent.accept()
 
 
-def test_late_response_is_still_used(peer, silent, monkeypatch):
+def test_late_response_is_still_used(kind, peer, silent, monkeypatch):
     """A hedged request to another node does not cancel the first attempt."""
     monkeypatch.setattr("dengine.client._retry.HEDGE_DELAY_S", 0.01)
     # wait for the hedged request
     peer.fail = lambda _: select.select([silent], [], [], 10) and False
-    with Client([peer.url, url_of(silent)], timeout=60) as client:
+    with kind([peer.url, url_of(silent)], timeout=60) as client:
         assert client.put("k", "v") == 1
 
 
-def test_no_hedged_requests_to_a_cluster_that_is_usually_slow(peer, monkeypatch):
+def test_no_hedged_requests_to_a_cluster_that_is_usually_slow(
+    kind, peer, monkeypatch, client_clock
+):
+    def tick(attempts: int) -> None:
+        assert attempts == 1
+        client_clock.now = started + 0.05
+
     monkeypatch.setattr("dengine.client._retry.HEDGE_DELAY_S", 0.0)
-    with serving() as other, Client([peer.url, other.url], timeout=60) as client:
+    with serving() as other, kind([peer.url, other.url], timeout=60) as client:
         client._latency.seconds = 10.0
-        peer.fail = lambda _: threading.Event().wait(0.05)
+        started = client_clock.now
+        client_clock.silent = tick
+        peer.fail = lambda _: not eventually("time passes", lambda: client_clock.now > started, 20)
         client.put("k", "v")
-        assert not other.requests
+    assert not other.requests
 
 
-def test_write_without_a_leader_is_known_to_have_failed(peer, monkeypatch):
+def test_write_without_a_leader_is_known_to_have_failed(kind, peer, monkeypatch, client_clock):
     """Nodes report this at their deadline. No attempt starts whose response would be too late."""
     monkeypatch.setattr("dengine.client._retry.HEDGE_DELAY_S", 0.05)
+    started, both_asked = client_clock.now, threading.Barrier(2)
+    client_clock.silent = lambda _: client_clock.now == started
 
     def no_leader(handler: Handler) -> bool:
-        threading.Event().wait(0.6)
+        both_asked.wait(20)
+        client_clock.now = started + 0.6
         handler.problem(503, "not_proposed")
         return True
 
@@ -327,23 +345,21 @@ def test_write_without_a_leader_is_known_to_have_failed(peer, monkeypatch):
         for node in nodes:
             node.fail = no_leader
         with (
-            Client([node.url for node in nodes], timeout=1.0) as client,
+            kind([node.url for node in nodes], timeout=1.0) as client,
             pytest.raises(errors.NotProposedError, match="nothing was changed"),
         ):
             client.put("k", "v")
         assert sum(len(node.requests) for node in nodes) == 2
 
 
-def test_threads_do_not_wait_for_each_other(silent):
+def test_threads_do_not_wait_for_each_other(silent, client_clock):
+    """No call times out until all eight are waiting for the node."""
+    waiting = set()
+    client_clock.silent = lambda _: waiting.add(threading.get_ident()) or len(waiting) == 8
     with Client(url_of(silent), timeout=0.5) as client, ThreadPoolExecutor(8) as threads:
-
-        def seconds(_: int) -> float:
-            started = time.monotonic()
+        for call in [threads.submit(client.get, "k") for _ in range(8)]:
             with pytest.raises(errors.UnavailableError, match="no response"):
-                client.get("k")
-            return time.monotonic() - started
-
-        assert max(threads.map(seconds, range(8))) < 1.5
+                call.result()
 
 
 def test_threads_use_separate_connections_and_reuse_them(peer):
@@ -358,9 +374,7 @@ def test_threads_use_separate_connections_and_reuse_them(peer):
 
 def test_client_waits_for_a_node_to_start():
     """Neither a refused connection nor a restart ends a call before its timeout."""
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
+    [port] = free_ports(1)
     with Client(f"127.0.0.1:{port}", timeout=60) as client, ThreadPoolExecutor(1) as thread:
         target = client._endpoints[0].addresses[0]
         for _ in range(2):
@@ -371,17 +385,17 @@ def test_client_waits_for_a_node_to_start():
                 client.close()
 
 
-def test_no_retry_is_sent_after_the_retry_window(peer, monkeypatch):
+def test_no_retry_is_sent_after_the_retry_window(kind, peer, monkeypatch, client_clock):
     """This holds however much of the timeout is left, and also if connecting is slow."""
     monkeypatch.setattr("dengine.client._retry.RETRY_WINDOW_S", 0.3)
     times = []
-    peer.fail = lambda h: times.append(time.monotonic()) or drop(h)
-    with Client(peer.url, timeout=60) as client, pytest.raises(errors.OutcomeUnknownError):
+    peer.fail = lambda h: times.append(client_clock.now) or drop(h)
+    with kind(peer.url, timeout=60) as client, pytest.raises(errors.OutcomeUnknownError):
         client.put("k", "v")
     assert len(times) > 2
-    assert times[-1] - times[0] < 0.4
+    assert times[-1] - times[0] <= 0.3
     attempts = Attempts(0.3)
-    attempts.begin(time.monotonic() - 0.4)
+    attempts.begin(client_clock.now - 0.4)
     connection = Connection(socket.AF_INET, ("127.0.0.1", peer.server_port), [])
     connection.start(b"PUT /kv/late HTTP/1.1\r\n\r\n", attempts)
     with pytest.raises(TransportError, match="in time"):
@@ -406,24 +420,22 @@ def test_kernel_drops_data_that_is_never_acknowledged(silent, monkeypatch):
     connection.abort()
 
 
-def test_trickling_response_does_not_outlast_the_timeout(peer):
-    def drip(handler: Handler) -> bool:
-        handler.send_response(200)
-        handler.end_headers()
-        with suppress(OSError):
-            for _ in range(100):
-                handler.wfile.write(b"x")
-                threading.Event().wait(0.05)
-        return True
+def test_trickling_response_does_not_outlast_the_timeout(kind, silent, client_clock):
+    def drip(_: int) -> None:
+        if not accepted:
+            accepted.append(silent.accept()[0])
+            accepted[0].sendall(b"HTTP/1.1 200 OK\r\n\r\n")
+        accepted[0].sendall(b"x")
+        client_clock.now += 0.05
+        assert client_clock.now < started + 0.4
 
-    peer.fail = drip
-    started = time.monotonic()
-    with Client(peer.url, timeout=0.3) as client, pytest.raises(errors.UnavailableError):
+    accepted, started, client_clock.silent = [], client_clock.now, drip
+    with kind(url_of(silent), timeout=0.3) as client, pytest.raises(errors.UnavailableError):
         client.get("k")
-    assert time.monotonic() - started < 2
+    accepted[0].close()
 
 
-def test_early_rejection_is_read_while_still_sending(silent):
+def test_early_rejection_is_read_while_still_sending(kind, silent):
     """Nodes and proxies respond to an oversized request at once and close the connection."""
 
     def refuse() -> None:
@@ -432,7 +444,7 @@ def test_early_rejection_is_read_while_still_sending(silent):
             connection.recv(100)
             connection.sendall(b"HTTP/1.1 413 Too Large\r\nContent-Length: 0\r\n\r\n")
 
-    with ThreadPoolExecutor(1) as thread, Client(url_of(silent), timeout=60) as client:
+    with ThreadPoolExecutor(1) as thread, kind(url_of(silent), timeout=60) as client:
         thread.submit(refuse)
         with pytest.raises(errors.TooLargeError):
             client.put("k", bytes(50 << 20))
@@ -506,55 +518,61 @@ def fake_dns(monkeypatch: pytest.MonkeyPatch, *found: str) -> list[str]:
     return lookups
 
 
-def test_host_name_with_several_addresses(peer, monkeypatch):
+def test_host_name_with_several_addresses(kind, peer, monkeypatch):
     """Only one address works, as when localhost includes ::1 but the server listens on IPv4."""
     lookups = fake_dns(monkeypatch, "::1", "127.0.0.2", "127.0.0.1")
-    with Client(f"node.example:{peer.server_port}", timeout=60) as client:
+    with kind(f"node.example:{peer.server_port}", timeout=60) as client:
         for n in range(1, 4):
             assert client.put("k", "v") == n
     assert lookups == ["node.example"]
 
 
-def test_host_name_is_resolved_again_when_the_node_has_moved(peer, monkeypatch):
+@pytest.mark.usefixtures("client_clock")
+def test_host_name_is_resolved_again_when_the_node_has_moved(kind, peer, monkeypatch):
     fake_dns(monkeypatch, "127.0.0.2")
-    with Client(f"node.example:{peer.server_port}", timeout=0.2) as client:
+    with kind(f"node.example:{peer.server_port}", timeout=0.2) as client:
         with pytest.raises(errors.NotProposedError, match=r"\(127\.0\.0\.2\): Connection refused"):
             client.put("k", "v")
         fake_dns(monkeypatch, "127.0.0.1")
-        client._timeout = 60
-        assert client.put("k", "v") == 1
+        assert client.put("k", "v", timeout=60) == 1
 
 
-def test_host_name_is_resolved_again_when_its_address_is_silent(peer, monkeypatch):
+def test_host_name_is_resolved_again_when_its_address_is_silent(
+    kind, peer, monkeypatch, client_clock
+):
     monkeypatch.setattr("dengine.client._retry.SILENCE_S", 0.05)
     fake_dns(monkeypatch, "127.0.0.2")
     with (
         serving(peer.server_port, "127.0.0.2") as old,
-        Client(f"node.example:{peer.server_port}", timeout=20) as client,
+        kind(f"node.example:{peer.server_port}", timeout=20) as client,
     ):
         assert client.put("k", "old") == 1
+        started = client_clock.now
+        client_clock.silent = lambda attempts: attempts == 1 and client_clock.now < started + 1
         old.fail = hang
         fake_dns(monkeypatch, "127.0.0.1")
         assert client.put("k", "new") == 1
     assert peer.store[b"k"] == (b"new", 1)
 
 
-def test_silent_proxy_is_asked_again(peer, monkeypatch):
+def test_silent_proxy_is_asked_again(kind, peer, client_clock):
     """The proxy has sent the first two attempts to a frozen node."""
-    monkeypatch.setattr("dengine.client._retry.SILENCE_S", 0.05)
-    peer.fail = lambda h: len(peer.requests) < 3 and hang(h)
-    with Client(peer.url, timeout=20) as client:
+    hanging = []
+    client_clock.silent = lambda attempts: attempts == len(hanging)
+    peer.fail = lambda h: len(hanging) < 2 and (hanging.append(h) or hang(h))
+    with kind(peer.url, timeout=20) as client:
         assert client.put("k", "v") == 1
     assert len(peer.keys) == 3
     assert len({*peer.keys}) == 1
 
 
-def test_silent_address_gets_at_most_three_attempts(peer, monkeypatch):
+def test_silent_address_gets_at_most_three_attempts(kind, peer, monkeypatch, client_clock):
     monkeypatch.setattr("dengine.client._retry.SILENCE_S", 0.01)
     peer.fail = hang
-    with Client(peer.url, timeout=1.5) as client, pytest.raises(errors.OutcomeUnknownError):
+    client_clock.silent = lambda attempts: attempts == len(peer.requests)
+    with kind(peer.url, timeout=1.5) as client, pytest.raises(errors.OutcomeUnknownError):
         client.put("k", "v")
-    assert 1 < len(peer.requests) <= 3
+    assert len(peer.requests) == 3
 
 
 def hang(handler: Handler) -> bool:
@@ -589,7 +607,7 @@ def test_error_names_a_key_that_a_proxy_refuses(peer, key):
         client.put(key, "v")
 
 
-def test_hanging_dns_lookup_does_not_outlast_the_timeout(peer, monkeypatch):
+def test_hanging_dns_lookup_does_not_outlast_the_timeout(kind, peer, monkeypatch):
     released = threading.Event()
     lookup = socket.getaddrinfo
     monkeypatch.setattr(
@@ -600,34 +618,35 @@ def test_hanging_dns_lookup_does_not_outlast_the_timeout(peer, monkeypatch):
         ),
     )
     with (
-        Client("node.example:1", timeout=0.2) as client,
+        kind("node.example:1", timeout=0.2) as client,
         pytest.raises(errors.NotProposedError, match=r"timed out resolving node\.example"),
     ):
         client.put("k", "v")
-    with Client(["node.example:1", peer.url], timeout=60) as client:
+    with kind(["node.example:1", peer.url], timeout=60) as client:
         assert client.put("k", "v") == 1
     released.set()
 
 
-def test_unresolvable_host_name():
+@pytest.mark.usefixtures("client_clock")
+def test_unresolvable_host_name(kind):
     with (
-        Client("no..name:1", timeout=0.2) as client,
+        kind("no..name:1", timeout=0.2) as client,
         pytest.raises(errors.UnavailableError, match=r"cannot resolve no\.\.name"),
     ):
         client.get("k")
 
 
 # -------------------------------------------------------------------------------- wrong ports
-def test_error_identifies_the_health_port(peer):
+def test_error_identifies_the_health_port(kind, peer):
     peer.fail = lambda h: h.wfile.write(problem(Problem.NO_CHECK)) and drop(h)
-    with Client(peer.url) as client:
+    with kind(peer.url) as client:
         for call in (lambda: client.get("k"), lambda: client.put("k", "v")):
             with pytest.raises(errors.RequestError, match=r"health port.*use its HTTP port"):
                 call()
 
 
-def test_error_identifies_the_raft_port(peer):
+def test_error_identifies_the_raft_port(kind, peer):
     assert any(RAFT.decode() in words for words in FAULTS.values())
     peer.fail = lambda h: h.wfile.write(b"\x50\0\0\0\1" + RAFT) and drop(h)
-    with Client(peer.url) as client, pytest.raises(errors.RequestError, match=r"Raft.*HTTP port"):
+    with kind(peer.url) as client, pytest.raises(errors.RequestError, match=r"Raft.*HTTP port"):
         client.put("k", "v")

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from dengine import Client, Page, errors
-from tests.support.blocking_client import Awaited
 from tests.support.fake_node import Peer, drop, serving
 from tests.support.fake_streams import ITEM, stream
 
@@ -24,12 +23,12 @@ PAIRS = [
 INNER = PAIRS[1:5]
 
 
-@pytest.fixture(params=[Client, Awaited], ids=["blocking", "asyncio"])
-def client(request: pytest.FixtureRequest, peer: Peer) -> Iterator[Any]:
+@pytest.fixture
+def client(kind: Any, peer: Peer) -> Iterator[Any]:
     """A client of a fake node that contains PAIRS."""
     peer.store = {key: (value, 10 + n) for n, (key, value) in enumerate(PAIRS)}
     peer.revision = 20
-    with request.param(peer.url, timeout=60) as client:
+    with kind(peer.url, timeout=60) as client:
         yield client
 
 
@@ -130,9 +129,9 @@ def test_connection_is_reused_if_the_response_ends_late(peer: Peer) -> None:
     assert len(ports) == 1
 
 
-def test_range_read_fails_over(client: Any, peer: Peer) -> None:
+def test_range_read_fails_over(kind: Any, client: Any, peer: Peer) -> None:
     peer.fail = drop
-    with serving() as other, type(client)([peer.url, other.url], timeout=60) as both:
+    with serving() as other, kind([peer.url, other.url], timeout=60) as both:
         assert list(both.items()) == []
         assert both.scan() == Page([], 0, None)
         assert len(other.requests) == 2
@@ -164,6 +163,7 @@ def test_truncated_response_raises(
     assert client.get("a") == b"0"
 
 
+@pytest.mark.usefixtures("client_clock")
 def test_stalled_response_times_out(client: Any, peer: Peer) -> None:
     released = threading.Event()
     peer.fail = lambda h: stream(h, ITEM) and released.wait(20)

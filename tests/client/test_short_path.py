@@ -11,18 +11,17 @@ import random
 import selectors
 import sys
 import threading
+import time
 from contextlib import suppress
 
 import pytest
 
 from dengine import AsyncClient, Client, errors
-from tests.support.blocking_client import Awaited
 from tests.support.cluster import eventually
 from tests.support.engines import run, until
 from tests.support.fake_node import drop, serving
 from tests.support.processes import child, finish, in_fork
 
-both = pytest.mark.parametrize("kind", [Client, Awaited])
 HEAD = (
     b"HTTP/1.1 200 OK\r\nDate: today\r\nDengine-Revision: 7\r\nContent-Type: a/b\r\n"
     b"Content-Length: 5\r\n\r\n"
@@ -45,7 +44,6 @@ def open_files():
     return set(os.listdir("/proc/self/fd"))
 
 
-@both
 def test_results_of_a_real_node_do_not_need_the_retry_loop(url, kind, monkeypatch):
     """Fails if the node's response headers change, which would only make the clients slow."""
     monkeypatch.setattr("dengine.client._sync.WAIT_S", 20)
@@ -62,7 +60,6 @@ def test_results_of_a_real_node_do_not_need_the_retry_loop(url, kind, monkeypatc
         assert client.count("short") == 1
 
 
-@both
 def test_requests_and_responses_of_any_size(url, kind):
     with kind(url, 60) as client:
         for size in (0, 1, 65_000, 65_536, 1_000_000):
@@ -71,12 +68,11 @@ def test_requests_and_responses_of_any_size(url, kind):
             assert client.get(bytes(range(256))) == value
 
 
-@both
 def test_response_in_pieces(peer, kind):
     def respond(handler):
         for piece in (whole[:cut], whole[cut:]):
             handler.wfile.write(piece)
-            threading.Event().wait(0.002)
+            time.sleep(0.002)
         return True
 
     whole = HEAD + b"value"
@@ -88,7 +84,7 @@ def test_response_in_pieces(peer, kind):
     assert len(peer.requests) == len(cuts)
 
 
-@both
+@pytest.mark.usefixtures("client_clock")
 @pytest.mark.parametrize(
     "response",
     [b"", HEAD + b"val", HEAD + b"{bad}", HEAD.replace(b"200 OK", b"504 Timeout") + b"later"],
@@ -103,7 +99,6 @@ def test_write_that_was_sent_has_an_unknown_outcome(peer, kind, response):
     assert len(set(peer.keys[1:])) == 1
 
 
-@both
 def test_rejection_after_a_lost_first_attempt_is_still_unknown(peer, kind):
     with serving() as other, kind([peer.url, other.url], 60) as client:
         client._latency.seconds = 100.0  # no hedging
@@ -115,7 +110,6 @@ def test_rejection_after_a_lost_first_attempt_is_still_unknown(peer, kind):
         assert other.keys == peer.keys[1:]
 
 
-@both
 def test_first_attempt_starts_the_retry_window(peer, kind, monkeypatch):
     monkeypatch.setattr("dengine.client._retry.RETRY_WINDOW_S", 0.0)
     with kind(peer.url, 60) as client:

@@ -10,9 +10,6 @@ from contextlib import ExitStack, chdir, contextmanager, suppress
 import pytest
 
 from dengine import Client, errors
-from tests.support.blocking_client import Awaited
-
-both = pytest.mark.parametrize("kind", [Client, Awaited])
 
 
 @contextmanager
@@ -37,7 +34,6 @@ def forwarding(directory, port):
             thread.join()
 
 
-@both
 @pytest.mark.parametrize("name", ["a", "ü, b", "/".join(["long" * 50] * 3)], ids=len)
 def test_requests_and_ranges(tmp_path, node_port, kind, name):
     with (
@@ -59,7 +55,7 @@ def test_relative_path_survives_a_change_of_directory(tmp_path, node_port):
         assert client.put("unix", "v") == next(watch).revision
 
 
-@both
+@pytest.mark.usefixtures("client_clock")
 @pytest.mark.parametrize(
     ("name", "reason"),
     [

@@ -25,12 +25,17 @@ def loop_in_thread():
 
 
 def run(loop, function, *args, **named):
-    """Call the function on the loop, and await its result if that is awaitable."""
+    """Call the function on the loop, and await its result if that is awaitable.
+
+    `loop` runs in another thread, or is a function like `asyncio.run`.
+    """
 
     async def call():
         result = function(*args, **named)
         return await result if inspect.isawaitable(result) else result
 
+    if callable(loop):
+        return loop(call())
     return asyncio.run_coroutine_threadsafe(call(), loop).result(WAIT_S)
 
 

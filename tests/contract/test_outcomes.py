@@ -157,6 +157,7 @@ def refuse(peer: Peer, name: str) -> None:
     peer.fail = lambda h: h.wfile.write(problem(NUMBERS[name])) and drop(h)
 
 
+@pytest.mark.usefixtures("client_clock")
 @pytest.mark.parametrize("name", FAILURES)
 def test_client_raises_the_error_of_the_row(peer: Peer, name: str) -> None:
     row = OUTCOMES[name]
@@ -188,6 +189,7 @@ def test_client_retries_only_if_the_row_allows_it(peer: Peer, name: str) -> None
             assert not other.requests
 
 
+@pytest.mark.usefixtures("client_clock")
 @pytest.mark.parametrize("name", FAILURES)
 def test_transient_errors_from_a_retrying_proxy_are_unknown_outcomes(peer: Peer, name: str) -> None:
     row = OUTCOMES[name]

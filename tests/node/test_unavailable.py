@@ -49,6 +49,7 @@ def signal_others(cluster: Cluster, number: signal.Signals) -> None:
         cluster.nodes[i].process.send_signal(number)
 
 
+@pytest.mark.usefixtures("client_clock")
 @pytest.mark.long
 def test_node_refuses_at_once_and_says_why(cluster: Cluster) -> None:
     node = cluster.nodes[1]

@@ -88,6 +88,7 @@ def test_client_error_explains_the_tls_problem(
     raised.match(expected)
 
 
+@pytest.mark.usefixtures("client_clock")
 def test_https_to_a_plain_port_suggests_http(tmp_path: Path) -> None:
     with (
         Cluster(tmp_path, n=1) as plain,
@@ -98,6 +99,7 @@ def test_https_to_a_plain_port_suggests_http(tmp_path: Path) -> None:
         assert plain.get(1, "k").status == 404
 
 
+@pytest.mark.usefixtures("client_clock")
 @pytest.mark.parametrize(
     ("presented", "expected"),
     [
@@ -121,7 +123,6 @@ def test_invalid_client_certificate_is_rejected(
         CONTEXTS[port].load_cert_chain(*pair(certs, "web"))
     with one:
         url = f"https://{HOST}:{one.nodes[1].http}"
-        # The timeout expires between two attempts; during one, the outcome would be unknown.
         with (
             Client(
                 url,

@@ -183,6 +183,7 @@ def test_transact_reruns_only_after_a_failed_comparison() -> None:
     assert len(runs) == 3
 
 
+@pytest.mark.usefixtures("client_clock")
 def test_lost_response_retries_the_request_without_rerunning_the_function(peer: Peer) -> None:
     """Every retry has the same idempotency key, and the outcome is finally reported as unknown."""
     runs = []

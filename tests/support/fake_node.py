@@ -15,6 +15,7 @@ class Peer(ThreadingHTTPServer):
     """Serves an in-memory store. If `fail` returns True, it has handled or dropped the request."""
 
     daemon_threads = False
+    request_queue_size = 128  # a connection that does not fit is delayed by a second
 
     def __init__(self, port: int = 0, host: str = "127.0.0.1") -> None:
         super().__init__((host, port), Handler)
