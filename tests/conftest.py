@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from hypothesis import HealthCheck, settings
 
 import dengine
 from dengine._system import logs
@@ -59,6 +60,15 @@ WORKERS = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
 # Background jobs ignore SIGINT and nohup ignores SIGHUP; the nodes would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.signal(signal.SIGHUP, signal.SIG_DFL)
+# Property tests draw the same examples on every run, however slow the machine is.
+settings.register_profile(
+    "dengine",
+    derandomize=True,
+    deadline=None,
+    max_examples=200,
+    suppress_health_check=[HealthCheck.too_slow],
+)
+settings.load_profile("dengine")
 
 
 @pytest.fixture(params=("DiskFirst", "MemFirst"))
@@ -89,16 +99,17 @@ class DrainedLogCapture(pytest.LogCaptureFixture):
 
     @property
     def records(self) -> list[logging.LogRecord]:
-        self.drain()
+        drain_log()
         return super().records
 
     @property
     def text(self) -> str:
-        self.drain()
+        drain_log()
         return super().text
 
-    def drain(self) -> None:
-        eventually("the log queue is empty", lambda: not logs._queue.behind, 10)
+
+def drain_log() -> None:
+    eventually("the log queue is empty", lambda: not logs._queue.behind, 10)
 
 
 @pytest.fixture
@@ -118,10 +129,11 @@ def closed() -> Iterator[str]:
 
 @pytest.fixture(autouse=True)
 def _isolate_logging() -> Iterator[None]:
-    """Keep a command that configures the log, or a repeated warning, from affecting later tests."""
+    """Keep log settings, queued records and repeated warnings from affecting later tests."""
     logger = logging.getLogger("dengine")
     level, handlers = logger.level, logger.handlers[:]
     yield
+    drain_log()
     if logger.level != level:
         logger.setLevel(level)
     logger.handlers[:] = handlers

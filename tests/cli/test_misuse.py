@@ -18,6 +18,7 @@ from dengine import config
 from dengine.client import Client
 from dengine.errors import ConfigError, CorruptionError
 from tests.cli.invoke import dengine as run
+from tests.support.cluster import free_ports
 from tests.support.data_directory import overwrite, populate
 from tests.support.processes import WAIT_S
 
@@ -94,7 +95,9 @@ def test_rejoin_keeps_a_hard_state_of_a_newer_format(directory: Path, tmp_path: 
         f'[cluster]\nnode_id = 1\ndb_root_dir = "{directory}"\n'
         'initial_cluster = [{ id = 1, address = "127.0.0.1:9081" }]\n'
     )
-    refused = run("rejoin", directory, "--config-path", file, "--health", "127.0.0.1:1")
+    refused = run(
+        "rejoin", directory, "--config-path", file, "--health", f"127.0.0.1:{free_ports(1)[0]}"
+    )
     assert (refused.exit_code, "newer format" in refused.output) == (1, True)
     assert (directory / "meta").read_bytes() == before
 

@@ -4,7 +4,7 @@ import struct
 from itertools import product
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from dengine._core.base.crc import checksum
@@ -14,8 +14,6 @@ from tests.sim import views
 OK, END, SHORT, LENGTH, CRC, ORDER, KIND = range(7)
 MAX_KEY, MAX_VALUE = 4096, 16 << 20
 MAX_RECORD = 32 + MAX_VALUE + (512 << 10)
-settings.register_profile("core", derandomize=True, deadline=None, max_examples=200)
-settings.load_profile("core")
 
 u64 = st.integers(0, 2**64 - 1)
 u32 = st.integers(0, 2**32 - 1)

@@ -3,7 +3,7 @@
 import struct
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from dengine._core.base.crc import checksum
@@ -34,8 +34,6 @@ KINDS = range(1, 21)
     HELD,
 ) = KINDS
 FRAME_MAX = (1 << 20) + 32 + (16 << 20) + (512 << 10) + 4096
-settings.register_profile("core", derandomize=True, deadline=None, max_examples=200)
-settings.load_profile("core")
 
 BODIES = {
     HELLO: struct.pack("<HQQQQQQQQ", 1, 7, 1, 9, 2, 40, 5, 99, 3),

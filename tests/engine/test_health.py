@@ -70,7 +70,9 @@ def test_checks_and_metrics(tmp_path: Path, loop: Loop, uv: bool) -> None:
             metrics = (await fetch(port, "/metrics")).body.decode()
             assert 'dengine_role{role="leader"} 1.0' in metrics
             assert "dengine_http" not in metrics  # an Engine has no HTTP API port
-            refused = await fetch(port, "/admin/member/add?id=2&address=127.0.0.1:1", "POST")
+            refused = await fetch(
+                port, f"/admin/member/add?id=2&address=127.0.0.1:{free_ports(1)[0]}", "POST"
+            )
             assert (refused.status, refused.json["code"]) == (400, "bad_change")
             assert "opened by its directory only" in refused.json["detail"]
         assert (await fetch(port, "/health")).status == 0

@@ -25,6 +25,7 @@ from dengine.errors import (
 from tests.support.cluster import Cluster, free_ports
 from tests.support.data_directory import break_descriptors, fail_log
 from tests.support.engines import Loop, others, run, three, until
+from tests.support.leaks import new_threads
 from tests.support.processes import child, finish, in_fork
 
 
@@ -89,7 +90,7 @@ def test_failed_or_cancelled_start_leaks_nothing(tmp_path: Path, loop: Loop) -> 
             second = Engine.open(directory, loop=loop)
             with pytest.raises(LockedError):
                 await second.start()
-        threads = threading.active_count()
+        threads = new_threads()
         for delay in (0, 0, 0.001, 0.01):
             cancelled = Engine.open(directory, loop=loop)
             with contextlib.suppress(TimeoutError):
@@ -100,7 +101,7 @@ def test_failed_or_cancelled_start_leaks_nothing(tmp_path: Path, loop: Loop) -> 
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
-        assert threading.active_count() == threads
+        assert threads() == []
         async with Engine.open(directory, loop=loop) as e:
             assert await e.get("k") == b"v"
 
@@ -269,7 +270,7 @@ def test_failed_node_disconnects_from_its_peers(tmp_path: Path, loop: Loop) -> N
             with pytest.raises(ConnectionRefusedError):
                 await asyncio.open_connection(host, int(port))
             for node in followers:
-                assert len(node.status()["connected"]) == 1
+                await until("one peer is left", lambda n=node: len(n.status()["connected"]) == 1)
 
     run(main())
 
@@ -302,7 +303,9 @@ def test_close_while_a_member_is_added(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
         async with Engine.open(settings, loop=loop) as e:
             await e.put("k", "v")
-            adding = asyncio.create_task(e.change_members("add", 2, "127.0.0.1:9"))
+            adding = asyncio.create_task(
+                e.change_members("add", 2, f"127.0.0.1:{free_ports(1)[0]}")
+            )
             await asyncio.sleep(0)
             await e.close()
             try:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.cluster import Answer, Cluster, Node, request
+from tests.support.cluster import Answer, Cluster, Node, free_ports, request
 
 
 @pytest.fixture(scope="module")
@@ -99,5 +99,9 @@ def test_options_are_refused_rather_than_ignored(node: Node) -> None:
     for query in ("ttl=5", "lease=5"):
         put = {"then": [{"put": {"key": "permanent", "value": "v"}}]}
         assert send(node.http, f"/txn?{query}", put).status == 400
-    added = request(node.health, "POST", "/admin/member/add?id=2&address=127.0.0.1:1&promote=true")
+    added = request(
+        node.health,
+        "POST",
+        f"/admin/member/add?id=2&address=127.0.0.1:{free_ports(1)[0]}&promote=true",
+    )
     assert (added.status, "must be 1 or 0" in added.json["detail"]) == (400, True)

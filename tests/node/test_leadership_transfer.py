@@ -74,7 +74,7 @@ def test_transfer_to_each_node_in_turn(tmp_path: Path) -> None:
         assert state["revision"] == len(statuses)
 
 
-def test_impossible_transfers_are_refused(tmp_path: Path) -> None:
+def test_impossible_transfers_are_refused(tmp_path: Path, closed: str) -> None:
     with Cluster(tmp_path) as cluster:
         leader = cluster.wait_leader()
         code, output = transfer(cluster, "--to", "9")
@@ -88,7 +88,7 @@ def test_impossible_transfers_are_refused(tmp_path: Path) -> None:
                 cluster.kill(i)
         code, output = transfer(cluster)
         assert code == 3, output
-        code, output = transfer(cluster, "--health", "127.0.0.1:1")
+        code, output = transfer(cluster, "--health", closed)
         assert (code, "no leader found" in output) == (3, True)
 
 

@@ -123,8 +123,8 @@ def test_lead_resumes_after_an_outage_without_waiting_for_its_old_lease(cluster:
     assert tokens[1] > tokens[0]
 
 
-def test_lead_raises_an_error_from_another_cluster(tmp_path: Path) -> None:
-    with dengine.open(tmp_path / "store") as store, Client("127.0.0.1:1", timeout=0.1) as other:
+def test_lead_raises_an_error_from_another_cluster(tmp_path: Path, closed: str) -> None:
+    with dengine.open(tmp_path / "store") as store, Client(closed, timeout=0.1) as other:
         with pytest.raises(errors.NotProposedError):
             store.lead("scheduler", lambda: other.put("k", "v"))
         assert store.count() == 0

@@ -87,6 +87,13 @@ def nodes_of(path: Path) -> list[ast.AST]:
     ]
 
 
+@pytest.fixture(autouse=True, scope="module")
+def _free_syntax_trees() -> Iterator[None]:
+    """They would make each garbage collection in later tests long enough to cause an election."""
+    yield
+    nodes_of.cache_clear()
+
+
 def imported_by_python(path: Path) -> Iterator[str]:
     for node in nodes_of(path):
         if isinstance(node, ast.Import):

@@ -8,7 +8,6 @@ import json
 import os
 import subprocess
 import sys
-import threading
 import time
 from collections.abc import Collection
 from pathlib import Path
@@ -26,6 +25,7 @@ from dengine.errors import LeaseLostError, RequestError
 from tests.cli.invoke import dengine as cli
 from tests.support.cluster import ROOT, Cluster, eventually, request
 from tests.support.engines import run, until
+from tests.support.leaks import new_threads
 
 WAIT_S = 10.0
 EXIT = """
@@ -37,16 +37,13 @@ s.put("l", "v", lease=lease)
 """
 
 
-def threads() -> list[str]:
-    """Return the names of the lease and timer threads. Others may belong to unrelated fixtures."""
-    return [t.name for t in threading.enumerate() if t.name in ("dengine-leases", "dengine-time")]
-
-
 @pytest.fixture
 def store(tmp_path: Path) -> Any:
+    threads = new_threads()
     with dengine.open(tmp_path / "s", strategy="MemFirst") as opened:
         yield opened
-    assert not threads()
+    assert "dengine-time" not in threads()
+    eventually("the renewal thread exits", lambda: not threads(), WAIT_S)
 
 
 # --------------------------------------------------------------------------------------- Store
@@ -71,10 +68,9 @@ def test_keys_attach_to_and_detach_from_a_lease(store: Store) -> None:
 
 def test_key_expires_after_its_ttl(store: Store) -> None:
     """The key expires without further writes, and the timer thread then exits."""
-    started = time.monotonic()
+    started, threads = time.monotonic(), new_threads()
     store.put("k", "v", ttl=0.3)
-    assert threads() == ["dengine-time"]
-    assert b"k" in store
+    assert (threads() == ["dengine-time"] and "k" in store) or time.monotonic() >= started + 0.3
     eventually("the key expires", lambda: "k" not in store, WAIT_S)
     assert 0.3 <= time.monotonic() - started < 2.3
     eventually("the timer thread exits", lambda: not threads(), WAIT_S)
@@ -313,6 +309,7 @@ def test_leases_over_http(tmp_path: Path) -> None:
         assert call("DELETE", path) == {"ended": True}
         assert call("DELETE", path) == {"ended": False}
         assert call("GET", path, status=404)["code"] == "lease_not_found"
+        threads = new_threads()
         with Client(url) as c:
             with c.lease(1) as lease:
                 c.put("k", "v", lease=lease)

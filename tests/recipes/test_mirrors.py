@@ -14,6 +14,7 @@ from dengine import Change, Engine, Event
 from dengine._core.node import status
 from dengine.errors import ClosedError
 from tests.support.engines import run
+from tests.support.leaks import new_threads
 
 SMALL = {"watch.history_bytes": 64 << 10}
 
@@ -81,6 +82,7 @@ def test_mirror_that_falls_behind_reports_the_difference(tmp_path: Path) -> None
 
 
 def test_mirror_stops_when_unreferenced_or_its_store_closes(tmp_path: Path) -> None:
+    threads = new_threads()
     with dengine.open(tmp_path / "s") as s:
         mirror = s.mirror()
         unreferenced = s.mirror()
@@ -94,7 +96,7 @@ def test_mirror_stops_when_unreferenced_or_its_store_closes(tmp_path: Path) -> N
     mirror._thread.join(10)
     with pytest.raises(ClosedError, match="the store is closed"):
         len(mirror)
-    assert not [t for t in threading.enumerate() if t.name == "dengine-mirror"]
+    assert "dengine-mirror" not in threads()
 
 
 def test_async_mirror_is_awaited_and_closed_from_another_loop(tmp_path: Path) -> None:

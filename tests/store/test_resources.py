@@ -10,8 +10,9 @@ import pytest
 import dengine
 from dengine.errors import StorageError
 from tests.store.resident_memory import resident_bytes
+from tests.support.cluster import eventually
 from tests.support.data_directory import overwrite, populate, segments
-from tests.support.processes import child, finish
+from tests.support.processes import WAIT_S, child, finish
 
 
 def test_log_with_more_segments_than_the_descriptor_limit(directory: Path) -> None:
@@ -96,14 +97,14 @@ def test_open_and_close_leak_nothing(directory: Path, tmp_path: Path) -> None:
     for i in range(20):
         use(i)
     gc.collect()
-    fds = len(os.listdir("/proc/self/fd"))
-    threads = len(os.listdir("/proc/self/task"))
+    fds = set(os.listdir("/proc/self/fd"))
+    threads = set(os.listdir("/proc/self/task"))
     memory = resident_bytes()
     for i in range(200):
         use(i)
     gc.collect()
-    assert len(os.listdir("/proc/self/fd")) == fds
-    assert len(os.listdir("/proc/self/task")) == threads
+    assert set(os.listdir("/proc/self/fd")) <= fds
+    eventually("its threads exit", lambda: set(os.listdir("/proc/self/task")) <= threads, WAIT_S)
     assert resident_bytes() - memory < 8 << 20
 
 

@@ -111,8 +111,9 @@ def free_ports(count: int) -> list[int]:
     found: list[int] = []
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
     workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
+    share = 17_000 // workers  # contiguous, because `dengine init` also takes the next ports
     while len(found) < count:
-        port = random.SystemRandom().randrange(15_000 + worker, 32_000, workers)
+        port = 15_000 + worker * share + random.SystemRandom().randrange(share)
         with socket.socket() as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             try:

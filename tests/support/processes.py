@@ -27,10 +27,11 @@ def child(code: str, *arguments: object, **more: Any) -> "subprocess.Popen[bytes
 
 def finish(process: "subprocess.Popen[bytes]") -> tuple[int, str, str]:
     """Wait for the process and return its exit status, stdout and stderr."""
-    try:
-        out, err = process.communicate(timeout=WAIT_S)
-    finally:
-        process.kill()
+    with process:
+        try:
+            out, err = process.communicate(timeout=WAIT_S)
+        finally:
+            process.kill()
     return process.returncode, out.decode(), err.decode()
 
 
