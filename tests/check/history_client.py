@@ -17,7 +17,7 @@ import asyncio
 import random
 import time
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, cast
@@ -453,6 +453,7 @@ async def record(
     policies: Sequence[str] = POLICIES,
     lives: Mapping[int, int] | None = None,
     alone: bool = False,
+    started: Callable[[Recorder], object] = lambda _: None,
 ) -> Totals:
     """Record a history until `seconds` have passed or `operations` are recorded.
 
@@ -460,12 +461,14 @@ async def record(
     one cluster need different seeds. `lives[node]` is the node's incarnation, read on each connect.
     Increment it before restarting the node, which allows stricter checks. Set `alone` if there are
     no other writers and no earlier writes in flight: every revision must then be in this history.
+    `started` receives the recorder, whose `totals` grow and whose `finished` can be set.
     """
     if seconds is None and operations is None:
         raise ValueError("either seconds or operations is required")
     base = await current_revision(endpoints) if alone else None
     with Writer(path, base, seed=seed, clients=clients, keys=keys, nodes=sorted(endpoints)) as out:
         recorder = Recorder(endpoints, out, seed, policies, lives)
+        started(recorder)
         return await recorder.run(clients, keys, seconds, operations)
 
 

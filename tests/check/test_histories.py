@@ -27,6 +27,7 @@ from tests.check.oracle import register_explains, store_explains
 from tests.check.search import Key, by_key, search, search_all
 from tests.check.witness import check, check_file
 from tests.support.cluster import Cluster
+from tests.support.engines import until
 
 BAD = 30  # histories of each kind of fault
 TINY = 1500  # histories that are compared with the oracles
@@ -320,7 +321,7 @@ def test_missing_response_is_recorded_as_unknown(closes: bool, tmp_path: Path) -
     async def main() -> None:
         server = await asyncio.start_server(never, "127.0.0.1", 0)
         port = server.sockets[0].getsockname()[1]
-        totals = await record({1: ("127.0.0.1", port)}, tmp_path / "h", seconds=0.5, clients=3)
+        totals = await record({1: ("127.0.0.1", port)}, tmp_path / "h", operations=9, clients=3)
         server.close()
         assert totals.operations == totals.of("unknown") > 0
 
@@ -340,16 +341,29 @@ def test_real_history_across_a_leader_crash(tmp_path: Path) -> None:
     async def main(cluster: Cluster) -> None:
         lives = dict.fromkeys(cluster.nodes, 1)
         endpoints = {i: ("127.0.0.1", node.http) for i, node in cluster.nodes.items()}
+        started = asyncio.Future()
         recording = asyncio.create_task(
             record(
-                endpoints, path, seconds=3.0, clients=12, seed=1, keys=4, lives=lives, alone=True
+                endpoints,
+                path,
+                seconds=60,
+                clients=12,
+                seed=1,
+                keys=4,
+                lives=lives,
+                alone=True,
+                started=started.set_result,
             )
         )
-        await asyncio.wait([recording], timeout=1.0)
+        recorder = await started
+        await until("operations succeed", lambda: recorder.totals.of("ok") > 150)
         leader = await asyncio.to_thread(cluster.wait_leader)
         await asyncio.to_thread(cluster.kill, leader)
         lives[leader] += 1
         await asyncio.to_thread(cluster.restart, leader)
+        before = recorder.totals.of("ok")
+        await until("operations succeed again", lambda: recorder.totals.of("ok") > before + 150)
+        recorder.finished = True
         totals = await recording
         assert totals.unexpected == []
         assert totals.of("ok") > 300

@@ -22,7 +22,7 @@ from dengine.cli import kv, root
 from dengine.client._connection import RAFT
 from dengine.config import _schema
 from tests.cli.invoke import dengine
-from tests.support.fake_node import Handler, Peer, drop
+from tests.support.fake_node import Handler, Peer, drop, hang
 
 ROOT = Path(__file__).resolve().parents[2]
 NODES = [str(ROOT / f"config/n{n}") for n in (1, 2, 3)]
@@ -163,7 +163,7 @@ def test_unwritable_output_exits_with_status_5(peer):
 
 def test_interrupted_read_exits_with_status_130(peer):
     requested = threading.Event()
-    peer.fail = lambda _: requested.set() or threading.Event().wait(0.5)
+    peer.fail = lambda h: requested.set() or hang(h)
     command = [sys.executable, "-m", "dengine", "get", "k", "--endpoint", peer.url]
     with subprocess.Popen(command, cwd=ROOT, stderr=subprocess.PIPE, text=True) as reading:
         assert requested.wait(20)

@@ -8,7 +8,6 @@ import socket
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 
 import pytest
 
@@ -27,7 +26,7 @@ from dengine.client._connection import (
 from dengine.client._response import retry_after
 from dengine.client._retry import RETRY_WINDOW_S
 from tests.support.cluster import eventually, free_ports
-from tests.support.fake_node import Handler, drop, serving
+from tests.support.fake_node import Handler, drop, hang, serving
 from tests.support.processes import in_fork
 
 
@@ -573,13 +572,6 @@ def test_silent_address_gets_at_most_three_attempts(kind, peer, monkeypatch, cli
     with kind(peer.url, timeout=1.5) as client, pytest.raises(errors.OutcomeUnknownError):
         client.put("k", "v")
     assert len(peer.requests) == 3
-
-
-def hang(handler: Handler) -> bool:
-    """Send no response, until the client gives up."""
-    with suppress(OSError):
-        handler.rfile.read(1)
-    return drop(handler)
 
 
 @pytest.mark.parametrize(

@@ -1,5 +1,6 @@
 """Watches through the shipped proxies: events are not buffered and streams do not time out."""
 
+import statistics
 import threading
 import time
 from http.client import HTTPConnection
@@ -13,10 +14,10 @@ from tests.support.fake_node import Handler, Peer, drop
 from tests.support.proxies import proxies, proxy_process
 
 SHORT = {
-    "nginx": {"6s": "500ms", "10s": "500ms", "15s": "500ms"},
-    "haproxy": {"6s": "500ms", "10s": "500ms", "15s": "500ms", "30s": "500ms"},
+    "nginx": {"6s": "2s", "10s": "2s", "15s": "2s"},
+    "haproxy": {"6s": "2s", "10s": "2s", "15s": "2s", "30s": "2s"},
 }
-LINES = 8
+LINES = 16
 
 
 @proxies
@@ -34,7 +35,7 @@ def test_stream_outlives_all_proxy_timeouts(name: str, peer: Peer, tmp_path: Pat
         for n in range(LINES):
             handler.wfile.write(b"7\r\nid: %d\n\n\r\n" % n)
             assert read.acquire(timeout=20)
-            threading.Event().wait(0.2)
+            time.sleep(0.2)
         return drop(handler)
 
     peer.health = {"role": "leader"}
@@ -60,10 +61,12 @@ def test_client_watches_through_a_proxy(name: str, tmp_path: Path) -> None:
             Client(f"http://127.0.0.1:{front}") as client,
             client.watch(prefix="a") as watch,
         ):
-            began = time.monotonic()
+            seconds = []
             for n in range(20):
+                began = time.monotonic()
                 revision = client.put(f"a{n}", "v")
                 assert next(watch).revision == revision
-            assert time.monotonic() - began < 3, "the proxy delays each event by 200 ms"
+                seconds.append(time.monotonic() - began)
+            assert statistics.median(seconds) < 0.15, "the proxy delays each event by 200 ms"
             with pytest.raises(TimeoutError):
                 next(client.watch("b", timeout=0))

@@ -21,7 +21,6 @@ import pytest
 from tests.support.cluster import ROOT, Answer, Cluster, eventually, free_ports, get, put, request
 from tests.support.proxies import proxies, proxy
 
-FAILOVER_S = 5.0
 WRITES = ("POST", "PUT", "DELETE")
 
 

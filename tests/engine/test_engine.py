@@ -28,7 +28,7 @@ from dengine.errors import (
     TooLargeError,
     UnavailableError,
 )
-from tests.support.cluster import Cluster
+from tests.support.cluster import SLOW_ELECTIONS, Cluster
 from tests.support.engines import Loop, others, run, three, until
 
 
@@ -120,7 +120,7 @@ def test_open_accepts_a_directory_or_a_configuration(
 
 def test_three_nodes(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
-        async with three(tmp_path, loop) as engines:
+        async with three(tmp_path, loop, **SLOW_ELECTIONS) as engines:
             for i, writer in enumerate(engines):
                 revision = await writer.put("k", f"{i}")
                 assert revision == i + 1
@@ -361,7 +361,7 @@ def test_leader_shuts_down_during_writes(tmp_path: Path) -> None:
 # -------------------------------------------------------------------------------------- leadership
 def test_leadership(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
-        async with three(tmp_path, loop) as engines:
+        async with three(tmp_path, loop, **SLOW_ELECTIONS) as engines:
             leader, rest = others(engines)
             seen: list[Leadership] = []
             ended = asyncio.Event()

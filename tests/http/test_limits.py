@@ -26,7 +26,7 @@ from tests.etcd.clients.gateways import Gateways
 from tests.etcd.harness import b64
 from tests.released import versions
 from tests.released.make import unpacked
-from tests.support.cluster import Answer, Cluster, eventually, free_ports, request
+from tests.support.cluster import SLOW_ELECTIONS, Answer, Cluster, eventually, free_ports, request
 
 MIB = 1 << 20
 EDGE = (-1, 0, 1)
@@ -158,10 +158,7 @@ class Nodes(Gateways):
     def _write_config(self, *arguments: Any) -> None:
         self.settings["limits.value_bytes"] = self.value_bytes
         if self.value_bytes > MIB:
-            self.settings |= {
-                "raft.election.election_timeout_min_ms": 2000,
-                "raft.election.election_timeout_max_ms": 3000,
-            }
+            self.settings |= SLOW_ELECTIONS
         super()._write_config(*arguments)
 
     def follower(self) -> int:

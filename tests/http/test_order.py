@@ -255,11 +255,10 @@ def test_slow_reader_gets_the_whole_response() -> None:
                 part = await client.reader.read(16_384)
                 assert part, "the connection was closed"
                 read += part
-                with pytest.raises(TimeoutError):
-                    await asyncio.wait_for(asyncio.Event().wait(), 0.005)
+                await asyncio.sleep(0.025)
             assert read == b"x" * (2 << 20)
 
-    serving(test, idle_timeout_ms=200)
+    serving(test, idle_timeout_ms=1000)
 
 
 def test_client_that_never_reads_is_dropped() -> None:

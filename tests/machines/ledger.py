@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import threading
+import time
 
 import msgspec
 
@@ -42,7 +42,7 @@ class Ledger(dengine.Machine):
 
     @dengine.command
     def sleep(self, seconds: float) -> None:
-        threading.Event().wait(seconds)
+        time.sleep(seconds)
 
     @dengine.query
     def balance(self, account: str) -> int:

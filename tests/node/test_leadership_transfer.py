@@ -12,17 +12,15 @@ import pytest
 import dengine
 from dengine.errors import RequestError, UnavailableError
 from tests.cli.invoke import dengine as cli
-from tests.support.cluster import START_S, Cluster, eventually, request
+from tests.support.cluster import SLOW_ELECTIONS, START_S, Cluster, eventually, request
 from tests.support.engines import Loop, leader_of, others, run, three, until
-
-STEP_S = 0.5  # timeout for what takes a few milliseconds
 
 
 class Writer(threading.Thread):
     """Writes sequentially through one node until it is stopped."""
 
     def __init__(self, cluster: Cluster, node: int) -> None:
-        super().__init__()
+        super().__init__(daemon=True)
         self.cluster, self.node = cluster, node
         self.statuses: list[int] = []
         self.stopping = threading.Event()
@@ -49,23 +47,25 @@ def transfer(cluster: Cluster, *arguments: str) -> tuple[int, str]:
 
 def test_transfer_to_each_node_in_turn(tmp_path: Path) -> None:
     """With writers on every node, no write fails and each is applied exactly once."""
-    with Cluster(tmp_path) as cluster:
+    with Cluster(tmp_path, settings=SLOW_ELECTIONS) as cluster:
         writers = [Writer(cluster, i) for i in cluster.nodes]
         for writer in writers:
             writer.start()
         for _ in range(2):
             for node in cluster.nodes:
-                if node != cluster.wait_leader():
+                if node != (leader := cluster.wait_leader()):
+                    term = cluster.health(leader)["term"]
                     assert transfer(cluster, "--to", str(node)) == (
                         0,
                         f"node {node} is now the leader\n",
                     )
-                    assert cluster.wait_leader(STEP_S) == node
+                    assert cluster.wait_leader() == node
+                    assert cluster.health(node)["term"] == term + 1, "no other election"
         before = cluster.wait_leader()
         code, output = transfer(cluster)
         assert (code, output) == (
             0,
-            f"node {cluster.wait_leader(STEP_S, [before])} is now the leader\n",
+            f"node {cluster.wait_leader(other_than=[before])} is now the leader\n",
         )
         statuses = [status for writer in writers for status in writer.stop()]
         assert set(statuses) == {200}
@@ -75,7 +75,7 @@ def test_transfer_to_each_node_in_turn(tmp_path: Path) -> None:
 
 
 def test_impossible_transfers_are_refused(tmp_path: Path, closed: str) -> None:
-    with Cluster(tmp_path) as cluster:
+    with Cluster(tmp_path, settings=SLOW_ELECTIONS) as cluster:
         leader = cluster.wait_leader()
         code, output = transfer(cluster, "--to", "9")
         assert (code, "node 9 is not a voter" in output) == (1, True)
@@ -94,7 +94,7 @@ def test_impossible_transfers_are_refused(tmp_path: Path, closed: str) -> None:
 
 def test_leader_transfers_leadership_on_sigterm(tmp_path: Path) -> None:
     """Another node leads before the process exits, and no write to the other nodes fails."""
-    with Cluster(tmp_path) as cluster:
+    with Cluster(tmp_path, settings=SLOW_ELECTIONS) as cluster:
         leader = cluster.wait_leader()
         term = cluster.health(leader)["term"]  # type: ignore[index]
         a, b = (i for i in cluster.nodes if i != leader)
@@ -110,7 +110,7 @@ def test_leader_transfers_leadership_on_sigterm(tmp_path: Path) -> None:
         assert cluster.terminate(leader) == 0
         took = time.monotonic() - begun
         assert "leader" in [cluster.health(i)["role"] for i in (a, b)], "no successor yet"
-        successor = cluster.wait_leader(STEP_S)  # once its first entry is committed
+        successor = cluster.wait_leader()  # once its first entry is committed
         assert cluster.health(successor)["term"] == term + 1  # type: ignore[index]
         assert {status for writer in writers for status in writer.stop()} == {200}
         assert took < 5
@@ -119,7 +119,7 @@ def test_leader_transfers_leadership_on_sigterm(tmp_path: Path) -> None:
 @pytest.mark.parametrize("loop", ["own", "current"])
 def test_engine_transfers_leadership(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
-        async with three(tmp_path, loop) as engines:
+        async with three(tmp_path, loop, **SLOW_ELECTIONS) as engines:
             leader, (a, b) = others(engines)
             assert await leader.transfer(a.config.cluster.node_id) == a.config.cluster.node_id
             assert await until("a leads", lambda: leader_of(engines)) is a

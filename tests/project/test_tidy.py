@@ -5,9 +5,7 @@ Every exemption is listed here with its reason, and an unused exemption fails th
 
 import ast
 import graphlib
-import io
 import re
-import tokenize
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -281,30 +279,70 @@ def test_no_error_is_swallowed() -> None:
         assert not [name_of(path) for path in paths if re.search(form, path.read_text())]
 
 
+# Campaigns, which inject faults in real time, and a user's program.
+REAL_TIME = (
+    "chaos/",
+    "life/",
+    "torture/",
+    "check/history_client",
+    "shared/campaign",
+    "released/uses",
+)
 MAY_SLEEP = {
-    "tests/check/history_client.py": "backs off while the cluster has no leader",
-    "tests/recipes/test_leases.py": "needs real time to pass for TTLs",
-    "tests/support/cluster.py": "the polling loop of `eventually`",
-    "tests/support/engines.py": "the polling loop of `until`",
-    "tests/released/uses.py": "a user program, which cannot import `eventually`",
-    "tests/engine/test_lifecycle.py": "simulates a blocking handler",
-    "tests/store/test_store.py": "varies the moment of a crash",
+    "eventually": "a polling loop",
+    "until": "a polling loop",
+    "Ledger": "a slow command",
+    "test_blocking_the_application_loop_does_not_cost_leadership": "a blocking handler",
+    "test_watchdog_is_pinged_only_while_the_loop_runs": "a blocking handler",
+    "test_response_in_pieces": "a slow server",
+    "test_stream_outlives_all_proxy_timeouts": "a slow server",
+    "test_slow_reader_gets_the_whole_response": "a slow client",
+    "test_write_queued_behind_slowly_read_responses_is_stale": "a slow client",
+    "test_key_is_cached_no_longer_than_its_ttl": "outlasts a TTL",
+    "test_deadlines_hold_across_a_restart": "outlasts a TTL",
+    "test_lease_that_is_granted_too_late_is_lost": "outlasts a TTL",
+    "run_and_kill": "varies the moment of a crash",
 }
+SLEEP = re.compile(
+    r"""((time|asyncio|gevent)\.)?sleep\((?!0\))
+    | [\w.]*(Event|Condition|Queue|Future|Semaphore)\(0?\)\.\w+\([^)]   # nothing can wake it
+    | [\w.]*wait(_for)?\(\[?[\w.]*(Event|Future|create_future)\(\)
+    | [\w.]*select\(\[\],\ \[\],\ \[\]
+    | (eventually|until)\(.*lambda:\ [\w.]*\b(time|monotonic|now)\(\)   # polls a clock
+    """,
+    re.VERBOSE,
+)
+
+
+def sleeps(tree: ast.AST) -> bool:
+    calls = (node for node in ast.walk(tree) if isinstance(node, ast.Call))
+    return any(SLEEP.match(ast.unparse(call)) for call in calls)
+
+
+@pytest.mark.parametrize(
+    ("sleep", "wait"),
+    [
+        ("asyncio.sleep(0.1)", "asyncio.sleep(0)"),
+        ("threading.Event().wait(0.5)", "done.wait(0.5)"),
+        ("queue.Queue().get(timeout=1)", "results.get(timeout=1)"),
+        ("asyncio.wait_for(asyncio.Event().wait(), 1)", "asyncio.Event().wait()"),
+        ("select.select([], [], [], 1)", "select.select([fd], [], [], 1)"),
+        ("until('later', lambda: time.time() > end)", "until('done', lambda: count() > 1)"),
+    ],
+)
+def test_disguised_sleeps_are_recognized(sleep: str, wait: str) -> None:
+    assert (sleeps(ast.parse(sleep)), sleeps(ast.parse(wait))) == (True, False)
 
 
 @pytest.mark.long
 def test_tests_do_not_sleep() -> None:
+    """Wait for an event instead. An exempt function must not care how much longer it sleeps."""
     found = {}
-    # These use real time.
-    real = {ROOT / "tests" / name for name in ("chaos", "torture", "life", "life/sick")}
-    for path in (p for p in PYTHON if p.is_relative_to(ROOT / "tests") and p.parent not in real):
-        if re.search(r"\b(?:time|asyncio) \. sleep \( (?!0 \))", " ".join(tokens(path))):
-            found[name_of(path)] = 1
-    check_exemptions(found, MAY_SLEEP, 0)
-
-
-def tokens(path: Path) -> Iterator[str]:
-    """Yield the tokens of a file, without strings and comments."""
-    for token in tokenize.generate_tokens(io.StringIO(path.read_text()).readline):
-        if token.type not in (tokenize.STRING, tokenize.COMMENT):
-            yield token.string
+    for path in (ROOT / "tests").rglob("*.py"):
+        if name_of(path).removeprefix("tests/").startswith(REAL_TIME):
+            continue
+        for node in ast.parse(path.read_text()).body:
+            if sleeps(node):
+                found[getattr(node, "name", name_of(path))] = name_of(path)
+    assert not {name: file for name, file in found.items() if name not in MAY_SLEEP}
+    assert not MAY_SLEEP.keys() - found, "these exemptions are no longer needed"

@@ -48,7 +48,7 @@ def store(tmp_path: Path) -> Any:
 
 # --------------------------------------------------------------------------------------- Store
 def test_keys_attach_to_and_detach_from_a_lease(store: Store) -> None:
-    store["stays"] = b"v"
+    store["stays"], started = b"v", time.monotonic()
     with store.lease() as lease:
         store.put("a", "1", lease=lease)
         store.put("b", "2", lease=lease)
@@ -56,7 +56,7 @@ def test_keys_attach_to_and_detach_from_a_lease(store: Store) -> None:
         assert lease.keys() == [b"a"]
         found = store.item("a")
         assert found == (b"1", 2, 2, 1, lease.id, found and found.remaining)
-        assert 9 < ((found and found.remaining) or 0) <= 10
+        assert 9 - (time.monotonic() - started) < ((found and found.remaining) or 0) <= 10
         before = store.revision
     assert dict(store.items()) == {b"b": b"3", b"stays": b"v"}
     assert store.revision == before + 1
@@ -76,15 +76,6 @@ def test_key_expires_after_its_ttl(store: Store) -> None:
     eventually("the timer thread exits", lambda: not threads(), WAIT_S)
     store.put("k", "v", ttl=0.1)
     eventually("a new timer thread expires the key", lambda: "k" not in store, WAIT_S)
-
-
-def test_ttl_is_paused_while_the_store_is_closed_unless_it_counts_downtime(tmp_path: Path) -> None:
-    with dengine.open(tmp_path / "s", count_downtime=False) as s:
-        s.put("k", "v", ttl=0.4)
-    time.sleep(0.5)
-    with dengine.open(tmp_path / "s") as s:
-        assert "k" in s
-        eventually("the key expires", lambda: "k" not in s, WAIT_S)
 
 
 def test_restore_and_recover_keep_ttls(tmp_path: Path) -> None:
@@ -152,9 +143,10 @@ def test_process_exits_cleanly_while_holding_leases(tmp_path: Path) -> None:
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
 
 
+@pytest.mark.usefixtures("quick_renewals")
 def test_closed_store_loses_its_leases(tmp_path: Path) -> None:
     s = dengine.open(tmp_path / "s", strategy="MemFirst")
-    with pytest.raises(LeaseLostError, match="closed"), s.lease(1) as lease:
+    with pytest.raises(LeaseLostError, match="closed"), s.lease(60) as lease:
         s.close()
         eventually("the lease is lost", lambda: lease.lost, WAIT_S)
 
@@ -168,24 +160,25 @@ def test_invalid_ttl_and_use_outside_with(store: Store) -> None:
 
 
 # --------------------------------------------------------------------------------------- Engine
+@pytest.mark.usefixtures("quick_renewals")
 def test_body_is_cancelled_when_its_lease_is_lost(tmp_path: Path) -> None:
     async def main() -> None:
         async with Engine.open(tmp_path / "e") as e:
-            async with e.lease(1) as lease:
+            async with e.lease(60) as lease:
                 await e.put("k", "v", lease=lease)
                 assert await lease.keys() == [b"k"]
                 assert (await e.item("k") or ())[4] == lease.id
             assert await e.get("k") is None
             with pytest.raises(LeaseLostError, match="expired or was revoked"):
-                async with e.lease(1) as lease:
+                async with e.lease(60) as lease:
                     await calls.revoke(e, lease.id)
-                    await asyncio.sleep(60)
+                    await asyncio.Event().wait()
             with pytest.raises(LeaseLostError):
-                async with e.lease(1) as lease:
+                async with e.lease(60) as lease:
                     lease._lose("the test expired it")
                     for _ in range(2):  # the timer and the renewer notice at the same time
                         lease._check_lost()
-                    await asyncio.sleep(60)
+                    await asyncio.Event().wait()
             task = asyncio.create_task(hold(e))
             await until("the lease is held", lambda: e._renewers)
             task.cancel()
@@ -194,7 +187,7 @@ def test_body_is_cancelled_when_its_lease_is_lost(tmp_path: Path) -> None:
 
     async def hold(e: Engine) -> None:
         async with e.lease():
-            await asyncio.sleep(60)
+            await asyncio.Event().wait()
 
     run(main())
 
@@ -205,7 +198,10 @@ class FakeCluster:
 
     def __init__(self, slow: bool) -> None:
         self._renewers: dict[asyncio.AbstractEventLoop, AsyncRenewer] = {}
-        self.slow, self.leases = slow, [AsyncLease(self, 10, None), AsyncLease(self, 1, None)]
+        self.slow, self.leases = (
+            slow,
+            [AsyncLease(self, 600, None), AsyncLease(self, 2 if slow else 60, None)],
+        )
         self.granted = 0
         self.renewing, self.ended = asyncio.Event(), asyncio.Event()
 
@@ -230,6 +226,7 @@ class FakeCluster:
         return []
 
 
+@pytest.mark.usefixtures("quick_renewals")
 @pytest.mark.parametrize("how", ["on exit", "late", "explicit"])
 def test_revoking_a_lease_is_not_mistaken_for_losing_it(how: str) -> None:
     """A renewal in flight reports the revoked lease as gone, which must not cancel any task."""
@@ -257,7 +254,7 @@ def test_lease_that_is_granted_too_late_is_lost() -> None:
     async def main() -> None:
         with pytest.raises(LeaseLostError, match="it was not renewed"):
             async with AsyncLease(Late(slow=False), 1, None):
-                await asyncio.sleep(60)
+                await asyncio.Event().wait()
 
     run(main())
 
@@ -277,6 +274,7 @@ BAD_REQUESTS = {
 }
 
 
+@pytest.mark.usefixtures("quick_renewals")
 def test_leases_over_http(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as cluster:
         cluster.wait_leader()
@@ -311,9 +309,15 @@ def test_leases_over_http(tmp_path: Path) -> None:
         assert call("GET", path, status=404)["code"] == "lease_not_found"
         threads = new_threads()
         with Client(url) as c:
-            with c.lease(1) as lease:
+            with c.lease(60) as lease:
                 c.put("k", "v", lease=lease)
-                time.sleep(1.2)
+                c.put("later", "v", ttl=60)
+                eventually(
+                    "the node extends the lease",
+                    lambda: c.item("later").remaining + 0.1 < c.item("k").remaining,
+                    WAIT_S,
+                )
+                c.delete("later")
                 assert lease.keys() == [b"k"]
                 found = c.item("k")
                 assert found is not None
@@ -326,12 +330,12 @@ def test_leases_over_http(tmp_path: Path) -> None:
 
 async def check_async_client(url: str) -> None:
     async with AsyncClient(url) as c:
-        async with c.lease(1) as lease:
+        async with c.lease(60) as lease:
             await c.put("k", "v", lease=lease)
             assert await lease.keys() == [b"k"]
         assert await c.item("k") is None
         with pytest.raises(LeaseLostError):
-            async with c.lease(1) as lease:
+            async with c.lease(60) as lease:
                 await lease.revoke()
                 await c.put("k", "v", lease=lease)
 

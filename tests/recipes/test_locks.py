@@ -126,11 +126,12 @@ def test_lock_object_is_reusable_but_not_concurrently(holder: Any) -> None:
         assert lock.token > first
 
 
+@pytest.mark.usefixtures("quick_renewals")
 def test_revoked_lease_fences_off_the_old_holder(holder: Any) -> None:
     """The next caller acquires the lock at once. The old holder cannot write with its fencing
     token, learns of the loss, and does not release the new holder's lock on exit."""
     with ExitStack() as first:
-        lock = first.enter_context(holder.lock("taken", ttl=1))
+        lock = first.enter_context(holder.lock("taken", ttl=60))
         fence = lock.fence
         holder.put("fenced", "1", fence=fence)
         holder._revoke(lock._lease.id, None)
@@ -175,13 +176,14 @@ def test_forked_child_does_not_inherit_a_lock(holder: Any) -> None:
         holder.put("k", "v", fence=lock)
 
 
+@pytest.mark.usefixtures("quick_renewals")
 def test_waiter_that_loses_its_lease_queues_again(
     holder: Any, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(locks, "RETRY_DELAY_S", 0.01)
 
     def work() -> None:
-        with holder.lock("place", ttl=1) as lock:
+        with holder.lock("place", ttl=60) as lock:
             tokens.append(lock.token)
 
     def waiter() -> int:
@@ -237,7 +239,7 @@ from dengine import Client, errors
 
 with Client(sys.argv[1]) as client:
     try:
-        with client.lock("paused", ttl=1) as lock:
+        with client.lock("paused", ttl=3) as lock:
             fence = lock.fence
             print("acquired", lock.token, flush=True)
             sys.stdin.readline()
@@ -260,10 +262,10 @@ def test_paused_holder_loses_the_lock(url: str) -> None:
         dead = child(HOLDER, url, stdin=-1)
         eventually("the waiter is queued", lambda: queue_length(client, "paused") == 2, SOON_S)
         try:
+            started = time.monotonic()
             os.kill(first.pid, signal.SIGSTOP)
             dead.kill()
-            started = time.monotonic()
-            with client.lock("paused", ttl=2, timeout=SOON_S) as lock:
+            with client.lock("paused", ttl=60, timeout=SOON_S) as lock:
                 assert time.monotonic() - started > 0.5
                 client.put("written", "by the next", fence=lock)
                 os.kill(first.pid, signal.SIGCONT)
@@ -275,7 +277,7 @@ def test_paused_holder_loses_the_lock(url: str) -> None:
             assert lost == "True"
             assert local_error == end
             assert end.startswith("the lock 'paused' was lost")
-            assert "not renewed for 0.8 s" in end
+            assert "not renewed for 2.4 s" in end
             assert refused.startswith("the lock 'paused' is no longer held with fencing token ")
         finally:
             finish(dead)
@@ -362,13 +364,14 @@ def test_cancellation_at_every_suspension_point(opened: Callable[[], Any], held:
     run(main())
 
 
+@pytest.mark.usefixtures("quick_renewals")
 def test_body_is_cancelled_when_the_lock_is_lost(opened: Callable[[], Any]) -> None:
     async def main() -> None:
         async with opened() as e:
             fences = []
 
             async def work() -> None:
-                async with e.lock("lost", ttl=1) as lock:
+                async with e.lock("lost", ttl=60) as lock:
                     fences.append(lock.fence)
                     await e._revoke(lock._lease.id, None)
                     await asyncio.Event().wait()
@@ -393,6 +396,7 @@ def test_body_is_cancelled_when_the_lock_is_lost(opened: Callable[[], Any]) -> N
 
 
 # --------------------------------------------------------------------------------- leader election
+@pytest.mark.usefixtures("quick_renewals")
 def test_lead_campaigns_again_after_losing_leadership(
     holder: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -410,7 +414,7 @@ def test_lead_campaigns_again_after_losing_leadership(
             holder.put("k", "v", fence=lock)  # raises
         return "done"
 
-    assert holder.lead("lead", work, ttl=1) == "done"
+    assert holder.lead("lead", work, ttl=60) == "done"
     assert len({*tokens}) == 3
     assert holder.lead("lead", lambda: "without a lock") == "without a lock"
     assert holder.lead("lead", lambda verbose=False: verbose) is False
@@ -445,6 +449,7 @@ def test_lead_retries_while_the_cluster_is_unavailable(
     assert holder.lead("late", lambda: "there") == "there"
 
 
+@pytest.mark.usefixtures("quick_renewals")
 def test_async_lead_cancels_main_when_leadership_is_lost(
     opened: Callable[[], Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -469,12 +474,12 @@ def test_async_lead_cancels_main_when_leadership_is_lost(
             async def other() -> None:
                 raise LeaseLostError("another one")
 
-            assert await e.lead("lead", work, ttl=1) == "done"
+            assert await e.lead("lead", work, ttl=60) == "done"
             assert cancelled == [True]
             assert tokens == sorted({*tokens})
             with pytest.raises(LeaseLostError, match="another one"):
                 await e.lead("lead", other)
-            leading = asyncio.create_task(e.lead("lead", partial(asyncio.sleep, SOON_S)))
+            leading = asyncio.create_task(e.lead("lead", asyncio.Event().wait))
             await queued(e, "lead/", 1)
             leading.cancel()
             with pytest.raises(asyncio.CancelledError):
@@ -484,6 +489,7 @@ def test_async_lead_cancels_main_when_leadership_is_lost(
     run(main())
 
 
+@pytest.mark.usefixtures("quick_renewals")
 def test_waiting_task_that_loses_its_lease_queues_again(
     opened: Callable[[], Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -494,7 +500,7 @@ def test_waiting_task_that_loses_its_lease_queues_again(
         async with opened() as e:
 
             async def work() -> int:
-                async with e.lock("place", ttl=1) as lock:
+                async with e.lock("place", ttl=60) as lock:
                     return int(lock.token)
 
             async with e.lock("place") as lock:

@@ -70,11 +70,12 @@ def test_lock_requests_grow_linearly_with_the_waiters(url, monkeypatch):
     assert not [path for path in paths if path.startswith("/kv?")]
 
 
+@pytest.mark.usefixtures("quick_renewals")
 def test_renewals_do_not_wait_for_other_calls(url):
     async def main():
         async with AsyncClient(url, max_calls=1) as client:
             await client._loop_slots()[0].acquire()  # simulate a slow call
-            async with client.lease(1) as lease:
+            async with client.lease(60) as lease:
                 granted = lease._sent
                 await until("the lease is renewed", lambda: lease._sent > granted)
 
@@ -281,7 +282,7 @@ def test_interrupt_inside_the_http_parser_reaches_the_caller(url, monkeypatch):
         raise KeyboardInterrupt
 
     monkeypatch.setattr("dengine.client._connection.Connection.on_header", interrupt)
-    with Client(url, timeout=1) as client, pytest.raises(KeyboardInterrupt):
+    with Client(url, timeout=SOON_S) as client, pytest.raises(KeyboardInterrupt):
         client.get("k")
 
 

@@ -24,7 +24,6 @@ from collections import Counter
 from contextlib import ExitStack
 from itertools import count
 from pathlib import Path
-from threading import Event
 from typing import Any
 
 import msgspec
@@ -85,7 +84,7 @@ async def work(db: Any, name: str, run: Run) -> None:
                 known[op.key] = op.mod if op.kind == "get" else op.revision or op.mod
             think_s = rng.uniform(0, THINK_S)
             if isinstance(db, dengine.Store):
-                Event().wait(think_s)
+                time.sleep(think_s)
             else:
                 await asyncio.wait([asyncio.Future()], timeout=think_s)
 
@@ -152,7 +151,7 @@ class Run:
 
     def calm(self) -> None:
         """Wait until the store makes progress, and the watch has followed it."""
-        Event().wait(self.rng.uniform(0, CALM_S))
+        time.sleep(self.rng.uniform(0, CALM_S))
         target = self.store.revision + CALM_REVISIONS
         eventually("the watch advances", lambda: self.watched.value >= target, WAIT_S)
         assert all(each.is_alive() for each in self.workers), "a worker has failed"
@@ -166,7 +165,7 @@ class Run:
         }[fault.split()[1]]
         if fault.startswith("pause"):
             with paused(pid):
-                Event().wait(self.rng.uniform(0, PAUSE_S))
+                time.sleep(self.rng.uniform(0, PAUSE_S))
             return
         kill(pid)
         if fault == "kill worker":

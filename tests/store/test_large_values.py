@@ -10,7 +10,7 @@ import dengine
 from dengine.errors import BatchFullError, TooLargeError
 from tests.cli.invoke import dengine as cli
 from tests.released.load import Load
-from tests.support.cluster import Cluster, eventually, free_ports, request
+from tests.support.cluster import SLOW_ELECTIONS, Cluster, eventually, free_ports, request
 
 MIB = 1 << 20
 LARGEST = random.Random(1).randbytes(16 * MIB)
@@ -115,8 +115,7 @@ def test_cluster_under_load(tmp_path):
     settings = {
         "limits.value_bytes": 16 * MIB,
         "raft.snapshot.keep_bytes": 0,
-        "raft.election.election_timeout_min_ms": 2000,
-        "raft.election.election_timeout_max_ms": 3000,
+        **SLOW_ELECTIONS,
     }
     with Cluster(tmp_path, settings=settings) as cluster:
         leader = cluster.wait_leader()

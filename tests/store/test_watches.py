@@ -16,6 +16,7 @@ import dengine
 from dengine import Change, Engine, Event, Store
 from dengine._core.node import status
 from dengine.errors import ClosedError, CompactedError, RequestError
+from tests.support.cluster import eventually
 from tests.support.engines import others, run, three
 from tests.support.watch_model import Model, arguments, fitting
 
@@ -245,8 +246,7 @@ def test_threads_can_share_a_watch(memory: Store) -> None:
         memory.put("k", "v")
     last = memory.watch("k", since=299)
     assert next(last).revision == 300
-    while len(found) < 300:  # the threads have the events but may not have recorded them
-        threading.Event().wait(0.001)
+    eventually("the threads record all events", lambda: len(found) >= 300, 20)
     watch.close()
     for thread in threads:
         thread.join()

@@ -5,7 +5,7 @@ import json
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from urllib.parse import parse_qsl, unquote_to_bytes
@@ -148,3 +148,10 @@ def serving(port: int = 0, host: str = "127.0.0.1") -> Iterator[Peer]:
 def drop(handler: Handler) -> bool:
     handler.close_connection = True
     return True
+
+
+def hang(handler: Handler) -> bool:
+    """Send no response, until the client gives up."""
+    with suppress(OSError):
+        handler.rfile.read(1)
+    return drop(handler)

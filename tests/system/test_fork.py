@@ -52,7 +52,7 @@ def test_child_can_be_killed() -> None:
         found.append((data, error))
         finished.set()
 
-    child = fork.fork(lambda: b"%d" % threading.Event().wait(WAIT_S), done)
+    child = fork.fork(lambda: b"%d" % finished.wait(2 * WAIT_S), done)
     child.end()
     assert finished.wait(WAIT_S)
     assert found[0][0] is None

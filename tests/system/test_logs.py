@@ -38,7 +38,8 @@ class BlockingHandler(logging.Handler):
 
 
 @pytest.fixture
-def slow() -> Iterator[BlockingHandler]:
+def slow(monkeypatch: pytest.MonkeyPatch) -> Iterator[BlockingHandler]:
+    monkeypatch.setattr(logs, "FLUSH_TIMEOUT_S", 10.0)
     handler, logger = BlockingHandler(), logging.getLogger("dengine")
     before = logger.level
     logger.addHandler(handler)
@@ -50,22 +51,22 @@ def slow() -> Iterator[BlockingHandler]:
     eventually("the queue is empty", lambda: not logs._queue.behind, 10)
 
 
-def in_loop(emit: Callable[[], None]) -> float:
-    """Call `emit` inside an event loop, and return how long it took."""
+def in_loop(emit: Callable[[], object]) -> None:
+    """Call `emit` inside an event loop, where it must not wait for a blocked handler."""
 
-    async def main() -> float:
-        began = time.monotonic()
+    async def main() -> None:
         emit()
-        return time.monotonic() - began
 
-    return asyncio.run(main())
+    asyncio.run(main())
+    assert logs._queue.behind
+    assert not logs._queue.late, "a wait for the handler timed out"
 
 
 def test_blocked_handler_neither_stalls_the_loop_nor_exhausts_memory(slow: BlockingHandler) -> None:
     count = log_queue.MAX_LINES + 50
-    assert in_loop(lambda: LOG.info("first")) < 0.5
+    in_loop(lambda: LOG.info("first"))
     assert slow.begun.wait(10)
-    assert in_loop(lambda: [LOG.info("line %d", i) for i in range(count)] and None) < 5
+    in_loop(lambda: [LOG.info("line %d", i) for i in range(count)])
     assert len(logs._queue._lines) == log_queue.MAX_LINES
     slow.released.set()
     eventually("the queue is empty", lambda: not logs._queue.behind, 10)
@@ -74,11 +75,14 @@ def test_blocked_handler_neither_stalls_the_loop_nor_exhausts_memory(slow: Block
     assert rest == [f"line {i}" for i in range(50, count)]
 
 
-def test_blocking_caller_waits_briefly_for_its_records(slow: BlockingHandler) -> None:
+def test_blocking_caller_waits_briefly_for_its_records(
+    slow: BlockingHandler, monkeypatch: pytest.MonkeyPatch
+) -> None:
     slow.released.set()
     LOG.info("handled")
     assert slow.texts == ["handled"]
     slow.released.clear()
+    monkeypatch.undo()
     began = time.monotonic()
     for i in range(5):
         LOG.info("waits %d", i)

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from threading import Event
 
 import pytest
 
@@ -40,7 +40,7 @@ def test_watchdog_is_pinged_only_while_the_loop_runs(manager: Manager) -> None:
         notifier.notify_ready()
         await until("pings arrive", lambda: manager.read().count("WATCHDOG=1") > 2)
         manager.received.clear()
-        Event().wait(0.1)  # block the loop
+        time.sleep(0.1)  # noqa: ASYNC251
         assert manager.read() == []
         await until("pings resume", lambda: "WATCHDOG=1" in manager.read())
         notifier.set_status("leader")

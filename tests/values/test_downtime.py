@@ -222,3 +222,13 @@ store.put("short", "", ttl=3600), store.put("long", "", ttl=36000), os.kill(os.g
 def test_a_cluster_rejects_it():
     with pytest.raises(dengine.errors.ConfigError, match="several nodes"):
         config.load(ROOT / "config" / "n1.toml", {"cluster.count_downtime": True})
+
+
+def test_ttl_is_paused_while_the_store_is_closed_unless_it_counts_downtime(tmp_path, wait):
+    with dengine.open(tmp_path, count_downtime=False) as store:
+        store.put("long", "v", ttl=600)
+        store.put("short", "v", ttl=0.4)
+    wait(HOUR_S)
+    with dengine.open(tmp_path) as store:
+        eventually("the time runs again", lambda: "short" not in store, 10)
+        assert "long" in store
