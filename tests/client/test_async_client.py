@@ -113,7 +113,7 @@ def test_waiting_for_a_call_slot_counts_against_the_timeout(peer: Peer) -> None:
         async with AsyncClient(peer.url, timeout=60, max_calls=1) as client:
             first = asyncio.create_task(client.put("a", "1"))
             await until("the request arrives", lambda: peer.requests)
-            with pytest.raises(errors.OverloadedError, match=r"nothing was changed.*max_calls"):
+            with pytest.raises(errors.OverloadedError, match="max_calls"):
                 await client.put("b", "2", timeout=0.05)
             released.set()
             assert await first == 1

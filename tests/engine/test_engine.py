@@ -304,7 +304,7 @@ def test_without_a_leader(tmp_path: Path, loop: Loop) -> None:
             results = await asyncio.gather(*calls, return_exceptions=True)
             assert 0.28 < time.monotonic() - start < 3
             assert [type(r) for r in results] == [NotProposedError] * 3 + [UnavailableError] * 2
-            assert "it is safe to retry" in str(results[0])
+            assert results[0].outcome == "PROPOSED_NOTHING"
             assert await e.get("k", consistency="eventual") is e.get_eventual("k") is None
             assert e.leader is None
             assert not e.is_leader

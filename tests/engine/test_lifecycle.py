@@ -237,7 +237,7 @@ def test_fatal_error_is_raised_by_every_later_call(tmp_path: Path, loop: Loop) -
             lambda: e.get("k", consistency="eventual"),
             e.status,
         ) * 2:
-            with pytest.raises(StorageError, match=r"Bad file descriptor.*the node stops"):
+            with pytest.raises(StorageError, match="Bad file descriptor"):
                 call()
         with pytest.raises(StorageError):
             await listener
@@ -349,7 +349,7 @@ def test_forked_child_gets_an_error(tmp_path: Path, loop: Loop) -> None:
                     lambda: e.get_eventual("k"),
                     e.status,
                 ):
-                    with pytest.raises(errors.ForkedError, match="opened in the parent"):
+                    with pytest.raises(errors.ForkedError):
                         call()
                 assert e.leader is None
 

@@ -116,7 +116,7 @@ def test_maximum_ttl_survives_a_snapshot(tmp_path: Path) -> None:
 @pytest.mark.parametrize("id", [2**52, 2**63])
 def test_lease_id_in_the_automatic_range_is_rejected(store: Store, id: int) -> None:
     before = store.revision
-    with pytest.raises(RequestError, match="choose another"):
+    with pytest.raises(RequestError, match=f"lease ID {id} is reserved"):
         calls.grant_sync(store, 1000, id)
     assert store.revision == before
 
@@ -155,7 +155,7 @@ def test_invalid_ttl_and_use_outside_with(store: Store) -> None:
     for ttl in (0, -1, 0.5, 2e9, float("nan"), float("inf"), "10", None, True):
         with pytest.raises(RequestError, match="ttl must be a number"):
             store.lease(ttl)  # type: ignore[arg-type]
-    with pytest.raises(RuntimeError, match="use `with`"):
+    with pytest.raises(RuntimeError, match="not held"):
         print(store.lease().id)
 
 

@@ -115,7 +115,7 @@ def raise_in(holder: Any, name: str) -> None:
 
 def test_lock_object_is_reusable_but_not_concurrently(holder: Any) -> None:
     lock = holder.lock("once")
-    with pytest.raises(RuntimeError, match="use `with`"):
+    with pytest.raises(RuntimeError, match="not held"):
         holder.put("k", "v", fence=lock)
     with lock:
         with pytest.raises(RuntimeError, match="already in use"):
@@ -150,7 +150,7 @@ def test_revoked_lease_fences_off_the_old_holder(holder: Any) -> None:
                     holder.txn(*steps, fence=fence)
             assert holder.get("fenced") == b"1"
             assert lock.wait_lost(SOON_S), "the next renewal must detect the loss"
-            with pytest.raises(LeaseLostError, match="stop the work that it protects"):
+            with pytest.raises(LeaseLostError, match="'taken' was lost"):
                 lock.check()
             with pytest.raises(LeaseLostError, match="the lock 'taken' was lost because "):
                 first.close()

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 import pytest
 
 import dengine
+from dengine._recipes.transact import RevisionGoneError
 from dengine.errors import (
     ClosedError,
     ConflictError,
@@ -242,7 +243,7 @@ def test_revision_that_a_restarted_node_no_longer_has(store, path):
     items, runs = store.items(), []
     next(items)
     assert (store.transact(read), runs) == (b"v", [b"v", b"changed"])
-    with pytest.raises(UnavailableError, match="read again"):
+    with pytest.raises(RevisionGoneError):
         list(items)
     with pytest.raises(ConflictError):  # no retry can help a function that uses the old iterator
         store.transact(lambda _: list(items), timeout=0.1)

@@ -186,7 +186,7 @@ def test_watch_requires_a_history(tmp_path: Path) -> None:
     async def main() -> None:
         async with small_engine(tmp_path, 0) as e:
             await e.put("k", "v")
-            with pytest.raises(RequestError, match=r"set watch\.history_bytes above 0"):
+            with pytest.raises(RequestError, match="keeps no history"):
                 e.watch()
             assert counter(e, "history_bytes") == 0
 
