@@ -24,3 +24,8 @@ def kind(request: pytest.FixtureRequest) -> Callable[..., Any]:
     if request.param is None:
         return Client
     return lambda *args, **named: closing(Blocking(AsyncClient(*args, **named), request.param))
+
+
+@pytest.fixture
+def url(node_port: int) -> str:
+    return f"127.0.0.1:{node_port}"

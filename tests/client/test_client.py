@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from dengine import errors
+from dengine import Client, errors
 from dengine._core.http.response import Problem, problem
 from dengine._core.node.peer import FAULTS
 from dengine.client import Client
@@ -642,3 +642,12 @@ def test_error_identifies_the_raft_port(kind, peer):
     peer.fail = lambda h: h.wfile.write(b"\x50\0\0\0\1" + RAFT) and drop(h)
     with kind(peer.url) as client, pytest.raises(errors.RequestError, match="Raft port"):
         client.put("k", "v")
+
+
+def test_interrupt_inside_the_http_parser_reaches_the_caller(peer, monkeypatch):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("dengine.client._connection.Connection.on_header", interrupt)
+    with Client(peer.url, timeout=20) as client, pytest.raises(KeyboardInterrupt):
+        client.get("k")

@@ -34,11 +34,6 @@ def _without_tracing(monkeypatch):
     monkeypatch.setattr("dengine.client._tracing.is_active", lambda: False)
 
 
-@pytest.fixture
-def url(node_port):
-    return f"127.0.0.1:{node_port}"
-
-
 def open_files():
     gc.collect()
     return set(os.listdir("/proc/self/fd"))

@@ -16,6 +16,7 @@ from tests.support.cluster import Cluster, eventually
 from tests.support.engines import run
 from tests.support.fake_node import Peer, drop, serving
 from tests.support.fake_streams import change_at, compacted, progress, watch_stream
+from tests.support.processes import in_fork
 
 KEYS = 8
 
@@ -202,3 +203,25 @@ def test_events_arrive_once_and_in_order_while_nodes_crash(tmp_path: Path) -> No
             for revision, change in written.changes.items()
             if not i % 2 or change[0] == b"%d" % (i % KEYS)
         ], i
+
+
+def test_watch_times_out_while_it_waits_to_reconnect(url):
+    with Client(url) as client, client.watch("reconnect", timeout=0) as watch:
+        watch._state.disconnect()
+        watch._state.next_at += 3600
+        with pytest.raises(TimeoutError):
+            next(watch)
+
+
+def test_forked_child_neither_reads_nor_breaks_the_streams_of_its_parent(url):
+    with Client(url) as client, client.watch("forked", timeout=20) as watch:
+
+        def child():
+            with pytest.raises(errors.ForkedError):
+                next(watch)
+            watch.close()
+
+        connection = watch._state.stream
+        in_fork(child)
+        assert client.put("forked", "v") == next(watch).revision
+        assert watch._state.stream is connection

@@ -1115,7 +1115,7 @@ MUTANTS = {
         "a transaction can delete the key of a lock",
         "Time, leases and locks",
         (
-            "tests/recipes/test_under_pressure.py::"
+            "tests/recipes/test_lock_keys.py::"
             "test_lock_key_is_still_protected_after_a_snapshot_and_a_restart",
         ),
     ),
@@ -1127,7 +1127,7 @@ MUTANTS = {
     327: Mutant(
         "a watch skips a change to its key that is no longer retained",
         "Watches",
-        ("tests/recipes/test_under_pressure.py::test_changes_of_other_keys_never_end_a_watch",),
+        ("tests/store/test_watches.py::test_changes_of_other_keys_never_end_a_watch",),
     ),
     400: Mutant(
         "a put does not invalidate cached values",

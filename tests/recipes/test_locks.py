@@ -6,7 +6,9 @@ tests/contract/test_locks.py covers mutual exclusion and the order of waiters.
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
+import random
 import signal
 import threading
 import time
@@ -23,7 +25,7 @@ from dengine import AsyncClient, Client, Engine, errors
 from dengine._recipes import locks
 from dengine.errors import LeaseLostError, OutcomeUnknownError
 from tests.support.cluster import Cluster, eventually
-from tests.support.engines import run
+from tests.support.engines import run, until
 from tests.support.processes import child, finish, in_fork
 
 SOON_S = 10.0
@@ -530,3 +532,124 @@ def test_lock_works_without_a_watch_history(tmp_path: Path) -> None:
             assert await waiting > lock.token
 
     run(main())
+
+
+def test_lock_requests_grow_linearly_with_the_waiters(tmp_path, monkeypatch):
+    """The node allows only four watches, but only the first waiter of a process needs one."""
+    paths, drive = [], AsyncClient._drive
+    monkeypatch.setattr(
+        AsyncClient,
+        "_drive",
+        lambda self, wanted, timeout: (paths.append(wanted.path), drive(self, wanted, timeout))[1],
+    )
+
+    async def main(url):
+        async def one():
+            async with client.lock("stock", ttl=60) as lock:
+                tokens.append(lock.token)
+
+        tokens = []
+        async with AsyncClient(url, timeout=20) as client:
+            await asyncio.gather(*[one() for _ in range(500)])
+        assert tokens == sorted(tokens)
+
+    with Cluster(tmp_path, 1, settings={"watch.max_connections": 4}) as cluster:
+        run(main(f"127.0.0.1:{cluster.nodes[1].http}"))
+    assert len(paths) < 7 * 500
+    assert not [path for path in paths if path.startswith("/kv?")]
+
+
+@pytest.mark.usefixtures("quick_renewals")
+def test_renewals_do_not_wait_for_other_calls(url):
+    async def main():
+        async with AsyncClient(url, max_calls=1) as client:
+            await client._loop_slots()[0].acquire()  # simulate a slow call
+            async with client.lease(60) as lease:
+                granted = lease._sent
+                await until("the lease is renewed", lambda: lease._sent > granted)
+
+    run(main())
+
+
+def test_release_that_fails_is_retried(url, caplog, monkeypatch):
+    with Client(url) as client:
+        failures, revoke = [errors.UnavailableError("down")] * 2, client._revoke
+
+        def unreliable(*arguments):
+            if failures:
+                raise failures.pop()
+            return revoke(*arguments)
+
+        monkeypatch.setattr(client, "_revoke", unreliable)
+        with client.lock("nightly", ttl=300):
+            pass
+        assert "could not be released" in caplog.text
+        with client.lock("nightly", timeout=20):
+            assert not failures
+
+
+def test_locks_work_after_many_interrupts(tmp_path):
+    def interrupted():
+        def interrupt(*_):
+            if armed:
+                armed.clear()
+                raise KeyboardInterrupt
+
+        armed, rng = [], random.Random(1)
+        logging.disable()
+        signal.signal(signal.SIGALRM, interrupt)
+        with dengine.open(tmp_path, strategy="MemFirst") as store:
+            for number in range(500):
+                try:
+                    armed.append(True)
+                    signal.setitimer(signal.ITIMER_REAL, rng.uniform(0.00005, 0.0006))
+                    while armed:
+                        with store.lock(f"job {number}", ttl=1, timeout=0):
+                            pass
+                except (KeyboardInterrupt, Exception):
+                    armed.clear()
+            with store.lock("afterwards", ttl=3) as lock:
+                granted = lock.renewed
+                eventually("the lease is renewed", lambda: lock.renewed > granted, 20)
+
+    in_fork(interrupted)
+
+
+def test_blocking_lead_rejects_an_async_function(store):
+    async def main():
+        """This coroutine would only run after leadership has been released."""
+
+    for function in (main, lambda: main()):
+        with pytest.raises(errors.RequestError, match="main is async"):
+            store.lead("cleaner", function)
+
+
+def test_gevent(tmp_path, url):
+    status, out, err = finish(
+        child(
+            """if True:
+        import asyncio, sys, dengine
+        client = dengine.Client(sys.argv[2])
+        from gevent import monkey, spawn, joinall
+        monkey.patch_all()
+
+        def count(db):
+            with db.lock("gevent"):
+                db.put("gevent", str(int(db.get("gevent", 0)) + 1))
+
+        with dengine.open(sys.argv[1]) as store:
+            for db in (store, client):
+                with db.mirror("gevent") as mirror:
+                    joinall([spawn(count, db) for _ in range(5)], raise_error=True)
+                    mirror.wait(db.entry("gevent").mod_revision, 20)
+                    print(int(mirror["gevent"]))
+        try:
+            asyncio.run(dengine.Engine.open(sys.argv[1]).start())
+        except dengine.errors.ConfigError as error:
+            print("gevent" in str(error))
+        """,
+            tmp_path,
+            url,
+        )
+    )
+    assert (status, out.split()) == (0, ["5", "5", "True"]), err

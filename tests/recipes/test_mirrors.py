@@ -10,9 +10,10 @@ from pathlib import Path
 import pytest
 
 import dengine
-from dengine import Change, Engine, Event
+from dengine import Change, Engine, Event, errors
 from dengine._core.node import status
 from dengine.errors import ClosedError
+from tests.support.cluster import eventually
 from tests.support.engines import run
 from tests.support.leaks import new_threads
 
@@ -121,3 +122,24 @@ def test_async_mirror_is_awaited_and_closed_from_another_loop(tmp_path: Path) ->
                 len(mirror)
 
     run(main())
+
+
+def test_callbacks_of_a_blocking_mirror(store):
+    async def awaited(event):
+        """A blocking mirror cannot await this."""
+
+    def changed(event):
+        try:
+            mirrors[0].wait(event.revision + 1)
+        except RuntimeError as error:
+            seen.append(str(error))
+
+    with pytest.raises(errors.RequestError, match="on_change is async"):
+        store.mirror(on_change=awaited)
+    seen = []
+    mirrors = [store.mirror(on_change=changed)]
+    store.mirror(on_change=lambda _: seen.append("nobody refers to this mirror"))
+    gc.collect()
+    store["k"] = "v"
+    eventually("both callbacks run", lambda: len(seen) == 2, 20)
+    assert "wait() inside on_change would never return" in max(seen)

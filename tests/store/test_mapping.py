@@ -252,3 +252,10 @@ def test_update_copies_a_reused_buffer(memory):
 
     memory.update(chunks(bytearray(2)))
     assert memory == {"aa": "aa", "bb": "bb"}
+
+
+def test_update_with_a_none_value_changes_nothing(store):
+    store["mail"] = "kept"
+    with pytest.raises(TypeError):
+        store.update({"name": "Ann", "mail": None})
+    assert dict(store) == {b"mail": b"kept"}

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 import dengine
+from dengine import errors
 from dengine._system.backend import PORTABLE
 from dengine.errors import StorageError
 from tests.cli.invoke import dengine as cli
@@ -96,3 +97,14 @@ def test_backup_of_a_server(tmp_path: Path) -> None:
     cli("restore", tmp_path / "backup", tmp_path / "restored", status=0)
     with dengine.open(tmp_path / "restored") as store:
         assert dict(store) == {b"k": b"v"}
+
+
+def test_store_stops_when_its_files_are_deleted(tmp_path):
+    store = dengine.open(tmp_path / "s")
+    (tmp_path / "s" / "lock").unlink()
+    with pytest.raises(errors.LockedError, match="its lock file was deleted"):
+        dengine.open(tmp_path / "s", lock_timeout=0)
+    shutil.rmtree(tmp_path / "s")
+    with pytest.raises(errors.Error, match="its files were deleted while it was open"):
+        store["k"] = "v"
+    store.close()

@@ -201,3 +201,22 @@ store.close()
         )
     )
     assert done == (0, "", "")
+
+
+def test_exit_handlers_that_were_registered_first_can_use_a_store(tmp_path):
+    status, _, err = finish(
+        child(
+            """if True:
+        import atexit, os, sys
+        atexit.register(lambda: store.put("last", "words"))
+        import dengine
+        store = dengine.open(sys.argv[1], strategy="MemFirst")
+        store.close = lambda close=store.close: (close(), os.mkdir(sys.argv[1] + "/closed"))
+        """,
+            tmp_path,
+        )
+    )
+    assert status == 0, err
+    (tmp_path / "closed").rmdir()
+    with dengine.open(tmp_path) as store:
+        assert store["last"] == b"words"

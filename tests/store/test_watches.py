@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import dengine
-from dengine import Change, Engine, Event, Store
+from dengine import Change, Engine, Event, Store, errors
 from dengine._core.node import status
 from dengine.errors import ClosedError, CompactedError, RequestError
 from tests.support.cluster import eventually
@@ -381,5 +381,38 @@ def test_watch_from_a_revision_that_the_node_has_not_applied(tmp_path: Path) -> 
                     assert watch.revision == revision, "the follower catches up first"
             with pytest.raises(RequestError, match="revision 21 is in the future"):
                 await anext(followers[0].watch(since=21))
+
+    run(main())
+
+
+def test_changes_of_other_keys_never_end_a_watch(tmp_path):
+    async def main():
+        async with Engine.open(tmp_path, overrides={"watch.history_bytes": 65536}) as engine:
+            await engine.wait_leader()
+            for n in range(200):
+                await engine.put(f"{'az'[n % 2]}/{n}", b"x" * 20_000)
+            quiet, one, hit = engine.watch(prefix="m/"), engine.watch("m/k"), engine.watch("z/1")
+            waiting = asyncio.ensure_future(anext(engine.watch(prefix="m/")))
+            await engine.delete_range(start="a")
+            revision = await engine.put("m/k", "v")
+            assert [(await each).revision for each in (anext(quiet), anext(one), waiting)] == [
+                revision
+            ] * 3
+            for watch in (hit, engine.watch("m/k", since=1)):
+                with pytest.raises(errors.CompactedError):
+                    await anext(watch)
+
+    run(main())
+
+
+def test_watch_receives_its_change_from_a_partly_evicted_revision(tmp_path):
+    async def main():
+        async with Engine.open(tmp_path, overrides={"watch.history_bytes": 65536}) as engine:
+            await engine.wait_leader()
+            watch = engine.watch("k", timeout=0)
+            async with engine.batch() as batch:
+                batch["large"], batch["k"] = bytes(40_000), "v"
+            await engine.put("other", bytes(40_000))
+            assert (await anext(watch)).revision == batch.revision
 
     run(main())
