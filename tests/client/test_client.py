@@ -14,7 +14,6 @@ import pytest
 from dengine import Client, errors
 from dengine._core.http.response import Problem, problem
 from dengine._core.node.peer import FAULTS
-from dengine.client import Client
 from dengine.client._connection import (
     RAFT,
     UNACKNOWLEDGED_MS,

@@ -33,7 +33,7 @@ def test_stream_outlives_all_proxy_timeouts(name: str, peer: Peer, tmp_path: Pat
             b"X-Accel-Buffering: no\r\nTransfer-Encoding: chunked\r\n\r\n"
         )
         for n in range(LINES):
-            handler.wfile.write(b"7\r\nid: %d\n\n\r\n" % n)
+            handler.wfile.write(b"7\r\nid: %x\n\n\r\n" % n)
             assert read.acquire(timeout=20)
             time.sleep(0.2)
         return drop(handler)
@@ -45,7 +45,7 @@ def test_stream_outlives_all_proxy_timeouts(name: str, peer: Peer, tmp_path: Pat
         client.request("GET", "/watch")
         with client.getresponse() as response:
             for n in range(LINES):
-                assert response.readline() == b"id: %d\n" % n
+                assert response.readline() == b"id: %x\n" % n
                 assert response.readline() == b"\n"
                 read.release()
         client.close()

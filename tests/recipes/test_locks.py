@@ -185,7 +185,7 @@ def test_waiter_that_loses_its_lease_queues_again(
     monkeypatch.setattr(locks, "RETRY_DELAY_S", 0.01)
 
     def work() -> None:
-        with holder.lock("place", ttl=60) as lock:
+        with holder.lock("place", ttl=4) as lock:
             tokens.append(lock.token)
 
     def waiter() -> int:

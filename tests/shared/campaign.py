@@ -84,7 +84,7 @@ async def work(db: Any, name: str, run: Run) -> None:
                 known[op.key] = op.mod if op.kind == "get" else op.revision or op.mod
             think_s = rng.uniform(0, THINK_S)
             if isinstance(db, dengine.Store):
-                time.sleep(think_s)
+                time.sleep(think_s)  # noqa: ASYNC251
             else:
                 await asyncio.wait([asyncio.Future()], timeout=think_s)
 
