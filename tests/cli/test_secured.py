@@ -136,8 +136,8 @@ def create_tokens(nodes: Secured) -> None:
     for words in (
         ("token revoke", admin),
         ("status", "--token-file", admin),
-        ("status", "--health", f"https://admin:{admin}@127.0.0.1:1"),
-        ("transfer", "--health", f"https://admin:{admin}@127.0.0.1:1"),
+        ("status", "--health", f"https://admin:{admin}@127.0.0.1:{nodes.nodes[1].health}"),
+        ("transfer", "--health", f"https://admin:{admin}@127.0.0.1:{nodes.nodes[1].health}"),
         ("get", "k", "--endpoint", f"https://admin:{admin}@127.0.0.1:99999"),
     ):
         output = nodes.do(*words, status=1 if words[0] == "token revoke" else 2)

@@ -18,7 +18,7 @@ from dengine._node.datadir import SnapshotRequest
 from dengine._server import service
 from dengine._system.dirlock import Lock
 from dengine.errors import ClosedError, RequestError
-from tests.support.cluster import Cluster
+from tests.support.cluster import Cluster, free_ports
 from tests.support.engines import run, three
 
 
@@ -79,7 +79,7 @@ def test_engine_opened_by_directory_cannot_add_members(tmp_path: Path) -> None:
     async def main() -> None:
         async with Engine.open(tmp_path / "n") as engine:
             with pytest.raises(RequestError, match="opened by its directory"):
-                await engine.change_members("add", 2, "127.0.0.1:1")
+                await engine.change_members("add", 2, f"127.0.0.1:{free_ports(1)[0]}")
 
     run(main())
 
