@@ -16,6 +16,7 @@ from tests.support.cluster import Cluster, eventually
 from tests.support.engines import run
 from tests.support.fake_node import Peer, drop, serving
 from tests.support.fake_streams import change_at, compacted, progress, watch_stream
+from tests.support.processes import in_fork
 
 KEYS = 8
 
@@ -72,7 +73,8 @@ def test_watch_resumes_where_the_stream_broke(kind: Any, peer: Peer, other: Peer
 def test_watch_leaves_a_node_that_goes_silent(kind: Any, peer: Peer, other: Peer) -> None:
     finished = threading.Event()
     peer.fail = watch_stream(progress(3), change_at(4), finished)
-    other.fail = watch_stream(progress(4), change_at(5))
+    resumed = watch_stream(progress(4), change_at(5))
+    other.fail = lambda h: resumed(h) if "since=4" in h.path else drop(h)  # it may leave early
     try:
         found, _ = WatchReader(kind, [peer.url, other.url], silence=0.2).take(2, since=3)
         assert revisions(found) == [4, 5]
@@ -102,14 +104,19 @@ def test_rejected_watch_is_not_retried(kind: Any, peer: Peer, other: Peer) -> No
 
 
 def test_watch_is_usable_after_a_timeout(peer: Peer) -> None:
+    def poll() -> Event | None:
+        try:
+            return next(watch)
+        except TimeoutError:
+            return None
+
     more = threading.Event()
     peer.fail = watch_stream(progress(3), progress(6), more, change_at(7))
     with Client(peer.url) as client, client.watch("k", timeout=0.1) as watch:
-        with pytest.raises(TimeoutError):
-            next(watch)
-        assert watch.revision == 6
+        eventually("the progress arrives", lambda: poll() or watch.revision == 6, 20)
+        assert (poll(), watch.revision) == (None, 6)
         more.set()
-        assert next(watch).revision == 7
+        assert eventually("the change arrives", poll, 20).revision == 7
 
 
 def test_close_wakes_a_waiting_thread(peer: Peer) -> None:
@@ -196,3 +203,25 @@ def test_events_arrive_once_and_in_order_while_nodes_crash(tmp_path: Path) -> No
             for revision, change in written.changes.items()
             if not i % 2 or change[0] == b"%d" % (i % KEYS)
         ], i
+
+
+def test_watch_times_out_while_it_waits_to_reconnect(url):
+    with Client(url) as client, client.watch("reconnect", timeout=0) as watch:
+        watch._state.disconnect()
+        watch._state.next_at += 3600
+        with pytest.raises(TimeoutError):
+            next(watch)
+
+
+def test_forked_child_neither_reads_nor_breaks_the_streams_of_its_parent(url):
+    with Client(url) as client, client.watch("forked", timeout=20) as watch:
+
+        def child():
+            with pytest.raises(errors.ForkedError):
+                next(watch)
+            watch.close()
+
+        connection = watch._state.stream
+        in_fork(child)
+        assert client.put("forked", "v") == next(watch).revision
+        assert watch._state.stream is connection

@@ -9,12 +9,11 @@ from typing import Any
 
 import pytest
 import uvloop
-from click.testing import CliRunner
 
 import dengine
 from dengine import Engine, errors
 from dengine._node.node import Node
-from dengine.cli import root
+from tests.cli.invoke import dengine as cli
 from tests.support.cluster import Answer, Cluster, free_ports, request
 from tests.support.data_directory import fail_log
 from tests.support.engines import Loop, others, run, three, until
@@ -27,8 +26,7 @@ async def fetch(port: int, path: str, method: str = "GET") -> Answer:
 
 def command(*arguments: object) -> str:
     """Run `dengine` with these arguments, require success, and return its output."""
-    done = CliRunner().invoke(root, [str(a) for a in arguments])
-    assert done.exit_code == 0, done.output
+    done = cli(*arguments, status=0)
     return done.stdout
 
 
@@ -72,7 +70,9 @@ def test_checks_and_metrics(tmp_path: Path, loop: Loop, uv: bool) -> None:
             metrics = (await fetch(port, "/metrics")).body.decode()
             assert 'dengine_role{role="leader"} 1.0' in metrics
             assert "dengine_http" not in metrics  # an Engine has no HTTP API port
-            refused = await fetch(port, "/admin/member/add?id=2&address=127.0.0.1:1", "POST")
+            refused = await fetch(
+                port, f"/admin/member/add?id=2&address=127.0.0.1:{free_ports(1)[0]}", "POST"
+            )
             assert (refused.status, refused.json["code"]) == (400, "bad_change")
             assert "opened by its directory only" in refused.json["detail"]
         assert (await fetch(port, "/health")).status == 0

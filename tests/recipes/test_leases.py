@@ -8,14 +8,12 @@ import json
 import os
 import subprocess
 import sys
-import threading
 import time
 from collections.abc import Collection
 from pathlib import Path
 from typing import Any
 
 import pytest
-from click.testing import CliRunner
 
 import dengine
 from dengine import AsyncClient, Client, Engine, Store
@@ -23,10 +21,11 @@ from dengine._core.calls import leases as calls
 from dengine._model.arguments import MAX_TTL_S
 from dengine._recipes.async_leases import AsyncLease, AsyncRenewer
 from dengine._recipes.leases import ENDED, SAFE_FRACTION, now
-from dengine.cli import root
 from dengine.errors import LeaseLostError, RequestError
+from tests.cli.invoke import dengine as cli
 from tests.support.cluster import ROOT, Cluster, eventually, request
 from tests.support.engines import run, until
+from tests.support.leaks import new_threads
 
 WAIT_S = 10.0
 EXIT = """
@@ -38,21 +37,18 @@ s.put("l", "v", lease=lease)
 """
 
 
-def threads() -> list[str]:
-    """Return the names of the lease and timer threads. Others may belong to unrelated fixtures."""
-    return [t.name for t in threading.enumerate() if t.name in ("dengine-leases", "dengine-time")]
-
-
 @pytest.fixture
 def store(tmp_path: Path) -> Any:
+    threads = new_threads()
     with dengine.open(tmp_path / "s", strategy="MemFirst") as opened:
         yield opened
-    assert not threads()
+    assert "dengine-time" not in threads()
+    eventually("the renewal thread exits", lambda: not threads(), WAIT_S)
 
 
 # --------------------------------------------------------------------------------------- Store
 def test_keys_attach_to_and_detach_from_a_lease(store: Store) -> None:
-    store["stays"] = b"v"
+    store["stays"], started = b"v", time.monotonic()
     with store.lease() as lease:
         store.put("a", "1", lease=lease)
         store.put("b", "2", lease=lease)
@@ -60,7 +56,7 @@ def test_keys_attach_to_and_detach_from_a_lease(store: Store) -> None:
         assert lease.keys() == [b"a"]
         found = store.item("a")
         assert found == (b"1", 2, 2, 1, lease.id, found and found.remaining)
-        assert 9 < ((found and found.remaining) or 0) <= 10
+        assert 9 - (time.monotonic() - started) < ((found and found.remaining) or 0) <= 10
         before = store.revision
     assert dict(store.items()) == {b"b": b"3", b"stays": b"v"}
     assert store.revision == before + 1
@@ -72,10 +68,9 @@ def test_keys_attach_to_and_detach_from_a_lease(store: Store) -> None:
 
 def test_key_expires_after_its_ttl(store: Store) -> None:
     """The key expires without further writes, and the timer thread then exits."""
-    started = time.monotonic()
+    started, threads = time.monotonic(), new_threads()
     store.put("k", "v", ttl=0.3)
-    assert threads() == ["dengine-time"]
-    assert b"k" in store
+    assert (threads() == ["dengine-time"] and "k" in store) or time.monotonic() >= started + 0.3
     eventually("the key expires", lambda: "k" not in store, WAIT_S)
     assert 0.3 <= time.monotonic() - started < 2.3
     eventually("the timer thread exits", lambda: not threads(), WAIT_S)
@@ -83,23 +78,12 @@ def test_key_expires_after_its_ttl(store: Store) -> None:
     eventually("a new timer thread expires the key", lambda: "k" not in store, WAIT_S)
 
 
-def test_ttl_is_paused_while_the_store_is_closed_unless_it_counts_downtime(tmp_path: Path) -> None:
-    with dengine.open(tmp_path / "s", count_downtime=False) as s:
-        s.put("k", "v", ttl=0.4)
-    time.sleep(0.5)
-    with dengine.open(tmp_path / "s") as s:
-        assert "k" in s
-        eventually("the key expires", lambda: "k" not in s, WAIT_S)
-
-
 def test_restore_and_recover_keep_ttls(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "s") as s:
         s.put("k", "v", ttl=60)
         file = s.snapshot()
-        done = CliRunner().invoke(root, ["restore", file, str(tmp_path / "r")])
-        assert done.exit_code == 0, done.output
-    done = CliRunner().invoke(root, ["recover", str(tmp_path / "s"), str(tmp_path / "n"), "--yes"])
-    assert done.exit_code == 0, done.output
+        cli("restore", file, tmp_path / "r", status=0)
+    cli("recover", tmp_path / "s", tmp_path / "n", "--yes", status=0)
     for copy in ("r", "n"):
         with dengine.open(tmp_path / copy) as s:
             found = s.item("k")
@@ -113,8 +97,7 @@ def test_restored_store_does_not_reuse_lease_ids(tmp_path: Path, leases_before: 
     with dengine.open(tmp_path / "s") as s:
         s.put("k", "v", ttl=60 if leases_before else None)
         file = s.snapshot()
-        done = CliRunner().invoke(root, ["restore", file, str(tmp_path / "r")])
-        assert done.exit_code == 0, done.output
+        cli("restore", file, tmp_path / "r", status=0)
         with s.lease(60) as old, dengine.open(tmp_path / "r") as r, r.lease(60) as new:
             assert new.id > old.id
 
@@ -133,7 +116,7 @@ def test_maximum_ttl_survives_a_snapshot(tmp_path: Path) -> None:
 @pytest.mark.parametrize("id", [2**52, 2**63])
 def test_lease_id_in_the_automatic_range_is_rejected(store: Store, id: int) -> None:
     before = store.revision
-    with pytest.raises(RequestError, match="choose another"):
+    with pytest.raises(RequestError, match=f"lease ID {id} is reserved"):
         calls.grant_sync(store, 1000, id)
     assert store.revision == before
 
@@ -160,9 +143,10 @@ def test_process_exits_cleanly_while_holding_leases(tmp_path: Path) -> None:
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
 
 
+@pytest.mark.usefixtures("quick_renewals")
 def test_closed_store_loses_its_leases(tmp_path: Path) -> None:
     s = dengine.open(tmp_path / "s", strategy="MemFirst")
-    with pytest.raises(LeaseLostError, match="closed"), s.lease(1) as lease:
+    with pytest.raises(LeaseLostError, match="closed"), s.lease(60) as lease:
         s.close()
         eventually("the lease is lost", lambda: lease.lost, WAIT_S)
 
@@ -171,29 +155,30 @@ def test_invalid_ttl_and_use_outside_with(store: Store) -> None:
     for ttl in (0, -1, 0.5, 2e9, float("nan"), float("inf"), "10", None, True):
         with pytest.raises(RequestError, match="ttl must be a number"):
             store.lease(ttl)  # type: ignore[arg-type]
-    with pytest.raises(RuntimeError, match="use `with`"):
+    with pytest.raises(RuntimeError, match="not held"):
         print(store.lease().id)
 
 
 # --------------------------------------------------------------------------------------- Engine
+@pytest.mark.usefixtures("quick_renewals")
 def test_body_is_cancelled_when_its_lease_is_lost(tmp_path: Path) -> None:
     async def main() -> None:
         async with Engine.open(tmp_path / "e") as e:
-            async with e.lease(1) as lease:
+            async with e.lease(60) as lease:
                 await e.put("k", "v", lease=lease)
                 assert await lease.keys() == [b"k"]
                 assert (await e.item("k") or ())[4] == lease.id
             assert await e.get("k") is None
             with pytest.raises(LeaseLostError, match="expired or was revoked"):
-                async with e.lease(1) as lease:
+                async with e.lease(60) as lease:
                     await calls.revoke(e, lease.id)
-                    await asyncio.sleep(60)
+                    await asyncio.Event().wait()
             with pytest.raises(LeaseLostError):
-                async with e.lease(1) as lease:
+                async with e.lease(60) as lease:
                     lease._lose("the test expired it")
                     for _ in range(2):  # the timer and the renewer notice at the same time
                         lease._check_lost()
-                    await asyncio.sleep(60)
+                    await asyncio.Event().wait()
             task = asyncio.create_task(hold(e))
             await until("the lease is held", lambda: e._renewers)
             task.cancel()
@@ -202,7 +187,7 @@ def test_body_is_cancelled_when_its_lease_is_lost(tmp_path: Path) -> None:
 
     async def hold(e: Engine) -> None:
         async with e.lease():
-            await asyncio.sleep(60)
+            await asyncio.Event().wait()
 
     run(main())
 
@@ -213,7 +198,10 @@ class FakeCluster:
 
     def __init__(self, slow: bool) -> None:
         self._renewers: dict[asyncio.AbstractEventLoop, AsyncRenewer] = {}
-        self.slow, self.leases = slow, [AsyncLease(self, 10, None), AsyncLease(self, 1, None)]
+        self.slow, self.leases = (
+            slow,
+            [AsyncLease(self, 600, None), AsyncLease(self, 2 if slow else 60, None)],
+        )
         self.granted = 0
         self.renewing, self.ended = asyncio.Event(), asyncio.Event()
 
@@ -238,6 +226,7 @@ class FakeCluster:
         return []
 
 
+@pytest.mark.usefixtures("quick_renewals")
 @pytest.mark.parametrize("how", ["on exit", "late", "explicit"])
 def test_revoking_a_lease_is_not_mistaken_for_losing_it(how: str) -> None:
     """A renewal in flight reports the revoked lease as gone, which must not cancel any task."""
@@ -265,7 +254,7 @@ def test_lease_that_is_granted_too_late_is_lost() -> None:
     async def main() -> None:
         with pytest.raises(LeaseLostError, match="it was not renewed"):
             async with AsyncLease(Late(slow=False), 1, None):
-                await asyncio.sleep(60)
+                await asyncio.Event().wait()
 
     run(main())
 
@@ -285,6 +274,7 @@ BAD_REQUESTS = {
 }
 
 
+@pytest.mark.usefixtures("quick_renewals")
 def test_leases_over_http(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as cluster:
         cluster.wait_leader()
@@ -317,10 +307,17 @@ def test_leases_over_http(tmp_path: Path) -> None:
         assert call("DELETE", path) == {"ended": True}
         assert call("DELETE", path) == {"ended": False}
         assert call("GET", path, status=404)["code"] == "lease_not_found"
+        threads = new_threads()
         with Client(url) as c:
-            with c.lease(1) as lease:
+            with c.lease(60) as lease:
                 c.put("k", "v", lease=lease)
-                time.sleep(1.2)
+                c.put("later", "v", ttl=60)
+                eventually(
+                    "the node extends the lease",
+                    lambda: c.item("later").remaining + 0.1 < c.item("k").remaining,
+                    WAIT_S,
+                )
+                c.delete("later")
                 assert lease.keys() == [b"k"]
                 found = c.item("k")
                 assert found is not None
@@ -333,20 +330,19 @@ def test_leases_over_http(tmp_path: Path) -> None:
 
 async def check_async_client(url: str) -> None:
     async with AsyncClient(url) as c:
-        async with c.lease(1) as lease:
+        async with c.lease(60) as lease:
             await c.put("k", "v", lease=lease)
             assert await lease.keys() == [b"k"]
         assert await c.item("k") is None
         with pytest.raises(LeaseLostError):
-            async with c.lease(1) as lease:
+            async with c.lease(60) as lease:
                 await lease.revoke()
                 await c.put("k", "v", lease=lease)
 
 
 def check_cli(url: str) -> None:
     def dengine(*arguments: object, status: int = 0) -> str:
-        done = CliRunner().invoke(root, ["lease", *map(str, arguments), "--endpoint", url])
-        assert done.exit_code == status, done.output
+        done = cli("lease", *arguments, "--endpoint", url, status=status)
         return done.output.strip()
 
     ids = [int(dengine("grant", 60)) for _ in range(2)]

@@ -6,7 +6,9 @@ tests/contract/test_locks.py covers mutual exclusion and the order of waiters.
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
+import random
 import signal
 import threading
 import time
@@ -23,7 +25,7 @@ from dengine import AsyncClient, Client, Engine, errors
 from dengine._recipes import locks
 from dengine.errors import LeaseLostError, OutcomeUnknownError
 from tests.support.cluster import Cluster, eventually
-from tests.support.engines import run
+from tests.support.engines import run, until
 from tests.support.processes import child, finish, in_fork
 
 SOON_S = 10.0
@@ -115,7 +117,7 @@ def raise_in(holder: Any, name: str) -> None:
 
 def test_lock_object_is_reusable_but_not_concurrently(holder: Any) -> None:
     lock = holder.lock("once")
-    with pytest.raises(RuntimeError, match="use `with`"):
+    with pytest.raises(RuntimeError, match="not held"):
         holder.put("k", "v", fence=lock)
     with lock:
         with pytest.raises(RuntimeError, match="already in use"):
@@ -126,11 +128,12 @@ def test_lock_object_is_reusable_but_not_concurrently(holder: Any) -> None:
         assert lock.token > first
 
 
+@pytest.mark.usefixtures("quick_renewals")
 def test_revoked_lease_fences_off_the_old_holder(holder: Any) -> None:
     """The next caller acquires the lock at once. The old holder cannot write with its fencing
     token, learns of the loss, and does not release the new holder's lock on exit."""
     with ExitStack() as first:
-        lock = first.enter_context(holder.lock("taken", ttl=1))
+        lock = first.enter_context(holder.lock("taken", ttl=60))
         fence = lock.fence
         holder.put("fenced", "1", fence=fence)
         holder._revoke(lock._lease.id, None)
@@ -149,7 +152,7 @@ def test_revoked_lease_fences_off_the_old_holder(holder: Any) -> None:
                     holder.txn(*steps, fence=fence)
             assert holder.get("fenced") == b"1"
             assert lock.wait_lost(SOON_S), "the next renewal must detect the loss"
-            with pytest.raises(LeaseLostError, match="stop the work that it protects"):
+            with pytest.raises(LeaseLostError, match="'taken' was lost"):
                 lock.check()
             with pytest.raises(LeaseLostError, match="the lock 'taken' was lost because "):
                 first.close()
@@ -175,13 +178,14 @@ def test_forked_child_does_not_inherit_a_lock(holder: Any) -> None:
         holder.put("k", "v", fence=lock)
 
 
+@pytest.mark.usefixtures("quick_renewals")
 def test_waiter_that_loses_its_lease_queues_again(
     holder: Any, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(locks, "RETRY_DELAY_S", 0.01)
 
     def work() -> None:
-        with holder.lock("place", ttl=1) as lock:
+        with holder.lock("place", ttl=4) as lock:
             tokens.append(lock.token)
 
     def waiter() -> int:
@@ -237,7 +241,7 @@ from dengine import Client, errors
 
 with Client(sys.argv[1]) as client:
     try:
-        with client.lock("paused", ttl=1) as lock:
+        with client.lock("paused", ttl=3) as lock:
             fence = lock.fence
             print("acquired", lock.token, flush=True)
             sys.stdin.readline()
@@ -260,10 +264,10 @@ def test_paused_holder_loses_the_lock(url: str) -> None:
         dead = child(HOLDER, url, stdin=-1)
         eventually("the waiter is queued", lambda: queue_length(client, "paused") == 2, SOON_S)
         try:
+            started = time.monotonic()
             os.kill(first.pid, signal.SIGSTOP)
             dead.kill()
-            started = time.monotonic()
-            with client.lock("paused", ttl=2, timeout=SOON_S) as lock:
+            with client.lock("paused", ttl=60, timeout=SOON_S) as lock:
                 assert time.monotonic() - started > 0.5
                 client.put("written", "by the next", fence=lock)
                 os.kill(first.pid, signal.SIGCONT)
@@ -275,7 +279,7 @@ def test_paused_holder_loses_the_lock(url: str) -> None:
             assert lost == "True"
             assert local_error == end
             assert end.startswith("the lock 'paused' was lost")
-            assert "not renewed for 0.8 s" in end
+            assert "not renewed for 2.4 s" in end
             assert refused.startswith("the lock 'paused' is no longer held with fencing token ")
         finally:
             finish(dead)
@@ -362,13 +366,14 @@ def test_cancellation_at_every_suspension_point(opened: Callable[[], Any], held:
     run(main())
 
 
+@pytest.mark.usefixtures("quick_renewals")
 def test_body_is_cancelled_when_the_lock_is_lost(opened: Callable[[], Any]) -> None:
     async def main() -> None:
         async with opened() as e:
             fences = []
 
             async def work() -> None:
-                async with e.lock("lost", ttl=1) as lock:
+                async with e.lock("lost", ttl=60) as lock:
                     fences.append(lock.fence)
                     await e._revoke(lock._lease.id, None)
                     await asyncio.Event().wait()
@@ -393,6 +398,7 @@ def test_body_is_cancelled_when_the_lock_is_lost(opened: Callable[[], Any]) -> N
 
 
 # --------------------------------------------------------------------------------- leader election
+@pytest.mark.usefixtures("quick_renewals")
 def test_lead_campaigns_again_after_losing_leadership(
     holder: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -410,7 +416,7 @@ def test_lead_campaigns_again_after_losing_leadership(
             holder.put("k", "v", fence=lock)  # raises
         return "done"
 
-    assert holder.lead("lead", work, ttl=1) == "done"
+    assert holder.lead("lead", work, ttl=60) == "done"
     assert len({*tokens}) == 3
     assert holder.lead("lead", lambda: "without a lock") == "without a lock"
     assert holder.lead("lead", lambda verbose=False: verbose) is False
@@ -445,6 +451,7 @@ def test_lead_retries_while_the_cluster_is_unavailable(
     assert holder.lead("late", lambda: "there") == "there"
 
 
+@pytest.mark.usefixtures("quick_renewals")
 def test_async_lead_cancels_main_when_leadership_is_lost(
     opened: Callable[[], Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -469,12 +476,12 @@ def test_async_lead_cancels_main_when_leadership_is_lost(
             async def other() -> None:
                 raise LeaseLostError("another one")
 
-            assert await e.lead("lead", work, ttl=1) == "done"
+            assert await e.lead("lead", work, ttl=60) == "done"
             assert cancelled == [True]
             assert tokens == sorted({*tokens})
             with pytest.raises(LeaseLostError, match="another one"):
                 await e.lead("lead", other)
-            leading = asyncio.create_task(e.lead("lead", partial(asyncio.sleep, SOON_S)))
+            leading = asyncio.create_task(e.lead("lead", asyncio.Event().wait))
             await queued(e, "lead/", 1)
             leading.cancel()
             with pytest.raises(asyncio.CancelledError):
@@ -484,6 +491,7 @@ def test_async_lead_cancels_main_when_leadership_is_lost(
     run(main())
 
 
+@pytest.mark.usefixtures("quick_renewals")
 def test_waiting_task_that_loses_its_lease_queues_again(
     opened: Callable[[], Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -494,7 +502,7 @@ def test_waiting_task_that_loses_its_lease_queues_again(
         async with opened() as e:
 
             async def work() -> int:
-                async with e.lock("place", ttl=1) as lock:
+                async with e.lock("place", ttl=60) as lock:
                     return int(lock.token)
 
             async with e.lock("place") as lock:
@@ -524,3 +532,124 @@ def test_lock_works_without_a_watch_history(tmp_path: Path) -> None:
             assert await waiting > lock.token
 
     run(main())
+
+
+def test_lock_requests_grow_linearly_with_the_waiters(tmp_path, monkeypatch):
+    """The node allows only four watches, but only the first waiter of a process needs one."""
+    paths, drive = [], AsyncClient._drive
+    monkeypatch.setattr(
+        AsyncClient,
+        "_drive",
+        lambda self, wanted, timeout: (paths.append(wanted.path), drive(self, wanted, timeout))[1],
+    )
+
+    async def main(url):
+        async def one():
+            async with client.lock("stock", ttl=60) as lock:
+                tokens.append(lock.token)
+
+        tokens = []
+        async with AsyncClient(url, timeout=20) as client:
+            await asyncio.gather(*[one() for _ in range(500)])
+        assert tokens == sorted(tokens)
+
+    with Cluster(tmp_path, 1, settings={"watch.max_connections": 4}) as cluster:
+        run(main(f"127.0.0.1:{cluster.nodes[1].http}"))
+    assert len(paths) < 7 * 500
+    assert not [path for path in paths if path.startswith("/kv?")]
+
+
+@pytest.mark.usefixtures("quick_renewals")
+def test_renewals_do_not_wait_for_other_calls(url):
+    async def main():
+        async with AsyncClient(url, max_calls=1) as client:
+            await client._loop_slots()[0].acquire()  # simulate a slow call
+            async with client.lease(60) as lease:
+                granted = lease._sent
+                await until("the lease is renewed", lambda: lease._sent > granted)
+
+    run(main())
+
+
+def test_release_that_fails_is_retried(url, caplog, monkeypatch):
+    with Client(url) as client:
+        failures, revoke = [errors.UnavailableError("down")] * 2, client._revoke
+
+        def unreliable(*arguments):
+            if failures:
+                raise failures.pop()
+            return revoke(*arguments)
+
+        monkeypatch.setattr(client, "_revoke", unreliable)
+        with client.lock("nightly", ttl=300):
+            pass
+        assert "could not be released" in caplog.text
+        with client.lock("nightly", timeout=20):
+            assert not failures
+
+
+def test_locks_work_after_many_interrupts(tmp_path):
+    def interrupted():
+        def interrupt(*_):
+            if armed:
+                armed.clear()
+                raise KeyboardInterrupt
+
+        armed, rng = [], random.Random(1)
+        logging.disable()
+        signal.signal(signal.SIGALRM, interrupt)
+        with dengine.open(tmp_path, strategy="MemFirst") as store:
+            for number in range(500):
+                try:
+                    armed.append(True)
+                    signal.setitimer(signal.ITIMER_REAL, rng.uniform(0.00005, 0.0006))
+                    while armed:
+                        with store.lock(f"job {number}", ttl=1, timeout=0):
+                            pass
+                except (KeyboardInterrupt, Exception):
+                    armed.clear()
+            with store.lock("afterwards", ttl=3) as lock:
+                granted = lock.renewed
+                eventually("the lease is renewed", lambda: lock.renewed > granted, 20)
+
+    in_fork(interrupted)
+
+
+def test_blocking_lead_rejects_an_async_function(store):
+    async def main():
+        """This coroutine would only run after leadership has been released."""
+
+    for function in (main, lambda: main()):
+        with pytest.raises(errors.RequestError, match="main is async"):
+            store.lead("cleaner", function)
+
+
+def test_gevent(tmp_path, url):
+    status, out, err = finish(
+        child(
+            """if True:
+        import asyncio, sys, dengine
+        client = dengine.Client(sys.argv[2])
+        from gevent import monkey, spawn, joinall
+        monkey.patch_all()
+
+        def count(db):
+            with db.lock("gevent"):
+                db.put("gevent", str(int(db.get("gevent", 0)) + 1))
+
+        with dengine.open(sys.argv[1]) as store:
+            for db in (store, client):
+                with db.mirror("gevent") as mirror:
+                    joinall([spawn(count, db) for _ in range(5)], raise_error=True)
+                    mirror.wait(db.entry("gevent").mod_revision, 20)
+                    print(int(mirror["gevent"]))
+        try:
+            asyncio.run(dengine.Engine.open(sys.argv[1]).start())
+        except dengine.errors.ConfigError as error:
+            print("gevent" in str(error))
+        """,
+            tmp_path,
+            url,
+        )
+    )
+    assert (status, out.split()) == (0, ["5", "5", "True"]), err

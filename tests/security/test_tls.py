@@ -12,13 +12,12 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
 
 from dengine import Client, config, errors
 from dengine._security import ca as certificates
 from dengine._security.ca import CertSpec, write_certificates
 from dengine._security.tls import Identity, is_for
-from dengine.cli import root
+from tests.cli.invoke import dengine as cli
 from tests.support.cluster import CONTEXTS, Cluster, eventually, request
 
 HOST = "127.0.0.1"
@@ -89,6 +88,7 @@ def test_client_error_explains_the_tls_problem(
     raised.match(expected)
 
 
+@pytest.mark.usefixtures("client_clock")
 def test_https_to_a_plain_port_suggests_http(tmp_path: Path) -> None:
     with (
         Cluster(tmp_path, n=1) as plain,
@@ -99,6 +99,7 @@ def test_https_to_a_plain_port_suggests_http(tmp_path: Path) -> None:
         assert plain.get(1, "k").status == 404
 
 
+@pytest.mark.usefixtures("client_clock")
 @pytest.mark.parametrize(
     ("presented", "expected"),
     [
@@ -122,7 +123,6 @@ def test_invalid_client_certificate_is_rejected(
         CONTEXTS[port].load_cert_chain(*pair(certs, "web"))
     with one:
         url = f"https://{HOST}:{one.nodes[1].http}"
-        # The timeout expires between two attempts; during one, the outcome would be unknown.
         with (
             Client(
                 url,
@@ -307,10 +307,7 @@ def test_restarted_node_accepts_a_leader_that_joined_while_it_was_down(
 
     def command(*words: object) -> None:
         health = ",".join(f"https://{HOST}:{nodes.nodes[i].health}" for i in nodes.alive())
-        result = CliRunner().invoke(
-            root, [*map(str, words), "--health", health, "--ca", str(certs / "ca.crt")]
-        )
-        assert result.exit_code == 0, result.output
+        cli(*words, "--health", health, "--ca", certs / "ca.crt", status=0)
 
     try:
         nodes.wait_leader()

@@ -12,20 +12,18 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from click.testing import CliRunner
 
 from dengine import Client, Engine, errors
 from dengine._core.calls import tokens
 from dengine._core.http.access import Permission, prefix_end
 from dengine._security.callers import ANONYMOUS, find_caller
 from dengine._security.tokens import new_record, new_token, token_error
-from dengine.cli import root
 from dengine.errors import RequestError
-from tests.support.cluster import Answer, Cluster, eventually, request
+from tests.cli.invoke import dengine as cli
+from tests.support.cluster import START_S, Answer, Cluster, eventually, request
 from tests.support.engines import run
 
 HOST = "127.0.0.1"
-SOON_S = 1.0
 
 
 class SecuredCluster:
@@ -54,7 +52,7 @@ class SecuredCluster:
             eventually(
                 "the token is known",
                 lambda port=node.http: status_of(port, "GET", token) != 503,
-                SOON_S,
+                START_S,
             )
         return token
 
@@ -213,8 +211,7 @@ def test_backup_includes_tokens(tmp_path: Path) -> None:
 
     run(write())
     for command, *names in (("backup", "old", "file"), ("restore", "file", "new")):
-        done = CliRunner().invoke(root, [command, *(str(tmp_path / name) for name in names)])
-        assert done.exit_code == 0, done.output
+        cli(command, *(str(tmp_path / name) for name in names), status=0)
     assert run(read()) == {b"web": record}
 
 

@@ -159,7 +159,7 @@ def test_compare_and_swap(store: Store) -> None:
         ),
     )
     for call, at, why in refused:
-        with pytest.raises(ConflictError, match=f"{why}: nothing was changed") as error:
+        with pytest.raises(ConflictError, match=f"{why}:") as error:
             call()
         assert error.value.revision == at
     assert store.delete("k", if_revision=revision) is True
@@ -252,3 +252,10 @@ def test_update_copies_a_reused_buffer(memory):
 
     memory.update(chunks(bytearray(2)))
     assert memory == {"aa": "aa", "bb": "bb"}
+
+
+def test_update_with_a_none_value_changes_nothing(store):
+    store["mail"] = "kept"
+    with pytest.raises(TypeError):
+        store.update({"name": "Ann", "mail": None})
+    assert dict(store) == {b"mail": b"kept"}

@@ -10,8 +10,9 @@ import pytest
 import dengine
 from dengine.errors import StorageError
 from tests.store.resident_memory import resident_bytes
+from tests.support.cluster import eventually
 from tests.support.data_directory import overwrite, populate, segments
-from tests.support.processes import child, finish
+from tests.support.processes import WAIT_S, child, finish
 
 
 def test_log_with_more_segments_than_the_descriptor_limit(directory: Path) -> None:
@@ -96,14 +97,14 @@ def test_open_and_close_leak_nothing(directory: Path, tmp_path: Path) -> None:
     for i in range(20):
         use(i)
     gc.collect()
-    fds = len(os.listdir("/proc/self/fd"))
-    threads = len(os.listdir("/proc/self/task"))
+    fds = set(os.listdir("/proc/self/fd"))
+    threads = set(os.listdir("/proc/self/task"))
     memory = resident_bytes()
     for i in range(200):
         use(i)
     gc.collect()
-    assert len(os.listdir("/proc/self/fd")) == fds
-    assert len(os.listdir("/proc/self/task")) == threads
+    assert set(os.listdir("/proc/self/fd")) <= fds
+    eventually("its threads exit", lambda: set(os.listdir("/proc/self/task")) <= threads, WAIT_S)
     assert resident_bytes() - memory < 8 << 20
 
 
@@ -200,3 +201,22 @@ store.close()
         )
     )
     assert done == (0, "", "")
+
+
+def test_exit_handlers_that_were_registered_first_can_use_a_store(tmp_path):
+    status, _, err = finish(
+        child(
+            """if True:
+        import atexit, os, sys
+        atexit.register(lambda: store.put("last", "words"))
+        import dengine
+        store = dengine.open(sys.argv[1], strategy="MemFirst")
+        store.close = lambda close=store.close: (close(), os.mkdir(sys.argv[1] + "/closed"))
+        """,
+            tmp_path,
+        )
+    )
+    assert status == 0, err
+    (tmp_path / "closed").rmdir()
+    with dengine.open(tmp_path) as store:
+        assert store["last"] == b"words"

@@ -13,9 +13,10 @@ from typing import Any
 import pytest
 
 import dengine
-from dengine import Change, Engine, Event, Store
+from dengine import Change, Engine, Event, Store, errors
 from dengine._core.node import status
 from dengine.errors import ClosedError, CompactedError, RequestError
+from tests.support.cluster import eventually
 from tests.support.engines import others, run, three
 from tests.support.watch_model import Model, arguments, fitting
 
@@ -185,7 +186,7 @@ def test_watch_requires_a_history(tmp_path: Path) -> None:
     async def main() -> None:
         async with small_engine(tmp_path, 0) as e:
             await e.put("k", "v")
-            with pytest.raises(RequestError, match=r"set watch\.history_bytes above 0"):
+            with pytest.raises(RequestError, match="keeps no history"):
                 e.watch()
             assert counter(e, "history_bytes") == 0
 
@@ -245,8 +246,7 @@ def test_threads_can_share_a_watch(memory: Store) -> None:
         memory.put("k", "v")
     last = memory.watch("k", since=299)
     assert next(last).revision == 300
-    while len(found) < 300:  # the threads have the events but may not have recorded them
-        threading.Event().wait(0.001)
+    eventually("the threads record all events", lambda: len(found) >= 300, 20)
     watch.close()
     for thread in threads:
         thread.join()
@@ -381,5 +381,38 @@ def test_watch_from_a_revision_that_the_node_has_not_applied(tmp_path: Path) -> 
                     assert watch.revision == revision, "the follower catches up first"
             with pytest.raises(RequestError, match="revision 21 is in the future"):
                 await anext(followers[0].watch(since=21))
+
+    run(main())
+
+
+def test_changes_of_other_keys_never_end_a_watch(tmp_path):
+    async def main():
+        async with Engine.open(tmp_path, overrides={"watch.history_bytes": 65536}) as engine:
+            await engine.wait_leader()
+            for n in range(200):
+                await engine.put(f"{'az'[n % 2]}/{n}", b"x" * 20_000)
+            quiet, one, hit = engine.watch(prefix="m/"), engine.watch("m/k"), engine.watch("z/1")
+            waiting = asyncio.ensure_future(anext(engine.watch(prefix="m/")))
+            await engine.delete_range(start="a")
+            revision = await engine.put("m/k", "v")
+            assert [(await each).revision for each in (anext(quiet), anext(one), waiting)] == [
+                revision
+            ] * 3
+            for watch in (hit, engine.watch("m/k", since=1)):
+                with pytest.raises(errors.CompactedError):
+                    await anext(watch)
+
+    run(main())
+
+
+def test_watch_receives_its_change_from_a_partly_evicted_revision(tmp_path):
+    async def main():
+        async with Engine.open(tmp_path, overrides={"watch.history_bytes": 65536}) as engine:
+            await engine.wait_leader()
+            watch = engine.watch("k", timeout=0)
+            async with engine.batch() as batch:
+                batch["large"], batch["k"] = bytes(40_000), "v"
+            await engine.put("other", bytes(40_000))
+            assert (await anext(watch)).revision == batch.revision
 
     run(main())

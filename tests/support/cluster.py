@@ -36,6 +36,11 @@ START_S = 15.0  # Python startup on a busy machine, plus an election
 STOP_S = 10.0
 CONTEXTS: dict[int, ssl.SSLContext] = {}  # by port, for ports that require TLS
 LOG_LINES = 40  # printed per node when a test fails
+# For tests in which the leader must not change just because a node was starved of CPU time.
+SLOW_ELECTIONS = {
+    "raft.election.election_timeout_min_ms": 2000,
+    "raft.election.election_timeout_max_ms": 3000,
+}
 T = TypeVar("T")
 
 
@@ -111,8 +116,9 @@ def free_ports(count: int) -> list[int]:
     found: list[int] = []
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
     workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
+    share = 17_000 // workers  # contiguous, because `dengine init` also takes the next ports
     while len(found) < count:
-        port = random.SystemRandom().randrange(15_000 + worker, 32_000, workers)
+        port = 15_000 + worker * share + random.SystemRandom().randrange(share)
         with socket.socket() as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             try:
