@@ -68,7 +68,7 @@ HOT = {
     "node/requests",
     "disk/log",
     "raft/raft",
-    "store/machine",
+    "store/state",
     "store/results",
     "store/writes",
     "store/kv",

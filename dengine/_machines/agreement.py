@@ -12,7 +12,8 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from dengine._core.calls.machines import build_command, level, voters
+from dengine._core.calls.machines import build_command, voters
+from dengine._core.node.status import cluster_version
 from dengine._machines.base import ENCODER
 from dengine._machines.runner import Runner
 from dengine._machines.verdicts import PIECE, PIECE_BYTES, REQUEST, Ballot
@@ -65,7 +66,7 @@ class Agreement:
             self.request_state()
         if runner.settled < runner.number and self.sent != view:
             record = None
-            if level(self.driver) < 4:
+            if cluster_version(self.driver) < 4:
                 ballot = verdicts.ballots.get(verdicts.confirmed + 1)
                 if (
                     (awaited or overdue or ballot or runner.undecided)
@@ -110,7 +111,7 @@ class Agreement:
     def request_state(self) -> None:
         """Ask for another node's state when that is due. Raise FormatError if none has one."""
         runner, (number, at), now = self.runner, self.requested, time.monotonic()
-        if level(self.driver) < 3 or {*runner.peers()} <= {*runner.verdicts.requests}:
+        if cluster_version(self.driver) < 3 or {*runner.peers()} <= {*runner.verdicts.requests}:
             raise runner.replay_error()
         if not self.must_wait() and (number != runner.stuck or now > at + STUCK_S):
             self.requested = runner.stuck, now

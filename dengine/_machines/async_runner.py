@@ -105,7 +105,7 @@ class AsyncRunner:
             node,
             self.agreement.report,
             partial(run_in_child, self.loop),
-            is_alone=lambda: len(members(self.driver)) < 2,
+            is_single_node=lambda: len(members(self.driver)) < 2,
         )
 
     async def announce(self) -> None:

@@ -46,7 +46,7 @@ class DivergenceDetector:
     """Compares this node's state with those of its peers.
 
     `send` appends an internal command to the log. `in_child(work, done)` runs `work` in a child
-    process and passes the result to `done`. `is_alone` returns whether the node is the only member.
+    process and passes the result to `done`. `is_single_node` returns whether the node is the only member.
     """
 
     def __init__(
@@ -55,10 +55,10 @@ class DivergenceDetector:
         node: int,
         send: Callable[[bytes, Any], object],
         in_child: Callable[[Callable[[], bytes], Callable[[bytes], object]], object],
-        is_alone: Callable[[], bool] = lambda: False,
+        is_single_node: Callable[[], bool] = lambda: False,
     ) -> None:
         self.runner, self.node, self.send, self.in_child = runner, node, send, in_child
-        self.is_alone = is_alone
+        self.is_single_node = is_single_node
         self.intervals: deque[Interval] = deque(maxlen=MAX_INTERVALS)
         self.states: dict[int, dict[int, bytes]] = {}  # command number -> node -> hash
         # (first, last, step) -> node -> concatenated hashes.
@@ -71,7 +71,7 @@ class DivergenceDetector:
 
     def checkpoint(self) -> None:
         """Start a new interval, and publish the hash of the current state."""
-        if self.is_alone():  # there is nothing to compare with
+        if self.is_single_node():  # there is nothing to compare with
             self.intervals.clear()
             self.runner.on_command = None
             return

@@ -12,10 +12,10 @@ from dengine._core.calls.machines import (
     attach_runner,
     build_command,
     get_machine_log,
-    level,
     propose_sync,
     stop_node,
 )
+from dengine._core.node.status import cluster_version
 from dengine._machines.base import Machine
 from dengine._machines.results import outcome_unknown, run_query
 from dengine._machines.runner import Runner
@@ -89,7 +89,9 @@ class ThreadRunner:
                 if runner.stuck:
                     stop_node(self.driver, error := runner.replay_error())
                     raise error
-                record = runner.outcomes() if level(self.driver) >= 4 else runner.vote(0, [0])
+                record = (
+                    runner.outcomes() if cluster_version(self.driver) >= 4 else runner.vote(0, [0])
+                )
                 assert record is not None
                 try:
                     recorded = propose_sync(store, record)

@@ -34,11 +34,11 @@ from typing import TYPE_CHECKING, Any
 from dengine._core.base.digest import hashed
 from dengine._core.base.kernel import free_bytes
 from dengine._core.calls import tokens
-from dengine._core.calls.machines import get_machine_log, has_locks, level
+from dengine._core.calls.machines import get_machine_log, has_locks
 from dengine._core.inspect.reader import PAGE, slot
 from dengine._core.node import control, downtime, restore, status
 from dengine._core.node.open import last_intact_index, open_driver
-from dengine._core.node.status import HIGHEST_LEVEL
+from dengine._core.node.status import HIGHEST_VERSION, cluster_version
 from dengine._core.snapshot.file import SnapshotWriter, snapshot_name
 from dengine._model.names import SOCKET_FILE
 from dengine._node.downtime import Downtime, read_offsets, write_offsets
@@ -112,7 +112,7 @@ class Setup:
     waiting_bytes: int
     idempotency_retention_ms: int
     mmap: int = 1  # an index into MMAP
-    first_level: int = HIGHEST_LEVEL  # version of a new cluster, if all members support it
+    first_version: int = HIGHEST_VERSION  # version of a new cluster, if all members support it
     history_bytes: int = 0  # 0 disables the history, and therefore watches
     memory_bytes: int = 0  # the setting limits.memory_bytes
     count_downtime: bool | None = None
@@ -540,18 +540,18 @@ os.register_at_fork(after_in_child=_after_fork)
 
 def upgrade_warning(driver: Driver) -> str:
     """Return a warning if a feature in use lacks a fix at this cluster version, else ""."""
-    if level(driver) < 3 and (get_machine_log(driver).count or has_locks(driver)):
+    if cluster_version(driver) < 3 and (get_machine_log(driver).count or has_locks(driver)):
         problem = (
             "ordinary writes can break a lock and a failed command of a state machine can "
             "be replayed as a success"
         )
-    elif level(driver) < 4 and tokens.records(driver):
+    elif cluster_version(driver) < 4 and tokens.records(driver):
         problem = "a token with a prefix can end a lease while another key is being attached to it"
-    elif level(driver) < 4 and downtime.clock_ms(driver) is not None:
+    elif cluster_version(driver) < 4 and downtime.clock_ms(driver) is not None:
         problem = "backups do not record count_downtime"
     else:
         return ""
     return (
-        f"the data is at cluster level {level(driver)}, where {problem}; run `dengine "
+        f"the data is at cluster level {cluster_version(driver)}, where {problem}; run `dengine "
         "upgrade` once every node has this version"
     )

@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from dengine._core.base.digest import hashed
-from dengine._core.calls.machines import level
 from dengine._core.node import downtime
+from dengine._core.node.status import cluster_version
 from dengine._model.names import CLOCK_FILE
 from dengine._system.backend import PORTABLE, fsync
 from dengine._system.dirlock import printable
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("dengine.storage")
 
 STEP_MS = 20  # a smaller change of an offset may be a delay between reading two clocks
-BOOT_LEVEL = 4  # below this cluster version the file has only the wall clock, for release 0.3
+BOOT_VERSION = 4  # below this cluster version the file has only the wall clock, for release 0.3
 CONTENT = re.compile(rb"(-?\d{1,15}) \1(?: (\w+) (-?\d{1,15}) \3)?\n")  # twice, to reveal damage
 OWN = rb"[-\d \n]+([0-9a-f]{16}[-\d \n]*)?\Z"  # tells a damaged file from another program's
 
@@ -101,7 +101,7 @@ class Downtime:
             return
         wall_ms, boot_ms = downtime.system_clocks(driver)  # last, so a delay only prolongs TTLs
         now, saved = Offsets(wall_ms - now_ms), self._saved
-        if self._boot and (level(driver) >= BOOT_LEVEL or downtime.is_new(driver)):
+        if self._boot and (cluster_version(driver) >= BOOT_VERSION or downtime.is_new(driver)):
             now = Offsets(now.wall_ms, self._boot, boot_ms - now_ms)
         downtime.set_wall_offset(driver, now.wall_ms)
         if saved is None or saved.boot != now.boot or abs(saved.wall_ms - now.wall_ms) > STEP_MS:

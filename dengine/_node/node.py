@@ -117,9 +117,9 @@ class Node:
             except BaseException:
                 self.directory.close()
                 raise
-        self.driver.core.memory.on_warning = self.driver.core.notes.append
+        self.driver.core.memory.on_warning = self.driver.core.warnings.append
         self._machines = machines
-        self._warned_of_level = False
+        self._warned_of_version = False
         self._empty_checks = 0
         if machines is not None:
             machines.attach(self.driver)
@@ -132,9 +132,9 @@ class Node:
     # ------------------------------------------------------------------------------- life cycle
     async def start(self) -> None:
         """Start the workers, connections and timers. Raise ConfigError if the port is unusable."""
-        for note in self.driver.core.notes:  # from recovery; do not mask their numbers
-            self.diagnostics.report(logging.WARNING, note)
-        self.driver.core.notes.clear()
+        for warning in self.driver.core.warnings:  # from recovery; do not mask their numbers
+            self.diagnostics.report(logging.WARNING, warning)
+        self.driver.core.warnings.clear()
         if len(self.members) > 1:
             await self._listen()
         self.driver.membership.on_members = lambda: self.loop.call_soon(self._follow_members)
@@ -230,9 +230,13 @@ class Node:
             peer.keep_alive(ping_us, int(CONNECT_S * 1e6))
         self.diagnostics.check(CHECK_S, status.disk_busy_us(self.driver) / 1e6, self.directory.path)
         self.diagnostics.check_availability(self.driver.core.unavailable)
-        if not self._warned_of_level and self.is_ready() and (note := upgrade_warning(self.driver)):
-            self._warned_of_level = True
-            log.warning("%s", note)
+        if (
+            not self._warned_of_version
+            and self.is_ready()
+            and (warning := upgrade_warning(self.driver))
+        ):
+            self._warned_of_version = True
+            log.warning("%s", warning)
         self._warn_if_empty()
         self._update_downtime()
 
@@ -423,9 +427,9 @@ class Node:
 
     def _log_warnings(self) -> None:
         """Log and clear the core's warnings."""
-        while self.driver.core.notes:
-            note = self.driver.core.notes.pop(0)
-            self.diagnostics.report(logging.WARNING, note, NUMBER.sub("0", note))
+        while self.driver.core.warnings:
+            warning = self.driver.core.warnings.pop(0)
+            self.diagnostics.report(logging.WARNING, warning, NUMBER.sub("0", warning))
 
     async def _connect(self, peer: Peer, host: str, port: int) -> None:
         self._pending.add(peer)  # first, as the handshake may finish before dial() returns

@@ -228,8 +228,8 @@ def open_store(directory: str) -> Iterator[tuple[Directory, LocalStore]]:
         setup = setup_of(configuration.single(directory), from_directory=True)
         driver = data_dir.open_driver(setup)
         try:
-            for note in driver.core.notes:
-                print_error(note)
+            for warning in driver.core.warnings:
+                print_error(warning)
             # Drain the command queue, because the core stops applying the log when it is full.
             attach_runner(driver, lambda: (log := get_machine_log(driver)).take(log.count))
             control.start(driver, -1)

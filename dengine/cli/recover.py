@@ -38,8 +38,8 @@ def recover(directory: str, new: str | None, yes: bool, min_timeout_ms: int | No
     setup = setup_to_read(directory)
     with writable(directory) as old:  # only to hold the lock
         info = old.describe(setup)
-        for note in info["notes"]:
-            click.echo(note)
+        for warning in info["warnings"]:
+            click.echo(warning)
         click.echo(describe(info))
         if new is None:
             click.echo("Nothing was changed; specify a new directory to proceed.")

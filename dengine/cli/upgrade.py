@@ -8,7 +8,7 @@ import urllib.request
 import click
 
 from dengine._core.calls.store import upgrade_cluster
-from dengine._core.node.status import HIGHEST_LEVEL, level
+from dengine._core.node.status import HIGHEST_VERSION, cluster_version
 from dengine.cli.admin import health_options, open_response, url_of
 from dengine.cli.backup import open_store
 from dengine.errors import UnavailableError
@@ -29,14 +29,14 @@ def upgrade(directory: str | None, health: str, timeout: float) -> None:
     if directory is not None:
         with open_store(directory) as (_, store):
             upgrade_cluster(store)
-            click.echo(f"the store has level {level(store.driver)}")
+            click.echo(f"the store has level {cluster_version(store.driver)}")
         return
     request = urllib.request.Request(f"{url_of(health)}/admin/upgrade", method="POST")
     with open_response(request, timeout) as response:
         reached = json.load(response)["level"]
-    if reached < HIGHEST_LEVEL:
+    if reached < HIGHEST_VERSION:
         raise UnavailableError(
-            f"the cluster has level {reached}, not {HIGHEST_LEVEL}, because the "
+            f"the cluster has level {reached}, not {HIGHEST_VERSION}, because the "
             "contacted node runs an older release; upgrade all nodes first"
         )
     click.echo(f"the cluster has level {reached}")

@@ -95,7 +95,7 @@ class Store(LocalStore, BaseStore):
         driver = directory.open_driver(setup_of(settings, from_directory=True))
         runner = None
         try:
-            for note in driver.core.notes:
+            for note in driver.core.warnings:
                 log.warning("%s", note)
             if machines is not None:
                 from dengine._machines.sync_runner import ThreadRunner  # lazy: rarely needed
@@ -124,12 +124,12 @@ class Store(LocalStore, BaseStore):
         self._renewer = Renewer()
         self._runner = runner
         _open.add(self)
-        self._warn_of_level()
+        self._warn_of_version()
         if not self.ticking and (leases.has_deadline(self) or status.report(driver)["disk_full"]):
             self.start_ticking()
         return self
 
-    def _warn_of_level(self) -> None:
+    def _warn_of_version(self) -> None:
         if not self._warned and (note := upgrade_warning(self.driver)):
             self._warned = True
             log.warning("%s", note)
@@ -203,7 +203,7 @@ class Store(LocalStore, BaseStore):
     def _lock_position(
         self, prefix: bytes, key: bytes, token: int, timeout: float
     ) -> QueuePosition:
-        self._warn_of_level()
+        self._warn_of_version()
         return QueuePosition(*leases.predecessor(self.driver, self.pin(), prefix, key, token))
 
     def _lock_entry(self, key: bytes, timeout: float) -> Any:

@@ -54,7 +54,7 @@ def test_corrupt_newest_snapshot_is_replaced(make, offset, idle):
     size = len(c.nodes[leader].disk.read(path))
     c.nodes[leader].disk.flip(path, 8 * (offset % size))
     assert_catches_up(c, lagging)
-    assert "taking a new one" in " ".join(c.nodes[leader].driver.core.notes)
+    assert "taking a new one" in " ".join(c.nodes[leader].driver.core.warnings)
     assert c.nodes[leader].driver.core.checkpoint.taken == 3
 
 

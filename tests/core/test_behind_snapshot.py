@@ -50,7 +50,7 @@ def test_entries_after_the_snapshot_survive(make, strategy, after, what):
         c.boot(0)
         assert c.run_until(c.settled, 5 * SECOND)
         assert c.items(0) == before[0]
-        assert "a snapshot covers entries up to" in " ".join(c.nodes[0].driver.core.notes)
+        assert "a snapshot covers entries up to" in " ".join(c.nodes[0].driver.core.warnings)
         assert not c.states()[0]["recovering"]
         write(c, 5)  # the log stays writable and recoverable
         before = c.items(0), 0
@@ -89,9 +89,9 @@ def test_watermarks_of_a_replaced_log_are_ignored(make):
         for nth in range(unlinked + 1, 30):
             c.nodes[old].disk.fail("unlink", nth, errno.EIO)
         c.boot(old)
-        assert not c.states()[old]["recovering"], c.nodes[old].driver.core.notes
+        assert not c.states()[old]["recovering"], c.nodes[old].driver.core.warnings
         c.nodes[old].disk.repair()
         c.kill(old)
     c.boot(old)
-    assert not c.states()[old]["recovering"], c.nodes[old].driver.core.notes
+    assert not c.states()[old]["recovering"], c.nodes[old].driver.core.warnings
     assert c.run_until(c.settled, 15 * SECOND)

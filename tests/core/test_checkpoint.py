@@ -274,7 +274,9 @@ def test_log_that_conflicts_with_the_snapshot_is_discarded(make):
     c.nodes[old].disk.put(f"{SNAPSHOTS}/{name}", c.nodes[leader].disk.read(f"{SNAPSHOTS}/{name}"))
     c.heal()
     c.boot(old)
-    assert any("does not lead to the snapshot" in note for note in c.nodes[old].driver.core.notes)
+    assert any(
+        "does not lead to the snapshot" in note for note in c.nodes[old].driver.core.warnings
+    )
     assert b"never" not in converge(c)
 
 
@@ -440,7 +442,7 @@ def test_failed_write_of_a_partial_file_is_logged_and_retried(make):
     node = lagging_follower(c)
     c.boot(node)
     c.fail(node, "open", 1)
-    notes = c.nodes[node].driver.core.notes
+    notes = c.nodes[node].driver.core.warnings
     assert c.run_until(lambda: any("could not be written" in n for n in notes), 5 * SECOND)
     converge(c)
 

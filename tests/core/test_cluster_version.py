@@ -37,19 +37,19 @@ def mixed(make):
 def test_first_new_operation_raises_the_version(make, strategy):
     c = make(strategy=strategy)
     write(c, 5)
-    assert [c.level(i) for i in range(3)] == [1] * 3
+    assert [c.cluster_version(i) for i in range(3)] == [1] * 3
     requests = [c.rise(i) for i in range(3)]
     assert wait_for(c, *requests) == [OK] * 3
     assert max(x.ended_us - x.began_us for x in requests) < 150 * MS
     converge(c)
-    assert [c.level(i) for i in range(3)] == [4] * 3
+    assert [c.cluster_version(i) for i in range(3)] == [4] * 3
     assert c.counts["switch proposed"] == 1
 
 
 def test_single_node_raises_the_version_immediately(make):
     c = make(nodes=1)
     assert wait_for(c, c.rise(0), within_us=100 * MS) == [OK]
-    assert c.level(0) == 4
+    assert c.cluster_version(0) == 4
 
 
 def test_older_node_blocks_the_upgrade_and_is_named(mixed):
@@ -122,10 +122,10 @@ def test_older_nodes_are_rejected_after_the_upgrade(make):
     c.run_for(3 * SECOND)
     assert c.counts["older version refused"]
     assert c.counts["switch refused by an older version"]
-    assert c.level(node) == 1
+    assert c.cluster_version(node) == 1
     assert c.items(node) == c.items(leader)
     restart(c, node)
-    assert c.level(node) == 4
+    assert c.cluster_version(node) == 4
     converge(c)
 
 
@@ -140,11 +140,11 @@ def test_snapshots_preserve_the_version(make):
     c.boot(node)
     converge(c)
     assert c.counts["snapshot installed"] > before
-    assert c.level(node) == 4
+    assert c.cluster_version(node) == 4
     for i in range(3):
         c.stop(i)
         c.boot(i)
-        assert c.level(i) == 4
+        assert c.cluster_version(i) == 4
     converge(c)
 
 
@@ -171,7 +171,7 @@ def test_node_can_be_downgraded_until_the_upgrade(mixed):
 
 def test_only_values_above_1_mib_require_version_3(make):
     c = make(settle=False)
-    c.nodes[2].old, c.nodes[2].old_level = True, 2
+    c.nodes[2].old, c.nodes[2].old_version = True, 2
     c.start()
     assert c.run_until(c.settled, 5 * SECOND)
     largest = bytes(1 << 20)
@@ -180,4 +180,4 @@ def test_only_values_above_1_mib_require_version_3(make):
     restart(c, 2)
     assert wait_for(c, c.put(1, b"k", largest + b"?")) == [OK]
     converge(c)
-    assert [c.level(i) for i in range(3)] == [3] * 3
+    assert [c.cluster_version(i) for i in range(3)] == [3] * 3

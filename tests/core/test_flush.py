@@ -146,7 +146,7 @@ def test_thread_syncs_written_records(tmp_path: Path) -> None:
     log.close()
     log = in_files(tmp_path)
     assert log.records() == records
-    assert log.found.notes == []
+    assert log.found.warnings == []
     log.close()
 
 

@@ -52,7 +52,7 @@ class VerifiedHistory(History):
         self.verified += 1
         self.repairs += worst == Severity.REPAIRABLE
         if any("torn tail" in f.means for f in findings):
-            assert any("torn tail" in note for note in self.log.found.notes)
+            assert any("torn tail" in note for note in self.log.found.warnings)
 
 
 @pytest.mark.long

@@ -167,7 +167,7 @@ def test_id_of_a_lost_lease_is_not_reused(stage, nodes, switch_lost):
         c.start()
         assert c.run_until(c.settled, 9 * SECOND)
         assert given[-1] not in c.leases(c.leader())
-        assert c.level(c.leader()) == (1 if switch_lost else 2)
+        assert c.cluster_version(c.leader()) == (1 if switch_lost else 2)
     assert len(set(given)) == len(given)
 
 

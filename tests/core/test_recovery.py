@@ -65,7 +65,7 @@ def test_recovery_scan_is_read_only() -> None:
         state = found(disk)
         assert (state.last, state.commit, state.configs) == (2, 1, [])
         assert not state.corrupt
-        assert "discarding a torn tail after entry 2" in state.notes[0]
+        assert "discarding a torn tail after entry 2" in state.warnings[0]
         assert disk.files() == before
 
 
@@ -221,7 +221,7 @@ def test_previous_segment_records_a_new_segment_after_its_first_sync() -> None:
     disk.remove(name(2))
     with pytest.raises(CorruptionError, match=r"0002\.seg is missing"):
         LogBench(disk, segment_bytes=SEGMENT)
-    log = LogBench(disk, segment_bytes=SEGMENT, alone=False)
+    log = LogBench(disk, segment_bytes=SEGMENT, single_node=False)
     while len(log.segments) < 2:
         log.append(1, COMMAND, b"z" * 1500)
         log.settle()
@@ -286,7 +286,7 @@ def test_torn_tail_is_discarded_by_starting_a_new_segment() -> None:
     disk.write(name(1), end, good + bad + after)
     log = LogBench(disk, segment_bytes=SEGMENT)
     assert log.records() == [*records, good]
-    assert "torn tail" in log.found.notes[0]
+    assert "torn tail" in log.found.warnings[0]
     log.append(3, COMMAND, b"new")
     log.settle()
     now = log.records()

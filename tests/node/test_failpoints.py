@@ -71,9 +71,9 @@ def kept(directory: Path) -> int:
         ("DiskFirst", "flush.synced:9", 1),
         ("MemFirst", "log.write:9", 1),
         ("MemFirst", "flush.sync:3", 1),
-        ("DiskFirst", "turn.apply:9", 1),
-        ("MemFirst", "turn.apply:9", 1),
-        ("DiskFirst", "turn.tell:99", 1),
+        ("DiskFirst", "step.apply:9", 1),
+        ("MemFirst", "step.apply:9", 1),
+        ("DiskFirst", "step.deliver:99", 1),
         ("DiskFirst", "meta.slot:1", 0),
         ("DiskFirst", "meta.slot:2", 0),
         ("DiskFirst", "flush.name:1", 0),
@@ -183,7 +183,7 @@ def test_follower_killed_before_it_acknowledges(
         leader = three.wait_leader()
         killed, down = (i for i in three.nodes if i != leader)
         three.kill(killed)
-        monkeypatch.setenv("DENGINE_FAILPOINT", "turn.send:300:kill")
+        monkeypatch.setenv("DENGINE_FAILPOINT", "step.send:300:kill")
         three.start(killed)
         monkeypatch.delenv("DENGINE_FAILPOINT")
         three.wait_caught_up(killed)

@@ -123,7 +123,7 @@ def test_upgrade_works_and_rollback_needs_a_backup(tmp_path: Path) -> None:
         "flush.synced",
         "prepare.write",
         "prepare.renamed",
-        "turn.apply",
+        "step.apply",
     ],
 )
 def test_upgrade_survives_a_crash_at_each_step(tmp_path: Path, point: str) -> None:

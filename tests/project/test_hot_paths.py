@@ -38,7 +38,7 @@ HOT = {
     "raft/quorum": ["half_value", "quorum_value"],
     "raft/terms": ["find", "at"],
     "store/command": ["command_decode", "stamp"],
-    "store/machine": ["apply", "apply_all", "apply_entry", "decode", "execute", "change"],
+    "store/state": ["apply", "apply_all", "apply_entry", "decode", "execute", "change"],
     "store/writes": ["resolve"],
     "store/sessions": ["admit"],
     "store/kv": ["get", "put", "append", "seek", "prefetch_item", "overwrite"],

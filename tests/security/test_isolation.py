@@ -39,7 +39,7 @@ class Secured(Gateways):
     def __init__(self, root: Path, level: int) -> None:
         self.prelude = (
             "import functools, dengine._node.datadir as m; "
-            f"m.Setup = functools.partial(m.Setup, first_level={level})"
+            f"m.Setup = functools.partial(m.Setup, first_version={level})"
         )
         super().__init__(
             root, 1, settings={"access.required": True, "machines": {"n": "examples.ledger:Ledger"}}

@@ -63,7 +63,7 @@ cdef class LogBench:
 
     def __init__(self, Disk disk, str directory="log", *, int strategy=0, int segment_bytes=1 << 14,
                  int threshold=100, int interval_us=20000, int max_unflushed_us=200000,
-                 uint64_t cluster=7, uint64_t incarnation=9, bint alone=True, int mmap=1,
+                 uint64_t cluster=7, uint64_t incarnation=9, bint single_node=True, int mmap=1,
                  int first=0):
         self.disk = disk
         self.io = kernel() if disk is None else &disk.io
@@ -84,7 +84,7 @@ cdef class LogBench:
         self.found = find(segments, sorted(os.listdir(directory)) if disk is None else
                           disk.names(directory))
         self.log.open(self.found)
-        if alone and self.found.corrupt:
+        if single_node and self.found.corrupt:
             raise CorruptionError(self.found.fault)
         self.log.activate(self.found)
         segments.begin_mapping(mmap)

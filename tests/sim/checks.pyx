@@ -5,8 +5,8 @@ The checks only read the nodes. Node i has the ID i + 1.
 from libc.stdlib cimport free
 from libc.string cimport memset
 
-from dengine._core.base.interfaces cimport RECORD_HEADER
 from dengine._core.base.crc cimport crc32c
+from dengine._core.base.interfaces cimport RECORD_HEADER
 from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP, ENTRY_RENEWAL,
                                         ENTRY_TICK, Record, is_switch)
 from dengine._core.raft.members cimport VOTER, VOTER_OLD, Members, members_decode
@@ -14,8 +14,8 @@ from dengine._core.raft.messages cimport GRANTED, LEADER, RECOVERING, PRE, Messa
 from dengine._core.raft.quorum cimport all_have, quorum_has
 from dengine._core.raft.wire cimport (FRAME_DURABLE, FRAME_OK, FRAME_VOTE, FRAME_VOTED, Frame,
                                       frame_check, message_decode)
-from dengine._core.store.machine cimport Machine
-from tests.sim.disk_tracker cimport crc_of, entry_of, level_of_command, level_of_switch
+from dengine._core.store.state cimport ReplicatedState
+from tests.sim.disk_tracker cimport command_version, crc_of, entry_of, switch_version
 from tests.sim.maps cimport Map, Words, push
 
 from tests.sim.disk_tracker import Violation
@@ -25,10 +25,10 @@ cdef enum:
     SLACK_US = 100_000
 
 
-cdef uint64_t time_digest(Machine m) noexcept:
+cdef uint64_t time_digest(ReplicatedState m) noexcept:
     """Return a digest of the replicated time, the state that expires with it, and the version."""
     cdef uint64_t[5] all = [m.clock.now_ms, m.idempotency.horizon_ms, m.idempotency.count(),
-                            m.leases.digest() if m.leases.count else 0, m.level]
+                            m.leases.digest() if m.leases.count else 0, m.cluster_version]
     return <uint64_t>crc32c(<const char *>all, sizeof(all), 0) << 32
 
 
@@ -67,8 +67,8 @@ cdef class Checks(DiskTracker):
             raise Violation(f"node {node + 1} held entries up to {held}, but restarted with "
                             f"{driver.core.log.last}")
         log.count = held
-        if driver.core.machine.applied > self.synced[h]:    # in a snapshot, which is on its disk
-            self.synced[h] = driver.core.machine.applied
+        if driver.core.state.applied > self.synced[h]:      # in a snapshot, which is on its disk
+            self.synced[h] = driver.core.state.applied
         self.commit[node] = self.applied[node] = self.led[node] = 0
         self.drivers[node] = driver
         return self.after_step(node, driver)
@@ -109,7 +109,7 @@ cdef class Checks(DiskTracker):
             self.config_index[node] = driver.core.raft.config_index
             self.members_of[node] = driver.core.members
             self.config_of[node] = driver.core.raft.config
-        i = driver.core.machine.applied
+        i = driver.core.state.applied
         if i == self.applied[node]:
             return 0
         if i < self.applied[node]:
@@ -117,7 +117,7 @@ cdef class Checks(DiskTracker):
         self.applied[node] = i
         if self.may_be_ahead(driver):
             return 0
-        digest = (driver.core.kv.digest() ^ time_digest(driver.core.machine)) | 1
+        digest = (driver.core.kv.digest() ^ time_digest(driver.core.state)) | 1
         while self.digests.count <= i:
             push(&self.digests, 0)
         if self.digests.at[i] == 0:
@@ -233,7 +233,7 @@ cdef class Checks(DiskTracker):
         self.lost_writes += n - kept
         self.committed.count = self.committed_in.count = self.committed_us.count = kept
         self.commands = [c for c in self.commands if c[0] <= kept]
-        self.switches = {i: level for i, level in self.switches.items() if i <= kept}
+        self.switches = {i: version for i, version in self.switches.items() if i <= kept}
         self.configs = [c for c in self.configs if c[0] <= kept]
         self.members = self.configs[len(self.configs) - 1][1] if self.configs else {}
         for i in range(kept + 1, self.digests.count):
@@ -292,9 +292,9 @@ cdef class Checks(DiskTracker):
         if is_switch(r.kind):
             if not self.switches:
                 self.commands.append((index, None))
-            self.switches[index] = level_of_switch(r)
+            self.switches[index] = switch_version(r)
         elif r.kind == ENTRY_COMMAND:
-            if level_of_command(<const char *>(r + 1), r.length - RECORD_HEADER) > max(
+            if command_version(<const char *>(r + 1), r.length - RECORD_HEADER) > max(
                     self.switches.values(), default=1):
                 raise Violation(f"entry {index} uses a new operation before the version switch")
             self.commands.append((index, (<const char *>r)[RECORD_HEADER:r.length]))

@@ -5,9 +5,9 @@ from libc.stdint cimport int64_t, uint64_t
 from dengine._core.base.interfaces cimport (CONFLICT, EVENTUAL, MISSING, NOT_PROPOSED, NO_MEMORY,
                                             NOT_UPGRADED, NO_SPACE, OK, OVERLOADED, RENEWAL,
                                             STATUSES, UNKNOWN, Item, Outcome)
+from dengine._core.disk.preallocation cimport Segment
 from dengine._core.disk.record cimport ENTRY_TICK
 from dengine._core.disk.segments cimport offset_of
-from dengine._core.disk.preallocation cimport Segment
 from dengine._core.http.request cimport with_idempotency_key
 from dengine._core.node cimport inbound as frames
 from dengine._core.node.driver cimport Driver
@@ -25,10 +25,10 @@ from dengine._core.store.idempotency cimport CHUNK, PinnedResults, Idempotency, 
 from dengine._core.store.kv cimport KV
 from dengine._core.store.leases cimport Leases
 from dengine._core.store.txn_codec cimport TIME_BYTES
-from tests.sim.memfs cimport clock_us
+from tests.sim.disk_tracker cimport command_version, crc_of, entry_of
 from tests.sim.events cimport EV_CLIENT
-from tests.sim.disk_tracker cimport crc_of, entry_of, level_of_command
 from tests.sim.leases cimport Table
+from tests.sim.memfs cimport clock_us
 from tests.sim.network cimport MemLink
 from tests.sim.nodes cimport SimNode
 
@@ -65,7 +65,7 @@ cdef class Client(Waiter):
             (<SimNode>cluster.nodes[self.node]).open.pop(id(self), None)
             if self.rule == RENEWAL and status == OK:
                 self.there = existing_leases(self.key, (
-                    <SimNode>cluster.nodes[self.node]).driver.core.machine.leases)
+                    <SimNode>cluster.nodes[self.node]).driver.core.state.leases)
             return 0
         if self.op == GET and status == OK:     # the read may be served now
             item = kv.get(PyBytes_AS_STRING(self.key), <unsigned>PyBytes_GET_SIZE(self.key))
@@ -176,7 +176,7 @@ cdef class Session:
             x.command = encode_upgrade()
         elif c.batch_percent and <int>c.draw(100) < c.batch_percent:
             x = self.batch(timeout)
-        elif (c.txn_percent and not (node.old and node.old_level == 1)
+        elif (c.txn_percent and not (node.old and node.old_version == 1)
               and <int>c.draw(100) < c.txn_percent):
             x = self.transaction(timeout)
         elif kind < 30:
@@ -398,12 +398,12 @@ cdef class Cluster(AdminCluster):
     def leases(self, int node):
         """Check the node's lease table, and return (TTL, deadline, key count) by ID."""
         cdef Table t = Table()
-        t.leases = (<SimNode>self.nodes[node]).driver.core.machine.leases
+        t.leases = (<SimNode>self.nodes[node]).driver.core.state.leases
         return t.check()
 
     def time(self, int node):
         """Return the node's replicated time in ms."""
-        return (<SimNode>self.nodes[node]).driver.core.machine.clock.now_ms
+        return (<SimNode>self.nodes[node]).driver.core.state.clock.now_ms
 
     def rise(self, int node, uint64_t timeout_us=5_000_000):
         """Submit a request that only upgrades the cluster to the newest version."""
@@ -411,9 +411,9 @@ cdef class Cluster(AdminCluster):
         c.command = encode_upgrade()
         return self.submit(c)
 
-    def level(self, int node):
+    def cluster_version(self, int node):
         """Return the cluster version that the node has applied."""
-        return (<SimNode>self.nodes[node]).driver.core.machine.level
+        return (<SimNode>self.nodes[node]).driver.core.state.cluster_version
 
     def lacking(self, int node):
         """Return the reason that the node gave when it last refused a new operation."""
@@ -449,7 +449,7 @@ cdef class Cluster(AdminCluster):
         if self.event_log is not None:
             self.log_event(f"{c.describe()}: asked")
         if node.old and c.command is not None and (
-                c.op == UPGRADE or level_of_command(c.command, len(c.command)) > node.old_level):
+                c.op == UPGRADE or command_version(c.command, len(c.command)) > node.old_version):
             refused.status = NOT_UPGRADED       # the released version has no such request
             refused.revision = refused.number = 0
             c.done(&refused)
@@ -539,9 +539,9 @@ cdef class Cluster(AdminCluster):
     cdef bint up_to_date(self, Driver driver, Driver top) except -1:
         """Return whether the node has applied all but a few time ticks, which never stop."""
         cdef uint64_t index
-        if top.core.log.last > driver.core.machine.applied + LATE:
+        if top.core.log.last > driver.core.state.applied + LATE:
             return False
-        for index in range(driver.core.machine.applied + 1, top.core.log.last + 1):
+        for index in range(driver.core.state.applied + 1, top.core.log.last + 1):
             if top.core.log.segments.containing(index) == NULL or (
                     entry_of(top.core.log, index).kind != ENTRY_TICK):
                 return False
@@ -585,8 +585,8 @@ cdef class Cluster(AdminCluster):
     def with_sessions(self, int i):
         """Return the nodes that have a session in the state of node i."""
         cdef Driver driver = (<SimNode>self.nodes[i]).driver
-        return sorted(driver.core.machine.sessions.table[j].node - 1
-                      for j in range(driver.core.machine.sessions.count))
+        return sorted(driver.core.state.sessions.table[j].node - 1
+                      for j in range(driver.core.state.sessions.count))
 
     def visit(self, int i, int visitor):
         """Admit a non-member at node i as if it had recently been a member. Return its slot."""
@@ -601,7 +601,7 @@ cdef class Cluster(AdminCluster):
         One node may already have evicted keys that the other still has.
         """
         cdef Driver a = (<SimNode>self.nodes[i]).driver, b = (<SimNode>self.nodes[j]).driver
-        cdef Idempotency x = a.core.machine.idempotency, y = b.core.machine.idempotency
+        cdef Idempotency x = a.core.state.idempotency, y = b.core.state.idempotency
         cdef uint64_t n = min(x.count(), y.count())
         return sessions_of(a) == sessions_of(b) and newest(x, n) == newest(y, n)
 
@@ -634,8 +634,8 @@ cdef class Cluster(AdminCluster):
 cdef bytes sessions_of(Driver driver):
     """Return the sessions in snapshot encoding, without the time and the node-local index up to
     which state machines were saved."""
-    cdef bytes engine = engine_encode((0, b""), driver.core.machine)
-    return engine[:len(engine) - 16 - (16 if driver.core.machine.level > 1 else 0)]
+    cdef bytes engine = engine_encode((0, b""), driver.core.state)
+    return engine[:len(engine) - 16 - (16 if driver.core.state.cluster_version > 1 else 0)]
 
 
 cdef bytes newest(Idempotency known, uint64_t count):

@@ -1,4 +1,4 @@
-"""Applies lease commands and time ticks to a Machine without a log, for tests of expiry."""
+"""Applies lease commands and time ticks to a ReplicatedState without a log, for tests of expiry."""
 from libc.stdint cimport uint64_t
 from libc.string cimport memset
 
@@ -7,8 +7,8 @@ from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_RENEWAL, ENTRY_TICK
 from dengine._core.store.command cimport (DELETE, PUT, Command, encode_grant, encode_revoke,
                                           encode_tick, stamp_time)
 from dengine._core.store.kv cimport KV
-from dengine._core.store.machine cimport Machine, change_one
 from dengine._core.store.results cimport Results
+from dengine._core.store.state cimport ReplicatedState, change_one
 from dengine._core.store.tree cimport Cursor, tree_next, tree_seek
 from dengine._core.store.writes cimport Writes
 from tests.sim.leases cimport Table
@@ -18,18 +18,18 @@ cdef enum:
 
 
 cdef class Expiry:
-    cdef Machine machine
+    cdef ReplicatedState state
     cdef Results results
 
     def __init__(self):
-        self.machine = Machine(KV(), Writes(1, 1, 1, 0, True))
+        self.state = ReplicatedState(KV(), Writes(1, 1, 1, 0, True))
         self.results = Results()
         self.apply(SWITCH, (2).to_bytes(4, "little"))
 
     cdef int apply(self, int kind, bytes payload) except -1:
         cdef bytearray record = bytearray(len(payload) + 40)
-        record_encode(record, 1, self.machine.applied + 1, kind, payload, len(payload), 0)
-        return self.machine.apply(record, self.results)
+        record_encode(record, 1, self.state.applied + 1, kind, payload, len(payload), 0)
+        return self.state.apply(record, self.results)
 
     def grant(self, uint64_t ttl, uint64_t now, uint64_t id=0):
         cdef bytes command = encode_grant(id, ttl)
@@ -51,30 +51,30 @@ cdef class Expiry:
         c.value = b""
         c.lease = lease
         c.ttl = ttl
-        change_one(self.machine, &c)
+        change_one(self.state, &c)
 
     def delete(self, bytes key not None) -> bool:
         cdef Command c
         memset(&c, 0, sizeof(c))
         c.op = DELETE
         c.key, c.key_size = key, <unsigned>len(key)
-        return change_one(self.machine, &c)
+        return change_one(self.state, &c)
 
     def takes(self, uint64_t id) -> bool:
-        return self.machine.leases.can_attach(id, 1)
+        return self.state.leases.can_attach(id, 1)
 
     @property
     def revision(self) -> int:
-        return self.machine.kv.revision
+        return self.state.kv.revision
 
     @property
     def now(self) -> int:
-        return self.machine.clock.now_ms
+        return self.state.clock.now_ms
 
     def keys(self) -> dict[bytes, int]:
         """Return the lease of each key."""
         cdef Cursor at
-        cdef const Item *item = tree_seek(self.machine.kv.root, &at, b"", 0)
+        cdef const Item *item = tree_seek(self.state.kv.root, &at, b"", 0)
         out = {}
         while item != NULL:
             out[item.data[:item.key_size]] = item.lease
@@ -84,5 +84,5 @@ cdef class Expiry:
     def table(self) -> Table:
         """Return a live view of the lease table."""
         cdef Table table = Table()
-        table.leases = self.machine.leases
+        table.leases = self.state.leases
         return table

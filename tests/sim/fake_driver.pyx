@@ -15,7 +15,7 @@ from dengine._core.node.driver cimport Driver
 from dengine._core.store.command cimport (DELETE, DELETE_IF, EXISTS, GET, PUT_IF, TXN, Command,
                                           command_decode)
 from dengine._core.store.kv cimport KV
-from dengine._core.store.machine cimport Machine, change_one
+from dengine._core.store.state cimport ReplicatedState, change_one
 from dengine._core.store.txn cimport Txn
 from dengine._core.store.writes cimport Writes
 
@@ -37,13 +37,13 @@ cdef class FakeDriver(Driver):
     cdef public object error        # raised by submit
     cdef FakeCore fake
     cdef KV kv
-    cdef Machine machine            # applies the changes of transactions
+    cdef ReplicatedState state      # applies the changes of transactions
     cdef list waiting
 
     def __init__(self):
         self.core = self.fake = FakeCore()
         self.kv = self.core.kv = KV()
-        self.machine = Machine(self.kv, Writes(1, 1, 1, 0, True))
+        self.state = ReplicatedState(self.kv, Writes(1, 1, 1, 0, True))
         self.core.io = kernel()
         self.loop = asyncio.get_running_loop()
         self.waiting = []
@@ -139,7 +139,7 @@ cdef class FakeDriver(Driver):
         cdef Txn txn = Txn()
         cdef Outcome outcome
         txn.max_result_bytes = 16 << 20
-        txn.run(self.machine, change_one, no_lease, self.kv, c, True, &outcome)
+        txn.run(self.state, change_one, no_lease, self.kv, c, True, &outcome)
         waiter.results = txn.results
         return waiter.done(&outcome)
 

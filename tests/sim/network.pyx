@@ -5,8 +5,8 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from libc.stdint cimport uint32_t
 from libc.string cimport memcpy
 
-from dengine._core.base.interfaces cimport RECORD_HEADER
 from dengine._core.base.fields cimport padded
+from dengine._core.base.interfaces cimport RECORD_HEADER
 from dengine._core.disk.record cimport ENTRY_COMMAND, Record
 from dengine._core.node cimport inbound as frames
 from dengine._core.raft.members cimport Members
@@ -14,9 +14,9 @@ from dengine._core.raft.messages cimport Message
 from dengine._core.raft.wire cimport (FRAME_APPEND, FRAME_BYE, FRAME_HELLO, FRAME_NAMED, FRAME_OK,
                                       FRAME_PART, Hello, Outbox, REMOVED, append_decode,
                                       frame_check, hello_decode)
+from tests.sim.disk_tracker cimport command_version, switch_version
 from tests.sim.events cimport (EV_CLIENT, EV_CUT_TIMEOUT, EV_DATA, EV_DIAL, EV_DOWN, EV_RESUME,
                                Event)
-from tests.sim.disk_tracker cimport level_of_command, level_of_switch
 from tests.sim.frame_text cimport describe
 
 from tests.sim.checks import Violation
@@ -135,7 +135,7 @@ cdef class Network(Nodes):
             if m.flags[i] == 0 or m.id[i] == <uint64_t>node.index + 1:
                 continue
             link = node.links[m.id[i] - 1]
-            if link is None or not link.up or link.level < switch[1]:
+            if link is None or not link.up or link.max_version < switch[1]:
                 raise Violation(f"node {node.index + 1} proposes the switch without node {m.id[i]}")
         return 0
 
@@ -287,11 +287,11 @@ cdef class Network(Nodes):
         if frames.is_too_old(node.driver, &h):
             self.count("older version refused")
             return self.send_bye(link, False)
-        if h.level < node.driver.core.machine.level:
+        if h.max_version < node.driver.core.state.cluster_version:
             raise Violation(f"node {link.owner + 1} has applied the version switch, but accepts "
                             f"node {link.peer + 1}, which does not support it")
         link.slot = slot
-        link.level = h.level
+        link.max_version = h.max_version
         if not link.dialled:
             self.send_hello(link)
         if frames.is_outdated(node.driver, link.slot, &h):
@@ -313,16 +313,16 @@ cdef class Network(Nodes):
         cdef uint64_t _
         cdef const char *at
         cdef size_t size
-        cdef int known = (<SimNode>self.nodes[link.owner]).old_level
+        cdef int known = (<SimNode>self.nodes[link.owner]).old_version
         if f.kind > FRAME_NAMED and known == 1:
             raise Violation(f"node {link.peer + 1} sends {KINDS[f.kind]} to an older version")
         if f.kind != FRAME_APPEND or append_decode(f, 1, &m, &crc, &at, &size):
             return False
         for _ in range(m.count):
-            if level_of_switch(<const Record *>at) > known:
+            if switch_version(<const Record *>at) > known:
                 self.count("switch refused by an older version")
                 return True
-            if (<const Record *>at).kind == ENTRY_COMMAND and level_of_command(
+            if (<const Record *>at).kind == ENTRY_COMMAND and command_version(
                     at + RECORD_HEADER, (<const Record *>at).length - RECORD_HEADER) > known:
                 raise Violation(f"node {link.peer + 1} sends a new operation to an older version")
             at += padded((<const Record *>at).length)
@@ -354,7 +354,7 @@ cdef class Network(Nodes):
         cdef Outbox box = Outbox()
         frames.hello((<SimNode>self.nodes[link.owner]).driver, link.peer + 1, &h)
         if (<SimNode>self.nodes[link.owner]).old:
-            h.level = 2 if (<SimNode>self.nodes[link.owner]).old_level == 2 else 0
+            h.max_version = 2 if (<SimNode>self.nodes[link.owner]).old_version == 2 else 0
         box.hello(&h)
         self.transmit(link, PyBytes_FromStringAndSize(box.data, box.size))
 

@@ -19,7 +19,7 @@ cdef class SimNode:
     cdef readonly uint64_t life             # generation: grows with each start and exit
     cdef readonly bint alive
     cdef public bint old                    # imitates a released version
-    cdef public int old_level               # the highest cluster version of that release
+    cdef public int old_version             # the highest cluster version of that release
     cdef tuple switched                     # (term, version) of its last proposed switch
     cdef bint paused
     cdef list deferred                      # events while paused

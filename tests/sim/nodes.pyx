@@ -8,9 +8,9 @@ from dengine._core.disk.worker cimport JOBS, Ring
 from dengine._core.node.open cimport open_with
 from dengine._core.raft.messages cimport LEADER
 from tests.sim.disk cimport Disk
+from tests.sim.disk_tracker cimport entry_of, switch_version
 from tests.sim.events cimport (EV_ALLOCATE, EV_BACKGROUND, EV_DELAYED_SYNC, EV_RESUME, EV_STEP,
                                EV_SYNC, EV_TICK, EV_WORK)
-from tests.sim.disk_tracker cimport entry_of, level_of_switch
 from tests.sim.memfs cimport (CALL_SYNC, CALL_SYNC_DIR, CALL_WRITE, arm, clock_us, cut_power,
                               finish_sync, kill_process, mount_again)
 
@@ -29,9 +29,9 @@ cdef bint holds_switch(Driver driver, int known) except -1:
     """Return whether the node's data has a cluster version above `known`."""
     cdef uint64_t index
     for index in range(driver.core.log.first(), driver.core.log.last + 1):
-        if level_of_switch(entry_of(driver.core.log, index)) > known:
+        if switch_version(entry_of(driver.core.log, index)) > known:
             return True
-    return <int>driver.core.machine.level > known
+    return <int>driver.core.state.cluster_version > known
 
 
 cdef class Loop:
@@ -87,7 +87,7 @@ cdef class Nodes(Events):
             max_unflushed_us=200_000, segment_bytes=1 << 20, min_timeout_ms=600, timeout_ms=1200,
             heartbeat_ms=100, lease_ms=500, waiting_writes=10_000,
             waiting_reads=10_000, waiting_bytes=1 << 30, idempotency_retention_ms=20_000,
-            boot_id=bytes(16), first_level=1,
+            boot_id=bytes(16), first_version=1,
             snapshot_entries=1 << 40, snapshot_bytes=1 << 40, snapshot_keep_bytes=1 << 40)
         fields.update(options)
         self.checks.max_unflushed_us = fields["max_unflushed_us"]
@@ -97,7 +97,7 @@ cdef class Nodes(Events):
     def new_node(self, int index, dict fields):
         cdef SimNode node = SimNode()
         node.index = index
-        node.old_level = 1
+        node.old_version = 1
         if index >= self.first:
             fields = fields | {"joins": True, "members": [
                 *fields["members"], (index + 1, b"node:%d" % (index + 1))]}
@@ -206,7 +206,7 @@ cdef class Nodes(Events):
             raise Violation(f"node {i + 1} is recovering, but lost nothing: "
                             f"{node.driver.core.meta.recovery_reason}")
         node.forgot = False
-        if node.old and holds_switch(node.driver, node.old_level):
+        if node.old and holds_switch(node.driver, node.old_version):
             self.count("newer directory refused")       # so start the current version instead
             node.old = False
         if node.old:
@@ -224,12 +224,12 @@ cdef class Nodes(Events):
             self.count("start: from a snapshot")
         self.count("start: " + ("an empty directory" if not has_meta else
                                 "in doubt" if node.driver.core.raft.recovering else
-                                "nothing to repair" if not node.driver.core.notes else
+                                "nothing to repair" if not node.driver.core.warnings else
                                 "a torn tail cut"))
         if self.event_log is not None:
             text = (f"node {i + 1} starts in term {node.driver.core.meta.state.term}, its log ends "
                     f"at {node.driver.core.log.last}")
-            self.log_event("; ".join([text, *node.driver.core.notes]))
+            self.log_event("; ".join([text, *node.driver.core.warnings]))
         self.checks.on_boot(i, node.driver)
         self.push(self.now_us + 1 + self.vary(self.tick_us), EV_TICK, i, node.life, None)
         self.connect(i)
@@ -442,7 +442,7 @@ cdef class Nodes(Events):
             if self.on_stop is not None:
                 self.on_stop(node.index)
             return 0
-        full = node.driver.core.alone and node.disk.state.space != <uint64_t>-1 and (
+        full = node.driver.core.single_node and node.disk.state.space != <uint64_t>-1 and (
             node.driver.core.raft.noop == 0)    # no reserve, and no space to begin a term
         if isinstance(why, CorruptionError) and self.checks.by_all and not self.votes(node):
             self.count("learner ahead of all voters")

@@ -96,7 +96,7 @@ class Plan:
     spare: int = 0  # nodes that may join
     old: int = 0  # bit mask of the nodes that start as a released version
     old_newcomers: bool = False  # nodes that join or are replaced run the released version
-    old_level: int = 1  # the highest cluster version of that release
+    old_version: int = 1  # the highest cluster version of that release
     rise_percent: int = 0  # of the writes: cluster version upgrades
     watchers: int = 0
     locks: int = 0
@@ -202,7 +202,7 @@ def plan(seed: int, **fixed: Any) -> Plan:
             p.faults.append(Fault(at, "promote", -1, r.randrange(1 << 20), 0))
     p.faults.sort(key=lambda f: f.at_ms)
     p.options["mmap"] = r.choice((0, 1, 1))
-    p.options["first_level"] = r.choice((1, 1, 4))
-    p.old_level = r.choice((1, 2))
+    p.options["first_version"] = r.choice((1, 1, 4))
+    p.old_version = r.choice((1, 2))
     p.session_percent, p.touches = r.choice(((0, False), (0, False), (0, True), (60, True)))
     return p

@@ -65,7 +65,7 @@ class Run:
         c.until_us = p.load_ms * MS
         for node in self.all:
             c.nodes[node].old = bool(p.old >> node & 1)
-            c.nodes[node].old_level = p.old_level
+            c.nodes[node].old_version = p.old_version
             if p.drift_ppm:
                 c.set_clock(node, c.pick(1 << 40), c.pick(2 * p.drift_ppm + 1) - p.drift_ppm)
         self.healed = False

@@ -3,28 +3,28 @@ from libc.stdint cimport uint64_t
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 
-from dengine._core.base.interfaces cimport RECORD_HEADER
 from dengine._core.base.fields cimport padded
+from dengine._core.base.interfaces cimport RECORD_HEADER
 from dengine._core.disk.record cimport ENTRY_COMMAND, record_encode
-from dengine._core.store.command cimport (LEVEL, encode_delete, encode_delete_if, encode_put,
+from dengine._core.store.command cimport (MAX_VERSION, encode_delete, encode_delete_if, encode_put,
                                           encode_put_if)
 from dengine._core.store.kv cimport KV, Lookup
-from dengine._core.store.machine cimport Machine
 from dengine._core.store.results cimport Results
+from dengine._core.store.state cimport ReplicatedState
 from dengine._core.store.writes cimport Writes
 
 
 cdef class Slices:
     """A store whose hash has a fixed seed."""
-    cdef Machine machine
+    cdef ReplicatedState state
     cdef Results results
     cdef readonly KV kv
 
     def __init__(self):
         self.kv = KV()
         self.kv.seed[0], self.kv.seed[1] = 1, 2
-        self.machine = Machine(self.kv, Writes(1, 1, 1, 0, True))
-        self.machine.level = LEVEL
+        self.state = ReplicatedState(self.kv, Writes(1, 1, 1, 0, True))
+        self.state.cluster_version = MAX_VERSION
         self.results = Results()
 
     def apply(self, commands, bint at_once=True):
@@ -34,20 +34,20 @@ cdef class Slices:
         cdef bytes command
         cdef char *at = records
         cdef const char *first = at
-        cdef uint64_t index = self.machine.applied
+        cdef uint64_t index = self.state.applied
         for command in commands:
             index += 1
             record_encode(at, 1, index, ENTRY_COMMAND, PyBytes_AS_STRING(command),
                           PyBytes_GET_SIZE(command), 0)
             if not at_once:
-                self.machine.apply(at, self.results)
+                self.state.apply(at, self.results)
             at += padded(RECORD_HEADER + PyBytes_GET_SIZE(command))
         if at_once:
-            self.machine.apply_all(first, len(commands), 1 << 30, self.results)
+            self.state.apply_all(first, len(commands), 1 << 30, self.results)
 
     @property
     def applied(self) -> int:
-        return self.machine.applied
+        return self.state.applied
 
     def hash_of(self, bytes key not None) -> int:
         cdef Lookup place

@@ -182,7 +182,7 @@ def decode_fields(bytes data not None):
     if f.kind == FRAME_HELLO:
         return None if hello_decode(&f, &h) else (h.protocol, h.cluster, h.node, h.incarnation,
                                                   h.to, h.last, h.start, h.nonce,
-                                                  h.config, h.level)
+                                                  h.config, h.max_version)
     if f.kind == FRAME_APPEND:
         if append_decode(&f, 1, &m, &crc, &records, &size):
             return None

@@ -8,9 +8,9 @@ from libc.string cimport memcpy, memset
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 
-from dengine._core.base.interfaces cimport MEM_FIRST, RECORD_HEADER, Io, Item, iovec
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.fields cimport padded
+from dengine._core.base.interfaces cimport MEM_FIRST, RECORD_HEADER, Io, Item, iovec
 from dengine._core.disk.log cimport Log
 from dengine._core.disk.record cimport ENTRY_COMMAND, Record, record_check, record_encode
 from dengine._core.disk.recovery cimport Base, recover
@@ -23,10 +23,10 @@ from dengine._core.raft.terms cimport Terms
 from dengine._core.raft.wire cimport Frame, frame_check
 from dengine._core.store.command cimport encode_put
 from dengine._core.store.kv cimport KV, Pin
-from dengine._core.store.machine cimport Machine
 from dengine._core.store.results cimport Results
-from dengine._core.store.writes cimport Writes
+from dengine._core.store.state cimport ReplicatedState
 from dengine._core.store.tree cimport Cursor, tree_next, tree_seek
+from dengine._core.store.writes cimport Writes
 
 from tests.sim.views import build_frame
 
@@ -162,16 +162,16 @@ cdef void key_of(uint64_t i, char *to) noexcept:
 
 cdef class ApplyWork:
     """A single node's state machine, which applies the same batch repeatedly."""
-    cdef Machine machine
+    cdef ReplicatedState state
     cdef Results results
     cdef char records[BATCH][PUT]
 
     def __init__(self, size_t history_bytes=0):
         cdef bytes command = encode_put(b"k" * KEY, b"v" * 64)
         cdef int i
-        self.machine = Machine(KV(), Writes(1, 1, 1, 0, True))
-        self.machine.kv.seed[0], self.machine.kv.seed[1] = 1, 2
-        self.machine.history.open(history_bytes, 0)
+        self.state = ReplicatedState(KV(), Writes(1, 1, 1, 0, True))
+        self.state.kv.seed[0], self.state.kv.seed[1] = 1, 2
+        self.state.history.open(history_bytes, 0)
         self.results = Results()
         for i in range(<int>BATCH):
             record_encode(self.records[i], 1, 1, ENTRY_COMMAND, command, len(command), 0)
@@ -181,8 +181,8 @@ cdef class ApplyWork:
         while n:
             count = min(n, <uint64_t>BATCH)
             for i in range(count):
-                (<Record *>self.records[i]).index = self.machine.applied + i + 1
-            self.machine.apply_all(self.records[0], count, BATCH, self.results)
+                (<Record *>self.records[i]).index = self.state.applied + i + 1
+            self.state.apply_all(self.records[0], count, BATCH, self.results)
             n -= count
 
 

@@ -265,7 +265,7 @@ def test_exit_without_close_leaves_a_clean_directory(
     assert {p.name for p in directory.iterdir()} == {"clock", "lock", "log", "meta", "snapshot"}
     with contextlib.closing(Directory(directory)) as opened:
         driver = opened.open_driver(setup_of(config.single(directory), from_directory=True))
-        assert not driver.core.notes
+        assert not driver.core.warnings
         assert status.report(driver)["last"] == 103
         control.close(driver)
 

@@ -7,7 +7,7 @@ import pytest
 
 import dengine
 from dengine import config
-from dengine._core.node.status import HIGHEST_LEVEL
+from dengine._core.node.status import HIGHEST_VERSION
 from dengine._node.datadir import Directory
 from tests.support.cluster import Cluster
 
@@ -40,7 +40,7 @@ def test_a_new_engine_starts_at_the_highest_cluster_version(tmp_path):
         async with dengine.Engine.open(tmp_path) as engine:
             return engine.status()["level"]
 
-    assert asyncio.run(level()) == HIGHEST_LEVEL
+    assert asyncio.run(level()) == HIGHEST_VERSION
 
 
 def test_a_forming_cluster_accepts_a_large_batch(tmp_path):

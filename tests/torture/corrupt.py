@@ -162,7 +162,7 @@ class Bench:
         started: Started | None = None
         try:
             started = start(self.disk, self.victim.setup, self.victim.records)
-            outcome, why = self.outcome(started), "; ".join(started.notes)
+            outcome, why = self.outcome(started), "; ".join(started.warnings)
         except REFUSALS as error:
             outcome = "refused" if self.disk.holds(before) else "silent"
             why = str(error)
@@ -184,7 +184,7 @@ class Bench:
             return "silent"
         if found.last == last:
             return "right"
-        if not found.notes:
+        if not found.warnings:
             return "silent"
         return "cut" if found.last >= v.acknowledged else "unproven"
 

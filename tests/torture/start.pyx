@@ -7,11 +7,11 @@ from libc.string cimport memcmp
 
 from dengine._core.disk.record cimport Record
 from dengine._core.inspect.reader cimport Reader
-from dengine._core.node.open cimport open_with
 from dengine._core.node.driver cimport Driver
+from dengine._core.node.open cimport open_with
 from dengine._core.store.kv cimport KV
-from dengine._core.store.machine cimport Machine
 from dengine._core.store.results cimport Results
+from dengine._core.store.state cimport ReplicatedState
 from dengine._core.store.writes cimport Writes
 from tests.sim.disk cimport Disk
 
@@ -42,7 +42,7 @@ cdef class Started:
     cdef readonly bint same             # every record matches the reference
     cdef readonly uint64_t digest       # of the store, after applying all entries
     cdef readonly bint rolls            # the next record opens a segment
-    cdef readonly list notes
+    cdef readonly list warnings
 
 
 def start(Disk disk not None, setup, list reference not None) -> Started:
@@ -55,7 +55,7 @@ def start(Disk disk not None, setup, list reference not None) -> Started:
         found.last = driver.core.log.last
         found.term = driver.core.meta.state.term
         found.vote = driver.core.meta.state.vote
-        found.notes = driver.core.notes
+        found.warnings = driver.core.warnings
         found.rolls = driver.core.log.must_roll
         found.same = same_records(driver, reference)
         lead(driver, disk)
@@ -88,7 +88,7 @@ cdef int lead(Driver driver, Disk disk) except -1:
         driver.core.flusher.run_inline()
         driver.core.prealloc.allocator.run_inline()
         driver.core.background.run_inline()
-        if driver.core.may_read(0) and driver.core.machine.applied == driver.core.raft.commit:
+        if driver.core.may_read(0) and driver.core.state.applied == driver.core.raft.commit:
             return 0
         disk.state.clock.offset_us += STEP_US
     raise AssertionError("the node did not become leader")
@@ -113,10 +113,10 @@ def records_of(Disk disk not None, setup) -> list[bytes]:
 def digests(list records not None) -> list[int]:
     """Return the store's digest after each prefix of `records`, starting with the empty one."""
     cdef KV kv = KV()
-    cdef Machine machine = Machine(kv, Writes(1, 1, 1, len(records), True))
+    cdef ReplicatedState state = ReplicatedState(kv, Writes(1, 1, 1, len(records), True))
     cdef Results results = Results()
     found = [kv.digest()]
     for record in records:
-        machine.apply(<bytes>record, results)
+        state.apply(<bytes>record, results)
         found.append(kv.digest())
     return found

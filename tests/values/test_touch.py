@@ -6,7 +6,7 @@ import pytest
 
 import dengine
 from dengine import errors
-from dengine._core.calls.machines import level
+from dengine._core.node.status import cluster_version
 from tests.released.test_released import unpacked
 from tests.security.harness import create_token, run_node
 from tests.support.cluster import request
@@ -17,9 +17,9 @@ def test_touch_raises_the_cluster_version_and_is_replayed(tmp_path):
     with dengine.open(directory) as store:
         store.put("k", "v", ttl=100)
         dengine.Cache(store).set("k", store.get_many(["k"]))
-        assert level(store.driver) == 2
+        assert cluster_version(store.driver) == 2
         assert store.touch("k", 5000)
-        assert level(store.driver) == 3
+        assert cluster_version(store.driver) == 3
     with dengine.open(directory) as store:
         assert (store["k"], store.item("k").remaining > 4000) == (b"v", True)
 

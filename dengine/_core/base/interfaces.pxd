@@ -20,8 +20,8 @@ cdef enum:
     MAX_VALUE = 16 << 20        # bytes; a value is replicated and applied in one piece
     MAX_BATCH = MAX_VALUE + (128 << 10)     # encoded size: 16 MiB of data in up to 10,000 changes
     MAX_COMMAND = MAX_VALUE + (512 << 10)   # the largest batch plus transaction conditions
-    LEVEL2_VALUE = 1 << 20      # the limits before cluster version 3
-    LEVEL2_COMMAND = MAX_KEY + LEVEL2_VALUE + 256
+    V2_MAX_VALUE = 1 << 20      # the limits before cluster version 3
+    V2_MAX_COMMAND = MAX_KEY + V2_MAX_VALUE + 256
     RECORD_HEADER = 32          # bytes before the payload of a record
     MAX_RECORD = RECORD_HEADER + MAX_COMMAND
     PAGE = 4096                 # headers, watermarks and meta slots each have their own page
@@ -121,7 +121,7 @@ cdef class Waiter:
     cdef bint can_fail_over             # its caller can go to another node; see Core.unavailable
     cdef uint8_t op                     # store/command.Op; GET for a read
     cdef uint8_t policy                 # Policy, for a read
-    cdef uint8_t level                  # the cluster version that a write requires
+    cdef uint8_t min_version            # the cluster version that a write requires
     cdef uint32_t others                # number of additional reads batched into this one
     cdef bytes key                      # key of a read; for a RENEWAL, the u64 lease ids
     cdef bytes command                  # encoded write (store/command), session fields zero

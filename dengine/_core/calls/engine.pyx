@@ -408,7 +408,7 @@ cdef class EngineBase:
         self.check()
         b.engine = self
         # A cluster that is still forming will start at the highest version.
-        b.large = self.core.machine.level >= 3 or self.core.machine.applied == 0
+        b.large = self.core.state.cluster_version >= 3 or self.core.state.applied == 0
         b.timeout = timeout
         b.if_revisions = if_revisions
         b.fence = fence
@@ -436,7 +436,7 @@ cdef class EngineBase:
         if consistency is not None:
             policy = parse_policy(consistency)
         self.check()
-        if policy != LINEARIZABLE or self.core.alone:
+        if policy != LINEARIZABLE or self.core.single_node:
             item = self.core.kv.get(PyBytes_AS_STRING(k), <uint32_t>PyBytes_GET_SIZE(k))
             if item != NULL:
                 value = value_of(item)

@@ -46,14 +46,14 @@ def compact(EngineBase engine not None, uint64_t revision, *, timeout=None):
 def position(EngineBase engine not None) -> tuple[int, int, int, int]:
     """Return (revision, term, last compacted revision + 1 or 0, oldest readable revision)."""
     engine.check()
-    return (engine.core.kv.revision, engine.core.raft.saved_term, engine.core.machine.compacted,
-            engine.core.machine.history.base)
+    return (engine.core.kv.revision, engine.core.raft.saved_term, engine.core.state.compacted,
+            engine.core.state.history.base)
 
 
 def trim(EngineBase engine not None, uint64_t revision, size_t keep_bytes):
     """Drop changes up to `revision` from this node's history, but keep `keep_bytes` of it."""
     engine.check()
-    (<object>engine.core.machine.history).trim(revision, keep_bytes)
+    (<object>engine.core.state.history).trim(revision, keep_bytes)
 
 
 def deletions(EngineBase engine not None, uint64_t since, size_t key_bytes):
@@ -66,7 +66,7 @@ def deletions(EngineBase engine not None, uint64_t since, size_t key_bytes):
     cdef bint gc_was_enabled = PyGC_Disable()       # a finalizer could let the history change
     try:
         engine.check()
-        history = engine.core.machine.history
+        history = engine.core.state.history
         history.seek(since, &at)
         while (e := history.read(&at)) != NULL:
             if e.revision > since and (len(found) >= STEP or passed >= SKIM):
@@ -154,7 +154,7 @@ cdef class Rewind:
         cdef uintptr_t ahead
         cdef bytes low = self.low, high = self.high, last = self.last
         self.engine.check()
-        history = self.engine.core.machine.history
+        history = self.engine.core.state.history
         if self.revision < history.base:
             raise CompactedError(f"revision {self.revision} has been compacted; the oldest "
                                  f"available revision is {history.base}", history.base)

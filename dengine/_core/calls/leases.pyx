@@ -16,8 +16,8 @@ from dengine._core.node.driver cimport Driver
 from dengine._core.store.command cimport DELETE, GET, GRANT, encode_grant, encode_revoke, text
 from dengine._core.store.kv cimport KV, Pin, value_of
 from dengine._core.store.leases cimport deadline_of, id_of, keys_of, ttl_of
-from dengine._core.store.machine cimport Machine
 from dengine._core.store.scan cimport KEYS, Scan, scan_of
+from dengine._core.store.state cimport ReplicatedState
 from dengine._core.store.tree cimport Cursor, tree_next, tree_seek
 
 from dengine.errors import ConflictError, RequestError
@@ -28,24 +28,24 @@ cdef enum:
 
 
 # --------------------------------------------------------------------------------------- lookups
-cdef tuple item_of(Machine machine, bytes key):
+cdef tuple item_of(ReplicatedState state, bytes key):
     """Return (value, create_revision, mod_revision, version, lease, remaining ms), or None."""
-    cdef const Item *item = machine.kv.get(PyBytes_AS_STRING(key), <uint32_t>PyBytes_GET_SIZE(key))
+    cdef const Item *item = state.kv.get(PyBytes_AS_STRING(key), <uint32_t>PyBytes_GET_SIZE(key))
     if item == NULL:
         return None
     return (value_of(item), item.create_revision, item.mod_revision, item.version,
-            item.lease or None, remaining_ms(machine, machine.leases.find(item.lease)))
+            item.lease or None, remaining_ms(state, state.leases.find(item.lease)))
 
 
-cdef tuple lease_of(Machine machine, uint64_t id):
+cdef tuple lease_of(ReplicatedState state, uint64_t id):
     """Return (id, TTL in ms, remaining ms, keys), or None."""
-    cdef const Item *lease = machine.leases.find(id)
+    cdef const Item *lease = state.leases.find(id)
     if lease == NULL:
         return None
-    return id, ttl_of(lease), remaining_ms(machine, lease), machine.leases.list_keys(id, b"", -1)
+    return id, ttl_of(lease), remaining_ms(state, lease), state.leases.list_keys(id, b"", -1)
 
 
-cdef list leases_of(Machine machine, uint64_t above, uint64_t limit):
+cdef list leases_of(ReplicatedState state, uint64_t above, uint64_t limit):
     """Return (id, TTL in ms, remaining ms, key count) of up to `limit` leases, ordered by ID."""
     cdef Cursor at
     cdef unsigned char tree_key[8]
@@ -54,21 +54,21 @@ cdef list leases_of(Machine machine, uint64_t above, uint64_t limit):
     cdef list out = []
     for i in range(8):
         tree_key[i] = (above + 1) >> (56 - 8 * i) & 0xFF
-    lease = tree_seek(machine.leases.root, &at, <const char *>tree_key, 8)
+    lease = tree_seek(state.leases.root, &at, <const char *>tree_key, 8)
     while lease != NULL and <uint64_t>len(out) < limit:
-        out.append((id_of(lease), ttl_of(lease), remaining_ms(machine, lease), keys_of(lease)))
+        out.append((id_of(lease), ttl_of(lease), remaining_ms(state, lease), keys_of(lease)))
         lease = tree_next(&at)
     return out
 
 
-cdef object remaining_ms(Machine machine, const Item *lease):
+cdef object remaining_ms(ReplicatedState state, const Item *lease):
     """Return the remaining TTL (0: expires at the next tick), or None if `lease` is NULL."""
     if lease == NULL:
         return None
-    return max(deadline_of(lease), machine.clock.now_ms) - machine.clock.now_ms
+    return max(deadline_of(lease), state.clock.now_ms) - state.clock.now_ms
 
 
-cdef list ended_leases(Machine machine, bytes ids):
+cdef list ended_leases(ReplicatedState state, bytes ids):
     """Return the packed IDs whose leases no longer exist."""
     cdef const char *p = PyBytes_AS_STRING(ids)
     cdef uint64_t id
@@ -76,7 +76,7 @@ cdef list ended_leases(Machine machine, bytes ids):
     cdef list out = []
     for i in range(0, PyBytes_GET_SIZE(ids), sizeof(id)):
         memcpy(&id, p + i, sizeof(id))
-        if machine.leases.find(id) == NULL:
+        if state.leases.find(id) == NULL:
             out.append(id)
     return out
 
@@ -98,7 +98,7 @@ def predecessor(Driver driver not None, Pin pin not None, bytes prefix not None,
     if not queued or found == NULL:
         return b"" if queued else None, pin.revision, False
     # Below cluster version 3, a write can detach a live holder's key from its lease.
-    return (found.data[:found.key_size], pin.revision, driver.core.machine.level >= 3
+    return (found.data[:found.key_size], pin.revision, driver.core.state.cluster_version >= 3
             and found.lease == 0 and found.key_size == len(key))
 
 
@@ -134,32 +134,32 @@ cdef class GrantCall(AsyncCall):
 
 cdef class StateRead(AsyncCall):
     """A read that runs `reader` on the replicated state once its consistency requirement is met."""
-    cdef object (*reader)(StateRead self, Machine machine)
+    cdef object (*reader)(StateRead self, ReplicatedState state)
     cdef uint64_t lease
     cdef uint64_t limit
 
     cdef object read(self, KV kv):
-        return self.reader(self, self.mailbox.driver.core.machine)
+        return self.reader(self, self.mailbox.driver.core.state)
 
 
-cdef object read_item(StateRead call, Machine machine):
-    return item_of(machine, call.key)
+cdef object read_item(StateRead call, ReplicatedState state):
+    return item_of(state, call.key)
 
 
-cdef object read_lease(StateRead call, Machine machine):
-    return lease_of(machine, call.lease)
+cdef object read_lease(StateRead call, ReplicatedState state):
+    return lease_of(state, call.lease)
 
 
-cdef object read_keys(StateRead call, Machine machine):
-    return machine.leases.list_keys(call.lease, b"", -1)
+cdef object read_keys(StateRead call, ReplicatedState state):
+    return state.leases.list_keys(call.lease, b"", -1)
 
 
-cdef object read_leases(StateRead call, Machine machine):
-    return leases_of(machine, call.lease, call.limit)
+cdef object read_leases(StateRead call, ReplicatedState state):
+    return leases_of(state, call.lease, call.limit)
 
 
-cdef object read_ended(StateRead call, Machine machine):
-    return ended_leases(machine, call.key)
+cdef object read_ended(StateRead call, ReplicatedState state):
+    return ended_leases(state, call.key)
 
 
 cdef object submit_read(EngineBase engine, StateRead call, object consistency, object timeout):
@@ -170,7 +170,7 @@ cdef object submit_read(EngineBase engine, StateRead call, object consistency, o
     engine.check()
     core = engine.core
     if core.may_read(call.policy):
-        value = call.reader(call, core.machine)
+        value = call.reader(call, core.state)
         if core.may_read(call.policy):          # the process may have been paused meanwhile
             return done_future(engine.mailbox().loop, value)
     return engine.begin(call, timeout)
@@ -205,7 +205,7 @@ def submit_revocation(EngineBase engine not None, bytes command not None):
 def ended(EngineBase engine not None, ids) -> list[int]:
     """Return the IDs whose leases this node does not have."""
     engine.check()
-    return ended_leases(engine.core.machine, pack_ids(ids))
+    return ended_leases(engine.core.state, pack_ids(ids))
 
 
 def renew(EngineBase engine not None, ids, *, timeout=None):
@@ -279,27 +279,27 @@ def renew_sync(LocalStore store not None, ids) -> list[int]:
     if call.key:
         call.deadline_us = store.core.io.now_us(store.core.io.ctx) + RENEW_TIMEOUT_US
         store.wait_ticking(call)
-    return ended_leases(store.core.machine, call.key)
+    return ended_leases(store.core.state, call.key)
 
 
 def lease_sync(LocalStore store not None, uint64_t id):
     """Blocking version of `lease`."""
     store.check()
-    return lease_of(store.core.machine, id)
+    return lease_of(store.core.state, id)
 
 
 def item_sync(LocalStore store not None, key):
     """Blocking version of `item`."""
     cdef bytes k = text(key)
     store.check()
-    return item_of(store.core.machine, k)
+    return item_of(store.core.state, k)
 
 
 def has_deadline(LocalStore store not None) -> bool:
     """Return whether any lease exists, so that something can expire."""
-    return store.core.machine.leases.count != 0
+    return store.core.state.leases.count != 0
 
 
 def is_expiring(LocalStore store not None) -> bool:
     """Return whether expired leases are waiting to be removed."""
-    return store.core.machine.leases.due(store.core.machine.clock.now_ms) != NULL
+    return store.core.state.leases.due(store.core.state.clock.now_ms) != NULL

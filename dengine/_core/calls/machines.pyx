@@ -30,7 +30,7 @@ cdef class MachineCall(AsyncCall):
         if outcome.status == OK:                # the runner resolves the future
             self.futures[outcome.number] = self.future
             # The command may have run already.
-            if unlikely(outcome.number <= driver.core.machine.machine_log.released):
+            if unlikely(outcome.number <= driver.core.state.machine_log.released):
                 driver.on_commands()
             return 0
         return AsyncCall.done(self, outcome)
@@ -112,7 +112,7 @@ def build_command(bytes key not None, bytes args not None, bint keep_result=Fals
 
 def attach_runner(Driver driver not None, on_commands) -> None:
     """Register the runner. The driver calls `on_commands` when new commands are available."""
-    driver.core.machine.has_runner = True
+    driver.core.state.has_runner = True
     driver.on_commands = on_commands
 
 
@@ -130,7 +130,7 @@ def stop(Driver driver not None, error):
 
 def get_machine_log(Driver driver not None) -> MachineLog:
     """Return the command log. The object is replaced when the node installs a leader's snapshot."""
-    return driver.core.machine.machine_log
+    return driver.core.state.machine_log
 
 
 def members(Driver driver not None) -> list[int]:
@@ -147,11 +147,6 @@ def voters(Driver driver not None) -> dict[int, bool]:
             for i in range(driver.core.members.count) if driver.core.members.flags[i] & VOTER}
 
 
-def level(Driver driver not None) -> int:
-    """Return the cluster version."""
-    return driver.core.machine.level
-
-
 def has_locks(Driver driver not None) -> bool:
     """Return whether any lock is held."""
-    return driver.core.machine.leases.locks != 0
+    return driver.core.state.leases.locks != 0

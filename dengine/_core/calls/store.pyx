@@ -95,7 +95,7 @@ cdef class LocalStore:
         self.usable = True
         self.syncs = driver.core.log.strategy == DISK_FIRST
         while not (driver.core.may_read(0)
-                   and driver.core.machine.applied == driver.core.raft.commit):
+                   and driver.core.state.applied == driver.core.raft.commit):
             driver.run()
             if driver.core.failed is not None:
                 self.raise_unusable()
@@ -103,7 +103,7 @@ cdef class LocalStore:
             if not worker.idle():
                 self.wait_for_worker(worker, WAIT_US)
             elif (driver.core.prealloc.full
-                  and driver.core.machine.applied == driver.core.raft.commit):
+                  and driver.core.state.applied == driver.core.raft.commit):
                 if driver.last_us > begun_us + DISK_FULL_TIMEOUT_US:
                     raise NoSpaceError("the disk is too full to open the store; free some space "
                                        "and try again")
@@ -208,7 +208,7 @@ cdef class LocalStore:
         cdef Batch b = Batch.__new__(Batch)
         check_usable(self)
         b.store = self
-        b.large = self.core.machine.level >= 3
+        b.large = self.core.state.cluster_version >= 3
         b.if_revisions = if_revisions
         b.fence = fence
         b.stage = CREATED
@@ -256,7 +256,7 @@ cdef class LocalStore:
 
     cdef bint needs_ticks(self) noexcept:
         """Return whether steps must run without calls: keys can expire, or the disk is full."""
-        return ((self.core.machine.leases.count != 0 or self.core.prealloc.full)
+        return ((self.core.state.leases.count != 0 or self.core.prealloc.full)
                 and self.usable and self.core.failed is None)
 
     def tick(self) -> bool:
@@ -358,8 +358,8 @@ cdef class LocalStore:
             worker = self.core.prealloc.blocking_worker()
             flusher_busy = worker is not None and not self.core.flusher.is_drained()
             idle += 1
-            if not self.core.flusher.is_drained() or applied != self.core.machine.applied:
-                applied, idle = self.core.machine.applied, 0
+            if not self.core.flusher.is_drained() or applied != self.core.state.applied:
+                applied, idle = self.core.state.applied, 0
             if unlikely(self.core.prealloc.full):
                 self.shorten_waits(call)
             if worker is None and not self.core.flusher.is_drained() and not self.flush_inline():

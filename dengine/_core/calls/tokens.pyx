@@ -35,4 +35,4 @@ cdef object change(EngineBase engine, int mode, bytes name, bytes record, object
 
 def records(Driver driver not None) -> dict:
     """Return this node's token records by name. Each change replaces the dict."""
-    return driver.core.machine.tokens.records
+    return driver.core.state.tokens.records

@@ -70,9 +70,9 @@ cdef class Meta:
     cdef int create(self, const Io *io, bytes directory, uint64_t cluster, uint64_t node,
                     uint64_t incarnation, bytes boot_id, bint mem_first) except -1
     # The next three save both slots in the calling thread; no worker may be writing.
-    # Call `begin` before sending any message. If `alone` (a single-node cluster), the run needs no
+    # Call `begin` before sending any message. In a single-node cluster, the run needs no
     # unique `start`, so an unchanged state is not saved.
-    cdef int begin(self, bytes boot_id, bint mem_first, bint alone) except -1
+    cdef int begin(self, bytes boot_id, bint mem_first, bint single_node) except -1
     cdef int mark_recovering(self) except -1            # before corrupt data is overwritten
     cdef int end(self, uint64_t known) except -1        # clean shutdown: everything is synced
     # Return a malloced slot for `term` and `vote`. The caller frees it after writing both slots.

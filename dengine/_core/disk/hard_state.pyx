@@ -130,7 +130,7 @@ cdef class Meta:
         self.start = self.state.sequence
         return self.init_hard_state()
 
-    cdef int begin(self, bytes boot_id, bint mem_first, bint alone) except -1:
+    cdef int begin(self, bytes boot_id, bint mem_first, bint single_node) except -1:
         """Start a run, as recovering if the previous run's page cache may have been lost."""
         cdef MetaSlot previous = self.state
         cdef uint64_t mount = self.io.mount(self.io.ctx, self.fd)
@@ -149,7 +149,7 @@ cdef class Meta:
         self.state.dirty = mem_first
         self.state.format = FORMAT(META_FORMAT)
         self.set_mount(mount)
-        if ((not alone and self.start == 0) or (remounted and mem_first)
+        if ((not single_node and self.start == 0) or (remounted and mem_first)
                 or memcmp(&previous, &self.state, sizeof(previous))):
             self.save_now()
         self.start = self.state.sequence

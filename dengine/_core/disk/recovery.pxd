@@ -34,7 +34,7 @@ cdef class RecoveredLog:
     # Problems found
     cdef readonly bint corrupt              # entries known to be synced are damaged or missing
     cdef readonly str fault                 # the first such problem; later ones follow from it
-    cdef readonly list notes                # log messages about what is discarded and why
+    cdef readonly list warnings             # log messages about what is discarded and why
     # Pending repairs
     cdef list stale                         # names of files without live records, to be removed
     cdef set headless                       # epochs of segments whose header must be rewritten

@@ -41,7 +41,7 @@ cdef class RecoveredLog:
     def __cinit__(self):
         self.terms = Terms()
         self.configs = []
-        self.notes = []
+        self.warnings = []
         self.stale = []
         self.headless = set()
         memset(&self.mark, 0, sizeof(self.mark))
@@ -81,7 +81,7 @@ cdef class Recovery:
     cdef set unowned_fds                    # open files that no segment owns
     cdef bint reached_mark                  # the watermark's segment was read up to the watermark
     cdef str fault                          # the first problem found in synced data
-    cdef str torn                           # the note about the previous segment's torn tail
+    cdef str torn                           # the warning about the previous segment's torn tail
     cdef str ended                          # where and why the previous segment ended
 
     def __cinit__(self, Segments segments not None):
@@ -113,17 +113,17 @@ cdef class Recovery:
         for epoch, fd in opened:
             self.read_marks(epoch, fd)
         dead = self.find_dead(opened)
-        cdef list notes = list(self.found.notes)
+        cdef list warnings = list(self.found.warnings)
         for i, (epoch, fd) in enumerate(opened):
             if epoch in dead:
                 self.mark_stale(epoch)
             else:
                 self.load_segment(epoch, fd, i == len(opened) - 1)
         if self.base.index and not self.contains_base():
-            self.resume_after_snapshot([e for e in epochs if e not in dead], notes)
+            self.resume_after_snapshot([e for e in epochs if e not in dead], warnings)
         return self.verify_complete(known)
 
-    cdef int resume_after_snapshot(self, list epochs, list notes) except -1:
+    cdef int resume_after_snapshot(self, list epochs, list warnings) except -1:
         """Skip damage that the snapshot covers.
 
         If a file contains the entry after the snapshot, restart the chain there and follow the
@@ -156,7 +156,7 @@ cdef class Recovery:
         self.segments.push(s)
         self.unowned_fds.discard(fd)
         self.found.stale = [n for n in self.found.stale if n != segment_name(epoch)]
-        self.found.notes = notes + [
+        self.found.warnings = warnings + [
             f"{segment_name(epoch)} is damaged after entry {last}, but a snapshot covers entries "
             f"up to {self.base.index}; the log continues from there"]
         self.fault = None
@@ -211,7 +211,7 @@ cdef class Recovery:
         cdef uint64_t end
         if self.base.index and not self.contains_base():
             if self.found.last:
-                self.found.notes.append(
+                self.found.warnings.append(
                     f"the log ends at entry {self.found.last} and does not lead to the snapshot "
                     f"at entry {self.base.index}; it restarts after the snapshot")
             self.restart(self.base.index, self.base.term, self.base.crc)
@@ -328,15 +328,15 @@ cdef class Recovery:
         if fault and was_synced and self.rebuild_header(fd, size, &h):
             fault = 0
             self.found.headless.add(epoch)
-            self.found.notes.append(f"{segment_name(epoch)}: its header is damaged, but its "
-                                    f"records continue the log after entry {h.anchor_index}; "
-                                    "rewriting the header")
+            self.found.warnings.append(f"{segment_name(epoch)}: its header is damaged, but its "
+                                       f"records continue the log after entry {h.anchor_index}; "
+                                       "rewriting the header")
         if fault or not (self.contains_anchor(&h) or self.restart_at_anchor(&h)):
             # A blank segment with a lower epoch may just be unused; the next anchor will show.
             if was_synced and (fault != 1 or epoch == self.found.mark.epoch):
                 self.suspect(self.describe_gap(epoch, fault, h.anchor_index))
             elif fault != 1:
-                self.found.notes.append(f"{segment_name(epoch)} was never synced and is ignored")
+                self.found.warnings.append(f"{segment_name(epoch)} was never synced and is ignored")
             return self.mark_stale(epoch)
         s = segment_new(epoch, h.size, fd)              # ignore bytes appended by other programs
         s.format = h.format
@@ -471,8 +471,8 @@ cdef class Recovery:
             raise FormatError(f"{self.name(s.epoch)}, offset {s.end}: entry {self.found.last + 1} "
                               "has a type unknown to this version; nothing was changed; use the "
                               "dengine version that wrote it, or a later one")
-        if self.torn in self.found.notes:       # an earlier start already discarded that tail
-            self.found.notes.remove(self.torn)
+        if self.torn in self.found.warnings:    # an earlier start already discarded that tail
+            self.found.warnings.remove(self.torn)
         self.ended = (f"{self.name(s.epoch)}, offset {s.end}: entry {self.found.last + 1} "
                       f"{self.describe_fault(s, fault)}")
         if s.epoch == self.found.mark.epoch:
@@ -482,7 +482,7 @@ cdef class Recovery:
         elif fault != RECORD_END:
             self.torn = (f"{segment_name(s.epoch)}, offset {s.end}: discarding a torn tail after "
                          f"entry {self.found.last}: it {FAULTS[fault]}")
-            self.found.notes.append(self.torn)
+            self.found.warnings.append(self.torn)
         return 0
 
     cdef str describe_fault(self, const Segment *s, int fault):
@@ -509,8 +509,8 @@ cdef int repair_segment(RecoveredLog found, Segment *s) except -1:
     cdef const Io *io = found.segments.io
     cdef uint64_t size = size_of(found.segments, s.fd)
     if size < s.size:
-        found.notes.append(f"{segment_name(s.epoch)} was truncated to {size} of {s.size} bytes; "
-                           "restoring its length")
+        found.warnings.append(f"{segment_name(s.epoch)} was truncated to {size} of {s.size} bytes; "
+                              "restoring its length")
         if io.allocate(io.ctx, s.fd, size, s.size - size) or io.fdatasync(io.ctx, s.fd):
             s.format = 0                        # out of space: do not append to it
     if s.epoch in found.headless:

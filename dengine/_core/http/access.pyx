@@ -19,7 +19,7 @@ from ipaddress import ip_address
 cimport cython
 
 from dengine._core.http.response cimport BAD_HOST, BAD_ORIGIN, NONE
-from dengine._core.store.scope cimport (SCOPE_LEVEL, is_within, leases_in, with_scope,
+from dengine._core.store.scope cimport (SCOPE_VERSION, is_within, leases_in, with_scope,
                                         without_unknown_leases)
 
 from dengine._model.outcomes import OUTCOMES
@@ -71,12 +71,13 @@ cdef class Caller:
     cpdef bint may_lease(self, uint8_t permission, uint64_t id) except -1:
         return self.may_all(permission, b"", None) or (
             self.permissions & permission and self.driver is not None
-            and is_within(self.driver.core.machine.leases, id, self.prefixes))
+            and is_within(self.driver.core.state.leases, id, self.prefixes))
 
     cpdef bint must_catch_up(self, bytes command) except -1:
         if not leases_to_check(self, command):
             return False
-        return self.driver.core.machine.level < SCOPE_LEVEL or self.denied_lease(command) != 0
+        return (self.driver.core.state.cluster_version < SCOPE_VERSION
+                or self.denied_lease(command) != 0)
 
     cpdef uint64_t denied_lease(self, bytes command) except? 0:
         for id in leases_to_check(self, command):
@@ -87,9 +88,9 @@ cdef class Caller:
     cpdef bytes restrict(self, bytes command):
         if not leases_to_check(self, command):
             return command
-        if self.driver.core.machine.level >= SCOPE_LEVEL:
+        if self.driver.core.state.cluster_version >= SCOPE_VERSION:
             return with_scope(command, self.prefixes)
-        return without_unknown_leases(command, self.driver.core.machine.leases)
+        return without_unknown_leases(command, self.driver.core.state.leases)
 
     cdef str denial(self, uint8_t permission, bytes key, bytes lock):
         if not self.may(permission, key):
@@ -150,7 +151,7 @@ cdef class Guard:
 
     def authenticate(self, bytes authorization, tuple certificate not None) -> Caller:
         """Return the caller for an Authorization header and the names in a client certificate."""
-        cdef Caller found = self.find(self.driver.core.machine.tokens.records, authorization,
+        cdef Caller found = self.find(self.driver.core.state.tokens.records, authorization,
                                       certificate)
         # Copy it: `find` may return an object that several nodes share.
         found = Caller(found.name, found.permissions, found.prefixes)
@@ -166,7 +167,7 @@ cdef class Authorizer:
         self.certificate = ()
 
     cdef Caller current_caller(self):
-        cdef dict records = self.guard.driver.core.machine.tokens.records
+        cdef dict records = self.guard.driver.core.state.tokens.records
         if self.records is not records or self.cached_authorization != self.authorization:
             self.caller = self.guard.authenticate(self.authorization, self.certificate)
             self.cached_authorization = self.authorization

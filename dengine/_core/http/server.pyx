@@ -126,7 +126,7 @@ cdef class ResponseWriter:
 
     cdef int check_permissions(self) except -1:
         """Abort a response in progress if the caller's token has been changed or revoked."""
-        cdef dict records = self.auth.guard.driver.core.machine.tokens.records
+        cdef dict records = self.auth.guard.driver.core.state.tokens.records
         if self.records is not records and (self.endless or self.started):
             self.records = records
             if not self.caller.equals(self.current_caller()):
@@ -675,9 +675,9 @@ cdef class Connection(RequestSink):
     cdef int reauthorize(self, Slot slot) except -1:
         """The tokens may have changed since the request's head was parsed."""
         cdef Guard guard = self.server.guard
-        if slot.records is guard.driver.core.machine.tokens.records:
+        if slot.records is guard.driver.core.state.tokens.records:
             return NONE
-        slot.records = guard.driver.core.machine.tokens.records
+        slot.records = guard.driver.core.state.tokens.records
         slot.caller = guard.authenticate(slot.authorization, self.reader.auth.certificate)
         if not slot.caller.name:
             return NO_TOKEN

@@ -13,7 +13,7 @@ from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_RENEW
 from dengine._core.disk.segments cimport UNIT, SegmentHeader, header_decode
 from dengine._core.raft.members cimport Members, members_decode
 from dengine._core.snapshot.file cimport SnapshotReader
-from dengine._core.store.command cimport (BATCH, COMPACT, GRANT, LEVEL, MACHINE_COMMAND, PUT,
+from dengine._core.store.command cimport (BATCH, COMPACT, GRANT, MACHINE_COMMAND, MAX_VERSION, PUT,
                                           PUT_IF, REGISTER, REVOKE, TOKEN, TXN, UPGRADE, Command,
                                           command_decode, jump_decode, renewal_decode,
                                           switch_decode, take_change, tick_decode)
@@ -239,9 +239,10 @@ cdef int payload_fault(const char *record) noexcept nogil:
     cdef uint64_t jump, clock, horizon
     cdef const char *ids
     cdef size_t count
-    cdef uint32_t level
+    cdef uint32_t version
     if is_switch(r.kind):
-        return switch_decode(record + RECORD_HEADER, n, &level) or (-2 if level > LEVEL else 0)
+        return switch_decode(record + RECORD_HEADER, n, &version) or (
+            -2 if version > MAX_VERSION else 0)
     if r.kind == ENTRY_TICK:
         return tick_decode(record + RECORD_HEADER, n, &clock, &horizon)
     if r.kind == ENTRY_RENEWAL:
@@ -261,7 +262,7 @@ cdef dict decoded(const char *record, uint64_t offset):
     cdef uint64_t jump, clock, horizon
     cdef const char *ids
     cdef size_t count
-    cdef uint32_t level
+    cdef uint32_t version
     out = {"index": r.index, "term": r.term, "kind": KINDS[r.kind], "flags": r.flags,
            "length": r.length, "offset": offset}
     if payload_fault(record):
@@ -303,8 +304,8 @@ cdef dict decoded(const char *record, uint64_t offset):
                        &count)
         out.update(clock_ms=clock, horizon_ms=horizon, renewed=count)
     elif is_switch(r.kind):
-        switch_decode(record + RECORD_HEADER, r.length - RECORD_HEADER, &level)
-        out["level"] = level
+        switch_decode(record + RECORD_HEADER, r.length - RECORD_HEADER, &version)
+        out["level"] = version
     elif r.length > RECORD_HEADER:
         jump_decode(record + RECORD_HEADER, r.length - RECORD_HEADER, &jump)
         out["jump"] = jump

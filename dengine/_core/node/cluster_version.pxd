@@ -1,4 +1,4 @@
-# Raises the cluster version (`level`), which gates new features. See LEVEL in store/command.pxd.
+# Raises the cluster version, which gates new features. See MAX_VERSION in store/command.pxd.
 #
 # An older release cannot read a log that contains a command of a higher cluster version. The leader
 # therefore appends an ENTRY_SWITCH before the first such command, once every member has announced
@@ -25,15 +25,15 @@ cdef class ClusterVersion:
     cdef uint8_t proposed                   # the version in that switch
     cdef uint64_t retry_us                  # earliest time for a follower's next request
 
-    # Try to raise the version for writes that need `level`. Return WAITING, or the Status that
+    # Try to raise the version for writes that need `version`. Return WAITING, or the Status that
     # refuses them. With NOT_UPGRADED, `core.upgrade_error` names the blocking members. `leader` is
     # the leader's slot, or -1 if no leader is connected or this node is the leader.
-    cdef int request(self, uint8_t level, int leader, uint64_t now_us) except -1
+    cdef int request(self, uint8_t version, int leader, uint64_t now_us) except -1
     # Called by the leader during bootstrap. Append a switch if all members support `first`, and
     # return the number of entries appended.
     cdef int form(self) except -1
-    # Return (id, Blocker) for each member that blocks `level`, as seen from this node.
-    cdef list blockers(self, uint8_t level)
+    # Return (id, Blocker) for each member that blocks `version`, as seen from this node.
+    cdef list blockers(self, uint8_t version)
     # Handle a follower's RISE frame. It only gets a response on refusal; otherwise it learns of the
     # switch from its log.
     cdef int on_request(self, int slot, const Frame *f, uint64_t now_us) except -1
@@ -41,14 +41,14 @@ cdef class ClusterVersion:
     cdef object on_refusal(self, const Frame *f)
 
     # private
-    cdef int propose(self, uint8_t level, uint64_t now_us) except -1
-    cdef int append_switch(self, uint8_t level) except -1
+    cdef int propose(self, uint8_t version, uint64_t now_us) except -1
+    cdef int append_switch(self, uint8_t version) except -1
 
 cdef enum:
     WAITING = 255               # distinct from every Status
 
 cdef str describe_blocker(uint8_t why)
 
-cdef inline uint8_t level_in(const Frame *f) noexcept:
+cdef inline uint8_t version_in(const Frame *f) noexcept:
     """Return the cluster version in a RISE or HELD frame. Release 0.2 sends 0 for version 2."""
     return max(f.flags, <uint8_t>2)

@@ -9,7 +9,7 @@ from dengine._core.disk.record cimport ENTRY_SWITCH, ENTRY_SWITCH3, ENTRY_SWITCH
 from dengine._core.raft.members cimport OTHER_SELF
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.wire cimport FRAME_HELD, FRAME_RISE, Outbox
-from dengine._core.store.command cimport LEVEL, encode_switch
+from dengine._core.store.command cimport MAX_VERSION, encode_switch
 
 cdef enum:
     RETRY_US = 50000            # interval between requests to the leader
@@ -22,37 +22,37 @@ cdef class ClusterVersion:
     def __cinit__(self, Core core not None):
         self.core = core
 
-    cdef int request(self, uint8_t level, int leader, uint64_t now_us) except -1:
+    cdef int request(self, uint8_t version, int leader, uint64_t now_us) except -1:
         cdef Core core = self.core
         cdef Outbox box
         if core.raft.role == LEADER:
-            return self.propose(level, now_us)
+            return self.propose(version, now_us)
         if leader < 0:
             return WAITING
-        if core.contacts[leader].level < level:         # the leader would not understand RISE
-            core.upgrade_error = refusal_message(self.blockers(level))
+        if core.contacts[leader].max_version < version:  # the leader would not understand RISE
+            core.upgrade_error = refusal_message(self.blockers(version))
             return NOT_UPGRADED
         if now_us >= self.retry_us:
             self.retry_us = now_us + RETRY_US
             box = <Outbox>core.boxes[leader]
-            box.begin(FRAME_RISE, level, core.raft.term)
+            box.begin(FRAME_RISE, version, core.raft.term)
             box.end()
         return WAITING
 
-    cdef int propose(self, uint8_t level, uint64_t now_us) except -1:
+    cdef int propose(self, uint8_t version, uint64_t now_us) except -1:
         cdef Core core = self.core
         cdef list missing
         # Until its no-op is applied, the leader cannot tell whether a predecessor already switched.
-        if (not core.raft.accepts_writes(now_us) or core.machine.applied < core.raft.noop
-                or (self.proposed_term == core.raft.term and self.proposed >= level)):
+        if (not core.raft.accepts_writes(now_us) or core.state.applied < core.raft.noop
+                or (self.proposed_term == core.raft.term and self.proposed >= version)):
             return WAITING
-        missing = self.blockers(level)
+        missing = self.blockers(version)
         if missing:
             core.upgrade_error = refusal_message(missing)
             return NOT_UPGRADED
         if not core.log.can_append(SMALL, False):
             return NO_SPACE
-        self.append_switch(level)
+        self.append_switch(version)
         core.raft.propose(1)
         return WAITING
 
@@ -62,14 +62,14 @@ cdef class ClusterVersion:
         self.append_switch(self.first)
         return 1
 
-    cdef int append_switch(self, uint8_t level) except -1:
-        cdef bytes payload = encode_switch(level)
+    cdef int append_switch(self, uint8_t version) except -1:
+        cdef bytes payload = encode_switch(version)
         self.proposed_term = self.core.raft.term
-        self.proposed = level
-        self.core.log.append(self.proposed_term, ENTRY_KINDS[level], payload, len(payload))
+        self.proposed = version
+        self.core.log.append(self.proposed_term, ENTRY_KINDS[version], payload, len(payload))
         return 0
 
-    cdef list blockers(self, uint8_t level):
+    cdef list blockers(self, uint8_t version):
         cdef Core core = self.core
         cdef list found = []
         cdef int i
@@ -80,22 +80,22 @@ cdef class ClusterVersion:
             if (not core.contacts[i].up
                     or core.members.incarnation[i] != core.contacts[i].incarnation):
                 found.append((core.members.id[i], DISCONNECTED))
-            elif core.contacts[i].level < level:
+            elif core.contacts[i].max_version < version:
                 found.append((core.members.id[i], OLDER))
         return sorted(found)
 
     cdef int on_request(self, int slot, const Frame *f, uint64_t now_us) except -1:
         cdef Core core = self.core
         cdef Outbox box = <Outbox>core.boxes[slot]
-        cdef uint8_t level = level_in(f)
+        cdef uint8_t version = version_in(f)
         cdef list missing
-        if core.raft.role != LEADER or level > LEVEL:
+        if core.raft.role != LEADER or version > MAX_VERSION:
             return 0
         core.raft.want(slot, core.raft.last)            # notify it as soon as the switch commits
-        if core.machine.level >= level or self.propose(level, now_us) != NOT_UPGRADED:
+        if core.state.cluster_version >= version or self.propose(version, now_us) != NOT_UPGRADED:
             return 0
-        missing = self.blockers(level)
-        box.begin(FRAME_HELD, level, core.raft.term)
+        missing = self.blockers(version)
+        box.begin(FRAME_HELD, version, core.raft.term)
         box.put_u32(<uint32_t>len(missing))
         for node, why in missing:
             box.put_u64(node)

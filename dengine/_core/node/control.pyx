@@ -37,10 +37,10 @@ def request_snapshot(Driver driver not None) -> int:
     No snapshot is started if one is in progress or nothing was applied since the last one.
     """
     cdef Core core = driver.core
-    core.checkpoint.requested = core.checkpoint.base.index != core.machine.applied
+    core.checkpoint.requested = core.checkpoint.base.index != core.state.applied
     core.checkpoint.retry_us = 0
     driver.schedule()
-    return core.machine.applied
+    return core.state.applied
 
 
 def transfer_leadership(Driver driver not None, uint64_t to=0) -> int:

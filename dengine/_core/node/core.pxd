@@ -16,8 +16,8 @@ from dengine._core.raft.raft cimport Raft
 from dengine._core.snapshot.checkpoint cimport Checkpoint
 from dengine._core.snapshot.transfer cimport Transfer
 from dengine._core.store.kv cimport KV
-from dengine._core.store.machine cimport Machine
 from dengine._core.store.results cimport Results
+from dengine._core.store.state cimport ReplicatedState
 from dengine._core.store.watchers cimport Watchers
 from dengine._core.store.writes cimport Writes
 
@@ -28,7 +28,7 @@ ctypedef struct Contact:        # a peer's connection state and handshake fields
     uint64_t start              # identifies the run of its data directory; see Hello
     uint64_t nonce              # identifies its process
     uint64_t config             # index of the latest configuration that it claims to be in
-    uint64_t level              # highest cluster version that it supports
+    uint64_t max_version        # highest cluster version that it supports
     bint removal_sent           # it has been notified of its removal
     uint64_t number             # incremented for each main connection
     uint64_t bulk_number        # incremented for each bulk connection
@@ -47,12 +47,12 @@ cdef class Core:
     cdef readonly KV kv
     cdef readonly Raft raft
     cdef Writes writes                      # this process's pending writes
-    cdef Machine machine
+    cdef ReplicatedState state
     cdef Reads reads
     cdef Results results
     cdef readonly Watchers watchers         # local watches
     cdef Members members                    # from the log, or the bootstrap configuration
-    cdef readonly bint alone                # this node is the only member
+    cdef readonly bint single_node          # this node is the only member
     cdef Contact contacts[MAX_MEMBERS]
     cdef list boxes                         # Outbox, by slot
     cdef list links                         # Link or None, by slot
@@ -71,7 +71,7 @@ cdef class Core:
     cdef uint64_t stalled_commit
     cdef uint64_t stalled_us
     cdef size_t dropped_bytes
-    cdef readonly list notes                # warnings to be logged, such as truncations at startup
+    cdef readonly list warnings             # warnings to be logged, such as truncations at startup
 
     # Set `unavailable`. Return whether the node has just become unavailable.
     cdef bint update_availability(self, uint64_t now_us) except -1

@@ -18,7 +18,7 @@ class Core:
     @property
     def watchers(self) -> Watchers: ...
     @property
-    def alone(self) -> bool:
+    def single_node(self) -> bool:
         """Whether this is a single-node cluster."""
     @property
     def failed(self) -> Exception | None:
@@ -27,5 +27,5 @@ class Core:
     def unavailable(self) -> str | None:
         """Why the node cannot serve writes and consistent reads, or None if it can."""
     @property
-    def notes(self) -> list[str]:
+    def warnings(self) -> list[str]:
         """Warnings to be logged, from recovery and from later problems."""

@@ -35,9 +35,9 @@ cdef class Core:
                                 else self.raft.leader_commit)
         cdef uint64_t contact_us = self.raft.last_contact_us(now_us)
         cdef bint was_available = self.unavailable is None
-        if self.machine.applied >= min(commit, self.target):
+        if self.state.applied >= min(commit, self.target):
             self.current_us = max(self.current_us or now_us,
-                                  contact_us if self.machine.applied >= commit else self.target_us)
+                                  contact_us if self.state.applied >= commit else self.target_us)
             self.target, self.target_us = commit, contact_us
         if self.raft.diverged:
             self.unavailable = "its log has diverged from the leader's"
@@ -64,9 +64,9 @@ cdef class Core:
             return False
         if policy >= EVENTUAL:
             return policy == EVENTUAL           # a lease renewal needs a log entry
-        if policy != LEASE and not self.alone:
+        if policy != LEASE and not self.single_node:
             return False
-        if self.machine.applied < self.raft.commit:
+        if self.state.applied < self.raft.commit:
             return False
         return self.raft.has_valid_lease(self.io.now_us(self.io.ctx))
 

@@ -19,19 +19,19 @@ def is_new(Driver driver not None) -> bool:
 
 def resume(Driver driver not None, uint64_t now_ms) -> None:
     cdef Core core = driver.core
-    if core.alone:
-        core.machine.clock.continuous = True
-        core.machine.clock.since_us = core.io.now_us(core.io.ctx)
-        core.machine.clock.since_ms = now_ms
-        core.machine.clock.ticked_us = 0        # the first tick is due at once
+    if core.single_node:
+        core.state.clock.continuous = True
+        core.state.clock.since_us = core.io.now_us(core.io.ctx)
+        core.state.clock.since_ms = now_ms
+        core.state.clock.ticked_us = 0          # the first tick is due at once
 
 
 def clock_ms(Driver driver not None):
     cdef Core core = driver.core
-    if not core.machine.clock.continuous:
+    if not core.state.clock.continuous:
         return None
-    return core.machine.clock.stamp(core.io.now_us(core.io.ctx))
+    return core.state.clock.stamp(core.io.now_us(core.io.ctx))
 
 
 def set_wall_offset(Driver driver not None, int64_t offset_ms) -> None:
-    driver.core.machine.clock.wall_offset_ms = offset_ms
+    driver.core.state.clock.wall_offset_ms = offset_ms

@@ -53,7 +53,7 @@ cdef class Driver:
     cdef public object on_role              # called when role, term or leader changes, or None
     cdef uint64_t committed                 # commit index at startup
     cdef uint64_t seen_term, seen_leader
-    cdef uint32_t seen_level
+    cdef uint32_t seen_version
     cdef uint8_t seen_role
     cdef readonly uint64_t steps            # statistics
     cdef Stopwatch stopwatch

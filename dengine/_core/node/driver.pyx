@@ -27,8 +27,8 @@ from dengine._core.raft.wire cimport FRAME_ENTRIES, Outbox
 from dengine._core.snapshot.transfer cimport TRANSFER
 from dengine._core.store.changes cimport publish
 from dengine._core.store.command cimport BATCH, encode_jump
-from dengine._core.store.machine cimport JUMP, Machine
 from dengine._core.store.machine_log cimport MAX_BACKLOG_BYTES
+from dengine._core.store.state cimport JUMP, ReplicatedState
 
 from dengine.errors import Error, InvariantError, StorageError, out_of_memory
 
@@ -40,7 +40,7 @@ cdef extern from "Python.h":
 cdef enum:
     PIECES = 8                  # maximum borrowed buffers in one append frame
     APPLY_RUN = 64 << 10        # bytes of records applied between clock checks
-    NOTES = 100                 # maximum unread warnings
+    MAX_WARNINGS = 100          # maximum unread warnings
     SKIP_TICKS = 2              # two, as the next step may run before the loop reads its sockets
     TICK_US = 1000              # minimum tick interval of a single node, which sends no heartbeats
 
@@ -111,14 +111,14 @@ cdef class Driver:
                     self.tick(now)
                 requests.take_inbox(now)
                 if core.kv.hint_size:
-                    core.machine.prefetch_hinted()
+                    core.state.prefetch_hinted()
                 self.serve_peers(now)
                 more = self.ready(now) and self.ready(now)
                 more |= self.apply()
-                if unlikely(core.machine.level != self.seen_level):
-                    self.seen_level = core.machine.level
+                if unlikely(core.state.cluster_version != self.seen_version):
+                    self.seen_version = core.state.cluster_version
                     self.membership.disconnect_outdated()
-                if unlikely(core.checkpoint.due(core.machine.applied, core.log.last,
+                if unlikely(core.checkpoint.due(core.state.applied, core.log.last,
                                                 core.log.bytes_written, now)
                             or (is_due(core.prealloc.budget, core.log.bytes_written, now)
                                 and self.snapshots.needs_space(now))):
@@ -126,11 +126,11 @@ cdef class Driver:
                 if unlikely(self.requests.renewals.waiting):
                     more |= self.requests.grant_renewals()
                 if core.reads.count:
-                    more |= core.reads.admit(core.machine.applied, core.machine.leases.count != 0,
+                    more |= core.reads.admit(core.state.applied, core.state.leases.count != 0,
                                              core.results)
                 if core.members.count > 1:
                     self.flush_links()
-                more |= self.skip_ticks | core.machine.overdue
+                more |= self.skip_ticks | core.state.overdue
                 more |= requests.backlog.count != 0 and requests.has_work(now)
             else:
                 requests.drain(STOPPED)
@@ -155,7 +155,7 @@ cdef class Driver:
         if self.skip_ticks:
             self.skip_ticks -= 1
         elif self.last_us and now_us - self.last_us > self.core.raft.opt.timeout_us // 2:
-            self.skip_ticks = 0 if self.core.alone else SKIP_TICKS
+            self.skip_ticks = 0 if self.core.single_node else SKIP_TICKS
             if self.core.current_us:            # its peers may have been paused too
                 self.core.current_us += now_us - self.last_us
 
@@ -180,16 +180,17 @@ cdef class Driver:
         """Deliver results, and notify state machines and watchers."""
         cdef Core core = self.core
         cdef size_t delivered
-        cdef bint became_unavailable = not core.alone and core.update_availability(self.last_us)
-        FAILPOINT(b"turn.tell")
+        cdef bint became_unavailable = (not core.single_node
+                                        and core.update_availability(self.last_us))
+        FAILPOINT(b"step.deliver")
         if unlikely(core.kv.torn):
             core.results.refuse_reads(STOPPED)
-        if unlikely(core.machine.changes != NULL):
-            publish(core.machine.changes, core.machine.applied, core.kv.revision)
+        if unlikely(core.state.changes != NULL):
+            publish(core.state.changes, core.state.applied, core.kv.revision)
         delivered = core.results.deliver(self.last_us)
-        if unlikely(core.machine.machine_log is not self.machine_log
-                    or core.machine.machine_log.count != core.machine.machine_log.released):
-            self.machine_log = core.machine.machine_log
+        if unlikely(core.state.machine_log is not self.machine_log
+                    or core.state.machine_log.count != core.state.machine_log.released):
+            self.machine_log = core.state.machine_log
             self.machine_log.released = self.machine_log.count
             if self.on_commands is not None:
                 self.on_commands()
@@ -290,7 +291,7 @@ cdef class Driver:
         if saved != self.saved or saved == core.raft.version:
             self.saved = saved
             self.saved_us = now_us
-        if not core.alone:
+        if not core.single_node:
             core.raft.stalled = now_us > core.raft.opt.timeout_us + min(
                 core.log.unsynced_us or now_us, core.prealloc.stalled_us or now_us, self.saved_us)
         elif core.raft.role == LEADER:
@@ -313,20 +314,20 @@ cdef class Driver:
             core.checkpoint.keep_newest_only()
             core.prealloc.budget.due_us = 0         # a snapshot may free space
             core.checkpoint.retry_us = 0            # even if the last one failed
-        if disk_space == SPACE_NONE and core.alone:
+        if disk_space == SPACE_NONE and core.single_node:
             self.retract()
         # Delay the warning, because a snapshot may free space in a moment.
-        if self.full_reported != core.prealloc.full and len(core.notes) < NOTES and (
+        if self.full_reported != core.prealloc.full and len(core.warnings) < MAX_WARNINGS and (
                 not core.prealloc.full or now_us > self.full_us + FULL_RETRY_US):
             self.full_reported = core.prealloc.full
-            core.notes.append(
+            core.warnings.append(
                 f"{fsdecode(core.prealloc.directory)}: disk is full "
                 f"({strerror(core.prealloc.full_errno).decode()}); the log is using its reserve, "
                 "and writes are refused unless a majority has free space; free some space (no "
                 "restart needed)"
                 if core.prealloc.full else
                 f"{fsdecode(core.prealloc.directory)}: disk space is available again")
-        if core.alone and disk_space > SPACE_RESERVE:   # a single node must stay leader regardless
+        if core.single_node and disk_space > SPACE_RESERVE:     # it must stay leader regardless
             disk_space = SPACE_RESERVE
         return core.raft.set_disk_space(disk_space)
 
@@ -337,7 +338,7 @@ cdef class Driver:
         """
         cdef Core core = self.core
         if (core.raft.role != LEADER or core.writes.id or self.requests.renewals.waiting
-                or core.machine.applied != core.log.written or not core.flusher.is_drained()
+                or core.state.applied != core.log.written or not core.flusher.is_drained()
                 or not core.log.retract()):
             return 0
         core.raft.retract(core.log.last)
@@ -422,7 +423,7 @@ cdef class Driver:
             self.save()
         for i in range(raft.grant_count):
             self.requests.deliver_grant(&raft.grants[i])
-        if raft.round_due or not core.alone:
+        if raft.round_due or not core.single_node:
             raft.start_round(now_us)
         for i in range(raft.out_count):
             m = &raft.out[i]
@@ -430,7 +431,7 @@ cdef class Driver:
             if slot >= 0 and core.contacts[slot].up:
                 (<Outbox>core.boxes[slot]).message(m)
         raft.clear_ready()
-        if raft.role == LEADER and not core.alone:
+        if raft.role == LEADER and not core.single_node:
             for slot in range(raft.config.count):
                 self.send_appends(slot)
             self.flush_links()
@@ -573,8 +574,8 @@ cdef class Driver:
     cdef int on_unreadable(self, int slot, uint64_t first, uint64_t last, str why) except -1:
         """Report unreadable entries, and send a snapshot to any follower that needs them."""
         cdef Core core = self.core
-        if len(core.notes) < NOTES:
-            core.notes.append(
+        if len(core.warnings) < MAX_WARNINGS:
+            core.warnings.append(
                 f"{fsdecode(core.prealloc.directory)}: entries {first} to {last} {why}; followers "
                 "that need them will get a snapshot; check this disk")
         core.raft.peers[slot].reading_back = True           # no retry until it has a snapshot
@@ -619,7 +620,7 @@ cdef class Driver:
             box = <Outbox>core.boxes[slot]
             if box.total:
                 if core.contacts[slot].up:
-                    FAILPOINT(b"turn.send")
+                    FAILPOINT(b"step.send")
                     (<Link>core.links[slot]).send(box.parts, box.gather())
                 box.clear()
             box = <Outbox>core.bulk_boxes[slot]
@@ -634,42 +635,42 @@ cdef class Driver:
     cdef bint apply(self) except -1:
         """Apply a bounded batch of committed entries. Return whether more remain."""
         cdef Core core = self.core
-        cdef Machine machine = core.machine
+        cdef ReplicatedState state = core.state
         cdef uint64_t end = core.raft.commit
         cdef uint64_t began, now, until = 0
         cdef uint64_t next, last, count
         cdef const char *records
         cdef int n = 0
-        if unlikely(machine.machine_log.backlog_bytes > MAX_BACKLOG_BYTES):
+        if unlikely(state.machine_log.backlog_bytes > MAX_BACKLOG_BYTES):
             return False                        # the state machine runner will call resume()
         if unlikely(core.memory.critical) and core.raft.role != LEADER and (
                 core.checkpoint.writer is not None):
             return False                        # the snapshot would keep every replaced value
         assert end <= core.raft.commit, "applied an uncommitted entry"
-        if machine.applied == end:
+        if state.applied == end:
             return False
         if core.raft.role != LEADER:
             self.flush_links()                  # send acknowledgements before applying
-        if machine.applied + 1 == end:
+        if state.applied + 1 == end:
             records = core.log.record(end)
             if is_small_command(<const Record *>records):
-                machine.apply(records, core.results)
+                state.apply(records, core.results)
                 count_instant(&self.applies)
                 return False
         began = now = core.io.now_us(core.io.ctx)
-        while machine.applied < end and n < APPLY_ENTRIES:
-            next = machine.applied + 1
-            last = min(end, machine.applied + APPLY_ENTRIES)
+        while state.applied < end and n < APPLY_ENTRIES:
+            next = state.applied + 1
+            last = min(end, state.applied + APPLY_ENTRIES)
             if next == last or core.log.span(next, last, APPLY_RUN, &records, &count) == 0:
                 records, count = core.log.record(next), 1
-            n += machine.apply_all(records, count, APPLY_ENTRIES - n, core.results)
+            n += state.apply_all(records, count, APPLY_ENTRIES - n, core.results)
             now = core.io.now_us(core.io.ctx)
             if until == 0:
                 until = now + APPLY_US
             elif now > until:
                 break
         count_time(&self.applies, now - began)
-        return machine.applied < end
+        return state.applied < end
 
 
 cdef inline bint is_small_command(const Record *r) noexcept:

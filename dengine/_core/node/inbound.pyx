@@ -10,11 +10,11 @@ from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memcpy
 
 from dengine._core.base.fields cimport Reader, padded, read_from, take_bytes, take_u32, take_u64
-from dengine._core.base.interfaces cimport (LEVEL2_COMMAND, NO_SPACE, NOT_UPGRADED, OK, PAGE,
-                                            RECORD_HEADER, Waiter, unlikely)
+from dengine._core.base.interfaces cimport (NOT_UPGRADED, NO_SPACE, OK, PAGE, RECORD_HEADER,
+                                            V2_MAX_COMMAND, Waiter, unlikely)
 from dengine._core.disk.log cimport SMALL, space_for
 from dengine._core.disk.record cimport ENTRY_CONFIG, Record, record_check
-from dengine._core.node.cluster_version cimport WAITING, level_in
+from dengine._core.node.cluster_version cimport WAITING, version_in
 from dengine._core.node.core cimport Core
 from dengine._core.node.queue cimport oldest
 from dengine._core.node.reads cimport TICKET_BITS
@@ -31,8 +31,8 @@ from dengine._core.raft.wire cimport (DISK_FULL, FRAME_APPEND, FRAME_BYE, FRAME_
                                       LEASE_READ, OUTDATED, PROTOCOL, RECEIVING, REMOVED, Outbox,
                                       PieceFields, append_decode, message_decode, piece_decode)
 from dengine._core.snapshot.transfer cimport Offer
-from dengine._core.store.command cimport (LEVEL, REGISTER, Command, command_decode, level_of,
-                                          only_deletes)
+from dengine._core.store.command cimport (MAX_VERSION, REGISTER, Command, command_decode,
+                                          min_version, only_deletes)
 from dengine._core.store.sessions cimport PENDING
 
 from dengine.errors import CorruptionError, InvariantError, RemovedError
@@ -50,7 +50,7 @@ cdef int hello(Driver driver, uint64_t to, Hello *out) noexcept:
     out.start = core.meta.start
     out.nonce = core.writes.nonce
     out.config = driver.membership.own_config
-    out.level = LEVEL
+    out.max_version = MAX_VERSION
     out.bulk = False
     return 0
 
@@ -84,7 +84,7 @@ cdef bint is_outdated(Driver driver, int slot, const Hello *h) noexcept:
 
 cdef bint is_too_old(Driver driver, const Hello *h) noexcept:
     """Return whether the sender's release does not support the current cluster version."""
-    return h.level < driver.core.machine.level
+    return h.max_version < driver.core.state.cluster_version
 
 
 cdef bint is_duplicate(Driver driver, int slot, const Hello *h) noexcept:
@@ -140,7 +140,7 @@ cdef int link_up(Driver driver, int slot, Link link, const Hello *h) except -1:
     core.contacts[slot].start = h.start
     core.contacts[slot].nonce = h.nonce
     core.contacts[slot].config = h.config
-    core.contacts[slot].level = h.level
+    core.contacts[slot].max_version = h.max_version
     core.contacts[slot].removal_sent = False
     core.contacts[slot].number += 1
     driver.membership.send_named(slot)          # it may have changed since the handshake
@@ -229,8 +229,8 @@ cdef object receive(Driver driver, int slot, const Frame *f):
             driver.requests.cluster_version.on_request(slot, f, now)
         elif f.kind == FRAME_HELD:
             fault = driver.requests.cluster_version.on_refusal(f)
-            if fault is None and level_in(f) > core.machine.level:
-                driver.requests.refuse_level(level_in(f), NOT_UPGRADED)
+            if fault is None and version_in(f) > core.state.cluster_version:
+                driver.requests.refuse_version(version_in(f), NOT_UPGRADED)
         elif f.kind == FRAME_PING:
             if f.flags & RECEIVING and f.term == core.raft.term and driver.membership.counts(slot):
                 core.raft.in_contact(slot, now)
@@ -288,7 +288,8 @@ cdef object on_append(Driver driver, int slot, const Frame *f, uint64_t now):
         if record_check(at, left, m.index + 1 + i, term, crc):
             return f"record {m.index + 1 + i} does not continue the chain at {m.index + i}"
         r = <const Record *>at
-        if unlikely(r.length > RECORD_HEADER + LEVEL2_COMMAND) and core.contacts[slot].level < 3:
+        if (unlikely(r.length > RECORD_HEADER + V2_MAX_COMMAND)
+                and core.contacts[slot].max_version < 3):
             return f"record {r.index} is larger than the sender's version supports"
         if r.term != term or m.run_count == 0:
             if r.term > m.term or m.run_count == RUNS:
@@ -376,7 +377,7 @@ cdef int append_accepted(Driver driver, const char *records, const Message *m) e
     cdef const Record *r
     cdef uint64_t _
     if core.raft.cut_to != NO_CUT:
-        assert core.machine.applied <= core.raft.cut_to, "truncated an applied entry"
+        assert core.state.applied <= core.raft.cut_to, "truncated an applied entry"
         core.log.truncate(core.raft.cut_to)
         driver.membership.cut_configs(core.raft.cut_to)
         assert core.raft.config_index <= core.log.last or len(driver.membership.configs) == 1, (
@@ -416,7 +417,7 @@ cdef object on_forward(Driver driver, int slot, const Frame *f, uint64_t now):
         size = take_u32(&r)
         command = take_bytes(&r, size)
         if command == NULL or command_decode(command, size, &c) or (
-                level_of(&c, size) > core.contacts[slot].level) or (
+                min_version(&c, size) > core.contacts[slot].max_version) or (
                 c.op != REGISTER and (c.session == 0 or c.sequence < c.floor
                                       or c.sequence - c.floor >= PENDING)):
             return "forwarded write is not a valid command"

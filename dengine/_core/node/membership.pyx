@@ -116,8 +116,8 @@ cdef class Membership:
             if core.contacts[i].up and not core.raft.peers[i].up and self.counts(i):
                 core.raft.link_up(core.members.id[i], now)
         self.in_progress = is_changing(&core.members)
-        if core.alone and others:               # writes now need a registered session
-            core.alone = False
+        if core.single_node and others:         # writes now need a registered session
+            core.single_node = False
             core.writes.ready = False
         if self.on_members is not None:
             self.on_members()
@@ -186,7 +186,7 @@ cdef class Membership:
         cdef Core core = self.core
         cdef int i
         for i in range(core.members.count):
-            if core.contacts[i].up and core.contacts[i].level < core.machine.level:
+            if core.contacts[i].up and core.contacts[i].max_version < core.state.cluster_version:
                 self.disconnect(i)
         return 0
 

@@ -13,5 +13,5 @@ cdef Driver open_with(const Io *io, bytes directory, bint has_meta, list names, 
 cdef int open_meta(Meta meta, const Io *io, bytes directory, bint exists, list names,
                    object setup) except -1
 cdef RecoveredLog read_log(Driver driver, bytes directory, list names, list snapshots, object setup,
-                           list notes)
+                           list warnings)
 cdef int identify(Driver driver, RecoveredLog found, bytes directory, object setup) except -1

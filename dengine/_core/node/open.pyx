@@ -23,7 +23,7 @@ from dengine._core.raft.raft cimport Raft
 from dengine._core.snapshot.checkpoint cimport Checkpoint
 from dengine._core.snapshot.metadata cimport engine_decode
 from dengine._core.snapshot.transfer cimport Transfer
-from dengine._core.store.machine cimport Machine
+from dengine._core.store.state cimport ReplicatedState
 from dengine._core.store.writes cimport Writes
 
 from os import fsdecode, fsencode
@@ -73,8 +73,8 @@ cdef int open_log(Driver driver, bytes directory, list names, list snapshots,
                   object setup) except -1:
     """Load the snapshot and log, and build the configuration, Raft and the session from them."""
     cdef Core core = driver.core
-    cdef list notes = []
-    cdef RecoveredLog found = read_log(driver, directory, names, snapshots, setup, notes)
+    cdef list warnings = []
+    cdef RecoveredLog found = read_log(driver, directory, names, snapshots, setup, warnings)
     identify(driver, found, directory, setup)       # may raise; nothing has been modified yet
     core.checkpoint.sync_directory()
     if found.corrupt:
@@ -87,41 +87,42 @@ cdef int open_log(Driver driver, bytes directory, list names, list snapshots,
     core.prealloc.open_reserve()
     core.checkpoint.clean_up(core.log.first())
     # Everything that recovery found is now synced.
-    core.meta.begin(setup.boot_id, setup.strategy == MEM_FIRST, core.alone)
-    core.notes = notes + found.notes
+    core.meta.begin(setup.boot_id, setup.strategy == MEM_FIRST, core.single_node)
+    core.warnings = warnings + found.warnings
     if core.meta.state.recovering:
-        core.notes.append(
+        core.warnings.append(
             "this node may have lost acknowledged writes"
             + (f" ({core.meta.recovery_reason}); " if core.meta.recovery_reason else "; ")
-            + ("the revision jumps ahead" if core.alone else
+            + ("the revision jumps ahead" if core.single_node else
                "its vote does not count towards a majority until it has caught up"))
     core.transfer = Transfer()
     core.transfer.open(core.io, directory + b"/snapshot", snapshots, core.meta.state.cluster,
                        core.background)
-    core.transfer.notes = core.notes
+    core.transfer.warnings = core.warnings
     core.flusher.open(core.io, &core.log.sync_state, IDLE_US)
     core.background.open(core.io, NULL, 0)
     driver.requests.waiting_writes = setup.waiting_writes
     driver.requests.waiting_bytes = setup.waiting_bytes
     driver.requests.waiting_reads = setup.waiting_reads
-    driver.requests.cluster_version.first = setup.first_level
+    driver.requests.cluster_version.first = setup.first_version
     driver.requests.retention_ms = setup.idempotency_retention_ms
     return open_state(driver, found, setup)
 
 
 cdef RecoveredLog read_log(Driver driver, bytes directory, list names, list snapshots, object setup,
-                           list notes):
+                           list warnings):
     cdef Core core = driver.core
     cdef Segments segments = Segments()
     cdef RecoveredLog found
     core.flusher = Worker()
     core.background = Worker()
     driver.membership.min_timeout_ms = setup.min_timeout_ms
-    core.alone = len(setup.members) == 1        # overridden by the log's configuration
+    core.single_node = len(setup.members) == 1  # overridden by the log's configuration
     core.checkpoint = Checkpoint()
     core.checkpoint.stagger = 159 * (setup.node - 1) % 256  # 0, 0.62, 0.24, 0.86, 0.48, ...
     core.kv = core.checkpoint.open(core.io, directory + b"/snapshot", snapshots,
-                                   core.meta.state.cluster, core.background, notes, setup.progress)
+                                   core.meta.state.cluster, core.background, warnings,
+                                   setup.progress)
     core.checkpoint.entries = setup.snapshot_entries
     core.checkpoint.bytes = setup.snapshot_bytes
     driver.snapshots.keep_bytes = setup.snapshot_keep_bytes
@@ -157,23 +158,25 @@ cdef int identify(Driver driver, RecoveredLog found, bytes directory, object set
     # A single node reuses session 0 across restarts, so it tells old writes from new by index. In a
     # cluster, sessions have distinct ids, and a truncation may reuse indexes seen at startup.
     core.writes = Writes(core.meta.state.node, core.meta.state.incarnation, setup.nonce,
-                         core.log.last if core.alone else 0, core.alone)
-    core.machine = core.watchers.machine = Machine(core.kv, core.writes)
-    core.machine.history.open(setup.history_bytes, core.kv.revision)
+                         core.log.last if core.single_node else 0, core.single_node)
+    core.state = core.watchers.state = ReplicatedState(core.kv, core.writes)
+    core.state.history.open(setup.history_bytes, core.kv.revision)
     if core.checkpoint.base.index:
-        driver.membership.configs = [engine_decode(core.checkpoint.loaded, core.machine)]
+        driver.membership.configs = [engine_decode(core.checkpoint.loaded, core.state)]
         core.checkpoint.loaded = None
     for index in found.configs:
         if not driver.membership.configs or index > driver.membership.newest()[0]:
             r = <const Record *>core.log.record(index)
             driver.membership.configs.append((index, (<const char *>r)[RECORD_HEADER:r.length]))
     if driver.membership.configs:
-        core.alone = core.writes.ready = is_alone(driver, directory, setup.from_directory)
-        core.writes.after = core.log.last if core.alone else 0
-    if ((core.alone or not driver.membership.configs) and setup.cluster_named
+        core.single_node = is_single_node(driver, directory, setup.from_directory)
+        core.writes.ready = core.single_node
+        core.writes.after = core.log.last if core.single_node else 0
+    if ((core.single_node or not driver.membership.configs) and setup.cluster_named
             and core.meta.state.cluster != setup.cluster):
+        kind = " (single-node)" if core.single_node else ""
         raise FormatError(
-            f"{fsdecode(directory)} belongs to another cluster{' (single-node)' * core.alone}; "
+            f"{fsdecode(directory)} belongs to another cluster{kind}; "
             "check cluster.name and the ids in cluster.initial_cluster, which must list only this "
             "node for a single-node cluster; after a restore, other nodes need join = true")
     if found.fault is not None:
@@ -187,7 +190,7 @@ cdef int identify(Driver driver, RecoveredLog found, bytes directory, object set
 cdef int handle_lost_entries(Driver driver, RecoveredLog found, object setup) except -1:
     """Handle lost synced entries. Raise if no other voter has them, unless repairing."""
     cdef Core core = driver.core
-    cdef bint sole = not core.log.shared if driver.membership.configs else core.alone
+    cdef bint sole = not core.log.shared if driver.membership.configs else core.single_node
     cdef bint inspecting = setup.repair and not setup.from_directory    # no node is started
     if sole and found.mark.shared and not inspecting:
         raise CorruptionError(
@@ -196,8 +199,9 @@ cdef int handle_lost_entries(Driver driver, RecoveredLog found, object setup) ex
     if sole and not setup.repair:
         raise CorruptionError(
             f"{found.fault}; nothing was changed; restore the directory from a backup, or run "
-            f"`dengine {'repair' if core.alone else 'recover'}` to continue with the intact data")
-    found.notes.append(f"{found.fault}; the log is intact up to entry {core.log.last}" + (
+            f"`dengine {'repair' if core.single_node else 'recover'}` to continue with the "
+            "intact data")
+    found.warnings.append(f"{found.fault}; the log is intact up to entry {core.log.last}" + (
         "" if setup.repair else ", and the rest will be fetched from the leader"))
     return 0
 
@@ -206,9 +210,9 @@ cdef int open_state(Driver driver, RecoveredLog found, object setup) except -1:
     cdef Core core = driver.core
     cdef Config config
     cdef uint64_t now = core.io.now_us(core.io.ctx)
-    core.machine.applied = core.checkpoint.base.index
+    core.state.applied = core.checkpoint.base.index
     core.checkpoint.written = (core.log.bytes_written
-                               - core.log.segments.bytes_after(core.machine.applied))
+                               - core.log.segments.bytes_after(core.state.applied))
     core.checkpoint.replayed = core.log.last
     core.raft = Raft()
     open_raft(driver, found, setup, now)
@@ -217,7 +221,7 @@ cdef int open_state(Driver driver, RecoveredLog found, object setup) except -1:
     if driver.membership.configs:
         driver.membership.own_config = last_config_with_self(driver)
         driver.membership.adopt(driver.membership.configs.pop())
-    elif core.alone:
+    elif core.single_node:
         config_from(&config, &core.members)
         core.raft.adopt(&config, 0, now)
     return 0
@@ -237,7 +241,7 @@ cdef uint64_t last_config_with_self(Driver driver) except? 0:
     return own_config
 
 
-cdef bint is_alone(Driver driver, bytes directory, bint from_directory) except -1:
+cdef bint is_single_node(Driver driver, bytes directory, bint from_directory) except -1:
     """Return whether this node is the only member. With `from_directory`, raise if it is not."""
     cdef Core core = driver.core
     cdef Members m

@@ -13,7 +13,7 @@ from dengine._core.raft.wire cimport (FRAME_BYE, FRAME_CRC, FRAME_FETCH, FRAME_H
                                       FRAME_MAX, FRAME_OK, FRAME_PART, FRAME_PIECE, FRAME_PING,
                                       FRAME_UNKNOWN, OUTDATED, PROTOCOL, REMOVED, FrameHeader,
                                       Hello, Outbox, frame_check, hello_decode)
-from dengine._core.store.command cimport LEVEL
+from dengine._core.store.command cimport MAX_VERSION
 
 import socket
 
@@ -336,7 +336,7 @@ def encode_discovery(uint64_t node, uint64_t to):
     h.protocol = PROTOCOL
     h.node = node
     h.to = to
-    h.level = LEVEL
+    h.max_version = MAX_VERSION
     box.hello(&h)
     return PyBytes_FromStringAndSize(box.data, box.size)
 

@@ -63,7 +63,7 @@ cdef class Requests:
     cdef bint grant_renewals(self) except -1
     cdef int drain(self, int status) except -1                  # fail all pending requests
     # Refuse the writes in the backlog that need this cluster version or a higher one.
-    cdef int refuse_level(self, uint8_t level, int status) except -1
+    cdef int refuse_version(self, uint8_t version, int status) except -1
     # Return whether the members have room for a leader to append this command, ignoring its size.
     cdef bint has_space_for(self, const char *command, size_t n) noexcept
     cdef int refusal(self) noexcept         # the Status for a write that they have no room for
@@ -88,7 +88,7 @@ cdef class Requests:
     cdef int check_space(self) except -1
     cdef bint fits(self, bytes command) except -1
     cdef int refuse(self, Waiter waiter, int status) except -1
-    cdef int request_level(self, uint64_t now_us) except -1
+    cdef int request_version(self, uint64_t now_us) except -1
     cdef bint refuses_data(self) noexcept
     cdef int resend_if_needed(self, uint64_t link) except -1
     cdef Waiter take_next(self)

@@ -5,10 +5,10 @@ from cpython.ref cimport Py_INCREF, PyObject
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
-from dengine._core.base.interfaces cimport (EVENTUAL, LEASE, LEVEL2_COMMAND, MALFORMED,
-                                            MAX_COMMAND, MAX_VALUE, NO_MEMORY, NO_SPACE,
-                                            NOT_PROPOSED, OK, OVERLOADED, RENEWAL, TOO_LARGE,
-                                            UNAVAILABLE, UNKNOWN, Outcome, likely, unlikely)
+from dengine._core.base.interfaces cimport (EVENTUAL, LEASE, MALFORMED, MAX_COMMAND, MAX_VALUE,
+                                            NOT_PROPOSED, NO_MEMORY, NO_SPACE, OK, OVERLOADED,
+                                            RENEWAL, TOO_LARGE, UNAVAILABLE, UNKNOWN,
+                                            V2_MAX_COMMAND, Outcome, likely, unlikely)
 from dengine._core.base.memory cimport can_allocate
 from dengine._core.disk.log cimport SMALL, fits_in_active, has_file_for, space_for
 from dengine._core.disk.record cimport ENTRY_COMMAND, ENTRY_TICK
@@ -21,9 +21,9 @@ from dengine._core.raft.quorum cimport slot_of
 from dengine._core.raft.wire cimport (FRAME_ENTRIES, FRAME_FORWARD, FRAME_GRANTED, FRAME_READ,
                                       FRAME_RENEW, LEASE_READ, Outbox)
 from dengine._core.store.clock cimport Clock
-from dengine._core.store.command cimport (GET, IN_SESSION, KEYED, LEVEL, MACHINE_COMMAND, TOKEN,
-                                          UPGRADE, Command, carries_time, command_decode,
-                                          encode_register, encode_tick, level_of, only_deletes,
+from dengine._core.store.command cimport (GET, IN_SESSION, KEYED, MACHINE_COMMAND, MAX_VERSION,
+                                          TOKEN, UPGRADE, Command, carries_time, command_decode,
+                                          encode_register, encode_tick, min_version, only_deletes,
                                           stamp_time)
 
 cdef enum:
@@ -59,7 +59,7 @@ cdef class Requests:
             core.memory.check(core.io, core.kv, core.log.bytes_written, now_us)
             core.raft.set_memory_full(core.memory.full)
             # Deletes add to the history, so it must not be able to fill the memory.
-            core.machine.history.ceiling = core.memory.limit // HISTORY_SHARE
+            core.state.history.ceiling = core.memory.limit // HISTORY_SHARE
         while self.inbox.count:
             waiter = pop(&self.inbox)
             if waiter.begun_us == 0:
@@ -81,8 +81,9 @@ cdef class Requests:
             self.register(now_us)
         if self.backlog.count or (core.writes.id and core.writes.next > core.writes.floor):
             self.propose_backlog(now_us)
-        if unlikely(self.backlog.count) and oldest(&self.backlog).level > core.machine.level:
-            self.request_level(now_us)
+        if (unlikely(self.backlog.count)
+                and oldest(&self.backlog).min_version > core.state.cluster_version):
+            self.request_version(now_us)
         if core.reads.count:
             self.request_read_indexes(now_us)
         if unlikely(self.renewals.count) and self.has_renewals_due(now_us):
@@ -111,12 +112,12 @@ cdef class Requests:
             return 0
         if unlikely(self.backlog.count >= self.waiting_writes
                     or self.backlog_bytes >= self.waiting_bytes
-                    or (n > LEVEL2_COMMAND and self.backlog_bytes       # keep space for small ones
-                        and self.backlog_bytes + n >= self.waiting_bytes - LEVEL2_COMMAND)):
+                    or (n > V2_MAX_COMMAND and self.backlog_bytes       # keep space for small ones
+                        and self.backlog_bytes + n >= self.waiting_bytes - V2_MAX_COMMAND)):
             return self.core.results.add_status(waiter, OVERLOADED)
         push(&self.backlog, waiter)
         self.backlog_bytes += n
-        if keyed and unlikely(self.core.machine.clock.continuous):
+        if keyed and unlikely(self.core.state.clock.continuous):
             # An idle node appends no ticks. With the time of the last one, the result that is kept
             # for retries would expire at once.
             self.advance_clock(now_us)
@@ -130,7 +131,7 @@ cdef class Requests:
         cdef Command c
         cdef Outcome outcome
         command_decode(PyBytes_AS_STRING(waiter.command), PyBytes_GET_SIZE(waiter.command), &c)
-        if not self.core.machine.cached_result(&c, &outcome):
+        if not self.core.state.cached_result(&c, &outcome):
             return False
         Py_INCREF(waiter)
         self.core.results.add_outcome(<PyObject *>waiter, &outcome)
@@ -149,25 +150,25 @@ cdef class Requests:
         if unlikely(c.value_size > self.value_bytes) and c.op != MACHINE_COMMAND and c.op != TOKEN:
             if not (c.keyed and c.in_session):      # the limit is not for attached processes
                 return TOO_LARGE
-        if unlikely(n > LEVEL2_COMMAND) and not (can_allocate(COPIES * n) and (
+        if unlikely(n > V2_MAX_COMMAND) and not (can_allocate(COPIES * n) and (
                 self.core.memory.fits(COPIES * n)
                 or only_deletes(PyBytes_AS_STRING(waiter.command), n, True))):
             return NO_MEMORY
-        waiter.level = LEVEL if unlikely(c.op == UPGRADE) else level_of(&c, n)
+        waiter.min_version = MAX_VERSION if unlikely(c.op == UPGRADE) else min_version(&c, n)
         return OK
 
-    cdef int request_level(self, uint64_t now_us) except -1:
+    cdef int request_version(self, uint64_t now_us) except -1:
         """Request the cluster version that the oldest write needs. Later writes wait behind it."""
-        cdef uint8_t level = oldest(&self.backlog).level
-        cdef int status = self.cluster_version.request(level, self.leader_slot(now_us), now_us)
-        return 0 if status == WAITING else self.refuse_level(level, status)
+        cdef uint8_t version = oldest(&self.backlog).min_version
+        cdef int status = self.cluster_version.request(version, self.leader_slot(now_us), now_us)
+        return 0 if status == WAITING else self.refuse_version(version, status)
 
-    cdef int refuse_level(self, uint8_t level, int status) except -1:
+    cdef int refuse_version(self, uint8_t version, int status) except -1:
         cdef Waiter waiter
         cdef size_t _
         for _ in range(self.backlog.count):
             waiter = pop(&self.backlog)
-            if waiter.level >= level:
+            if waiter.min_version >= version:
                 self.refuse(waiter, status)
             else:
                 push(&self.backlog, waiter)
@@ -181,7 +182,7 @@ cdef class Requests:
     cdef bint has_next(self) noexcept:
         """Return whether the oldest write in the backlog may be sent to a leader."""
         return (self.backlog.count != 0 and self.core.writes.has_room()
-                and (<Waiter>front(&self.backlog)).level <= self.core.machine.level)
+                and (<Waiter>front(&self.backlog)).min_version <= self.core.state.cluster_version)
 
     cdef bint has_work(self, uint64_t now_us) noexcept:
         cdef Core core = self.core
@@ -236,7 +237,7 @@ cdef class Requests:
     cdef int drain(self, int status) except -1:
         """Fail all pending requests because the node has stopped."""
         cdef Core core = self.core
-        self.refuse_level(0, status)
+        self.refuse_version(0, status)
         while self.inbox.count:
             core.results.add_status(pop(&self.inbox), status)
         core.writes.expire(FOREVER, UNKNOWN, core.results)
@@ -245,18 +246,18 @@ cdef class Requests:
     cdef int advance_clock(self, uint64_t now_us) except -1:
         """On the leader, advance the replicated clock while anything can expire."""
         cdef Core core = self.core
-        cdef Clock clock = core.machine.clock
-        cdef bint can_expire = (core.machine.idempotency.count() != 0
-                                or core.machine.leases.count != 0 or self.renewals.count != 0)
-        cdef bint overdue = core.machine.overdue
-        core.machine.overdue = False
-        if not core.alone:
+        cdef Clock clock = core.state.clock
+        cdef bint can_expire = (core.state.idempotency.count() != 0
+                                or core.state.leases.count != 0 or self.renewals.count != 0)
+        cdef bint overdue = core.state.overdue
+        core.state.overdue = False
+        if not core.single_node:
             clock.continuous, clock.wall_offset_ms = False, 0
         can_expire = can_expire or (clock.continuous and has_keyed_write(self))     # see take_write
-        if not can_expire and core.machine.applied >= self.stamped:
+        if not can_expire and core.state.applied >= self.stamped:
             clock.stop()
             return 0
-        if (core.machine.applied < core.raft.noop or not core.raft.has_valid_lease(now_us)
+        if (core.state.applied < core.raft.noop or not core.raft.has_valid_lease(now_us)
                 or core.raft.transfer_target):
             clock.stop()
             return 0
@@ -268,15 +269,15 @@ cdef class Requests:
     cdef bint has_renewals_due(self, uint64_t now_us) noexcept:
         """Return whether to append renewals before the next tick, which a full disk rules out."""
         cdef Core core = self.core
-        return (self.renewals.is_due(now_us - core.machine.clock.ticked_us)
+        return (self.renewals.is_due(now_us - core.state.clock.ticked_us)
                 and not core.prealloc.full and not core.raft.no_space())
 
     cdef bint may_skip_tick(self, uint64_t now_us) noexcept:
         """On a full disk, save the remaining space for deletes and ticks that expire a lease."""
         cdef Core core = self.core
         return (unlikely(core.prealloc.full) and self.renewals.count == 0
-                and now_us < core.machine.clock.ticked_us + FULL_TICK_US
-                and core.machine.leases.due(core.machine.clock.stamp(now_us)) == NULL)
+                and now_us < core.state.clock.ticked_us + FULL_TICK_US
+                and core.state.leases.due(core.state.clock.stamp(now_us)) == NULL)
 
     cdef int append_tick(self, uint64_t now_us) except -1:
         """Append a tick entry with all pending renewals.
@@ -284,14 +285,14 @@ cdef class Requests:
         If they do not fit on the disk, the clock is held back so that renewed leases do not expire.
         """
         cdef Core core = self.core
-        cdef uint64_t now_ms = core.machine.clock.stamp(now_us)
+        cdef uint64_t now_ms = core.state.clock.stamp(now_us)
         cdef bytes tick = encode_tick(now_ms, max(now_ms, self.retention_ms) - self.retention_ms)
         cdef int entries = 1
         if self.renewals.term != core.raft.term:
             self.renewals.clear()
         if not core.log.can_append(SMALL + self.renewals.count * sizeof(uint64_t), False):
             return 0
-        core.machine.clock.ticked_us = now_us
+        core.state.clock.ticked_us = now_us
         if self.renewals.count:
             entries = self.renewals.append(core.log, tick)
         else:
@@ -304,7 +305,7 @@ cdef class Requests:
         if likely(not carries_time(command)):
             core.log.append(core.raft.term, ENTRY_COMMAND, command, n)
             return 0
-        stamped = stamp_time(command, n, core.machine.clock.stamp(core.io.now_us(core.io.ctx)))
+        stamped = stamp_time(command, n, core.state.clock.stamp(core.io.now_us(core.io.ctx)))
         self.stamped = core.log.append(core.raft.term, ENTRY_COMMAND, PyBytes_AS_STRING(stamped), n)
         return 0
 
@@ -393,7 +394,7 @@ cdef class Requests:
         return self.refusal() if self.refuses_data() else WAITING
 
     cdef bint fits_budget(self, size_t n) noexcept:
-        return n <= LEVEL2_COMMAND or self.core.prealloc.can_afford(space_for(n),
+        return n <= V2_MAX_COMMAND or self.core.prealloc.can_afford(space_for(n),
                                                                     self.core.log.segments.active())
 
     cdef int check_space_for_deletes(self, size_t n) except -1:
@@ -518,7 +519,7 @@ cdef class Requests:
             g.sent_term = core.raft.term
             g.sent_leader = core.raft.leader
             g.sent_link = link
-            g.renews = g.policy == RENEWAL and core.machine.leases.count != 0
+            g.renews = g.policy == RENEWAL and core.state.leases.count != 0
             if unlikely(g.renews):
                 self.request_renewals(g, slot)
             elif core.raft.role == LEADER:
@@ -564,12 +565,12 @@ cdef class Requests:
         cdef bint granted = False
         if core.raft.role != LEADER or core.raft.term != self.renewals.term:
             self.renewals.clear()               # they are retried with the next leader
-        while self.renewals.take(core.machine.applied, &request):
+        while self.renewals.take(core.state.applied, &request):
             grant.ticket = request.ticket
             grant.index = request.index
             self.deliver_grant(&grant)
             granted = True
-        return granted and not (core.alone and self.renewals.count == 0)
+        return granted and not (core.single_node and self.renewals.count == 0)
 
     cdef uint64_t ticket(self, int slot, uint64_t own) noexcept:
         return (<uint64_t>slot << SLOT_SHIFT

@@ -24,7 +24,7 @@ from dengine._core.snapshot.file cimport TOKENS, SnapshotHeader, SnapshotReader,
 from dengine._core.snapshot.metadata cimport engine_decode, engine_encode, format_of
 from dengine._core.store.command cimport encode_jump
 from dengine._core.store.kv cimport KV
-from dengine._core.store.machine cimport JUMP, Machine
+from dengine._core.store.state cimport JUMP, ReplicatedState
 from dengine._core.store.writes cimport Writes
 
 cdef enum:
@@ -68,25 +68,25 @@ def restore(bytes file not None, directory, setup, progress) -> dict:
     cdef const Io *io = kernel_at(directory)
     cdef SnapshotReader reader = SnapshotReader()
     cdef SnapshotHeader h
-    cdef Machine machine = Machine(KV(), Writes(0, 0, 0, 0, True))
+    cdef ReplicatedState state = ReplicatedState(KV(), Writes(0, 0, 0, 0, True))
     cdef uint64_t at = 0
-    reader.open(io, file, machine.kv)
+    reader.open(io, file, state.kv)
     try:
         while reader.step():
             progress(reader.at - at)
             at = reader.at
     finally:
         reader.close()
-    engine_decode(reader, machine)
+    engine_decode(reader, state)
     memset(&h, 0, sizeof(h))
     h.index = reader.header.index
     h.term = reader.header.term
     h.last_crc = reader.header.last_crc
-    return create_single_node(directory, setup, machine, &h) | {
-        "from_cluster": reader.header.cluster, "wall_offset_ms": machine.clock.wall_offset_ms}
+    return create_single_node(directory, setup, state, &h) | {
+        "from_cluster": reader.header.cluster, "wall_offset_ms": state.clock.wall_offset_ms}
 
 
-cdef dict create_single_node(object files, object setup, Machine old, SnapshotHeader *h):
+cdef dict create_single_node(object files, object setup, ReplicatedState old, SnapshotHeader *h):
     """Create a new single-node cluster that starts after entry `h.index`.
 
     It keeps the store, cluster version, leases and clock of `old`, but not its sessions.
@@ -95,28 +95,29 @@ cdef dict create_single_node(object files, object setup, Machine old, SnapshotHe
     cdef bytes directory = fsencode(files.path)
     cdef SnapshotWriter writer = SnapshotWriter()
     cdef KV kv = old.kv
-    cdef Machine machine = Machine(kv, Writes(setup.node, setup.incarnation, setup.nonce, 0, True))
+    cdef ReplicatedState state = ReplicatedState(
+        kv, Writes(setup.node, setup.incarnation, setup.nonce, 0, True))
     cdef Members m
     cdef Meta meta = Meta()
-    machine.level = old.level
-    machine.leases = old.leases
-    machine.clock = old.clock
-    machine.compacted = old.compacted
-    machine.machine_log = old.machine_log
-    machine.tokens = old.tokens
-    machine.skip_revisions(jump_from(kv.revision))
+    state.cluster_version = old.cluster_version
+    state.leases = old.leases
+    state.clock = old.clock
+    state.compacted = old.compacted
+    state.machine_log = old.machine_log
+    state.tokens = old.tokens
+    state.skip_revisions(jump_from(kv.revision))
     memset(&m, 0, sizeof(m))
     fill_member(&m, 0, setup.node, setup.incarnation, VOTER, setup.members[0][1])
     m.count = 1
     m.min_timeout_ms = setup.min_timeout_ms
-    h.format = format_of(machine)
+    h.format = format_of(state)
     h.cluster = setup.cluster
     h.incarnation = setup.incarnation
-    writer.open(io, directory + b"/snapshot", h, engine_encode((1, encode_members(&m)), machine),
+    writer.open(io, directory + b"/snapshot", h, engine_encode((1, encode_members(&m)), state),
                 None, kv.pin())
-    writer.leases = machine.leases.pin()
-    writer.commands = machine.machine_log.pin()
-    writer.tables = [(TOKENS, machine.tokens.encode())]
+    writer.leases = state.leases.pin()
+    writer.commands = state.machine_log.pin()
+    writer.tables = [(TOKENS, state.tokens.encode())]
     while writer.step():
         pass
     meta.state.term = h.term
@@ -132,21 +133,21 @@ def recover(directory, setup, to, fresh, progress) -> dict:
     `directory`, committed or not. The revision jumps."""
     cdef Driver driver = Driver()
     cdef Core core = driver.core
-    cdef Machine machine
+    cdef ReplicatedState state
     cdef SnapshotHeader h
     try:
         read(driver, directory, setup)
-        machine = core.machine
-        machine.applied = core.checkpoint.base.index
-        machine.has_runner = True                    # the application runs the state machines later
-        while machine.applied < core.log.last:
-            machine.apply(core.log.record(machine.applied + 1), core.results)
+        state = core.state
+        state.applied = core.checkpoint.base.index
+        state.has_runner = True                      # the application runs the state machines later
+        while state.applied < core.log.last:
+            state.apply(core.log.record(state.applied + 1), core.results)
             progress(1)
         memset(&h, 0, sizeof(h))
         h.index = core.log.last
         h.term = core.log.last_term
         h.last_crc = core.log.last_crc
-        return create_single_node(to, fresh, machine, &h)
+        return create_single_node(to, fresh, state, &h)
     finally:
         core.log.close()
         core.meta.close()
@@ -164,7 +165,7 @@ def describe(directory, setup) -> dict:
                 "commit": max(found.commit, core.checkpoint.base.index),
                 "voters": (voters_of(driver.membership.newest()[1])
                            if driver.membership.configs else []),
-                "notes": core.notes}
+                "warnings": core.warnings}
     finally:
         core.log.close()
         core.meta.close()
@@ -175,16 +176,16 @@ cdef RecoveredLog read(Driver driver, object files, object setup):
     cdef Core core = driver.core
     cdef RecoveredLog found
     cdef bytes directory = fsencode(files.path)
-    core.notes = []
+    core.warnings = []
     core.io = kernel_at(files)
     core.meta = Meta()
     core.log = Log()
     core.meta.read_only = True
     open_meta(core.meta, core.io, directory, True, [], setup)
     found = read_log(driver, directory, files.names("log"), files.names("snapshot"), setup,
-                     core.notes)
+                     core.warnings)
     identify(driver, found, directory, setup)
-    core.notes += found.notes
+    core.warnings += found.warnings
     return found
 
 

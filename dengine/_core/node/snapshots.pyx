@@ -53,11 +53,11 @@ cdef class Snapshots:
         cdef Core core = self.core
         cdef uint64_t raw = (
             core.kv.bytes + ITEM_HEADER * core.kv.count
-            + sizeof(CachedResult) * core.machine.idempotency.count()
-            + LEASE_SIZE * core.machine.leases.count
-            + len(core.machine.machine_log.state) + core.machine.machine_log.size
-            + core.machine.tokens.size + core.machine.clients.encoded_size()
-            + SNAPSHOT_ENGINE // MAX_MEMBERS * core.machine.sessions.count + FIXED_SIZE)
+            + sizeof(CachedResult) * core.state.idempotency.count()
+            + LEASE_SIZE * core.state.leases.count
+            + len(core.state.machine_log.state) + core.state.machine_log.size
+            + core.state.tokens.size + core.state.clients.encoded_size()
+            + SNAPSHOT_ENGINE // MAX_MEMBERS * core.state.sessions.count + FIXED_SIZE)
         if core.checkpoint.raw < RATIO_MIN_BYTES or core.checkpoint.size > core.checkpoint.raw:
             return raw
         return min(raw, <uint64_t>(<double>raw * core.checkpoint.size / core.checkpoint.raw)
@@ -73,9 +73,9 @@ cdef class Snapshots:
         cdef uint64_t written = 0, was_free = budget.free
         if core.checkpoint.writer is not None:
             written = min(next, core.checkpoint.writer.size)
-        budget.floor = 0 if core.alone else <uint64_t>IN_FLIGHT
+        budget.floor = 0 if core.single_node else <uint64_t>IN_FLIGHT
         budget.reserve(next - written,
-                       segment + core.log.segments.bytes_after(core.machine.applied),
+                       segment + core.log.segments.bytes_after(core.state.applied),
                        core.checkpoint.writer is None and core.background.idle(),
                        core.log.bytes_written, now_us)     # unapplied entries will become data too
         if core.prealloc.full:
@@ -83,8 +83,8 @@ cdef class Snapshots:
             if budget.free > was_free and not core.prealloc.dropping_reserve:
                 core.prealloc.retry_us = 0              # space was freed, so the log can retry now
         if (core.checkpoint.writer is not None or now_us < core.checkpoint.retry_us
-                or core.machine.applied <= core.checkpoint.base.index
-                or core.machine.applied < min(core.checkpoint.replayed, core.log.last)):
+                or core.state.applied <= core.checkpoint.base.index
+                or core.state.applied < min(core.checkpoint.replayed, core.log.last)):
             return False
         if core.prealloc.full or budget.rejected_record:
             budget.rejected_record = False
@@ -102,7 +102,7 @@ cdef class Snapshots:
         cdef uint64_t free = core.prealloc.budget.free, replaced = core.checkpoint.size
         cdef int i
         for i in range(core.log.segments.count - 1):
-            if core.log.segments.live[i + 1].first <= core.machine.applied + 1:
+            if core.log.segments.live[i + 1].first <= core.state.applied + 1:
                 replaced += core.log.segments.live[i].size
         if replaced < next + min(next // USEFUL, self.segment_size()):
             return False
@@ -117,7 +117,7 @@ cdef class Snapshots:
         """Pin the applied state, so that a thread can write it while the node keeps serving."""
         cdef Core core = self.core
         cdef SnapshotHeader h
-        cdef uint64_t index = core.machine.applied
+        cdef uint64_t index = core.state.applied
         if self.on_snapshot is None or index < core.raft.config_index or (
                 core.raft.config_index == 0 or core.transfer.loader is not None):
             return 0                            # a download might have the same file name
@@ -127,7 +127,7 @@ cdef class Snapshots:
                 and self.next_snapshot() + NEW_FILE > core.prealloc.budget.refresh()):
             return 0                            # obsolete files are still being deleted
         memset(&h, 0, sizeof(h))
-        h.format = format_of(core.machine)
+        h.format = format_of(core.state)
         h.cluster = core.meta.state.cluster
         h.incarnation = core.meta.state.incarnation
         h.index = index
@@ -138,12 +138,12 @@ cdef class Snapshots:
             h.last_crc = core.log.crc_at(index)
         except StorageError:                    # bad block; retry at a later entry
             return 0
-        core.checkpoint.begin(&h, core.kv, engine_encode(self.membership.newest(), core.machine),
-                              core.machine.idempotency.pin(), core.log.bytes_written)
-        core.checkpoint.writer.leases = core.machine.leases.pin()
-        core.checkpoint.writer.commands = core.machine.machine_log.pin()
-        core.checkpoint.writer.tables = [(TOKENS, core.machine.tokens.encode()),
-                                         (CLIENTS, core.machine.clients.encode())]
+        core.checkpoint.begin(&h, core.kv, engine_encode(self.membership.newest(), core.state),
+                              core.state.idempotency.pin(), core.log.bytes_written)
+        core.checkpoint.writer.leases = core.state.leases.pin()
+        core.checkpoint.writer.commands = core.state.machine_log.pin()
+        core.checkpoint.writer.tables = [(TOKENS, core.state.tokens.encode()),
+                                         (CLIENTS, core.state.clients.encode())]
         self.unstarted.append(core.checkpoint.writer)
         return 0
 
@@ -167,7 +167,7 @@ cdef class Snapshots:
         size is kept for that, since a follower that needs more cannot keep up with the writes.
         """
         cdef Core core = self.core
-        cdef uint64_t needed = <uint64_t>-1 if core.alone else 0
+        cdef uint64_t needed = <uint64_t>-1 if core.single_node else 0
         cdef uint64_t spare = min(self.keep_bytes, core.prealloc.budget.free // 4), match
         cdef Source *s
         cdef int i
@@ -175,7 +175,7 @@ cdef class Snapshots:
             s = &core.transfer.sources[i]
             if s.index and not self.is_fetching(i, now_us):
                 core.transfer.close_source(i)
-        if core.raft.role == LEADER and not core.alone:
+        if core.raft.role == LEADER and not core.single_node:
             needed = core.raft.last
             for i in range(core.raft.config.count):
                 if not core.members.flags[i] or core.raft.config.id[i] == core.raft.opt.id:
@@ -210,17 +210,17 @@ cdef class Snapshots:
         cdef Core core = self.core
         cdef uint64_t missing, match
         cdef int i
-        if now_us < self.help_due_us or core.machine.applied < core.raft.noop:
+        if now_us < self.help_due_us or core.state.applied < core.raft.noop:
             return 0
         for i in range(core.raft.config.count):
             match = core.raft.peers[i].match
-            if not core.raft.peers[i].dropping or match >= core.machine.applied:
+            if not core.raft.peers[i].dropping or match >= core.state.applied:
                 continue
             missing = core.log.segments.bytes_after(max(match, core.raft.peers[i].next - 1)) + (
                 core.checkpoint.size if core.raft.peers[i].compacted else 0)
             if 2 * self.next_snapshot() < missing:
                 self.help_due_us = now_us + HELP_INTERVAL_US
-                return self.skip_to_snapshot(core.machine.applied - 1)
+                return self.skip_to_snapshot(core.state.applied - 1)
         return 0
 
     cdef int retake(self, uint64_t now_us) except -1:
@@ -235,7 +235,7 @@ cdef class Snapshots:
         if not newest or core.raft.role != LEADER or now_us < self.retake_us:
             return 0
         self.retake_us = now_us + RETAKE_US
-        core.notes.append(
+        core.warnings.append(
             f"{fsdecode(core.checkpoint.directory)}: the snapshot at entry "
             f"{core.checkpoint.base.index} reaches a follower corrupted; taking a new one; check "
             "the disks of both nodes")
@@ -347,22 +347,22 @@ cdef class Snapshots:
                 return 0                        # its pin keeps the old store in memory
             if loader.kv is None:
                 self.load_in_place(loader)
-            leases = core.machine.leases
-            config = engine_decode(loader.reader, core.machine)
+            leases = core.state.leases
+            config = engine_decode(loader.reader, core.state)
             assert o.index > core.raft.commit, "snapshot is older than the commit index"
             FAILPOINT(b"install.log")
             core.log.restart(o.index, o.term, o.last_crc)
             core.checkpoint.replace(o, core.log.bytes_written)
-            invalidate_all(core.machine.changes)
+            invalidate_all(core.state.changes)
             old = core.kv
-            core.kv = core.machine.kv = loader.kv
-            core.machine.applied = o.index
-            core.machine.history.reset(core.kv.revision)
+            core.kv = core.state.kv = loader.kv
+            core.state.applied = o.index
+            core.state.history.reset(core.kv.revision)
             core.background.release(old.detach_storage(), free_detached_kv)
-            core.machine.leases.expired, core.machine.leases.renewed = (
+            core.state.leases.expired, core.state.leases.renewed = (
                 leases.expired, leases.renewed)
             core.background.release(leases.detach_storage(), free_detached_leases)
-            core.writes.restore_session(core.machine.sessions, core.results)
+            core.writes.restore_session(core.state.sessions, core.results)
             core.raft.restart(o.index, o.term)
             self.membership.configs = []
             self.membership.adopt(config)
@@ -382,19 +382,19 @@ cdef class Snapshots:
         gap, and `torn` turns them away. If loading fails, the node stops with the file in place.
         """
         cdef Core core = self.core
-        cdef Leases old = core.machine.leases
+        cdef Leases old = core.state.leases
         cdef DetachedKV *storage
         cdef KV empty = KV()
-        core.notes.append(f"paused to load the snapshot at entry {loader.index} in place of the "
-                          "old data, because memory does not hold both")
+        core.warnings.append(f"paused to load the snapshot at entry {loader.index} in place of the "
+                             "old data, because memory does not hold both")
         empty.torn = True
         empty.revision = core.kv.revision
         storage = core.kv.detach_storage()
-        core.kv = core.machine.kv = empty
-        core.machine.idempotency = Idempotency()
-        core.machine.leases = Leases()
-        core.machine.leases.expired, core.machine.leases.renewed = old.expired, old.renewed
-        core.machine.history.reset(empty.revision)
+        core.kv = core.state.kv = empty
+        core.state.idempotency = Idempotency()
+        core.state.leases = Leases()
+        core.state.leases.expired, core.state.leases.renewed = old.expired, old.renewed
+        core.state.history.reset(empty.revision)
         old = None
         loader.reader = None
         with nogil:

@@ -4,15 +4,15 @@ from typing import Any
 
 from dengine._core.node.driver import Driver
 
-HIGHEST_LEVEL: int
+HIGHEST_VERSION: int
 
 def report(driver: Driver) -> dict[str, Any]:
     """Return the status shown by `/health`, `/metrics` and `dengine status`."""
 
 def startup_summary(driver: Driver) -> str:
-    """Return a one-line summary of the data found at startup. Warnings are in `core.notes`."""
+    """Return a one-line summary of the data found at startup. Warnings are in `core.warnings`."""
 
-def level(driver: Driver) -> int: ...
+def cluster_version(driver: Driver) -> int: ...
 def has_replayed(driver: Driver) -> bool:
     """Return whether all entries known to be committed at startup have been applied."""
 

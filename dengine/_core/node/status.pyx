@@ -11,10 +11,10 @@ from dengine._core.raft.members cimport OTHER_SELF, PROMOTING, VOTER, VOTER_OLD,
 from dengine._core.raft.messages cimport FOLLOWER, LEADER
 from dengine._core.raft.quorum cimport is_voter
 from dengine._core.store.clock cimport Clock
-from dengine._core.store.command cimport LEVEL
+from dengine._core.store.command cimport MAX_VERSION
 
 ROLES = ("follower", "precandidate", "candidate", "leader")
-HIGHEST_LEVEL = LEVEL
+HIGHEST_VERSION = MAX_VERSION
 
 
 # --------------------------------------------------------------------------------------- the node
@@ -31,7 +31,7 @@ def report(Driver driver not None) -> dict:
         "term": core.raft.saved_term,           # an unsaved term could be lost in a restart
         "leader": core.raft.known_leader(),
         "commit": core.raft.commit,
-        "applied": core.machine.applied,
+        "applied": core.state.applied,
         "first": core.log.first(),
         "last": core.raft.last,
         "snapshot": core.checkpoint.base.index,
@@ -48,10 +48,10 @@ def report(Driver driver not None) -> dict:
         "log_reads": "mmap" if mapped else "pread",
         "formed": core.raft.config_index != 0,
         "diverged": core.raft.diverged,
-        "level": core.machine.level,
-        "level_kept_by": [] if core.machine.level >= LEVEL else [
+        "level": core.state.cluster_version,
+        "level_kept_by": [] if core.state.cluster_version >= MAX_VERSION else [
             {"id": node, "why": describe_blocker(why)}
-            for node, why in driver.requests.cluster_version.blockers(LEVEL)],
+            for node, why in driver.requests.cluster_version.blockers(MAX_VERSION)],
         "lease_ms": (until - now) // 1000 if core.raft.role == LEADER and until > now else 0,
         "starts": {core.members.id[i]: core.contacts[i].start for i in range(core.members.count)
                    if core.members.id[i] and core.contacts[i].start},
@@ -96,19 +96,19 @@ cdef dict counters(Driver driver):
         "writes_in_flight": core.writes.next - core.writes.floor,
         "writes_waiting": driver.requests.backlog.count,
         "reads_waiting": core.reads.waiting,
-        "leases": core.machine.leases.count,
-        "leases_expired": core.machine.leases.expired,
-        "leases_renewed": core.machine.leases.renewed,
+        "leases": core.state.leases.count,
+        "leases_expired": core.state.leases.expired,
+        "leases_renewed": core.state.leases.renewed,
         "watches": core.watchers.count,
         "watch_events": core.watchers.delivered,
         "watches_compacted": core.watchers.compacted,
-        "history_bytes": core.machine.history.bytes,
-        "history_base": core.machine.history.base,
+        "history_bytes": core.state.history.bytes,
+        "history_base": core.state.history.base,
     }
 
 
 def startup_summary(Driver driver not None) -> str:
-    """Return a one-line summary of the data found at startup. Warnings are in `core.notes`."""
+    """Return a one-line summary of the data found at startup. Warnings are in `core.warnings`."""
     cdef Core core = driver.core
     cdef uint64_t first = core.log.first(), last = core.log.last
     out = [f"{core.log.segments.count} segments",
@@ -119,9 +119,9 @@ def startup_summary(Driver driver not None) -> str:
     return ", ".join(out)
 
 
-def level(Driver driver not None) -> int:
+def cluster_version(Driver driver not None) -> int:
     """Return the cluster version according to the entries applied on this node."""
-    return driver.core.machine.level
+    return driver.core.state.cluster_version
 
 
 def has_replayed(Driver driver not None) -> bool:
@@ -130,8 +130,8 @@ def has_replayed(Driver driver not None) -> bool:
     In a single-node cluster, that is the whole log.
     """
     cdef Core core = driver.core
-    return core.failed is not None or core.machine.applied >= (
-        core.checkpoint.replayed if core.alone else driver.committed)
+    return core.failed is not None or core.state.applied >= (
+        core.checkpoint.replayed if core.single_node else driver.committed)
 
 
 def is_starting(Driver driver not None) -> bool:
@@ -141,13 +141,13 @@ def is_starting(Driver driver not None) -> bool:
     keys that expired while it was closed, and completes a snapshot that is overdue.
     """
     cdef Core core = driver.core
-    cdef Clock clock = core.machine.clock
-    if not core.alone or core.failed is not None or core.prealloc.full:
+    cdef Clock clock = core.state.clock
+    if not core.single_node or core.failed is not None or core.prealloc.full:
         return False
-    if core.raft.role != LEADER or core.raft.begin or core.machine.applied < core.raft.noop:
+    if core.raft.role != LEADER or core.raft.begin or core.state.applied < core.raft.noop:
         return True
-    if clock.continuous and core.machine.leases.count and (
-            clock.now_ms < clock.since_ms or core.machine.leases.due(clock.since_ms) != NULL):
+    if clock.continuous and core.state.leases.count and (
+            clock.now_ms < clock.since_ms or core.state.leases.due(clock.since_ms) != NULL):
         return True
     return core.checkpoint.writer is not None and core.checkpoint.taken == 0
 

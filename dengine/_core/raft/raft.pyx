@@ -694,14 +694,14 @@ cdef class Raft:
 
     cdef int open_reads(self) except -1:
         """Assign a read index and a round to the reads that waited for the no-op to commit."""
-        cdef bint alone = sole_voter(&self.config, self.opt.id)     # no round is needed
+        cdef bint is_sole_voter = sole_voter(&self.config, self.opt.id)  # no round is needed
         cdef size_t i
         for i in range(self.waiting_count):
-            if alone:
+            if is_sole_voter:
                 self.grant(self.waiting[i].ticket, self.commit)
             self.waiting[i].index = self.commit
             self.waiting[i].round = self.round + 1
-        if alone:
+        if is_sole_voter:
             self.waiting_count = 0
         elif self.waiting_count:
             self.mark_due()

@@ -112,7 +112,7 @@ ctypedef struct Hello:
     uint64_t start              # sequence number of the hard state save that began this run
     uint64_t nonce              # identifies the process
     uint64_t config             # index of the latest configuration that includes it; 0: none
-    uint64_t level              # highest cluster version that the sender supports
+    uint64_t max_version        # highest cluster version that the sender supports
     bint bulk
 
 cdef enum FrameFault:

@@ -174,7 +174,7 @@ cdef class Outbox:
         return self.put(&a, sizeof(a))
 
     cdef int hello(self, const Hello *h) except -1:
-        self.begin(FRAME_HELLO, BULK if h.bulk else 0, h.level)
+        self.begin(FRAME_HELLO, BULK if h.bulk else 0, h.max_version)
         self.put_u16(h.protocol)
         self.put_u64(h.cluster)
         self.put_u64(h.node)
@@ -199,7 +199,7 @@ cdef int hello_decode(const Frame *f, Hello *out) noexcept nogil:
     out.start = take_u64(&r)
     out.nonce = take_u64(&r)
     out.config = take_u64(&r)
-    out.level = max(f.term, <uint64_t>1)
+    out.max_version = max(f.term, <uint64_t>1)
     out.bulk = f.flags == BULK
     return -1 if r.bad or f.flags & ~BULK or (r.at != r.end and out.protocol == PROTOCOL) else 0
 

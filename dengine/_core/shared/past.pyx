@@ -10,7 +10,7 @@ from dengine._core.store.tree cimport item_drop, item_new, tree_insert, tree_rem
 
 def pin_at(Driver driver not None, uint64_t revision):
     """Rebuild a pin of an earlier revision from the history. Return None if that is impossible."""
-    cdef History history = driver.core.machine.history
+    cdef History history = driver.core.state.history
     cdef Pin pin = driver.core.kv.pin()
     cdef const Edit *e
     cdef Position at

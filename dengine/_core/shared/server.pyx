@@ -200,13 +200,13 @@ cdef class Connection:
         cdef ResponseHead head
         cdef Lookup at
         cdef const Item *item
-        if unlikely(core.machine.changes == NULL or core.kv.torn):      # the node is stopping
+        if unlikely(core.state.changes == NULL or core.kv.torn):        # the node is stopping
             return 0
         core.kv.seek(key, size, &at)
         item = core.kv.find(&at, key, size)
         head = ResponseHead(0, id, core.kv.revision, 0, MISSING,
-                            core.alone and core.may_read(LINEARIZABLE), at.hash % COUNTERS,
-                            core.machine.changes.counters[at.hash % COUNTERS], UINT64_MAX)
+                            core.single_node and core.may_read(LINEARIZABLE), at.hash % COUNTERS,
+                            core.state.changes.counters[at.hash % COUNTERS], UINT64_MAX)
         if item == NULL:
             return self.add(&head, b"")
         if unlikely(item.value_size > LARGE) and self.calls.backlog.must_wait():
@@ -269,9 +269,9 @@ cdef inline bint is_valid(const RequestHead *head, size_t available) noexcept:
 
 cdef uint64_t lifetime_us(Core core, uint64_t lease) noexcept:
     """Return a time for which the lease is certain to last."""
-    cdef Clock clock = core.machine.clock
+    cdef Clock clock = core.state.clock
     cdef uint64_t now_us = clock.now_ms * 1000 + TICK_US        # it may be one tick behind
-    cdef uint64_t deadline_us = deadline_of(core.machine.leases.find(lease)) * 1000
+    cdef uint64_t deadline_us = deadline_of(core.state.leases.find(lease)) * 1000
     if clock.since_us:                                          # or more, after a pause
         now_us = max(now_us, clock.since_ms * 1000 + core.io.now_us(core.io.ctx) - clock.since_us)
     return deadline_us - min(deadline_us, now_us)

@@ -58,14 +58,14 @@ cdef class NodeTable(MappedTable):
                            or pthread_mutex_init(mutex, &kind) or pthread_mutex_lock(mutex))
         # Without robust mutexes (macOS, emulators) the node never looks alive: nothing is cached.
         self.table.held = self.table.mutex[0] if self.locked else ~self.table.mutex[0]
-        publish(self.table, driver.core.machine.applied, driver.core.kv.revision)
+        publish(self.table, driver.core.state.applied, driver.core.kv.revision)
         self.driver = driver
-        driver.core.machine.changes = self.table
+        driver.core.state.changes = self.table
 
     def close(self):
         """Invalidate all caches for good. Call this before the directory is unlocked."""
         if self.driver is not None:
-            self.driver.core.machine.changes = NULL
+            self.driver.core.state.changes = NULL
             self.driver = None
             invalidate_all(self.table)
             if self.locked:

@@ -38,7 +38,7 @@ cdef packed struct ResponseHead:
     uint64_t number             # as in Outcome; READ: the key's mod_revision
     uint8_t status
     # The rest is for caching the result of a READ: see store/changes.pxd.
-    uint8_t authoritative       # the node is alone, so no write is acknowledged without it
+    uint8_t authoritative       # it is a single node, so no write is acknowledged without it
     uint32_t counter            # index of the key's counter
     uint64_t count              # its value
     uint64_t lifetime_us        # until the key may expire, or UINT64_MAX

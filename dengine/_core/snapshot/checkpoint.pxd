@@ -42,9 +42,9 @@ cdef class Checkpoint:
     cdef readonly uint64_t failed
 
     # Load the newest valid snapshot, set `loaded` and return the store. Damaged files are skipped
-    # and reported in `notes`. May raise StorageError or FormatError.
+    # and reported in `warnings`. May raise StorageError or FormatError.
     cdef KV open(self, const Io *io, bytes directory, list names, uint64_t cluster,
-                 Worker background, list notes, object progress)
+                 Worker background, list warnings, object progress)
     cdef SnapshotReader loaded              # reader of the snapshot loaded at startup, or None
     # Make the newest snapshot's name durable. Call before removing anything that it replaces.
     cdef int sync_directory(self) except -1

@@ -13,7 +13,7 @@ from dengine.errors import CorruptionError, FormatError, StorageError
 
 cdef class Checkpoint:
     cdef KV open(self, const Io *io, bytes directory, list names, uint64_t cluster,
-                 Worker background, list notes, object progress):
+                 Worker background, list warnings, object progress):
         cdef KV kv = KV()
         self.io = io
         self.directory = directory
@@ -29,7 +29,7 @@ cdef class Checkpoint:
             except StorageError as error:       # skip unreadable files too
                 if name == found[len(found) - 1] and not isinstance(error, CorruptionError):
                     raise
-                notes.append(f"skipping a snapshot: {error}")
+                warnings.append(f"skipping a snapshot: {error}")
                 self.damaged.append(name)
                 kv = KV()
             else:

@@ -5,7 +5,7 @@
 #   u32 number of sessions, and for each:
 #     u64 node, u64 incarnation, u64 nonce, u64 id, u64 floor, u32 number of results, and for each:
 #       u64 sequence, u64 revision, u8 status, [u64 number]
-#   [u32 cluster version, u64 lease ids issued, u64 Machine.compacted, u64 number of commands
+#   [u32 cluster version, u64 lease ids issued, u64 `compacted`, u64 number of commands
 #    included in the state machines' saved state, i64 Clock.wall_offset_ms (0 below format 4)]
 #   u64 replicated time in ms
 #   u64 time before which results stored under an Idempotency-Key may expire
@@ -13,12 +13,12 @@
 from libc.stdint cimport uint32_t
 
 from dengine._core.snapshot.file cimport SnapshotReader
-from dengine._core.store.machine cimport Machine
+from dengine._core.store.state cimport ReplicatedState
 
-# Return the snapshot format for this machine's cluster version. dengine 0.1 reads format 1.
-cdef uint32_t format_of(Machine machine) noexcept
+# Return the snapshot format for this state's cluster version. dengine 0.1 reads format 1.
+cdef uint32_t format_of(ReplicatedState state) noexcept
 
 # Encode the metadata. `config` is the (index, payload) of a configuration entry.
-cdef bytes engine_encode(tuple config, Machine machine)
-# Restore everything but the store's items into `machine`, and return the configuration.
-cdef tuple engine_decode(SnapshotReader loaded, Machine machine)
+cdef bytes engine_encode(tuple config, ReplicatedState state)
+# Restore everything but the store's items into `state`, and return the configuration.
+cdef tuple engine_decode(SnapshotReader loaded, ReplicatedState state)

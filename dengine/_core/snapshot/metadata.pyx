@@ -9,7 +9,7 @@ from dengine._core.base.fields cimport (Reader, Writer, put_bytes, put_u8, put_u
 from dengine._core.base.interfaces cimport MAX_MEMBERS
 from dengine._core.snapshot.file cimport SNAPSHOT_FORMAT
 from dengine._core.store.clients cimport clients_from
-from dengine._core.store.command cimport LEVEL
+from dengine._core.store.command cimport MAX_VERSION
 from dengine._core.store.machine_log cimport decode_machine_log
 from dengine._core.store.sessions cimport PENDING, Session, Sessions, WriteResult
 from dengine._core.store.tokens cimport tokens_from
@@ -20,19 +20,19 @@ cdef enum:
     ENGINE_BYTES = 32           # fixed fields, without configuration and sessions
     SESSION_BYTES = 44          # a session's fields plus its result count
     RESULT_BYTES = 17           # a result without its `number`
-    LEVEL_BYTES = 4 + 8 * 4     # the fields that format 2 adds
+    FORMAT2_BYTES = 4 + 8 * 4   # the fields that format 2 adds
 
 
-cdef uint32_t format_of(Machine machine) noexcept:
-    return FORMAT(SNAPSHOT_FORMAT) if FORMAT(0) else machine.level
+cdef uint32_t format_of(ReplicatedState state) noexcept:
+    return FORMAT(SNAPSHOT_FORMAT) if FORMAT(0) else state.cluster_version
 
 
-cdef bytes engine_encode(tuple config, Machine machine):
+cdef bytes engine_encode(tuple config, ReplicatedState state):
     cdef bytes payload = config[1]
-    cdef Sessions sessions = machine.sessions
+    cdef Sessions sessions = state.sessions
     cdef uint32_t counts[MAX_MEMBERS]
-    cdef bint numbered = format_of(machine) > 1
-    cdef size_t size = ENGINE_BYTES + PyBytes_GET_SIZE(payload) + (LEVEL_BYTES if numbered else 0)
+    cdef bint numbered = format_of(state) > 1
+    cdef size_t size = ENGINE_BYTES + PyBytes_GET_SIZE(payload) + (FORMAT2_BYTES if numbered else 0)
     cdef Writer w
     cdef bytes out
     cdef int i
@@ -52,13 +52,13 @@ cdef bytes engine_encode(tuple config, Machine machine):
         put_u32(&w, counts[i])
         results_of(&sessions.table[i], numbered, &w)
     if numbered:
-        put_u32(&w, machine.level)
-        put_u64(&w, machine.leases.next_id)
-        put_u64(&w, machine.compacted)
-        put_u64(&w, machine.machine_log.state_number)
-        put_u64(&w, <uint64_t>machine.clock.wall_offset_ms if machine.level >= 4 else 0)
-    put_u64(&w, machine.clock.now_ms)
-    put_u64(&w, machine.idempotency.horizon_ms)
+        put_u32(&w, state.cluster_version)
+        put_u64(&w, state.leases.next_id)
+        put_u64(&w, state.compacted)
+        put_u64(&w, state.machine_log.state_number)
+        put_u64(&w, <uint64_t>state.clock.wall_offset_ms if state.cluster_version >= 4 else 0)
+    put_u64(&w, state.clock.now_ms)
+    put_u64(&w, state.idempotency.horizon_ms)
     if w.bad or w.at != w.end:
         raise InvariantError("encoded snapshot metadata does not match its computed size")
     return out
@@ -82,10 +82,10 @@ cdef uint32_t results_of(const Session *r, bint numbered, Writer *w) noexcept:
     return count
 
 
-cdef tuple engine_decode(SnapshotReader loaded, Machine machine):
+cdef tuple engine_decode(SnapshotReader loaded, ReplicatedState state):
     cdef bytes engine = loaded.engine
     cdef bint numbered = loaded.header.format > 1
-    cdef Sessions sessions = machine.sessions
+    cdef Sessions sessions = state.sessions
     cdef Reader r
     cdef Session *s
     cdef WriteResult a
@@ -118,20 +118,20 @@ cdef tuple engine_decode(SnapshotReader loaded, Machine machine):
             a.status = take_u8(&r)
             a.number = take_u64(&r) if numbered else 0
             s.results[a.sequence % PENDING] = a
-    machine.level = take_u32(&r) if numbered else 1
-    machine.leases = loaded.leases
-    machine.leases.next_id = take_u64(&r) if numbered else 0
-    machine.compacted = take_u64(&r) if numbered else 0
-    machine.tokens = tokens_from(loaded.tokens)
-    machine.clients = clients_from(loaded.clients)
-    machine.machine_log = decode_machine_log(take_u64(&r) if numbered else 0, loaded.states,
-                                             loaded.commands)
-    machine.clock.wall_offset_ms = <int64_t>take_u64(&r) if numbered else 0
-    r.bad |= machine.clock.wall_offset_ms != 0 and machine.level < 4
-    machine.clock.now_ms = take_u64(&r)
-    machine.idempotency = loaded.idempotency
-    machine.idempotency.horizon_ms = take_u64(&r)
-    if r.bad or r.at != r.end or machine.level > LEVEL:
+    state.cluster_version = take_u32(&r) if numbered else 1
+    state.leases = loaded.leases
+    state.leases.next_id = take_u64(&r) if numbered else 0
+    state.compacted = take_u64(&r) if numbered else 0
+    state.tokens = tokens_from(loaded.tokens)
+    state.clients = clients_from(loaded.clients)
+    state.machine_log = decode_machine_log(take_u64(&r) if numbered else 0, loaded.states,
+                                           loaded.commands)
+    state.clock.wall_offset_ms = <int64_t>take_u64(&r) if numbered else 0
+    r.bad |= state.clock.wall_offset_ms != 0 and state.cluster_version < 4
+    state.clock.now_ms = take_u64(&r)
+    state.idempotency = loaded.idempotency
+    state.idempotency.horizon_ms = take_u64(&r)
+    if r.bad or r.at != r.end or state.cluster_version > MAX_VERSION:
         raise FormatError("the snapshot's metadata has fields unknown to this version; use the "
                           "dengine version that wrote it, or a later one")
     return index, PyBytes_FromStringAndSize(payload, n)

@@ -90,7 +90,7 @@ cdef class Transfer:
     cdef uint64_t pause_us                  # backoff; doubles with each consecutive error
     cdef Loader loader                      # None until the whole file has arrived
     cdef list parts                         # names of the .part files in the directory
-    cdef list notes                         # the node's log messages; set by the owner
+    cdef list warnings                      # the node's log messages; set by the owner
     # Optional callback: returns whether this many more bytes fit on the disk.
     cdef public object has_space
     cdef readonly uint64_t received         # counters: bytes, snapshots

@@ -389,7 +389,7 @@ cdef class Transfer:
         if error:
             if error in (ENOSPC, EDQUOT):       # leave the space to the log
                 self.remove()
-            self.notes.append(
+            self.warnings.append(
                 f"{fsdecode(self.part(self.offer.index))}, the snapshot from the leader, could not "
                 f"be written: {strerror(error).decode()}; this node will lag until a retry "
                 "succeeds; free up space or repair the disk")

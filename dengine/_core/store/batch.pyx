@@ -8,7 +8,7 @@ from cpython.unicode cimport PyUnicode_CheckExact
 from libc.string cimport memcpy, memset
 
 from dengine._core.base.fields cimport Writer
-from dengine._core.base.interfaces cimport LEVEL2_COMMAND, LEVEL2_VALUE, MAX_BATCH, likely, unlikely
+from dengine._core.base.interfaces cimport MAX_BATCH, V2_MAX_COMMAND, V2_MAX_VALUE, likely, unlikely
 from dengine._core.store.command cimport (BATCH, COMMAND_HEADER, DELETE, MAX_CHANGES, PUT, Change,
                                           bytes_of, check_size, put_change)
 
@@ -62,7 +62,7 @@ cdef class Changes:
             raise RuntimeError("a batch accepts changes only inside its `with` block")
         n = sizeof(Change) + key_size + value_size
         # Below cluster version 3 the limit is 1 MiB, unless a value needs that version anyway.
-        self.reserve(n, self.large or value_size > LEVEL2_VALUE)
+        self.reserve(n, self.large or value_size > V2_MAX_VALUE)
         w.at = <uint8_t *>PyBytes_AS_STRING(self.command) + self.used
         w.end = w.at + n
         put_change(&w, op, k, key_size, v, value_size)
@@ -73,7 +73,7 @@ cdef class Changes:
     cdef int reserve(self, size_t n, bint large) except -1:
         """Ensure capacity for `n` more bytes. Raise BatchFullError at the limits."""
         cdef size_t needed = n + (self.used if self.count else COUNT_OFFSET + sizeof(self.count))
-        cdef size_t size, limit = MAX_BATCH if large else LEVEL2_COMMAND
+        cdef size_t size, limit = MAX_BATCH if large else V2_MAX_COMMAND
         cdef bytes grown
         if likely(self.count and needed <= <size_t>PyBytes_GET_SIZE(self.command)
                   and self.count < MAX_CHANGES and large == self.large):

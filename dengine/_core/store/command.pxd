@@ -30,7 +30,7 @@ from cpython.bytes cimport PyBytes_CheckExact
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
 from dengine._core.base.fields cimport Reader, Writer, put_bytes, take_bytes
-from dengine._core.base.interfaces cimport (LEVEL2_COMMAND, LEVEL2_VALUE, MAX_KEY, MAX_VALUE,
+from dengine._core.base.interfaces cimport (MAX_KEY, MAX_VALUE, V2_MAX_COMMAND, V2_MAX_VALUE,
                                             likely, unlikely)
 from dengine._core.store.tokens cimport SWAP
 from dengine._core.store.txn_codec cimport TIMED, TOUCHES
@@ -61,10 +61,10 @@ cdef enum:
     IN_SESSION = 128
 
 cdef enum:
-    # The highest cluster version that this release supports; Machine.level is the current one.
+    # The highest cluster version that this release supports; ReplicatedState has the current one.
     # 1 is release 0.1. 2 (release 0.2) adds ops 6 to 15, and 3 adds commands above 1 MiB and
     # client sessions. 4 (release 0.4) is described in docs/upgrading.md.
-    LEVEL = 4
+    MAX_VERSION = 4
 
 cdef enum Compare:
     IS_REVISION = 0             # the key's mod_revision equals `revision`; 0: it does not exist
@@ -113,11 +113,11 @@ cdef inline bytes text(object x):
 # Return 0 on success, -1 for a malformed command, or -2 for an op from a newer format.
 cdef int command_decode(const char *p, size_t n, Command *out) noexcept nogil
 
-cdef inline uint8_t level_of(const Command *c, size_t n) noexcept nogil:
+cdef inline uint8_t min_version(const Command *c, size_t n) noexcept nogil:
     """Return the lowest cluster version at which all nodes can apply this command of `n` bytes."""
     if unlikely(c.op == TXN or c.op == REVOKE) and c.key_size:
         return 4
-    if unlikely(n > LEVEL2_COMMAND or c.value_size > LEVEL2_VALUE):
+    if unlikely(n > V2_MAX_COMMAND or c.value_size > V2_MAX_VALUE):
         return 3
     if unlikely(c.keyed) and c.in_session:
         return 3
@@ -195,11 +195,11 @@ cdef inline bint carries_time(const char *command) noexcept nogil:
 cdef bytes stamp_time(const char *command, size_t n, uint64_t time_ms)
 cdef bytes encode_upgrade()
 cdef bytes encode_jump(uint64_t jump)
-cdef bytes encode_switch(uint32_t level)
+cdef bytes encode_switch(uint32_t version)
 cdef bytes encode_tick(uint64_t clock_ms, uint64_t horizon_ms)
 # These decoders return -1 for a malformed payload.
 cdef int jump_decode(const char *p, size_t n, uint64_t *jump) noexcept nogil
-cdef int switch_decode(const char *p, size_t n, uint32_t *level) noexcept nogil
+cdef int switch_decode(const char *p, size_t n, uint32_t *version) noexcept nogil
 cdef int tick_decode(const char *p, size_t n, uint64_t *clock_ms,
                      uint64_t *horizon_ms) noexcept nogil
 # Sets `ids` to an unaligned array of `count` lease IDs.

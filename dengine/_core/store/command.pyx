@@ -4,7 +4,7 @@ from libc.string cimport memcpy, memset
 
 from dengine._core.base.fields cimport (Reader, Writer, put_bytes, put_u8, put_u32, put_u64,
                                         read_from, take_u8, take_u32, take_u64)
-from dengine._core.base.interfaces cimport LEVEL2_VALUE, MAX_COMMAND, MAX_KEY, MAX_VALUE, unlikely
+from dengine._core.base.interfaces cimport MAX_COMMAND, MAX_KEY, MAX_VALUE, V2_MAX_VALUE, unlikely
 from dengine._core.store.leases cimport LEASE_TTL_MAX, is_valid_custom_id
 from dengine._core.store.tokens cimport MAX_NAME, MAX_TOKEN, TOKEN_DIGEST
 from dengine._core.store.txn_codec cimport (TIME_BYTES, Parts, check_parts, parts_only_delete,
@@ -305,9 +305,9 @@ cdef bytes encode_machine_command(bytes payload):
     cdef size_t n = PyBytes_GET_SIZE(payload)
     cdef Writer w
     cdef bytes out
-    if n > LEVEL2_VALUE + 8:    # the header is 8 bytes longer from cluster version 3
+    if n > V2_MAX_VALUE + 8:    # the header is 8 bytes longer from cluster version 3
         raise TooLargeError(f"the command's arguments are too large: {n} bytes, the limit is "
-                            f"{LEVEL2_VALUE}; split them across several commands")
+                            f"{V2_MAX_VALUE}; split them across several commands")
     out = new_command(COMMAND_HEADER + 4 + n, &w)
     w.at[0] = MACHINE_COMMAND
     w.at += COMMAND_HEADER
@@ -404,15 +404,15 @@ cdef int jump_decode(const char *p, size_t n, uint64_t *jump) noexcept nogil:
     return 0
 
 
-cdef bytes encode_switch(uint32_t level):
-    return PyBytes_FromStringAndSize(<const char *>&level, sizeof(level))
+cdef bytes encode_switch(uint32_t version):
+    return PyBytes_FromStringAndSize(<const char *>&version, sizeof(version))
 
 
-cdef int switch_decode(const char *p, size_t n, uint32_t *level) noexcept nogil:
+cdef int switch_decode(const char *p, size_t n, uint32_t *version) noexcept nogil:
     if n != sizeof(uint32_t):
         return -1
-    memcpy(level, p, n)
-    return -1 if level[0] < 2 else 0            # every log starts at cluster version 1
+    memcpy(version, p, n)
+    return -1 if version[0] < 2 else 0          # every log starts at cluster version 1
 
 
 cdef bytes encode_tick(uint64_t clock_ms, uint64_t horizon_ms):

@@ -59,7 +59,7 @@ cdef class Leases:
     cdef readonly uint64_t count
     cdef uint64_t locks                     # number of lock keys: see locks.pxd
     cdef uint64_t next_id                   # replicated: number of IDs generated or skipped
-    # Per-process counters. Machine updates `expired`.
+    # Per-process counters. ReplicatedState updates `expired`.
     cdef readonly uint64_t expired
     cdef readonly uint64_t renewed
     cdef Node *root

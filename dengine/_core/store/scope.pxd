@@ -10,7 +10,7 @@ from dengine._core.store.command cimport Command
 from dengine._core.store.leases cimport Leases
 
 cdef enum:
-    SCOPE_LEVEL = 4             # cluster version
+    SCOPE_VERSION = 4           # cluster version
 
 # Return whether all keys of the lease have one of the prefixes. The cost does not depend on the
 # number of keys.

@@ -19,8 +19,8 @@ from dengine._core.store.txn_codec cimport MAX_OPERATIONS, Comparison, Operation
 cdef enum:                      # limits per transaction, which every node applies in one step
     MAX_CHANGED_KEYS = 10000
     MAX_SCANNED_KEYS = 100000   # keys read in ranges
-    LEVEL2_RESULT_BYTES = 16 << 20  # bytes read, below cluster version 3
-    LEVEL3_RESULT_BYTES = 2 * MAX_COMMAND   # the largest value, before and after it is replaced
+    V2_RESULT_BYTES = 16 << 20      # bytes read, below cluster version 3
+    V3_RESULT_BYTES = 2 * MAX_COMMAND       # the largest value, before and after it is replaced
 
 # Apply one change to a key. Return False for a delete of a missing key.
 ctypedef bint (*Change)(object state, const Command *c) except -1

@@ -23,7 +23,7 @@ from dengine._core.store.txn_codec cimport (ADD, CLEAR, COUNT, CREATED, EQUAL, G
 from dengine._model.outcomes import failure
 from dengine.errors import InvariantError
 
-MAX_READ_KEYS, MAX_READ_BYTES = MAX_SCANNED_KEYS, LEVEL3_RESULT_BYTES
+MAX_READ_KEYS, MAX_READ_BYTES = MAX_SCANNED_KEYS, V3_RESULT_BYTES
 
 cdef enum:
     RESULT_OVERHEAD = 256       # bytes of the Python objects for one result or row, roughly
@@ -65,7 +65,7 @@ cdef class Txn:
         scanned = self.scanned
         out.status = self.validate(operations)
         if unlikely(out.status == TOO_MUCH or self.uncertain):
-            if self.max_result_bytes == LEVEL3_RESULT_BYTES:
+            if self.max_result_bytes == V3_RESULT_BYTES:
                 out.status = self.dry_run(operations, scanned)
             elif out.status == OK and want_results:
                 # The transaction must be applied, but oversized results can be discarded.
@@ -163,7 +163,7 @@ cdef class Txn:
         self.puts = self.changes = self.written = self.result_bytes = 0
         self.nested_count = self.attaching = 0
         self.scanned = scanned
-        self.max_result_bytes = LEVEL3_RESULT_BYTES
+        self.max_result_bytes = V3_RESULT_BYTES
         self.exact = True
         tree_hold(self.root)                    # so that changes copy the nodes they touch
         try:
@@ -427,7 +427,7 @@ def evaluate(KV kv not None, bytes command not None):
     take_parts(&r, &parts)
     if not (only_reads(parts.then) and only_reads(parts.otherwise)):
         raise InvariantError("a transaction that may write must go through the log")
-    txn.max_result_bytes = LEVEL3_RESULT_BYTES
+    txn.max_result_bytes = V3_RESULT_BYTES
     txn.run(None, NULL, NULL, kv, &c, True, &out)
     if out.status == TOO_MUCH:
         raise failure("TOO_MUCH_AT_ONCE")
@@ -499,7 +499,7 @@ def estimate_results(KV kv not None, bytes command not None) -> int:
     if command_decode(command, len(command), &c) or c.op != TXN or kv.torn:
         return 0                                # it is rejected when it is submitted
     size = bytes_read(kv, c.changes, &rows)
-    return min(size, <uint64_t>LEVEL3_RESULT_BYTES) + rows * RESULT_OVERHEAD
+    return min(size, <uint64_t>V3_RESULT_BYTES) + rows * RESULT_OVERHEAD
 
 
 cdef uint64_t bytes_read(KV kv, Reader r, uint64_t *rows) noexcept:

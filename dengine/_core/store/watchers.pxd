@@ -9,7 +9,7 @@
 from libc.stdint cimport uint8_t, uint64_t
 
 from dengine._core.store.history cimport Edit, EvictionListener, Position
-from dengine._core.store.machine cimport Machine
+from dengine._core.store.state cimport ReplicatedState
 
 cdef enum:
     SEARCH_BYTES = 1 << 20          # history searched per `take` call
@@ -65,7 +65,7 @@ cdef class Watcher:
 
 
 cdef class Watchers(EvictionListener):
-    cdef Machine machine        # None while the node is not open
+    cdef ReplicatedState state  # None while the node is not open
     cdef dict filters           # by (low, high, single, detail)
     cdef dict index             # lists of Filters, by (key,) for a single key, else by anchor
     cdef dict lengths           # anchor length -> number of anchors of that length

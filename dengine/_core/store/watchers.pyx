@@ -21,15 +21,15 @@ cdef extern from "Python.h":
 cdef class Watcher:
     cdef int begin(self, Watchers registry, bytes key, bytes prefix, bytes start, bytes end,
                    uint8_t detail, object since) except -1:
-        if registry.machine is None or registry.machine.history.limit == 0:
+        if registry.state is None or registry.state.history.limit == 0:
             raise RequestError("cannot watch because this node keeps no history of changes; set "
                                "watch.history_bytes above 0")
-        self.done = registry.machine.kv.revision if since is None else since
+        self.done = registry.state.kv.revision if since is None else since
         self.filter = registry.filter_of(key, prefix, start, end, detail)
         self.filter.watchers += 1
         self.registry = registry
-        self.oldest = registry.machine.history.base
-        registry.machine.history.listener = <PyObject *>registry
+        self.oldest = registry.state.history.base
+        registry.state.history.listener = <PyObject *>registry
         registry.count += 1
         return 0
 
@@ -40,8 +40,8 @@ cdef class Watcher:
         self.stop_waiting()
         self.registry = None
         registry.count -= 1
-        if registry.count == 0 and registry.machine is not None:
-            registry.machine.history.listener = NULL
+        if registry.count == 0 and registry.state is not None:
+            registry.state.history.listener = NULL
         self.filter.watchers -= 1
         if self.filter.watchers == 0:
             registry.drop(self.filter)
@@ -54,7 +54,7 @@ cdef class Watcher:
         raise NotImplementedError
 
     cdef bint is_ahead(self) noexcept:
-        return self.done > self.registry.machine.kv.revision
+        return self.done > self.registry.state.kv.revision
 
     cdef uint64_t consumed_revision(self) noexcept:
         return max(self.done, self.registry.seen) if self.is_waiting else self.done
@@ -70,7 +70,7 @@ cdef class Watcher:
 
     cdef object find(self):
         cdef Watchers registry = self.registry
-        cdef History history = registry.machine.history
+        cdef History history = registry.state.history
         cdef size_t searched = 0
         cdef const Edit *e
         cdef uint64_t revision
@@ -94,7 +94,7 @@ cdef class Watcher:
         while True:
             e = history.read(&self.at)
             if e == NULL:
-                self.done = registry.machine.kv.revision
+                self.done = registry.state.kv.revision
                 return None
             revision = e.revision
             if revision > self.done and matches(self.filter, e):
@@ -117,11 +117,11 @@ cdef class Watcher:
         cdef Watchers registry = self.registry
         if self.is_waiting:
             return True
-        if (self.searching or self.done != registry.machine.kv.revision
+        if (self.searching or self.done != registry.state.kv.revision
                 or self.delivered > self.done):
             return False
         if registry.waiting == 0:
-            registry.machine.history.seek_end(&registry.at)
+            registry.state.history.seek_end(&registry.at)
             registry.seen = self.done
         self.filter.waiting[self] = None
         self.is_waiting = True
@@ -164,7 +164,7 @@ cdef class Watchers(EvictionListener):
 
     cdef int collect_woken(self, list woken) except -1:
         """Add the watchers affected by the changes since the last call to `woken`."""
-        cdef History history = self.machine.history
+        cdef History history = self.state.history
         cdef const Edit *e
         cdef Filter filter
         if history.base > self.seen:                # changes were evicted before being matched
@@ -179,7 +179,7 @@ cdef class Watchers(EvictionListener):
                     break
                 self.match_edit(e, woken)
                 self.at.offset += e.size
-        self.seen = self.machine.kv.revision
+        self.seen = self.state.kv.revision
         return 0
 
     cdef size_t wake_all(self) except? 0:
@@ -302,7 +302,7 @@ cdef class Watchers(EvictionListener):
 
         Return None if the matching keys have no net change.
         """
-        cdef History history = self.machine.history
+        cdef History history = self.state.history
         cdef const Edit *e
         cdef uint64_t revision
         cdef Position begin = at[0]

@@ -19,12 +19,12 @@ cdef uint64_t NO_SESSION = 0xFFFFFFFFFFFFFFFF       # matches no entry
 @cython.final
 cdef class Writes:
     def __cinit__(self, uint64_t node, uint64_t incarnation, uint64_t nonce, uint64_t after,
-                  bint alone):
+                  bint single_node):
         self.node = node
         self.incarnation = incarnation
         self.nonce = nonce
         self.after = after
-        self.ready = alone
+        self.ready = single_node
         self.next = 1
         self.floor = 1
         self.unsent = 1

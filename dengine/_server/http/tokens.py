@@ -12,7 +12,7 @@ import msgspec
 
 from dengine._core.calls import tokens
 from dengine._core.http.body import without_bom
-from dengine._core.node.status import level
+from dengine._core.node.status import cluster_version
 from dengine._security.tokens import (
     MAX_TOKENS,
     OPERATOR_NAME,
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 PATH = "/admin/tokens"
 HASH_BYTES = 32
-NEW_LEVEL = 3  # cluster version with the backup permission and compare-and-swap of records
+SWAP_VERSION = 3  # cluster version with the backup permission and compare-and-swap of records
 ATTEMPTS = 8  # for an update that races with others
 EXAMPLE = '{"rights": ["read"], "prefixes": ["app/"]}'
 
@@ -127,7 +127,7 @@ class Tokens:
                 certificate=body.certificate or old.certificate,
             )
             await self.prepare(record)
-            if level(self.engine.driver) >= NEW_LEVEL:
+            if cluster_version(self.engine.driver) >= SWAP_VERSION:
                 failed = await tokens.swap(self.engine, name.encode(), before, record.encode())
             else:
                 failed = await tokens.replace(self.engine, name.encode(), record.encode())
@@ -155,7 +155,7 @@ class Tokens:
 
     async def prepare(self, record: Record) -> None:
         """Raise the cluster version if older nodes would not honor the record."""
-        if "backup" in record.rights and level(self.engine.driver) < NEW_LEVEL:
+        if "backup" in record.rights and cluster_version(self.engine.driver) < SWAP_VERSION:
             # This changes nothing, but needs exactly that version.
             await tokens.swap(self.engine, OPERATOR_NAME.encode(), b"", b"")
 

@@ -36,7 +36,7 @@ cdef struct DecodedEntry:                   # not yet applied
 
 
 @cython.final
-cdef class Machine:
+cdef class ReplicatedState:
     # replicated: equal on all nodes that have applied the same entries
     cdef KV kv
     cdef Sessions sessions
@@ -46,7 +46,7 @@ cdef class Machine:
     cdef Leases leases
     cdef MachineLog machine_log
     cdef Tokens tokens
-    cdef uint32_t level                     # cluster version: see LEVEL in command.pxd
+    cdef uint32_t cluster_version           # cluster version: see MAX_VERSION in command.pxd
     # The oldest readable revision + 1, or 0 if nothing has been compacted.
     cdef uint64_t compacted
     cdef uint64_t applied                   # index
@@ -99,4 +99,4 @@ cdef class Machine:
 
 
 # Apply one change without a prefetched lookup. Return False for a delete of a missing key.
-cdef bint change_one(object machine, const Command *c) except -1
+cdef bint change_one(object state, const Command *c) except -1

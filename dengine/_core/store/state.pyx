@@ -13,17 +13,18 @@ from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP,
                                         ENTRY_TICK, Record, is_switch)
 from dengine._core.store.changes cimport invalidate, invalidate_all
 from dengine._core.store.clients cimport ClientSession
-from dengine._core.store.command cimport (BATCH, COMPACT, DELETE, DELETE_IF, EXISTS, GRANT, LEVEL,
-                                          MACHINE_COMMAND, MAX_CHANGES, PUT, PUT_IF, REGISTER,
-                                          REVOKE, TOKEN, TXN, UPGRADE, command_decode, jump_decode,
-                                          renewal_decode, switch_decode, take_change, tick_decode)
+from dengine._core.store.command cimport (BATCH, COMPACT, DELETE, DELETE_IF, EXISTS, GRANT,
+                                          MACHINE_COMMAND, MAX_CHANGES, MAX_VERSION, PUT, PUT_IF,
+                                          REGISTER, REVOKE, TOKEN, TXN, UPGRADE, command_decode,
+                                          jump_decode, renewal_decode, switch_decode, take_change,
+                                          tick_decode)
 from dengine._core.store.history cimport NONE, Edit, History
 from dengine._core.store.idempotency cimport CachedResult
 from dengine._core.store.leases cimport id_of, keys_of
 from dengine._core.store.locks cimport is_lock_key
 from dengine._core.store.scope cimport is_in_scope
 from dengine._core.store.sessions cimport Session, WriteResult
-from dengine._core.store.txn cimport LEVEL2_RESULT_BYTES, LEVEL3_RESULT_BYTES
+from dengine._core.store.txn cimport V2_RESULT_BYTES, V3_RESULT_BYTES
 
 from dengine.errors import FormatError, InvariantError
 
@@ -37,7 +38,7 @@ cdef enum:
 
 
 @cython.final
-cdef class Machine:
+cdef class ReplicatedState:
     def __cinit__(self, KV kv not None, Writes writes not None):
         self.kv = kv
         self.sessions = Sessions()
@@ -49,7 +50,7 @@ cdef class Machine:
         self.machine_log = MachineLog()
         self.tokens = Tokens()
         self.history = History()
-        self.level = 1
+        self.cluster_version = 1
         self.writes = writes
 
     cdef int apply(self, const char *record, Results to) except -1:
@@ -98,7 +99,7 @@ cdef class Machine:
         cdef Outcome outcome
         cdef uint64_t jump
         cdef int changes = 1
-        FAILPOINT(b"turn.apply")
+        FAILPOINT(b"step.apply")
         if unlikely(r.index != self.applied + 1):
             raise InvariantError(f"entry {r.index} applied after {self.applied}")
         if r.kind == ENTRY_COMMAND:
@@ -203,22 +204,23 @@ cdef class Machine:
         return <int>ended + 1
 
     cdef int apply_switch(self, const char *payload, size_t n, uint64_t index) except -1:
-        cdef uint32_t level
-        if switch_decode(payload, n, &level):
+        cdef uint32_t version
+        if switch_decode(payload, n, &version):
             raise InvariantError(f"entry {index} contains a malformed cluster version")
-        if level > LEVEL:
+        if version > MAX_VERSION:
             raise FormatError(f"entry {index} raises the cluster to a version that this release "
                               "does not support; the node is stopping with its data intact; "
                               "upgrade and restart it")
-        if self.level == 1 and self.kv.revision >= JUMP:    # an earlier switch may have been lost
+        # An earlier switch may have been lost.
+        if self.cluster_version == 1 and self.kv.revision >= JUMP:
             self.leases.next_id = self.kv.revision
-        self.level = max(self.level, level)
+        self.cluster_version = max(self.cluster_version, version)
         return 0
 
     cdef void skip_revisions(self, uint64_t count) noexcept:
         invalidate_all(self.changes)
         self.kv.revision += count
-        if self.level > 1:                      # version 1 snapshots omit it: see `apply_switch`
+        if self.cluster_version > 1:            # version 1 snapshots omit it: see `apply_switch`
             self.leases.next_id += count
 
     cdef int execute_once(self, const Command *c, const Lookup *at, Outcome *out) except -1:
@@ -267,7 +269,8 @@ cdef class Machine:
 
     cdef int execute(self, const Command *c, const Lookup *at, Outcome *out) except -1:
         if unlikely(c.op >= BATCH):
-            assert self.level > 1 or c.op == BATCH, "newer ops must follow the version switch"
+            assert self.cluster_version > 1 or c.op == BATCH, (
+                "newer ops must follow the version switch")
             return self.execute_extended(c, out)
         if (c.op == PUT_IF or c.op == DELETE_IF) and not self.holds(c, out):
             return 0
@@ -287,9 +290,9 @@ cdef class Machine:
             return self.txn.reset()
         if c.op == TXN:
             self.clock.advance(c.time_ms)
-            self.txn.has_locks = self.level >= 3 and self.leases.locks != 0
-            self.txn.max_result_bytes = (LEVEL3_RESULT_BYTES if self.level >= 3
-                                         else LEVEL2_RESULT_BYTES)
+            self.txn.has_locks = self.cluster_version >= 3 and self.leases.locks != 0
+            self.txn.max_result_bytes = (V3_RESULT_BYTES if self.cluster_version >= 3
+                                         else V2_RESULT_BYTES)
             return self.txn.run(self, change_one, has_lease, self.kv, c,
                                 self.writes.is_awaited(c.session, c.sequence)
                                 or (c.keyed and c.in_session), out)
@@ -320,7 +323,7 @@ cdef class Machine:
 
     cdef bint is_protected(self, const char *key, uint32_t key_size) noexcept:
         cdef const Item *item
-        if self.level < 3 or key_size <= 17 or key[key_size - 17] != c'@':
+        if self.cluster_version < 3 or key_size <= 17 or key[key_size - 17] != c'@':
             return False
         item = self.kv.get(key, key_size)
         return item != NULL and is_lock_key(key, key_size, item.lease)
@@ -361,8 +364,10 @@ cdef class Machine:
             raise FormatError(f"entry {self.applied + 1} is for a state machine, but this program "
                               "defines none; the node is stopping with its data intact; start it "
                               "from the program that defines the cluster's state machines")
-        out.number = (self.machine_log.add_settled(c.value, c.value_size) if self.level >= 3
-                      else self.machine_log.add(c.value, c.value_size))
+        if self.cluster_version >= 3:
+            out.number = self.machine_log.add_settled(c.value, c.value_size)
+        else:
+            out.number = self.machine_log.add(c.value, c.value_size)
         out.revision = self.kv.revision
         return 0
 
@@ -421,7 +426,7 @@ cdef class Machine:
         return 0
 
 
-cdef inline bint change(Machine self, const Command *c, const Lookup *at) except -1:
+cdef inline bint change(ReplicatedState self, const Command *c, const Lookup *at) except -1:
     """Apply a put or delete of one key. Return False for a delete of a missing key."""
     if c.op != PUT and c.op != PUT_IF:
         return remove(self, c, at)
@@ -431,7 +436,7 @@ cdef inline bint change(Machine self, const Command *c, const Lookup *at) except
     return True
 
 
-cdef inline int set_item(Machine self, const Command *c, const Lookup *at,
+cdef inline int set_item(ReplicatedState self, const Command *c, const Lookup *at,
                          uint64_t lease) except -1:
     """Set the key's value, and record the change in the history."""
     cdef const Item *before
@@ -448,7 +453,7 @@ cdef inline int set_item(Machine self, const Command *c, const Lookup *at,
     return self.kv.put_at(at, c.key, c.key_size, c.value, c.value_size, lease)
 
 
-cdef bint remove(Machine self, const Command *c, const Lookup *at) except -1:
+cdef bint remove(ReplicatedState self, const Command *c, const Lookup *at) except -1:
     cdef const Item *before
     if unlikely(self.changes != NULL):
         invalidate(self.changes, at.hash)
@@ -463,7 +468,7 @@ cdef bint remove(Machine self, const Command *c, const Lookup *at) except -1:
     return True
 
 
-cdef bint put_with_ttl(Machine self, const Command *c, const Lookup *at) except -1:
+cdef bint put_with_ttl(ReplicatedState self, const Command *c, const Lookup *at) except -1:
     """Apply a put with a TTL by creating a single-key lease for it."""
     cdef uint64_t lease = self.leases.create(0, c.ttl, self.clock.now_ms, c.key, c.key_size)
     set_item(self, c, at, lease)
@@ -472,7 +477,7 @@ cdef bint put_with_ttl(Machine self, const Command *c, const Lookup *at) except 
     return True
 
 
-cdef int move_lease(Machine self, const Command *c, uint64_t lease) except -1:
+cdef int move_lease(ReplicatedState self, const Command *c, uint64_t lease) except -1:
     """Move the key from its previous lease, if any, to `lease`, if any."""
     if self.kv.previous_lease:
         self.leases.detach(self.kv.previous_lease, c.key, c.key_size)
@@ -481,17 +486,17 @@ cdef int move_lease(Machine self, const Command *c, uint64_t lease) except -1:
     return 0
 
 
-cdef bint change_one(object machine, const Command *c) except -1:
+cdef bint change_one(object state, const Command *c) except -1:
     """Apply one change of a transaction or of an ending lease."""
     cdef Lookup at
-    (<Machine>machine).kv.seek(c.key, c.key_size, &at)
+    (<ReplicatedState>state).kv.seek(c.key, c.key_size, &at)
     if c.ttl != 0:
-        return put_with_ttl(<Machine>machine, c, &at)
-    return change(<Machine>machine, c, &at)
+        return put_with_ttl(<ReplicatedState>state, c, &at)
+    return change(<ReplicatedState>state, c, &at)
 
 
-cdef bint has_lease(object machine, uint64_t id, uint64_t keys) noexcept:
-    return (<Machine>machine).leases.can_attach(id, keys)
+cdef bint has_lease(object state, uint64_t id, uint64_t keys) noexcept:
+    return (<ReplicatedState>state).leases.can_attach(id, keys)
 
 
 cdef inline void decode(const char *record, DecodedEntry *to) noexcept:
