@@ -22,6 +22,7 @@ from dengine._core.disk.worker cimport has_finished_job
 from dengine._core.node.queue cimport push
 from dengine._core.raft.members cimport encode_members
 from dengine._core.raft.messages cimport LEADER
+from dengine._core.raft.progress cimport SNAPSHOT
 from dengine._core.raft.raft cimport Raft
 from dengine._core.raft.wire cimport FRAME_ENTRIES, Outbox
 from dengine._core.snapshot.transfer cimport TRANSFER
@@ -534,7 +535,7 @@ cdef class Driver:
                 box.borrow(piece[i], size[i])
             box.end()
             core.raft.sent(slot, n, total)
-            if unlikely(core.raft.peers[slot].compacted):
+            if unlikely(core.raft.peers[slot].state == SNAPSHOT):
                 self.snapshots.offer_snapshot(slot)
             if n == 0:
                 return 0

@@ -21,6 +21,7 @@ from dengine._core.node.reads cimport TICKET_BITS
 from dengine._core.node.requests cimport RETRY_DELAY_US, is_delete
 from dengine._core.raft.members cimport VOTER
 from dengine._core.raft.messages cimport DIVERGED, LEADER, REJECTED, RUNS, TERM_MAX, Message, Run
+from dengine._core.raft.progress cimport SNAPSHOT
 from dengine._core.raft.quorum cimport Config, config_from
 from dengine._core.raft.raft cimport NO_CUT
 from dengine._core.raft.wire cimport (DISK_FULL, FRAME_APPEND, FRAME_BYE, FRAME_DURABLE,
@@ -596,7 +597,7 @@ cdef object on_fetch(Driver driver, int slot, const Frame *f, uint64_t now):
     cdef PieceFields p
     if piece_decode(f, &p) or p.size:
         return "malformed FETCH frame"
-    if not core.raft.peers[slot].compacted:     # stale request: it no longer needs a snapshot
+    if core.raft.peers[slot].state != SNAPSHOT:     # a stale request
         driver.snapshots.queue_piece(slot, core.contacts[slot].bulk_number, p.index, p.header_crc,
                                      p.offset, b"", 0)
         return None

@@ -12,6 +12,7 @@ from dengine._core.disk.log cimport SMALL, fits_in_active
 from dengine._core.disk.preallocation cimport Segment
 from dengine._core.disk.record cimport ENTRY_NOOP
 from dengine._core.raft.messages cimport LEADER
+from dengine._core.raft.progress cimport SNAPSHOT
 from dengine._core.raft.wire cimport FRAME_FETCH, FRAME_OFFER, FRAME_PIECE, Outbox, PieceFields
 from dengine._core.snapshot.file cimport CLIENTS, SNAPSHOT_ENGINE, TOKENS, SnapshotHeader
 from dengine._core.snapshot.items cimport ITEM_HEADER
@@ -217,7 +218,7 @@ cdef class Snapshots:
             if not core.raft.peers[i].dropping or match >= core.state.applied:
                 continue
             missing = core.log.segments.bytes_after(max(match, core.raft.peers[i].next - 1)) + (
-                core.checkpoint.size if core.raft.peers[i].compacted else 0)
+                core.checkpoint.size if core.raft.peers[i].state == SNAPSHOT else 0)
             if 2 * self.next_snapshot() < missing:
                 self.help_due_us = now_us + HELP_INTERVAL_US
                 return self.skip_to_snapshot(core.state.applied - 1)

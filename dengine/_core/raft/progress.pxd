@@ -1,11 +1,23 @@
 # The leader's view of one follower: how much of the log it has, and which appends are in flight.
 #
-# The leader probes a follower with one append at a time until it finds a matching entry. It then
-# pipelines appends up to the size of the window. raft.pyx decides when to send.
+# raft.pyx decides when to send, and makes these transitions:
+#
+#   PROBE, SNAPSHOT -> REPLICATE  the follower accepts an append (Raft.on_heard)
+#   REPLICATE -> PROBE            a new term, or appends may have been lost (reset_inflight)
+#   any -> SNAPSHOT or PROBE      `next` is reset after a rejection (Raft.on_heard) or a compaction
+#                                 (Raft.compact): SNAPSHOT if it may need a compacted entry
+#   SNAPSHOT -> PROBE             it reports that it has stored entry `next` (acknowledged)
+#
+# A connected follower gets heartbeats in every state.
 from libc.stdint cimport uint32_t, uint64_t
 
 cdef enum:
     WINDOW_FRAMES = 16          # maximum append frames in flight to one peer
+
+cdef enum ProgressState:
+    PROBE = 0                   # where the logs agree is unknown: send one append at a time
+    REPLICATE = 1               # they agree: pipeline appends up to the size of the window
+    SNAPSHOT = 2                # send no entries, and offer a snapshot with each heartbeat
 
 ctypedef struct Progress:       # one per slot
     uint64_t match              # highest index known to be durable on the peer
@@ -20,13 +32,14 @@ ctypedef struct Progress:       # one per slot
     uint32_t frame_bytes[WINDOW_FRAMES]
     uint32_t frame_first        # oldest element of the ring buffer
     uint32_t frames             # in flight
-    bint probing                # send one append at a time until prev matches
+    ProgressState state
+    # Two reasons to hold back entries. They can overlap, so they are not states.
+    bint reading_back           # its next entries are being read from the leader's disk
+    bint dropping               # its disk is full
+    # Independent of the state:
     bint up                     # connected
     bint due                    # send an append in this Ready, even an empty one
-    bint reading_back           # its next entries are being read from disk
-    bint compacted              # its next entries were compacted, so it needs a snapshot
     bint diverged               # it has a different CRC at the same (index, term)
-    bint dropping               # its disk is full: send no entries until it has free space
 
 
 cdef void begin_term(Progress *p, uint64_t next) noexcept           # reset for a new term

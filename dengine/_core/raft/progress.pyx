@@ -12,18 +12,15 @@ cdef void begin_term(Progress *p, uint64_t next) noexcept:
     p.sent_commit = 0
     p.want = 0
     p.backoff = 0
-    p.frames = 0
-    p.bytes = 0
-    p.reading_back = False
-    p.probing = True
     p.diverged = False
     p.dropping = False
+    reset_inflight(p)
 
 
 cdef bint has_window(const Progress *p) noexcept:
-    if p.reading_back or p.compacted or p.dropping:
+    if p.state == SNAPSHOT or p.reading_back or p.dropping:
         return False
-    if p.probing:
+    if p.state == PROBE:
         return p.frames == 0
     return p.frames < WINDOW_FRAMES and p.bytes < WINDOW_BYTES
 
@@ -41,7 +38,8 @@ cdef void acknowledged(Progress *p, uint64_t index) noexcept:
     p.match = max(p.match, index)
     if p.next <= p.match:
         p.next = p.match + 1
-        p.compacted = False
+        if p.state == SNAPSHOT:
+            p.state = PROBE
     while p.frames and p.frame_last[p.frame_first] <= p.match:
         p.bytes -= p.frame_bytes[p.frame_first]
         p.frame_first = (p.frame_first + 1) % WINDOW_FRAMES
@@ -53,4 +51,5 @@ cdef void reset_inflight(Progress *p) noexcept:
     p.bytes = 0
     p.frame_first = 0
     p.reading_back = False
-    p.probing = True
+    if p.state == REPLICATE:
+        p.state = PROBE

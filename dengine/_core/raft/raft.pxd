@@ -125,6 +125,8 @@ cdef class Raft:
     # Inputs
     cdef int tick(self, uint64_t now_us) except -1
     cdef int step(self, const Message *m, uint64_t now_us) except -1
+    # Report what is on disk: `version` of the hard state, and the log up to entry (index, term).
+    # Pass zeros for the one that has not advanced.
     cdef int persisted(self, uint64_t version, uint64_t term, uint64_t index,
                        uint64_t now_us) except -1
     cdef int link_up(self, uint64_t peer, uint64_t now_us) except -1

@@ -13,8 +13,8 @@ from dengine._core.raft.messages cimport (CANDIDATE, DIVERGED, DROPPED, FOLLOWER
                                           GRANTED, LEADER, MSG_APPEND, MSG_DURABLE, MSG_HEARD,
                                           MSG_TIMEOUT_NOW, MSG_VOTE, MSG_VOTED, PRE, PRECANDIDATE,
                                           RECOVERING, REJECTED, RUNS, WATCHED, message)
-from dengine._core.raft.progress cimport (acknowledged, begin_term, has_window, in_flight,
-                                          reset_inflight)
+from dengine._core.raft.progress cimport (PROBE, REPLICATE, SNAPSHOT, acknowledged, begin_term,
+                                          has_window, in_flight, reset_inflight)
 from dengine._core.raft.quorum cimport (Config, all_have, is_voter, quorum_has, quorum_value,
                                         slot_of, sole_voter, stays_voter, voters_below)
 from dengine._core.raft.terms cimport Terms
@@ -117,21 +117,38 @@ cdef class Raft:
         return 0
 
     cdef int step(self, const Message *m, uint64_t now_us) except -1:
+        """Handle one message, by the term rules of R 5.1.
+
+        A higher term makes this node a follower in that term, and a message from a lower term must
+        change nothing. The exceptions keep a node that cannot win from deposing a working leader.
+        """
         cdef int slot = slot_of(&self.config, m.peer)
         self.cut_to = NO_CUT
         self.append_from = 0
+
+        # Requests are handled even from non-members, since this node's configuration may be out of
+        # date (D 4.1). Each handler checks the term itself:
+        # - An append from a lower term is rejected with this term, which deposes its sender.
+        # - A vote request does not raise the term if it is a pre-vote (D 9.6), or while a leader
+        #   may hold a lease (D 4.2.3).
+        # - TimeoutNow counts only in this term, whose leader gave up its lease before sending it.
         if m.kind == MSG_APPEND:
             return self.on_append(m, now_us)
         if m.kind == MSG_VOTE:
             return self.on_vote(m, now_us)
         if m.kind == MSG_TIMEOUT_NOW:
             return self.on_timeout_now(m, now_us)
+
+        # The rest are responses. A granted pre-vote only echoes the term that this node proposed.
+        # Any other higher term has begun, though its leader is not known yet.
         if m.term > self.term and not (m.kind == MSG_VOTED and m.flags & PRE and m.flags & GRANTED):
             return self.become_follower(m.term, 0, now_us)
-        if slot < 0:
+        if slot < 0:                            # only members count towards a quorum
             return 0
-        if m.kind == MSG_VOTED:
+        if m.kind == MSG_VOTED:                 # counts only for the term being campaigned for
             return self.on_voted(m, now_us)
+        # An acknowledgement from an earlier term may be for entries that have since been replaced,
+        # and for a round of that term. It must neither commit an entry nor extend the lease.
         if m.term < self.term or self.role != LEADER:
             return 0
         assert m.term == self.term, "leader counted a response from another term"
@@ -473,7 +490,7 @@ cdef class Raft:
         cdef Progress *p = &self.peers[slot]
         memset(p, 0, sizeof(Progress))
         p.next = self.last + 1
-        p.probing = True
+        p.state = PROBE
         self.full_slots &= ~(<uint32_t>1 << slot)
 
     cdef void stop_leading(self) noexcept:
@@ -524,7 +541,7 @@ cdef class Raft:
     cdef int on_heard(self, const Message *m, int slot, uint64_t now_us) except -1:
         cdef Progress *p = &self.peers[slot]
         cdef uint64_t next
-        cdef bint offered
+        cdef bint offered, compacted
         if m.round > p.acked_round and m.round <= self.round:
             p.acked_round = m.round
             self.confirm(now_us)
@@ -536,20 +553,20 @@ cdef class Raft:
         if m.flags & REJECTED:
             next = self.terms.agree(m.index, m.index_term) + 1
             if m.round >= p.backoff and p.match < next <= p.next:
-                offered = p.compacted and next == p.next
-                p.compacted = next == self.terms.base + 1 and (
+                offered = p.state == SNAPSHOT and next == p.next
+                compacted = next == self.terms.base + 1 and (
                     m.index < self.terms.base or m.index_term < self.terms.base_term)
                 self.rewind(p)
+                p.state = SNAPSHOT if compacted else PROBE
                 p.next = next
                 p.backoff = self.round + 1
                 if not offered:                 # otherwise wait for the next heartbeat
                     p.due = True
                     self.round_due = True
             return 0
-        if p.probing and m.index + 1 >= p.next and m.round >= p.backoff:
-            p.probing = False
-            p.compacted = False
-            p.next = m.index + 1 if m.index + 1 > p.next else p.next
+        if p.state != REPLICATE and m.index + 1 >= p.next and m.round >= p.backoff:
+            p.state = REPLICATE
+            p.next = m.index + 1
         return 0
 
     cdef void on_diverged(self, Progress *p) noexcept:
@@ -841,7 +858,7 @@ cdef class Raft:
                 self.rewind(p)
                 p.next = to + 1
                 p.backoff = self.round + 1
-                p.compacted = p.match < to
+                p.state = SNAPSHOT if p.match < to else PROBE
         return 0
 
     # ==================================================================================== follower
