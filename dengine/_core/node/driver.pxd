@@ -75,7 +75,13 @@ cdef class Driver:
     cpdef int resume(self) except -1        # any thread: continue applying after backpressure
     cpdef int wake(self) except -1          # the callback that schedule() registers
     cdef int schedule(self) except -1
-    cdef void detect_pause(self, uint64_t now_us) noexcept
+    cdef int detect_pause(self, uint64_t now_us) except -1
+    cdef int tick_if_due(self, uint64_t now_us) except -1
+    cdef int take_requests(self, uint64_t now_us) except -1
+    cdef bint process_ready(self, uint64_t now_us) except -1
+    cdef int after_apply(self, uint64_t now_us) except -1
+    cdef bint release_reads(self) except -1
+    cdef bint has_deferred_work(self, uint64_t now_us) noexcept
     cdef int serve_peers(self, uint64_t now_us) except -1
     cdef int deliver_results(self) except -1
     cdef int reap(self, uint64_t now_us) except -1

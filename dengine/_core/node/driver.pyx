@@ -88,8 +88,8 @@ cdef class Driver:
 
     # --------------------------------------------------------------------------------- the loop
     cpdef int run(self) except -1:
+        """Run one step. Its phases are numbered as in docs/internals/architecture.md."""
         cdef Core core = self.core
-        cdef Requests requests = self.requests
         cdef uint64_t now = core.io.now_us(core.io.ctx)
         cdef bint more = False, gc_was_enabled
         if self.in_step:
@@ -100,41 +100,19 @@ cdef class Driver:
         start_stopwatch(&self.stopwatch, core.io, now, core.prealloc.blocked_us)
         try:
             if likely(core.failed is None):
-                # Detect a pause of over a quarter of the idempotency retention. The request itself
-                # may use up another half.
-                if unlikely(now - self.began_us > 250 * requests.retention_ms and self.began_us):
-                    requests.after_pause(now)
-                self.began_us = now
                 self.detect_pause(now)
-                self.reap(now)
-                if self.skip_ticks == 0 and (now >= self.tick_due_us or core.prealloc.full
-                                             or core.raft.disk_space != SPACE_AMPLE):
-                    self.tick(now)
-                requests.take_inbox(now)
-                if core.kv.hint_size:
-                    core.state.prefetch_hinted()
-                self.serve_peers(now)
-                more = self.ready(now) and self.ready(now)
-                more |= self.apply()
-                if unlikely(core.state.cluster_version != self.seen_version):
-                    self.seen_version = core.state.cluster_version
-                    self.membership.disconnect_outdated()
-                if unlikely(core.checkpoint.due(core.state.applied, core.log.last,
-                                                core.log.bytes_written, now)
-                            or (is_due(core.prealloc.budget, core.log.bytes_written, now)
-                                and self.snapshots.needs_space(now))):
-                    self.snapshots.begin_snapshot()
-                if unlikely(self.requests.renewals.waiting):
-                    more |= self.requests.grant_renewals()
-                if core.reads.count:
-                    more |= core.reads.admit(core.state.applied, core.state.leases.count != 0,
-                                             core.results)
+                self.reap(now)                  # 1
+                self.tick_if_due(now)           # 2
+                self.take_requests(now)         # 3
+                more = self.process_ready(now)  # 4
+                more |= self.apply()            # 5
+                self.after_apply(now)
+                more |= self.release_reads()    # 6, with deliver_results
                 if core.members.count > 1:
                     self.flush_links()
-                more |= self.skip_ticks | core.state.overdue
-                more |= requests.backlog.count != 0 and requests.has_work(now)
+                more |= self.has_deferred_work(now)
             else:
-                requests.drain(STOPPED)
+                self.requests.drain(STOPPED)
         except Exception as error:
             self.stop(error)
         finally:
@@ -144,21 +122,82 @@ cdef class Driver:
         self.last_us = core.io.now_us(core.io.ctx)
         stop_stopwatch(&self.stopwatch, core.io, self.last_us - now, core.prealloc.blocked_us)
         self.check_role()
-        self.deliver_results()
-        if more or requests.inbox.count:
+        self.deliver_results()                  # outside the step, as callbacks may start another
+        if more or self.requests.inbox.count:
             self.schedule()
         if unlikely(len(self.snapshots.unstarted) != 0):
             self.snapshots.start_threads()
         return 0
 
     @cython.final
-    cdef void detect_pause(self, uint64_t now_us) noexcept:
+    cdef inline int detect_pause(self, uint64_t now_us) except -1:
+        """After a pause of the process, refuse stale writes and read input before any timeout."""
+        # A pause may use up a quarter of the idempotency retention, and the request another half.
+        cdef uint64_t limit_us = self.requests.retention_ms * (1000 // 4)
+        if unlikely(now_us - self.began_us > limit_us and self.began_us):
+            self.requests.after_pause(now_us)
+        self.began_us = now_us
         if self.skip_ticks:
             self.skip_ticks -= 1
         elif self.last_us and now_us - self.last_us > self.core.raft.opt.timeout_us // 2:
             self.skip_ticks = 0 if self.core.single_node else SKIP_TICKS
             if self.core.current_us:            # its peers may have been paused too
                 self.core.current_us += now_us - self.last_us
+        return 0
+
+    @cython.final
+    cdef inline int tick_if_due(self, uint64_t now_us) except -1:
+        if self.skip_ticks == 0 and (now_us >= self.tick_due_us or self.core.prealloc.full
+                                     or self.core.raft.disk_space != SPACE_AMPLE):
+            self.tick(now_us)
+        return 0
+
+    @cython.final
+    cdef inline int take_requests(self, uint64_t now_us) except -1:
+        self.requests.take_inbox(now_us)
+        if self.core.kv.hint_size:
+            self.core.state.prefetch_hinted()
+        return self.serve_peers(now_us)
+
+    @cython.final
+    cdef inline bint process_ready(self, uint64_t now_us) except -1:
+        """Process Raft's output in up to two passes. Return whether there is still more."""
+        if not self.ready(now_us):
+            return False
+        # Entries that count as durable once written (MemFirst) produce more output at once, such as
+        # a follower's acknowledgement. It should not wait for the next step.
+        return self.ready(now_us)
+
+    @cython.final
+    cdef inline int after_apply(self, uint64_t now_us) except -1:
+        """Disconnect peers that are too old for a new cluster version, and start a due snapshot."""
+        cdef uint64_t written = self.core.log.bytes_written
+        if unlikely(self.core.state.cluster_version != self.seen_version):
+            self.seen_version = self.core.state.cluster_version
+            self.membership.disconnect_outdated()
+        if unlikely(self.core.checkpoint.due(self.core.state.applied, self.core.log.last, written,
+                                             now_us)
+                    or (is_due(self.core.prealloc.budget, written, now_us)
+                        and self.snapshots.needs_space(now_us))):
+            self.snapshots.begin_snapshot()
+        return 0
+
+    @cython.final
+    cdef inline bint release_reads(self) except -1:
+        """Complete renewals and reads whose index is applied. Return whether to step again."""
+        cdef bint more = False
+        if unlikely(self.requests.renewals.waiting):
+            more = self.requests.grant_renewals()
+        if self.core.reads.count:
+            more |= self.core.reads.admit(self.core.state.applied,
+                                          self.core.state.leases.count != 0, self.core.results)
+        return more
+
+    @cython.final
+    cdef inline bint has_deferred_work(self, uint64_t now_us) noexcept:
+        """Return whether this step left a tick, expired leases or writes for the next one."""
+        return (self.skip_ticks != 0 or self.core.state.overdue
+                or (self.requests.backlog.count != 0 and self.requests.has_work(now_us)))
 
     @cython.final
     cdef int serve_peers(self, uint64_t now_us) except -1:
@@ -240,7 +279,7 @@ cdef class Driver:
                     job = core.flusher.take()
                     continue
                 core.prealloc.check(job.error, SAVE_HARD_STATE)
-                if job.owned == NULL:           # slot 0
+                if job.owned == NULL:           # slot 0; the job for slot 1 owns the page
                     core.raft.persisted(job.version, 0, 0, now_us)
             else:
                 core.log.finished(job, now_us)
@@ -463,7 +502,7 @@ cdef class Driver:
             payload = encode_members(&core.members)
             index = core.log.append(core.raft.term, ENTRY_CONFIG, payload, len(payload))
             self.membership.adopt((index, payload))
-            n = 2 + self.requests.cluster_version.form()
+            n += 1 + self.requests.cluster_version.form()   # this entry, and any version switch
         payload = encode_jump(JUMP) if core.raft.elected_by_all else b""
         core.log.append(core.raft.term, ENTRY_NOOP, payload, len(payload))
         return core.raft.term_begun(n)
