@@ -1,4 +1,4 @@
-"""File names and media types that both clients and servers use."""
+"""File names, key names and media types that both clients and servers use."""
 
 ADMIN_TOKEN_FILE = "admin.token"  # the operator's access token, in the node's data directory
 SOCKET_FILE = "socket"  # in the data directory of a shared store or of `dengine serve`
@@ -6,4 +6,5 @@ START_FILE = "start"  # locked while a process starts the node of a shared store
 LOG_FILE = "node.log"  # of that node
 CLOCK_FILE = "clock"  # for the setting cluster.count_downtime
 DELETIONS_FILE = "deletions"  # lets etcd watches resume after a restart
+WAITERS = b"/lock@"  # separates a lock's name from the lease ID of a holder or waiter
 MSGPACK = "application/msgpack"

@@ -25,6 +25,7 @@ from types import TracebackType
 from typing import Any, NamedTuple, Protocol, Self, TypeVar, cast
 
 from dengine._model.arguments import Duration, as_bytes, check_fence
+from dengine._model.names import WAITERS as WAITERS
 from dengine._model.outcomes import OUTCOMES, Operations, Outcome, fence_error
 from dengine._model.types import Bytes, public
 from dengine._recipes.blocking import resolve, run_blocking
@@ -47,7 +48,6 @@ T = TypeVar("T")
 
 # Separates a lock's name from the lease id in a key. Names must not contain it, so the prefix of
 # lock "a" covers neither the keys of lock "a/b" nor ordinary keys.
-WAITERS = b"/lock@"
 MAX_NAME_BYTES = 4096 - len(WAITERS) - 16  # the lease id takes 16 hex digits
 RETRY_DELAY_S = 0.5  # delay after a transient failure
 RECHECK_S = 60.0  # a waiter rechecks its position this often, in case it missed an event

@@ -18,7 +18,6 @@ from typing import Any
 
 import pytest
 
-from dengine._core.store import txn_builder
 from dengine._recipes import locks
 from dengine._recipes.transact import KeyValue
 from dengine.cli import watchdog
@@ -230,7 +229,3 @@ def test_watchdog_kills_all_processes_when_its_channel_closes(tmp_path: Path) ->
     with watched(WATCHDOG, tmp_path, 100) as (pids, channel):
         channel.close()
         eventually("both processes exit", lambda: not any(map(is_running, pids)), SOON_S)
-
-
-def test_clients_and_the_core_agree_on_the_keys_of_waiters() -> None:
-    assert txn_builder.WAITERS == locks.WAITERS

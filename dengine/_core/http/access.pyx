@@ -22,6 +22,7 @@ from dengine._core.http.response cimport BAD_HOST, BAD_ORIGIN, NONE
 from dengine._core.store.scope cimport (SCOPE_VERSION, is_within, leases_in, with_scope,
                                         without_unknown_leases)
 
+from dengine._model.names import WAITERS
 from dengine._model.outcomes import OUTCOMES
 from dengine.errors import InvariantError
 
@@ -29,7 +30,6 @@ port = re.compile(r":[0-9]*$")
 # Outsiders cannot register names under these suffixes, or names without a dot.
 LOCAL = (".localhost", ".local", ".internal", ".intranet", ".lan", ".home", ".home.arpa", ".corp",
          ".private", ".test", ".svc")
-WAITERS = b"/lock@"             # follows the lock name in its keys; see dengine/_recipes/locks.py
 MAX_QUOTED = 60                 # maximum characters of a key shown in a message
 
 

@@ -18,6 +18,7 @@
 # - `keys` holds exactly the keys of shared leases, each prefixed with its lease ID. It is derived
 #   from the store's items, and rebuilt from them when a snapshot is loaded.
 from libc.stdint cimport uint32_t, uint64_t
+from libc.string cimport memcmp
 
 from dengine._core.base.interfaces cimport Item
 from dengine._core.store.tree cimport Cursor, Node
@@ -53,6 +54,30 @@ cdef inline uint64_t keys_of(const Item *lease) noexcept nogil:
     return lease.version
 
 cdef uint64_t id_of(const Item *lease) noexcept nogil
+
+# A lock key has the form NAME/lock@ID, where ID is the key's own lease in hexadecimal (see
+# dengine/_recipes/locks.py). From cluster version 3 on, it is removed only when its lease ends.
+cdef enum:
+    LOCK_SEPARATOR_BYTES = 6
+    LOCK_ID_DIGITS = 16
+    LOCK_SUFFIX_BYTES = LOCK_SEPARATOR_BYTES + LOCK_ID_DIGITS
+
+cdef const char *LOCK_SEPARATOR         # WAITERS in dengine/_model/names.py
+
+cdef inline bint has_lock_suffix(const char *key, uint32_t size) noexcept nogil:
+    """Return whether this may be a lock key, without looking up its lease."""
+    return size > LOCK_SUFFIX_BYTES and memcmp(
+        key + size - LOCK_SUFFIX_BYTES, LOCK_SEPARATOR, LOCK_SEPARATOR_BYTES) == 0
+
+cdef inline bint is_lock_key(const char *key, uint32_t size, uint64_t lease) noexcept nogil:
+    cdef const char *digits = b"0123456789abcdef"
+    cdef uint32_t i
+    if lease == 0 or not has_lock_suffix(key, size):
+        return False
+    for i in range(<uint32_t>LOCK_ID_DIGITS):
+        if key[size - 1 - i] != digits[(lease >> (4 * i)) & 0xF]:
+            return False
+    return True
 
 
 cdef class Leases:

@@ -9,10 +9,10 @@ from libc.string cimport memcmp, memcpy
 from dengine._core.base.crc cimport crc32c
 from dengine._core.base.interfaces cimport MAX_KEY, unlikely
 from dengine._core.base.memory cimport grown
-from dengine._core.store.locks cimport is_lock_key
 from dengine._core.store.tree cimport (item_drop, item_new, tree_drop, tree_hold, tree_insert,
                                        tree_next, tree_remove, tree_seek)
 
+from dengine._model.names import WAITERS
 from dengine.errors import InvariantError, out_of_memory
 
 cdef extern from "system.h":
@@ -21,6 +21,9 @@ cdef extern from "system.h":
 cdef enum:
     INITIAL_CAPACITY = 64       # entries in a new queue
     ID = 8                      # bytes
+
+cdef bytes separator = WAITERS  # keeps the pointer valid
+LOCK_SEPARATOR = separator
 
 cdef struct DetachedLeases:
     Node *root

@@ -20,8 +20,7 @@ from dengine._core.store.command cimport (BATCH, COMPACT, DELETE, DELETE_IF, EXI
                                           tick_decode)
 from dengine._core.store.history cimport NONE, Edit, History
 from dengine._core.store.idempotency cimport CachedResult
-from dengine._core.store.leases cimport id_of, keys_of
-from dengine._core.store.locks cimport is_lock_key
+from dengine._core.store.leases cimport has_lock_suffix, id_of, is_lock_key, keys_of
 from dengine._core.store.scope cimport is_in_scope
 from dengine._core.store.sessions cimport Session, WriteResult
 from dengine._core.store.txn cimport V2_RESULT_BYTES, V3_RESULT_BYTES
@@ -323,7 +322,7 @@ cdef class ReplicatedState:
 
     cdef bint is_protected(self, const char *key, uint32_t key_size) noexcept:
         cdef const Item *item
-        if self.cluster_version < 3 or key_size <= 17 or key[key_size - 17] != c'@':
+        if self.cluster_version < 3 or not has_lock_suffix(key, key_size):
             return False
         item = self.kv.get(key, key_size)
         return item != NULL and is_lock_key(key, key_size, item.lease)

@@ -9,7 +9,7 @@ from dengine._core.base.fields cimport read_from
 from dengine._core.base.interfaces cimport (CONFLICT, LEASE_GONE, LOCK_KEY, MAX_KEY, NO_NUMBER, OK,
                                             TOO_MUCH, Item, unlikely)
 from dengine._core.store.command cimport DELETE, PUT, TXN, command_decode
-from dengine._core.store.locks cimport is_lock_key
+from dengine._core.store.leases cimport is_lock_key
 from dengine._core.store.numbers cimport DIGITS, AddValidator, add_up
 from dengine._core.store.tree cimport (Cursor, item_drop, item_new, tree_drop, tree_hold,
                                        tree_insert, tree_next, tree_previous, tree_remove,

@@ -5,7 +5,6 @@ from dengine._core.store.batch import _Bytes
 from dengine._model.arguments import Duration
 
 _Fence = tuple[_Bytes, int] | None  # lock name and fencing token
-WAITERS: bytes
 _Specs = Sequence[Mapping[str, Any]]
 
 def build_put(

@@ -24,6 +24,7 @@ from dengine._core.store.txn_codec cimport (ADD, CLEAR, COUNT, CREATED, EQUAL, G
                                             OperationHeader, Parts, TxnHeader, take_operation,
                                             take_parts)
 
+from dengine._model.names import WAITERS
 from dengine._model.outcomes import failure
 from dengine.errors import InvariantError, RequestError, RevisionError, TooLargeError
 
@@ -39,7 +40,6 @@ cdef dict TARGETS = {"value": VALUE, "version": VERSION, "created": CREATED, "re
 cdef object BRIEF = Repr()
 BRIEF.maxstring = BRIEF.maxother = 200      # `short_repr` truncates the end itself
 cdef dict RELATIONS = {"=": EQUAL, "!=": NOT_EQUAL, ">": GREATER, "<": LESS}
-WAITERS = b"/lock@"             # separates a lock's name from the lease ID of a holder or waiter
 cdef str UNCHANGED = "; nothing was changed"
 cdef frozenset BOUNDS = frozenset(("prefix", "start", "end"))
 cdef frozenset RANGE = BOUNDS | {"limit", "reverse"}
