@@ -24,6 +24,7 @@ from dengine._core.inspect.reader import (
 from dengine.errors import CorruptionError, FormatError, StorageError
 
 OK, BLANK, DAMAGED, NEWER = range(4)  # status of a segment header
+SLOT_NEWER = 2  # status of a hard state slot that has a newer format
 END, KIND = 1, 6  # record faults: end of the records; a type from a newer format
 FAULTS = {
     2: "is truncated",
@@ -262,7 +263,7 @@ class Findings:
         good = [fields for fault, fields in self.slots if fault == 0]
         best = max(good, key=lambda fields: fields["sequence"], default=None)
         if any(
-            fault == 2 and (best is None or fields["sequence"] > best["sequence"])
+            fault == SLOT_NEWER and (best is None or fields["sequence"] > best["sequence"])
             for fault, fields in self.slots
         ):
             self.report(Severity.UNREADABLE, "meta", "has a newer format", UPGRADE)

@@ -2,6 +2,9 @@
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
+cdef enum:
+    NEWER_FORMAT = -2           # from decoders, which otherwise return 0, or -1 for malformed data
+
 ctypedef struct Reader:
     # Every take_* checks bounds. After the first overrun `bad` stays set and reads return zero.
     const uint8_t *at

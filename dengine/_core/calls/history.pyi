@@ -5,14 +5,15 @@ from dengine._core.store.scan import Scan
 
 # key, value, mod_revision, create_revision, version, lease
 Row = tuple[bytes, bytes, int, int, int, int]
+ALREADY_COMPACTED: int
 
 def compact(
     engine: EngineBase, revision: int, *, timeout: float | None = None
 ) -> asyncio.Future[int]:
     """Make revisions before `revision` unreadable on all nodes.
 
-    The future resolves to 0 on success, 1 if this or a later revision is already compacted, or 2
-    if `revision` is in the future.
+    The future resolves to 0 on success, ALREADY_COMPACTED if this or a later revision is, or
+    another number if `revision` is in the future.
     """
 
 def position(engine: EngineBase) -> tuple[int, int, int, int]:

@@ -14,6 +14,7 @@ from dengine._core.calls.machines cimport NumberCall
 from dengine._core.store.command cimport COMPACT, encode_compact
 from dengine._core.store.history cimport Edit, History, Position, row_before
 from dengine._core.store.scan cimport Scan, row_of
+from dengine._core.store.state cimport CompactRefusal
 
 from dengine.errors import CompactedError
 
@@ -33,6 +34,8 @@ cdef enum:
     STEP_BYTES = 4 << 20        # old values that one call copies
     MAX_PAGE = 16384            # rows; for more, tracking the lowest keys costs more than it saves
     PREFETCH_EDITS = 16
+
+ALREADY_COMPACTED = <int>CompactRefusal.ALREADY_COMPACTED
 
 
 def compact(EngineBase engine not None, uint64_t revision, *, timeout=None):

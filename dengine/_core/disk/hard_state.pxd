@@ -48,7 +48,11 @@ cdef packed struct SlotExtension:
     uint32_t crc                # of the remaining fields
     uint64_t mount              # Io.mount of the run identified by `boot_id`; 0: unknown
 
-# Return 0 if the slot is valid, 1 if it is damaged, 2 if it has a newer format.
+cdef enum SlotFault:
+    SLOT_DAMAGED = 1
+    SLOT_NEWER = 2              # it has a newer format
+
+# Return 0 or a SlotFault.
 cdef int slot_decode(const char *page, MetaSlot *out) noexcept nogil
 
 

@@ -29,12 +29,12 @@ MARKER_DIRECTORY = b"/tmp" if PORTABLE else b"/dev/shm"     # need only outlive 
 cdef int slot_decode(const char *page, MetaSlot *out) noexcept nogil:
     memcpy(out, page, sizeof(MetaSlot))
     if out.magic != MAGIC:
-        return 1
+        return SLOT_DAMAGED
     if out.format > FORMAT(META_FORMAT):
-        return 2
+        return SLOT_NEWER
     if out.crc != crc32c(page + CRC_FROM, sizeof(MetaSlot) - CRC_FROM, 0) or out.format == 0:
-        return 1
-    return 2 if out.dirty > 1 or out.recovering > 1 or out.zero or out.zero2 else 0
+        return SLOT_DAMAGED
+    return SLOT_NEWER if out.dirty > 1 or out.recovering > 1 or out.zero or out.zero2 else 0
 
 
 cdef void slot_seal(char *page) noexcept nogil:
@@ -78,7 +78,7 @@ cdef class Meta:
             if faults[i] == 0 and (best < 0 or slots[i].sequence > slots[best].sequence):
                 best = i
         for i in range(2):
-            if faults[i] == 2 and (best < 0 or slots[i].sequence > slots[best].sequence):
+            if faults[i] == SLOT_NEWER and (best < 0 or slots[i].sequence > slots[best].sequence):
                 raise FormatError(f"{fsdecode(self.path)} has a newer format; nothing was changed; "
                                   "use the dengine version that wrote it, or a later one")
         if best < 0:

@@ -19,9 +19,9 @@ from dengine._core.disk.jobs cimport SEGMENT_DATA, mark_decode, persist_failure,
 from dengine._core.disk.preallocation cimport Preallocator, Segment, segment_free, segment_new
 from dengine._core.disk.record cimport (ENTRY_CONFIG, RECORD_END, RECORD_KIND, RECORD_OK, Record,
                                         record_check)
-from dengine._core.disk.segments cimport (SEGMENT_FORMAT, UNIT, SegmentHeader, chain_start,
-                                          header_decode, header_encode, offset_of,
-                                          segment_add_record)
+from dengine._core.disk.segments cimport (HEADER_BLANK, HEADER_NEWER, SEGMENT_FORMAT, UNIT,
+                                          SegmentHeader, chain_start, header_decode, header_encode,
+                                          offset_of, segment_add_record)
 
 from dengine._core.disk.preallocation import segment_name
 from dengine.errors import FormatError
@@ -313,10 +313,11 @@ cdef class Recovery:
             self.io.no_readahead(self.io.ctx, fd)       # the log may append to this file
         read(self.segments, fd, self.window, PAGE, 0)
         fault = header_decode(self.window, &h)
-        if fault == 3:
+        if fault == HEADER_NEWER:
             raise FormatError(f"{self.name(epoch)} has a newer format; nothing was changed; use "
                               "the dengine version that wrote it, or a later one")
-        if (fault == 1 and newest and size >= SEGMENT_DATA and size % PAGE == 0 and not was_synced
+        if (fault == HEADER_BLANK and newest and size >= SEGMENT_DATA and size % PAGE == 0
+                and not was_synced
                 and is_blank(self.segments, fd, 0, size)):      # otherwise it may hold records
             self.prealloc.prepared = segment_new(epoch, size, fd)   # zero-filled and unused
             self.prealloc.zeroed = size
@@ -333,9 +334,9 @@ cdef class Recovery:
                                        "rewriting the header")
         if fault or not (self.contains_anchor(&h) or self.restart_at_anchor(&h)):
             # A blank segment with a lower epoch may just be unused; the next anchor will show.
-            if was_synced and (fault != 1 or epoch == self.found.mark.epoch):
+            if was_synced and (fault != HEADER_BLANK or epoch == self.found.mark.epoch):
                 self.suspect(self.describe_gap(epoch, fault, h.anchor_index))
-            elif fault != 1:
+            elif fault != HEADER_BLANK:
                 self.found.warnings.append(f"{segment_name(epoch)} was never synced and is ignored")
             return self.mark_stale(epoch)
         s = segment_new(epoch, h.size, fd)              # ignore bytes appended by other programs

@@ -21,6 +21,11 @@ cdef enum ReadFault:            # errors when reading records back; positive val
     TRUNCATED = -1              # the file ends before the records
     CHANGED = -2                # the records differ from what was written
 
+cdef enum HeaderFault:
+    HEADER_BLANK = 1            # the segment was never used
+    HEADER_DAMAGED = 2
+    HEADER_NEWER = 3            # it has a newer format
+
 cdef packed struct SegmentHeader:
     uint64_t magic
     uint32_t format
@@ -128,8 +133,7 @@ cdef class Segments:
 cdef size_t measure(const Segment *s, uint64_t first, uint64_t last, size_t max_bytes,
                     uint64_t *count) noexcept
 
-# Encode or decode a segment header. header_decode returns 0 if it is valid, 1 if blank (never
-# used), 2 if damaged, and 3 if it has a newer format.
+# Encode or decode a segment header. header_decode returns 0 or a HeaderFault.
 cdef void header_encode(char *page, const Segment *s, uint64_t cluster,
                         uint64_t incarnation) noexcept
 cdef int header_decode(const char *page, SegmentHeader *out) noexcept

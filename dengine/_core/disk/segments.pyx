@@ -435,10 +435,10 @@ cdef int header_decode(const char *page, SegmentHeader *out) noexcept:
         if page[i] != 0:
             break
     else:
-        return 1
+        return HEADER_BLANK
     if out.magic != SEGMENT_MAGIC or out.crc != header_crc(page, out.format):
-        return 2
-    return 3 if out.format > FORMAT(SEGMENT_FORMAT) else 0
+        return HEADER_DAMAGED
+    return HEADER_NEWER if out.format > FORMAT(SEGMENT_FORMAT) else 0
 
 
 cdef uint32_t chain_start(uint64_t cluster) noexcept:

@@ -3,7 +3,7 @@ from libc.stdlib cimport free, malloc
 from libc.string cimport memset, strerror
 
 from dengine._core.base.crc cimport crc32c
-from dengine._core.base.fields cimport padded
+from dengine._core.base.fields cimport NEWER_FORMAT, padded
 from dengine._core.base.interfaces cimport MAX_RECORD, PAGE as PAGE_BYTES, RECORD_HEADER, Position
 from dengine._core.base.kernel cimport kernel
 from dengine._core.disk.hard_state cimport EXTENSION_AT, MetaSlot, SlotExtension, slot_decode
@@ -219,7 +219,7 @@ cdef class Reader:
         if bad and not self.bad_payload:
             self.bad_payload = r.index
             self.bad_payload_at = self.offset
-            self.newer = bad == -2
+            self.newer = bad == NEWER_FORMAT
         for i in range(r.length, padded(r.length)):
             if at[i] and not self.padding:
                 self.padding = self.offset
@@ -231,7 +231,7 @@ cdef class Reader:
 
 
 cdef int payload_fault(const char *record) noexcept nogil:
-    """Return 0 if the payload is valid, -1 if it is malformed, -2 if it has a newer format."""
+    """Return 0 if the payload is valid, -1 if it is malformed, or NEWER_FORMAT."""
     cdef const Record *r = <const Record *>record
     cdef size_t n = r.length - RECORD_HEADER
     cdef Command c
@@ -242,7 +242,7 @@ cdef int payload_fault(const char *record) noexcept nogil:
     cdef uint32_t version
     if is_switch(r.kind):
         return switch_decode(record + RECORD_HEADER, n, &version) or (
-            -2 if version > MAX_VERSION else 0)
+            NEWER_FORMAT if version > MAX_VERSION else 0)
     if r.kind == ENTRY_TICK:
         return tick_decode(record + RECORD_HEADER, n, &clock, &horizon)
     if r.kind == ENTRY_RENEWAL:

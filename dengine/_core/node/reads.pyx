@@ -5,13 +5,18 @@ from libc.stdlib cimport calloc, free
 from dengine._core.base.interfaces cimport LEASE, OK, RENEWAL
 from dengine._core.base.memory cimport grown
 
+cdef enum:                      # indexes of Reads.open_group
+    LINEARIZABLE_READS = 0
+    LEASE_READS = 1
+    RENEWALS = 2
+
 
 cdef class Reads:
     def __cinit__(self):
         self.groups = NULL
-        self.open_group[0] = NULL
-        self.open_group[1] = NULL
-        self.open_group[2] = NULL
+        self.open_group[LINEARIZABLE_READS] = NULL
+        self.open_group[LEASE_READS] = NULL
+        self.open_group[RENEWALS] = NULL
 
     def __dealloc__(self):
         cdef size_t i, j
@@ -22,13 +27,14 @@ cdef class Reads:
         free(self.groups)
 
     cdef int add(self, Waiter waiter) except -1:
-        cdef int policy = 1 if waiter.policy == LEASE else 2 if waiter.policy == RENEWAL else 0
-        cdef Group *g = self.open_group[policy]
-        cdef size_t size = len(waiter.key) if policy == 2 else 0
+        cdef int kind = (LEASE_READS if waiter.policy == LEASE
+                         else RENEWALS if waiter.policy == RENEWAL else LINEARIZABLE_READS)
+        cdef Group *g = self.open_group[kind]
+        cdef size_t size = len(waiter.key) if kind == RENEWALS else 0
         if g == NULL or g.bytes + size > RENEWED_BYTES:
             g = self.new_group()
             g.policy = waiter.policy
-            self.open_group[policy] = g
+            self.open_group[kind] = g
         if g.count == g.capacity:
             g.waiters = <PyObject **>grown(g.waiters, g.count + 1, &g.capacity,
                                            sizeof(PyObject *), 4)
@@ -53,9 +59,9 @@ cdef class Reads:
         return g
 
     cdef void close_groups(self) noexcept:
-        self.open_group[0] = NULL
-        self.open_group[1] = NULL
-        self.open_group[2] = NULL
+        self.open_group[LINEARIZABLE_READS] = NULL
+        self.open_group[LEASE_READS] = NULL
+        self.open_group[RENEWALS] = NULL
 
     cdef Group *find(self, uint64_t ticket) noexcept:
         cdef size_t i

@@ -5,9 +5,9 @@ This module only computes configurations. It does not depend on the log or on Ra
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.string cimport memcpy
 
-from dengine._core.base.fields cimport (Reader, Writer, put_bytes, put_u8, put_u16, put_u32,
-                                        put_u64, read_from, take_bytes, take_u8, take_u16, take_u32,
-                                        take_u64)
+from dengine._core.base.fields cimport (NEWER_FORMAT, Reader, Writer, put_bytes, put_u16, put_u32,
+                                        put_u64, put_u8, read_from, take_bytes, take_u16, take_u32,
+                                        take_u64, take_u8)
 
 from dengine.errors import InvariantError
 
@@ -59,7 +59,7 @@ cdef int members_decode(const char *p, size_t n, Members *out) noexcept nogil:
     cdef int i
     read_from(&r, p, n)
     if take_u16(&r) != CONFIG_VERSION:
-        return -2
+        return NEWER_FORMAT
     out.count = take_u16(&r)
     out.min_timeout_ms = take_u32(&r)
     if r.bad or out.count == 0 or out.count > MAX_MEMBERS:
@@ -75,7 +75,7 @@ cdef int members_decode(const char *p, size_t n, Members *out) noexcept nogil:
         if r.bad or out.id[i] == 0 or (i and out.id[i] <= out.id[i - 1]):
             return -1
         if not are_valid_flags(out.flags[i]):
-            return -2
+            return NEWER_FORMAT
         memcpy(out.address[i], address, out.address_size[i])
     return 0 if r.at == r.end else -1
 

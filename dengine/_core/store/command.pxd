@@ -29,7 +29,7 @@
 from cpython.bytes cimport PyBytes_CheckExact
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
-from dengine._core.base.fields cimport Reader, Writer, put_bytes, take_bytes
+from dengine._core.base.fields cimport NEWER_FORMAT, Reader, Writer, put_bytes, take_bytes
 from dengine._core.base.interfaces cimport (MAX_KEY, MAX_VALUE, V2_MAX_COMMAND, V2_MAX_VALUE,
                                             likely, unlikely)
 from dengine._core.store.tokens cimport SWAP
@@ -110,7 +110,7 @@ cdef bytes bytes_of(object x)
 cdef inline bytes text(object x):
     return <bytes>x if likely(PyBytes_CheckExact(x)) else bytes_of(x)
 
-# Return 0 on success, -1 for a malformed command, or -2 for an op from a newer format.
+# Return 0 on success, -1 for a malformed command, or NEWER_FORMAT for an unknown op.
 cdef int command_decode(const char *p, size_t n, Command *out) noexcept nogil
 
 cdef inline uint8_t min_version(const Command *c, size_t n) noexcept nogil:
@@ -135,7 +135,7 @@ cdef inline int take_change(Reader *r, Command *out) noexcept nogil:
     cdef const Change *c = <const Change *>take_bytes(r, sizeof(Change))
     out.op = GET if unlikely(c == NULL) else c.op
     if unlikely(out.op != PUT and out.op != DELETE):
-        return -1 if r.bad else -2
+        return -1 if r.bad else NEWER_FORMAT
     out.key_size = c.key_size
     out.value_size = c.value_size
     out.lease = out.ttl = 0

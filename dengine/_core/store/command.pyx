@@ -2,8 +2,8 @@
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.string cimport memcpy, memset
 
-from dengine._core.base.fields cimport (Reader, Writer, put_bytes, put_u8, put_u32, put_u64,
-                                        read_from, take_u8, take_u32, take_u64)
+from dengine._core.base.fields cimport (NEWER_FORMAT, Reader, Writer, put_bytes, put_u32, put_u64,
+                                        put_u8, read_from, take_u32, take_u64, take_u8)
 from dengine._core.base.interfaces cimport MAX_COMMAND, MAX_KEY, MAX_VALUE, V2_MAX_VALUE, unlikely
 from dengine._core.store.leases cimport LEASE_TTL_MAX, is_valid_custom_id
 from dengine._core.store.tokens cimport MAX_NAME, MAX_TOKEN, TOKEN_DIGEST
@@ -157,7 +157,7 @@ cdef int take_fields(const char *p, size_t n, Command *out) noexcept nogil:
         out.value_size = take_u32(&r)
         out.value = take_bytes(&r, out.value_size)
         r.bad |= (out.compare > SWAP or out.key_size == 0 or out.key_size > MAX_NAME
-                  or out.value_size > MAX_TOKEN + TOKEN_DIGEST * (out.compare == SWAP))
+                  or out.value_size > MAX_TOKEN + (TOKEN_DIGEST if out.compare == SWAP else 0))
     elif op == REGISTER:
         out.node = take_u64(&r)
         out.incarnation = take_u64(&r)
@@ -169,7 +169,7 @@ cdef int take_fields(const char *p, size_t n, Command *out) noexcept nogil:
     elif op == UPGRADE:
         pass
     else:
-        return -2
+        return NEWER_FORMAT
     return -1 if r.bad or r.at != r.end else 0
 
 
@@ -320,7 +320,7 @@ cdef bytes encode_token(uint8_t mode, bytes name, bytes record):
     cdef size_t k = PyBytes_GET_SIZE(name), n = PyBytes_GET_SIZE(record)
     cdef Writer w
     cdef bytes out
-    if k == 0 or k > MAX_NAME or n > MAX_TOKEN + TOKEN_DIGEST * (mode == SWAP):
+    if k == 0 or k > MAX_NAME or n > MAX_TOKEN + (TOKEN_DIGEST if mode == SWAP else 0):
         raise TooLargeError(f"a token may have a name of 1 to {MAX_NAME} bytes and up to "
                             f"{MAX_TOKEN} bytes of permissions, not {k} and {n}; use a shorter "
                             "name or fewer prefixes")

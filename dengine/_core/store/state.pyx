@@ -5,7 +5,7 @@ from libc.stdint cimport int32_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
 from dengine._core.base.fault cimport FAILPOINT
-from dengine._core.base.fields cimport Reader, padded
+from dengine._core.base.fields cimport NEWER_FORMAT, Reader, padded
 from dengine._core.base.interfaces cimport (CONFLICT, KEYS_FULL, LEASE_GONE, LOCK_KEY, MAX_KEY,
                                             MISMATCH, MISSING, OK, RECORD_HEADER, Item, Waiter,
                                             unlikely)
@@ -102,7 +102,7 @@ cdef class ReplicatedState:
         if unlikely(r.index != self.applied + 1):
             raise InvariantError(f"entry {r.index} applied after {self.applied}")
         if r.kind == ENTRY_COMMAND:
-            if unlikely(e.error == -2):
+            if unlikely(e.error == NEWER_FORMAT):
                 raise FormatError(f"entry {r.index} contains a command from a newer version; the "
                                   "node is stopping with its data intact; upgrade and restart it")
             if unlikely(e.error):

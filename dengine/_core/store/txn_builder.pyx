@@ -19,8 +19,8 @@ from dengine._core.store.scan cimport after, lower_of
 from dengine._core.store.txn_codec cimport (ADD, CLEAR, COUNT, CREATED, EQUAL, GREATER, LEASED,
                                             LESS, LIST, MAX_OPERATIONS, MODIFIED, NEST, NEWEST,
                                             NOT_EQUAL, OLDEST, ONLY_COUNT, ONLY_KEYS, READ, REMOVE,
-                                            REVERSE, SET, TIME_BYTES, TIMED, TOUCH, TOUCHES, TTL,
-                                            VALUE, VERSION, CompareHeader, Operation,
+                                            REPORT_FOUND, REVERSE, SET, TIMED, TIME_BYTES, TOUCH,
+                                            TOUCHES, TTL, VALUE, VERSION, CompareHeader, Operation,
                                             OperationHeader, Parts, TxnHeader, take_operation,
                                             take_parts)
 
@@ -205,7 +205,7 @@ cdef TxnBuilder begin_single_write(object key, object if_revision, object fence,
                                    bint exists=False):
     """Return a builder with the comparisons of a single write: the fence, then the revisions."""
     cdef TxnBuilder builder = TxnBuilder.__new__(TxnBuilder)
-    builder.open(1)
+    builder.open(REPORT_FOUND)
     if fence is not None:
         compare_fence(builder, fence)
     if exists:

@@ -142,7 +142,7 @@ cdef inline bint take_operation(Reader *r, Operation *out) noexcept nogil:
     return not r.bad
 
 # Validate a whole transaction up front, so that applying it cannot stop at malformed data. Return 0
-# if valid, -1 if malformed, or -2 for a newer format. Sets `largest` to the largest value size.
+# if valid, -1 if malformed, or NEWER_FORMAT. Sets `largest` to the largest value size.
 cdef int check_parts(Reader *r, uint32_t *largest) noexcept nogil
 # Return whether all operations are deletes. With `reads`, reads are allowed alongside a delete.
 cdef bint parts_only_delete(Reader r, bint reads) noexcept nogil

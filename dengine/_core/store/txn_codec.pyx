@@ -1,7 +1,7 @@
 """Validates encoded transactions. See txn_codec.pxd."""
 from libc.string cimport memcmp
 
-from dengine._core.base.fields cimport read_from
+from dengine._core.base.fields cimport NEWER_FORMAT, read_from
 
 cdef struct Totals:             # over a transaction, including nested ones
     uint32_t count              # comparisons and operations
@@ -22,7 +22,7 @@ cdef int check_all(Reader *r, Totals *totals, bint nested) noexcept nogil:
     cdef int error
     take_parts(r, &parts)
     if parts.flags >= (TOUCHES if nested else UNKNOWN_FLAG):
-        return -2
+        return NEWER_FORMAT
     if r.bad or r.at != r.end:
         return -1
     error = check_comparisons(&parts.compares, totals)
@@ -39,7 +39,7 @@ cdef int check_comparisons(Reader *r, Totals *totals) noexcept nogil:
         totals.count += 1
         if (c.head.target >= TARGETS or c.head.relation >= RELATIONS or c.head.ranged > 1
                 or c.head.zero):
-            return -2
+            return NEWER_FORMAT
         if (not is_valid_range(c.key, c.head.key_size, c.end, c.head.end_size, c.head.ranged)
                 or c.head.value_size > (MAX_VALUE if c.head.target == VALUE else 0)
                 or (c.head.target == VALUE and c.head.number)
@@ -59,7 +59,7 @@ cdef int check_operations(Reader *r, Totals *totals, bint nested) noexcept nogil
         kind = op.head.kind
         if (kind == 0 or kind >= OPERATION_KINDS or op.head.zero
                 or op.head.flags & ~allowed_flags(kind)):
-            return -2
+            return NEWER_FORMAT
         if totals.count > MAX_OPERATIONS:
             return -1
         totals.flags |= (TIMED if op.head.flags & TTL else 0) | (TOUCHES if kind == TOUCH else 0)

@@ -125,8 +125,8 @@ class Keys:
     async def compact(self, request: Any) -> dict[str, Any]:
         if request.revision < 0:
             raise compacted()
-        if why := await history.compact(self.engine, max(0, request.revision - 1)):
-            raise compacted() if why == 1 else future_revision()
+        if refusal := await history.compact(self.engine, max(0, request.revision - 1)):
+            raise compacted() if refusal == history.ALREADY_COMPACTED else future_revision()
         return {}
 
     async def run_single(self, kind: str, request: Any, caller: Caller) -> dict[str, Any]:
