@@ -34,7 +34,7 @@ cdef class MemoryLimit:
         self.configured = configured
         self.limit = max(configured, 0)
         self.cgroups = cgroups
-        self.state = machine
+        self.machine = machine
 
     cdef int check(self, const Io *io, KV kv, uint64_t written, uint64_t now_us) except -1:
         cdef int64_t data = kv.bytes + KEY_OVERHEAD * kv.count, margin
@@ -111,7 +111,7 @@ cdef class MemoryLimit:
         """The machine is low on memory from a tenth left, until an eighth is available again."""
         cdef char text[FILE_BYTES]
         cdef int64_t total
-        if read_file(self.state, text):
+        if read_file(self.machine, text):
             total = number_after(text, b"\nMemTotal:", 0)
             self.machine_low = number_after(text, b"\nMemAvailable:", total) < (
                 total // (8 if self.machine_low else 10))
