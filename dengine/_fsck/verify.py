@@ -359,7 +359,7 @@ class Verification(Findings):
 
     def reject(self, s: Segment, is_synced: bool) -> None:
         """Handle a segment that does not continue the chain. If it was synced, that is damage."""
-        what = ("its header is damaged", "its header does not continue the log")[s.fault == OK]
+        what = "its header is damaged" if s.fault else "its header does not continue the log"
         if is_synced and (s.fault != BLANK or s.epoch == self.mark["epoch"]):
             s.state = "damaged" if s.fault else "out of place"
             self.suspects.append(self.describe_gap(s))

@@ -46,7 +46,8 @@ class DivergenceDetector:
     """Compares this node's state with those of its peers.
 
     `send` appends an internal command to the log. `in_child(work, done)` runs `work` in a child
-    process and passes the result to `done`. `is_single_node` returns whether the node is the only member.
+    process and passes the result to `done`. `is_single_node` returns whether the node is the only
+    member.
     """
 
     def __init__(

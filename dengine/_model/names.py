@@ -6,5 +6,7 @@ START_FILE = "start"  # locked while a process starts the node of a shared store
 LOG_FILE = "node.log"  # of that node
 CLOCK_FILE = "clock"  # for the setting cluster.count_downtime
 DELETIONS_FILE = "deletions"  # lets etcd watches resume after a restart
-WAITERS = b"/lock@"  # separates a lock's name from the lease ID of a holder or waiter
+# Separates a lock's name from the lease id in a key. Names must not contain it, so the prefix of
+# lock "a" covers neither the keys of lock "a/b" nor ordinary keys.
+WAITERS = b"/lock@"
 MSGPACK = "application/msgpack"

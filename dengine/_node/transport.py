@@ -202,13 +202,13 @@ def wake(waiting: asyncio.Future[None]) -> None:
 def explain_refusal(error: ssl.SSLError) -> str:
     """Return why the handshake of an incoming connection failed."""
     why = getattr(error, "verify_message", "")
-    reason = str(error.reason or error).replace("_", " ").lower()
+    code = error.reason or ""  # OpenSSL's name, such as TLSV1_ALERT_UNKNOWN_CA
     if why:
         return f"its certificate is not trusted: {why}"
-    if "did not return a certificate" in reason:
+    if code == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
         return "it sent no certificate"
-    if "alert" in reason:
-        return f"it does not trust the certificate of this node ({reason})"
+    if "ALERT" in code:
+        return f"it does not trust the certificate of this node ({code.replace('_', ' ').lower()})"
     return explain_tls_error(error)
 
 

@@ -46,8 +46,6 @@ from dengine.errors import (
 log = logging.getLogger("dengine.locks")
 T = TypeVar("T")
 
-# Separates a lock's name from the lease id in a key. Names must not contain it, so the prefix of
-# lock "a" covers neither the keys of lock "a/b" nor ordinary keys.
 MAX_NAME_BYTES = 4096 - len(WAITERS) - 16  # the lease id takes 16 hex digits
 RETRY_DELAY_S = 0.5  # delay after a transient failure
 RECHECK_S = 60.0  # a waiter rechecks its position this often, in case it missed an event

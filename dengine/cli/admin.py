@@ -106,7 +106,7 @@ def open_response(request: urllib.request.Request | str, timeout: float) -> Iter
         with error:
             raise error_from(url, error, changes=not isinstance(request, str)) from None
     except INCOMPLETE as error:
-        if RAFT.decode() in str(error):
+        if is_from_raft_port(error):
             raise errors.RequestError(
                 f"{url} is the Raft port of a node; {USE_HEALTH_PORT}"
             ) from None
@@ -127,6 +127,11 @@ def no_response(url: str, error: Exception) -> errors.UnavailableError:
         )
     advice = "" if is_tls_error(getattr(error, "reason", error)) else USE_RUNNING_NODE
     return errors.UnavailableError(f"no response from {url}: {failure_reason(error)}{advice}")
+
+
+def is_from_raft_port(error: Exception) -> bool:
+    """Return whether the peer protocol's refusal arrived in place of a status line."""
+    return isinstance(error, BadStatusLine) and RAFT.decode() in error.line
 
 
 def is_tls_error(reason: object) -> bool:
@@ -158,7 +163,7 @@ def error_from(url: str, error: urllib.error.HTTPError, *, changes: bool) -> err
                 f"{message}; the request may have succeeded, so check before retrying"
             )
         return errors.UnavailableError(message + USE_RUNNING_NODE)
-    if "/kv" in text:
+    if "/kv" in text:  # both ports use the code not_found; only their advice differs
         return errors.RequestError(f"{url} is the HTTP port of a node; {USE_HEALTH_PORT}")
     kind = (
         errors.AccessError

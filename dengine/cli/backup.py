@@ -23,6 +23,7 @@ from dengine._core.calls.store import LocalStore
 from dengine._core.inspect.reader import Reader
 from dengine._core.node import control
 from dengine._core.node.restore import restore as restore_snapshot
+from dengine._core.snapshot.file import has_foreign_header
 from dengine._fsck.scan import lock_holder
 from dengine._model.names import SOCKET_FILE
 from dengine._node.datadir import Directory, Setup, SnapshotRequest, setup_of
@@ -45,7 +46,6 @@ from dengine.cli.transfer import PROBE_S
 CHUNK_BYTES = 1 << 20
 SNAPSHOT_POLL_S = 0.005  # poll interval while a snapshot is being written
 COPY = "restore.new"  # temporary copy of a backup read from standard input, in the new directory
-NOT_A_SNAPSHOT = "the header is not that of a snapshot"  # must match the core's error message
 DECOMPRESSORS = {
     b"\x1f\x8b": "gunzip",
     b"BZh": "bunzip2",
@@ -394,12 +394,12 @@ def restore_into(file: str, name: str, data_dir: Directory, setup: Setup) -> dic
     try:
         with Bar("restore", os.path.getsize(file)) as bar:
             return restore_snapshot(os.fsencode(os.path.realpath(file)), data_dir.files, setup, bar)
-    except errors.CorruptionError as error:
+    except errors.CorruptionError:
         if decompress := decompressor_of(file):
             raise errors.StorageError(
                 f"the backup is compressed; run `{decompress} < FILE | dengine restore - DIR`"
             ) from None
-        if NOT_A_SNAPSHOT not in str(error):
+        if not has_foreign_header(file):
             raise
         raise errors.StorageError(
             f"{name} is not a dengine backup; specify a file created by `dengine backup`"

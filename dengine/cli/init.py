@@ -308,7 +308,8 @@ def example_command(plan: Plan) -> tuple[str, str] | None:
             ]
         )
     urls = shlex.quote(",".join(node.url for node in plan.nodes()))
-    return program.shell_command(), f" --endpoint {urls}" * (first.url != DEFAULT.nodes()[0].url)
+    is_default = first.url == DEFAULT.nodes()[0].url
+    return program.shell_command(), "" if is_default else f" --endpoint {urls}"
 
 
 def print_next_steps(directory: str, plan: Plan, outputs: list[Target], names: list[str]) -> None:

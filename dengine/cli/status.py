@@ -26,7 +26,6 @@ from dengine.cli.admin import failure_reason
 from dengine.cli.arguments import Seconds
 from dengine.cli.attach import attached, directory_option
 from dengine.cli.output import console
-from dengine.client._connection import RAFT
 
 PORT = "health port"
 COLUMNS = ("node", "role", "term", "level", "commit", "lag", "health", PORT)
@@ -262,7 +261,7 @@ def described(url: str, node: dict[str, Any]) -> dict[str, Any]:
 
 def why_down(error: Exception) -> str:
     """Explain why a node appears down, recognizing when the wrong port was given."""
-    if RAFT.decode() in str(error):
+    if admin.is_from_raft_port(error):
         return "this is a node's Raft port; use its http.health_port"
     if isinstance(error, HttpError) and error.status == 404:
         return "this is not a health port; use the node's http.health_port"

@@ -21,7 +21,7 @@ BY_STATUS = {row.http: row for row in reversed(ERRORS) if row.http < 500} | {
     429: OUTCOMES["TOO_BUSY"]
 }
 HEALTH = "/primary"  # appears in the health port's response to an unknown path
-NOT_FROM_NODE = "not from a node"  # marks the error for a proxy's response; see Request.explain
+NOT_FROM_NODE = "NOT_FROM_NODE"  # Error.outcome for a proxy's response; see Request.explain
 HTTP_PORT = "nothing was changed; use its HTTP port (http.port in its configuration)"
 
 
@@ -43,7 +43,8 @@ def parse_error(response: Response, write: bool, url: str) -> ErrorResponse | No
         problem = json.loads(response.body)
     if not isinstance(problem, dict):
         problem = {}
-    detail = str(problem.get("detail") or problem.get("title") or describe(response))
+    explanation = problem.get("detail") or problem.get("title")
+    detail = str(explanation or describe(response))
     if problem.get("code") == "no_json":  # from a state machine; every node would agree
         return ErrorResponse(OUTCOMES["REFUSED"], detail, errors.RequestError(detail))
     known = row_of(str(problem.get("code")), detail)
@@ -59,6 +60,8 @@ def parse_error(response: Response, write: bool, url: str) -> ErrorResponse | No
         row = OUTCOMES["OUTCOME_UNKNOWN"]  # a proxy may have tried another node first
     revision = problem.get("revision")
     error = error_of(row, detail, revision if isinstance(revision, int) else 0)
+    if not explanation and response.status < 500 and response.status not in (413, 414):
+        error.outcome = NOT_FROM_NODE
     return ErrorResponse(row, reason or detail, error)
 
 
@@ -99,7 +102,7 @@ def describe(response: Response) -> str:
         return "status 414 from a proxy; raise its limit on the size of URLs, or use shorter bounds"
     to = response.headers.get(b"location", "")
     return (
-        f"status {response.status}{to and f', to {to}'}, but {NOT_FROM_NODE}; use the HTTP "
+        f"status {response.status}{to and f', to {to}'}, but not from a node; use the HTTP "
         "port of a dengine node"
     )
 

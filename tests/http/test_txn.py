@@ -103,6 +103,7 @@ BAD: dict[bytes, str] = {
     b'{"then": [{"items": {"start": "b", "end": "a"}}]}': "In then[0]: the range ends before",
     b'{"then": [{"items": {"limit": 0}}]}': "In then[0]: limit must be an integer",
     b'{"then": [{"put": {"key_base64": "=", "value": "a"}}]}': "Key_base64 is not valid base64",
+    b'{"then": [{"txn": {"then": [{"get": {"key": ""}}]}}]}': "In then[0].then[0]: key must not",
     b'{"otherwise": [{}, {}]}': "In otherwise[0]: {} is not an operation",
     b'{"then": [{"txn": {"then": [{"txn": {}}]}}]}': "In then[0].then[0]: transactions can be",
     b'{"then": [{"txn": {"compare": [{}]}}]}': "In then[0].compare[0]: nothing to compare",

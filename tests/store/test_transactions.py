@@ -322,3 +322,21 @@ def test_range_delete_larger_than_one_operation_allows(memory: Store) -> None:
     assert memory.delete_range(end="9") == 10_002
     assert memory.delete_range(end="9") == 0
     assert perform(memory, Command("delete_range", {"limit": 3})) == (RequestError, 0)
+
+
+@pytest.mark.parametrize(
+    ("branches", "message"),
+    [
+        ({"compare": [{1: 2}]}, "compare[0]: field names must be strings"),
+        ({"then": [{b"get": {}}]}, "then[0]: field names must be strings"),
+        ({"then": [{"txn": {"then": 5}}]}, "then[0]: then must be a list of dicts, not 5"),
+        (
+            {"otherwise": [{"txn": {"then": [{"get": {"key": ""}}]}}]},
+            "otherwise[0].then[0]: key must not be empty",
+        ),
+    ],
+)
+def test_error_states_its_place_and_effect_once(memory: Store, branches: Any, message: str) -> None:
+    with pytest.raises(RequestError) as raised:
+        memory.txn(**branches)
+    assert str(raised.value) == f"in {message}; nothing was changed"

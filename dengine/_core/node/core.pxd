@@ -71,7 +71,7 @@ cdef class Core:
     cdef uint64_t stalled_commit
     cdef uint64_t stalled_us
     cdef size_t dropped_bytes
-    cdef readonly list warnings             # warnings to be logged, such as truncations at startup
+    cdef readonly list warnings             # to be logged, such as truncations at startup
 
     # Set `unavailable`. Return whether the node has just become unavailable.
     cdef bint update_availability(self, uint64_t now_us) except -1

@@ -49,6 +49,13 @@ cdef uint64_t SNAPSHOT_MAGIC = 0x70616E73656E6764   # "dgnesnap"
 
 
 # ---------------------------------------------------------------------------------------- names
+def has_foreign_header(path) -> bool:
+    """Return whether the file is long enough for a header, but does not begin like a snapshot."""
+    with open(path, "rb") as file:
+        page = file.read(PAGE)
+    return len(page) == PAGE and int.from_bytes(page[:8], "little") != SNAPSHOT_MAGIC
+
+
 def snapshot_name(uint64_t index) -> str:
     """Return the file name of the snapshot that covers the log up to `index`."""
     return f"{index:016x}.snap"
@@ -408,7 +415,7 @@ cdef class SnapshotReader:
         self.read(page, PAGE, 0)
         memcpy(h, page, sizeof(SnapshotHeader))
         if h.magic != SNAPSHOT_MAGIC:
-            self.corrupt("the header is not that of a snapshot")    # matched by cli/backup.py
+            self.corrupt("the header is not that of a snapshot")
         self.crc = header_crc(page, h.format)
         if h.format == 0 or h.crc != self.crc:
             self.corrupt("the header does not match its checksum")

@@ -210,7 +210,9 @@ cdef bytes bytes_of(object x):
 
 cdef int raise_size_error(size_t key_size, size_t value_size) except -1:
     if key_size == 0:
-        raise TooLargeError("key must not be empty")
+        error = TooLargeError("key must not be empty")
+        error.outcome = "EMPTY_KEY"
+        raise error
     if key_size > MAX_KEY:
         raise TooLargeError(f"key is too long: {key_size} bytes, the limit is {MAX_KEY}")
     raise TooLargeError(f"value is too large: {value_size} bytes, the limit is {MAX_VALUE}; "
@@ -320,7 +322,7 @@ cdef bytes encode_token(uint8_t mode, bytes name, bytes record):
     cdef size_t k = PyBytes_GET_SIZE(name), n = PyBytes_GET_SIZE(record)
     cdef Writer w
     cdef bytes out
-    if k == 0 or k > MAX_NAME or n > MAX_TOKEN + (TOKEN_DIGEST if mode == SWAP else 0):
+    if k == 0 or k > MAX_NAME or n > <size_t>(MAX_TOKEN + (TOKEN_DIGEST if mode == SWAP else 0)):
         raise TooLargeError(f"a token may have a name of 1 to {MAX_NAME} bytes and up to "
                             f"{MAX_TOKEN} bytes of permissions, not {k} and {n}; use a shorter "
                             "name or fewer prefixes")

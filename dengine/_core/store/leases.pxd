@@ -82,7 +82,7 @@ cdef inline bint is_lock_key(const char *key, uint32_t size, uint64_t lease) noe
 
 cdef class Leases:
     cdef readonly uint64_t count
-    cdef uint64_t locks                     # number of lock keys: see locks.pxd
+    cdef uint64_t locks                     # number of lock keys: see is_lock_key
     cdef uint64_t next_id                   # replicated: number of IDs generated or skipped
     # Per-process counters. ReplicatedState updates `expired`.
     cdef readonly uint64_t expired

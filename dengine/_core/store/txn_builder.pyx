@@ -291,24 +291,25 @@ cdef int write_branches(TxnBuilder builder, object compare, object then, object 
                         bint nested) except -1:
     cdef Py_ssize_t i
     builder.open(0)
-    for i, spec in enumerate(as_list(compare, "compare")):
+    for i, spec in enumerate(as_list(compare, "compare", nested)):
         try:
             read_comparison(builder, spec)
         except (RequestError, TypeError, ValueError, OverflowError) as error:
-            raise locate_error(error, f"compare[{i}]") from None
+            raise locate_error(error, f"compare[{i}]", nested) from None
     builder.next_part()
-    read_operations(builder, as_list(then, "then"), "then", nested)
+    read_operations(builder, as_list(then, "then", nested), "then", nested)
     builder.next_part()
-    read_operations(builder, as_list(otherwise, "otherwise"), "otherwise", nested)
+    read_operations(builder, as_list(otherwise, "otherwise", nested), "otherwise", nested)
     builder.next_part()
     return 0
 
 
-cdef object as_list(object x, str name):
+cdef object as_list(object x, str name, bint nested):
     if x is None:
         return ()
     if not isinstance(x, (list, tuple)):
-        raise RequestError(f"{name} must be a list of dicts, not {short_repr(x)}{UNCHANGED}")
+        message = f"{name} must be a list of dicts, not {short_repr(x)}"
+        raise RequestError(message if nested else message + UNCHANGED)      # see locate_error
     return x
 
 
@@ -318,21 +319,26 @@ cdef int read_operations(TxnBuilder builder, object operations, str name, bint n
         try:
             read_operation(builder, spec, nested)
         except (RequestError, TypeError, ValueError, OverflowError) as error:
-            raise locate_error(error, f"{name}[{i}]") from None
+            raise locate_error(error, f"{name}[{i}]", nested) from None
     return 0
 
 
-cdef object locate_error(object error, str where):
+cdef object locate_error(object error, str where, bint nested):
     """Return a copy of `error` whose message says where in the transaction it occurred."""
     kind = TooLargeError if isinstance(error, TooLargeError) else RequestError
-    message = str(error)
-    if isinstance(error, TypeError) and message.startswith("Expected str"):
-        message = "field names must be strings"
-    if not message.endswith(UNCHANGED):
-        message += UNCHANGED
-    if message.startswith(("in compare[", "in then[", "in otherwise[")):    # from a nested one
-        return kind(f"in {where}.{message[3:]}")
-    return kind(f"in {where}: {message}")
+    if nested:                                  # the enclosing transaction completes the message
+        located = kind(str(error))
+        located.inner_path = f".{where}"
+    else:
+        located = kind(f"in {where}{getattr(error, 'inner_path', '')}: {error}{UNCHANGED}")
+    located.outcome = getattr(error, "outcome", "")
+    return located
+
+
+cdef inline str field_name(object name):
+    if unlikely(type(name) is not str) and name is not None:    # None is an unknown field
+        raise RequestError("field names must be strings")
+    return <str>name
 
 
 cdef int read_comparison(TxnBuilder builder, object spec) except -1:
@@ -344,7 +350,8 @@ cdef int read_comparison(TxnBuilder builder, object spec) except -1:
     if not isinstance(spec, dict):
         raise RequestError(f"{short_repr(spec)} is not a comparison; use a dict such as "
                            '{"key": "a", "revision": 5}')
-    for name, argument in (<dict>spec).items():
+    for given, argument in (<dict>spec).items():
+        name = field_name(given)
         if name == "key":
             key_argument = argument
             ranged = False
@@ -397,14 +404,13 @@ cdef object parse_relation(str field, dict expected, uint8_t *relation):
 
 
 cdef int read_operation(TxnBuilder builder, object spec, bint nested) except -1:
-    cdef str name
-    cdef object argument
+    cdef object name, argument
     if not isinstance(spec, dict) or len(<dict>spec) != 1:
         raise RequestError(f"{short_repr(spec)} is not an operation; use a dict with one of "
                            f"{', '.join(FIELDS)}, "
                            'such as {"get": {"key": "a"}}')
     for name, argument in (<dict>spec).items():
-        return read_named(builder, name, argument, nested)
+        return read_named(builder, field_name(name), argument, nested)
 
 
 cdef int read_named(TxnBuilder builder, str name, object argument, bint nested) except -1:

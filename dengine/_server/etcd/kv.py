@@ -324,7 +324,7 @@ class Plan:
 
     async def run(self, txn: Any, size: int, caller: Caller) -> dict[str, Any] | None:
         """Return the response fields, or None, without writing, if `current_rows` are stale."""
-        command, branches = await offload(size, self.command, txn)
+        command, (then, otherwise) = await offload(size, self.command, txn)
         command = await restricted(self.engine, caller, command)
         keep = reserve_results(self.engine, command)
         try:
@@ -348,7 +348,7 @@ class Plan:
             if not succeeded:
                 return None
             succeeded, values = values[0]
-        taken = branches[not succeeded]
+        taken = then if succeeded else otherwise
         if taken.error is not None:
             raise taken.error
         results = Results(values)
@@ -380,7 +380,7 @@ class Plan:
                 )
             )
             for request, (succeeded, _) in zip(
-                nested[not found.succeeded], found.results or (), strict=False
+                nested[0] if found.succeeded else nested[1], found.results or (), strict=False
             ):
                 for inner, success, error in self.inner:
                     if inner is request and success == succeeded:
@@ -475,8 +475,8 @@ class Plan:
                 "etcdserver: ignore_value and ignore_lease are not "
                 "supported together with a nested transaction",
             )
-        branches = [self.branch(request.success), self.branch(request.failure)]
-        for branch, success in zip(branches, (True, False), strict=True):
+        then, otherwise = self.branch(request.success), self.branch(request.failure)
+        for branch, success in ((then, True), (otherwise, False)):
             if branch.error is not None:
                 branch.native.extend(FAILING_OPERATIONS)
                 self.inner.append((request, success, branch.error))
@@ -485,7 +485,7 @@ class Plan:
         def read(results: Results) -> dict[str, Any]:
             succeeded, inner = next(results.values)
             outer, results.values = results.values, iter(inner)
-            responses = [each(results) for each in branches[not succeeded].reads]
+            responses = [each(results) for each in (then if succeeded else otherwise).reads]
             results.values = outer
             return {"response_txn": {"header": {}, "succeeded": succeeded, "responses": responses}}
 
@@ -493,8 +493,8 @@ class Plan:
             {
                 "txn": {
                     "compare": compare,
-                    "then": branches[0].native,
-                    "otherwise": branches[1].native,
+                    "then": then.native,
+                    "otherwise": otherwise.native,
                 }
             }
         ], read

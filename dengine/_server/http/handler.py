@@ -169,7 +169,8 @@ def problem_response(
 def error_response(error: Error, code: str) -> Response:
     """Return the problem response for an error, from the outcome table. A RequestError without a
     row there becomes a 400 with the given `code`."""
-    row = OUTCOMES.get(error.outcome)
+    # The code and advice of EMPTY_KEY are only for the compiled routes of single keys.
+    row = None if error.outcome == "EMPTY_KEY" else OUTCOMES.get(error.outcome)
     if row is None and isinstance(error, RequestError):
         return problem_response(f"{sentence(str(error))}.", code, 400)
     row = row or OUTCOMES["HAS_STOPPED"]

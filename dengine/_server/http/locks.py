@@ -8,7 +8,7 @@ from urllib.parse import quote
 import msgspec
 
 from dengine._core.calls.leases import predecessor
-from dengine._recipes.locks import WAITERS
+from dengine._model.names import WAITERS
 from dengine._security.permissions import authorize
 from dengine._server.http.handler import Request, Response, error_response
 from dengine._server.http.ranges import number

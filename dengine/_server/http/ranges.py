@@ -200,7 +200,7 @@ def number(name: str, fields: dict[str, bytes], maximum: int) -> int | None:
         longer = f"; read a longer range in pages, or as a stream with Accept: {LINES}"
         raise RequestError(
             f"the parameter {name}={abbreviated(value)} must be a number from 0 to "
-            f"{maximum}{longer * (maximum == MAX_PAGE_ITEMS)}"
+            f"{maximum}{longer if maximum == MAX_PAGE_ITEMS else ''}"
         )
     return int(value)
 

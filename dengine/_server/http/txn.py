@@ -73,11 +73,7 @@ class Transactions:
             operations, write = await offload(len(request.body), self.parse, request)
             result = await commit(self.engine, request, write)
         except Error as error:
-            if (
-                isinstance(error, TooLargeError)
-                and error.outcome not in OUTCOMES
-                and "empty" not in str(error)
-            ):  # an empty key is a TooLargeError too
+            if isinstance(error, TooLargeError) and error.outcome not in OUTCOMES:
                 return problem_response(f"{sentence(str(error))}.", "transaction_too_large", 413)
             return error_response(error, "bad_json")
         return Response(
@@ -209,7 +205,9 @@ def encode_response(operations: list[Any], result: TxnResult) -> Iterator[bytes]
     if result.results is None:
         yield b"null"
     else:
-        yield from results(operations[2 - result.succeeded], result.results, result.revision)
+        _, then, otherwise = operations
+        taken = then if result.succeeded else otherwise
+        yield from results(taken, result.results, result.revision)
     yield b"}"
 
 
@@ -228,7 +226,7 @@ def results(operations: Any, given: list[Any], revision: int) -> Iterator[bytes]
             yield b"}"
         elif name in ("items", "keys"):
             yield b'{"items":['
-            yield from (b"," * (i > 0) + encode(item(each)) for i, each in enumerate(raw))
+            yield from ((b"," if i else b"") + encode(item(each)) for i, each in enumerate(raw))
             yield b"]}"
         elif name in ("get", "entry"):
             yield encode(raw and item(raw))

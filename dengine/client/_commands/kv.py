@@ -65,7 +65,7 @@ class Request(NamedTuple, Generic[T]):
             return conflict(*self.condition, error.revision)
         if isinstance(error, errors.LeaseLostError) and self.fence is not None:
             return fence_error(*self.fence)
-        if type(error) is errors.RequestError and NOT_FROM_NODE in str(error):
+        if type(error) is errors.RequestError and error.outcome == NOT_FROM_NODE:
             path = unquote(self.path.partition("?")[0])
             what = (
                 "a NUL byte (%00 in the path)"

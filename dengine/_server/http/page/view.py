@@ -312,7 +312,8 @@ def quantile(bounds: list[float], counts: list[int], part: float) -> str:
     seconds = seconds_of(bounds, counts, part)
     if seconds is None:
         return UNKNOWN
-    return f"{'over ' * (part * sum(counts) > sum(counts[:-1]))}{duration(seconds)}"
+    in_last_bucket = part * sum(counts) > sum(counts[:-1])  # which has no upper bound
+    return f"over {duration(seconds)}" if in_last_bucket else duration(seconds)
 
 
 def line(samples: list[Sample], values: Sequence[float | None], top: float) -> str:
