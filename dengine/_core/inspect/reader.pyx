@@ -3,7 +3,7 @@ from libc.stdlib cimport free, malloc
 from libc.string cimport memset, strerror
 
 from dengine._core.base.crc cimport crc32c
-from dengine._core.base.fields cimport padded
+from dengine._core.base.fields cimport NEWER_FORMAT, padded
 from dengine._core.base.interfaces cimport MAX_RECORD, PAGE as PAGE_BYTES, RECORD_HEADER, Position
 from dengine._core.base.kernel cimport kernel
 from dengine._core.disk.hard_state cimport EXTENSION_AT, MetaSlot, SlotExtension, slot_decode
@@ -13,7 +13,7 @@ from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_RENEW
 from dengine._core.disk.segments cimport UNIT, SegmentHeader, header_decode
 from dengine._core.raft.members cimport Members, members_decode
 from dengine._core.snapshot.file cimport SnapshotReader
-from dengine._core.store.command cimport (BATCH, COMPACT, GRANT, LEVEL, MACHINE_COMMAND, PUT,
+from dengine._core.store.command cimport (BATCH, COMPACT, GRANT, MACHINE_COMMAND, MAX_VERSION, PUT,
                                           PUT_IF, REGISTER, REVOKE, TOKEN, TXN, UPGRADE, Command,
                                           command_decode, jump_decode, renewal_decode,
                                           switch_decode, take_change, tick_decode)
@@ -219,7 +219,7 @@ cdef class Reader:
         if bad and not self.bad_payload:
             self.bad_payload = r.index
             self.bad_payload_at = self.offset
-            self.newer = bad == -2
+            self.newer = bad == NEWER_FORMAT
         for i in range(r.length, padded(r.length)):
             if at[i] and not self.padding:
                 self.padding = self.offset
@@ -231,7 +231,7 @@ cdef class Reader:
 
 
 cdef int payload_fault(const char *record) noexcept nogil:
-    """Return 0 if the payload is valid, -1 if it is malformed, -2 if it has a newer format."""
+    """Return 0 if the payload is valid, -1 if it is malformed, or NEWER_FORMAT."""
     cdef const Record *r = <const Record *>record
     cdef size_t n = r.length - RECORD_HEADER
     cdef Command c
@@ -239,9 +239,10 @@ cdef int payload_fault(const char *record) noexcept nogil:
     cdef uint64_t jump, clock, horizon
     cdef const char *ids
     cdef size_t count
-    cdef uint32_t level
+    cdef uint32_t version
     if is_switch(r.kind):
-        return switch_decode(record + RECORD_HEADER, n, &level) or (-2 if level > LEVEL else 0)
+        return switch_decode(record + RECORD_HEADER, n, &version) or (
+            NEWER_FORMAT if version > MAX_VERSION else 0)
     if r.kind == ENTRY_TICK:
         return tick_decode(record + RECORD_HEADER, n, &clock, &horizon)
     if r.kind == ENTRY_RENEWAL:
@@ -261,7 +262,7 @@ cdef dict decoded(const char *record, uint64_t offset):
     cdef uint64_t jump, clock, horizon
     cdef const char *ids
     cdef size_t count
-    cdef uint32_t level
+    cdef uint32_t version
     out = {"index": r.index, "term": r.term, "kind": KINDS[r.kind], "flags": r.flags,
            "length": r.length, "offset": offset}
     if payload_fault(record):
@@ -303,8 +304,8 @@ cdef dict decoded(const char *record, uint64_t offset):
                        &count)
         out.update(clock_ms=clock, horizon_ms=horizon, renewed=count)
     elif is_switch(r.kind):
-        switch_decode(record + RECORD_HEADER, r.length - RECORD_HEADER, &level)
-        out["level"] = level
+        switch_decode(record + RECORD_HEADER, r.length - RECORD_HEADER, &version)
+        out["level"] = version
     elif r.length > RECORD_HEADER:
         jump_decode(record + RECORD_HEADER, r.length - RECORD_HEADER, &jump)
         out["jump"] = jump

@@ -2,9 +2,9 @@
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.string cimport memcpy, memset
 
-from dengine._core.base.fields cimport (Reader, Writer, put_bytes, put_u8, put_u32, put_u64,
-                                        read_from, take_u8, take_u32, take_u64)
-from dengine._core.base.interfaces cimport LEVEL2_VALUE, MAX_COMMAND, MAX_KEY, MAX_VALUE, unlikely
+from dengine._core.base.fields cimport (NEWER_FORMAT, Reader, Writer, put_bytes, put_u32, put_u64,
+                                        put_u8, read_from, take_u32, take_u64, take_u8)
+from dengine._core.base.interfaces cimport MAX_COMMAND, MAX_KEY, MAX_VALUE, V2_MAX_VALUE, unlikely
 from dengine._core.store.leases cimport LEASE_TTL_MAX, is_valid_custom_id
 from dengine._core.store.tokens cimport MAX_NAME, MAX_TOKEN, TOKEN_DIGEST
 from dengine._core.store.txn_codec cimport (TIME_BYTES, Parts, check_parts, parts_only_delete,
@@ -157,7 +157,7 @@ cdef int take_fields(const char *p, size_t n, Command *out) noexcept nogil:
         out.value_size = take_u32(&r)
         out.value = take_bytes(&r, out.value_size)
         r.bad |= (out.compare > SWAP or out.key_size == 0 or out.key_size > MAX_NAME
-                  or out.value_size > MAX_TOKEN + TOKEN_DIGEST * (out.compare == SWAP))
+                  or out.value_size > MAX_TOKEN + (TOKEN_DIGEST if out.compare == SWAP else 0))
     elif op == REGISTER:
         out.node = take_u64(&r)
         out.incarnation = take_u64(&r)
@@ -169,7 +169,7 @@ cdef int take_fields(const char *p, size_t n, Command *out) noexcept nogil:
     elif op == UPGRADE:
         pass
     else:
-        return -2
+        return NEWER_FORMAT
     return -1 if r.bad or r.at != r.end else 0
 
 
@@ -210,7 +210,9 @@ cdef bytes bytes_of(object x):
 
 cdef int raise_size_error(size_t key_size, size_t value_size) except -1:
     if key_size == 0:
-        raise TooLargeError("key must not be empty")
+        error = TooLargeError("key must not be empty")
+        error.outcome = "EMPTY_KEY"
+        raise error
     if key_size > MAX_KEY:
         raise TooLargeError(f"key is too long: {key_size} bytes, the limit is {MAX_KEY}")
     raise TooLargeError(f"value is too large: {value_size} bytes, the limit is {MAX_VALUE}; "
@@ -305,9 +307,9 @@ cdef bytes encode_machine_command(bytes payload):
     cdef size_t n = PyBytes_GET_SIZE(payload)
     cdef Writer w
     cdef bytes out
-    if n > LEVEL2_VALUE + 8:    # the header is 8 bytes longer from cluster version 3
+    if n > V2_MAX_VALUE + 8:    # the header is 8 bytes longer from cluster version 3
         raise TooLargeError(f"the command's arguments are too large: {n} bytes, the limit is "
-                            f"{LEVEL2_VALUE}; split them across several commands")
+                            f"{V2_MAX_VALUE}; split them across several commands")
     out = new_command(COMMAND_HEADER + 4 + n, &w)
     w.at[0] = MACHINE_COMMAND
     w.at += COMMAND_HEADER
@@ -320,7 +322,7 @@ cdef bytes encode_token(uint8_t mode, bytes name, bytes record):
     cdef size_t k = PyBytes_GET_SIZE(name), n = PyBytes_GET_SIZE(record)
     cdef Writer w
     cdef bytes out
-    if k == 0 or k > MAX_NAME or n > MAX_TOKEN + TOKEN_DIGEST * (mode == SWAP):
+    if k == 0 or k > MAX_NAME or n > <size_t>(MAX_TOKEN + (TOKEN_DIGEST if mode == SWAP else 0)):
         raise TooLargeError(f"a token may have a name of 1 to {MAX_NAME} bytes and up to "
                             f"{MAX_TOKEN} bytes of permissions, not {k} and {n}; use a shorter "
                             "name or fewer prefixes")
@@ -404,15 +406,15 @@ cdef int jump_decode(const char *p, size_t n, uint64_t *jump) noexcept nogil:
     return 0
 
 
-cdef bytes encode_switch(uint32_t level):
-    return PyBytes_FromStringAndSize(<const char *>&level, sizeof(level))
+cdef bytes encode_switch(uint32_t version):
+    return PyBytes_FromStringAndSize(<const char *>&version, sizeof(version))
 
 
-cdef int switch_decode(const char *p, size_t n, uint32_t *level) noexcept nogil:
+cdef int switch_decode(const char *p, size_t n, uint32_t *version) noexcept nogil:
     if n != sizeof(uint32_t):
         return -1
-    memcpy(level, p, n)
-    return -1 if level[0] < 2 else 0            # every log starts at cluster version 1
+    memcpy(version, p, n)
+    return -1 if version[0] < 2 else 0          # every log starts at cluster version 1
 
 
 cdef bytes encode_tick(uint64_t clock_ms, uint64_t horizon_ms):
