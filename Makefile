@@ -36,7 +36,7 @@ export DENGINE_BUILD
 .PHONY: help install runnable start-cluster start-node1 start-node2 start-node3 start-nginx test \
         test-long test-portable cross sim mutants chaos torture life spec sanitize guard fuzz \
         histories released lint bench bench-quick bench-peers wheel pure-wheel wheels image docs \
-        site release clean
+        generate site release clean
 
 help: ## show this list
 	@echo "make ..."
@@ -136,9 +136,11 @@ STYLE := --filename='*.pyx,*.pxd' --max-line-length=100 \
 lint: $(INSTALLED) ## run ruff, cython-lint, pycodestyle, mypy
 	$(RUN) -m ruff check .
 	$(RUN) -m ruff format --check .
+	$(RUN) -m tests.generate --check
 	.venv/bin/cython-lint --no-pycodestyle dengine tests
 	$(RUN) -m pycodestyle $(STYLE) dengine tests
-	$(RUN) -m mypy dengine site/reference.py tests/project/typed_program.py tests/project/wheel_check.py
+	$(RUN) -m mypy dengine site/reference.py tests/project/typed_program.py tests/project/wheel_check.py \
+		tests/contract/program.py
 
 bench: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## latency and throughput against peers, four minutes: ONLY=
 	$(RUN) -m benchmarks all $(if $(ONLY),--only $(ONLY))
@@ -168,6 +170,9 @@ wheels: $(BUILT) $(INSTALLED) ## build the sdist, the pure wheel and a wheel per
 
 image: $(INSTALLED) ## test the Dockerfile without a container engine, as root: PACKAGE=
 	$(RUN) -m tests.image $(if $(PACKAGE),--package $(PACKAGE))
+
+generate: $(INSTALLED) ## derive the blocking classes from the async ones
+	$(RUN) -m tests.generate
 
 docs: $(BUILT) $(INSTALLED) ## generate docs/reference from the code
 	$(RUN) site/reference.py

@@ -19,6 +19,8 @@ from dengine._model import compat as _compat
 from dengine.version import VERSION
 
 if TYPE_CHECKING:
+    from dengine._api._async import AsyncDatabase
+    from dengine._api._sync import Database
     from dengine._connect import connect, connect_async
     from dengine._machines.base import Machine, command, query
     from dengine._model.outcomes import Outcome
@@ -50,6 +52,8 @@ if TYPE_CHECKING:
     from dengine.typed._sync import Typed, TypedTransaction, TypedWatch
 else:
     _EXPORTS = {
+        "_api._async": ("AsyncDatabase",),
+        "_api._sync": ("Database",),
         "_connect": ("connect", "connect_async"),
         "_machines.base": ("Machine", "command", "query"),
         "_recipes.interfaces": (
@@ -110,6 +114,7 @@ __all__ = [
     "AsyncBatch",
     "AsyncCache",
     "AsyncClient",
+    "AsyncDatabase",
     "AsyncLease",
     "AsyncLock",
     "AsyncMirror",
@@ -124,6 +129,7 @@ __all__ = [
     "Change",
     "Client",
     "Consistency",
+    "Database",
     "Engine",
     "Entry",
     "Event",

@@ -47,7 +47,7 @@ def connect(url: Url) -> Store | Client:
         dengine.connect("http://a:8081,b:8081,c:8081?timeout=10")
 
     The options shown are those of `open` and `Client`. A client takes its token and certificates
-    from the environment. Raises ConfigError for any other URL.
+    from the environment. Raises ConfigError for any other URL. Annotate the result as `Database`.
     """
     directory, endpoints, options = parse(url)
     if endpoints:

@@ -189,7 +189,7 @@ async def script(rng: random.Random, engine: Engine) -> bool:
         command = with_idempotency_key(command, rng.randbytes(8))
     command = command[:HEADER] + mutated(rng, command[HEADER:])
     try:
-        await engine.commit(Write(command, lambda result: result))
+        await engine._commit(Write(command, lambda result: result))
     except (errors.RequestError, errors.LeaseLostError):
         return False
     return True
@@ -258,7 +258,7 @@ async def on_node(
     """Send a round of inputs to a new node, then reopen it and compare the replayed state."""
 
     async def state(engine: Engine) -> tuple[list[Any], int, int]:
-        pin = await engine.pin()
+        pin = await engine._pin()
         return ([row for row in pin.scan(part=Part.ROWS) if not row[5]], pin.revision, pin.digest())
 
     with tempfile.TemporaryDirectory(prefix="dengine-fuzz-") as directory:

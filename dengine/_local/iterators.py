@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Generator
-from typing import TYPE_CHECKING, Any, TypeVar
+from collections.abc import Awaitable
+from typing import TYPE_CHECKING, TypeVar
 
 from dengine._model.types import PAGE_BYTES, PAGE_ITEMS
 from dengine._recipes.blocking import resolve
@@ -35,8 +35,12 @@ class EngineRangeIterator(AsyncRangeIterator[T]):
                 raise StopAsyncIteration
         return self._buffer.popleft()
 
-    def __await__(self) -> Generator[Any, None, list[T]]:
-        return self._to_list().__await__()
+    async def aclose(self) -> None:
+        async with self._lock:
+            if self._scan is not None:
+                self._scan.close()
+            self._pinned = self._scan = None
+            self._buffer.clear()
 
     async def _to_list(self) -> list[T]:
         """Return all remaining items."""
@@ -50,13 +54,14 @@ class EngineRangeIterator(AsyncRangeIterator[T]):
         """Buffer the next page, and return whether it had any items."""
         if self._pinned is not None:
             pin = await self._pinned
-            if self._scan is None:  # another task may have started the scan meanwhile
+            if self._pinned is not None:  # another task may have started or closed it meanwhile
                 self._scan = self._range.scan(pin, self._part)
             self._pinned = None
         elif self._scan is not None and not self._scan.ended:
             await asyncio.sleep(0)
-        assert self._scan is not None
         async with self._lock:  # the pages of a shared Engine must be requested one by one
+            if self._scan is None:  # closed
+                return False
             page = await resolve(self._scan.take(PAGE_ITEMS, PAGE_BYTES))
         self._buffer.extend(page)
         if self._scan.ended:

@@ -5,16 +5,13 @@ The pin of a shared Engine is in another process, so its reads return awaitables
 
 from __future__ import annotations
 
-import sys
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dengine._core.store.scan import Part
-from dengine._model.arguments import check_range
 from dengine._model.types import PAGE_BYTES, PAGE_ITEMS, Page
 from dengine._recipes.blocking import resolve
 
 if TYPE_CHECKING:
-    from dengine._core.store.batch import _Bytes as Bytes
     from dengine._core.store.kv import Pin
     from dengine._core.store.scan import Scan
 
@@ -44,15 +41,3 @@ class Range(NamedTuple):
             scan.take(PAGE_ITEMS if self.limit is None else self.limit, PAGE_BYTES)
         )
         return Page(items, pin.revision, scan.bound())
-
-
-def range_of(
-    prefix: Bytes,
-    start: Bytes,
-    end: Bytes | None,
-    limit: int | None,
-    reverse: bool,
-    max_limit: int = sys.maxsize,
-) -> Range:
-    """Validate the arguments of a range read and return its Range."""
-    return Range(*check_range(prefix, start, end, limit, reverse, max_limit))

@@ -49,9 +49,9 @@ class EngineWatch(TaskWatcher, AsyncWatch):
     async def begin(self) -> Self:
         """Wait for the start revision. Raise RequestError if it is in the future."""
         if self._fresh:
-            self.skip_to((await self._engine.pin(consistency="linearizable")).revision)
+            self.skip_to((await self._engine._pin(consistency="linearizable")).revision)
         if not self._started and self.is_pending():
-            await self._engine.pin(consistency="linearizable")
+            await self._engine._pin(consistency="linearizable")
             if self.is_pending():
                 raise self.ahead_error()
         self._started = True

@@ -80,7 +80,7 @@ class AsyncRunner:
         """Run the commands that the node has applied. Raise if the program cannot replay them."""
         if len(members(self.driver)) < 2:  # a single node commits its whole log right away
             with contextlib.suppress(UnavailableError):
-                await engine.pin(consistency="linearizable")
+                await engine._pin(consistency="linearizable")
         count = get_machine_log(self.driver).count
         while self.runner.number < count and not (
             self.error or self.ended or self.runner.stuck or self.runner.missing[0]
@@ -112,7 +112,7 @@ class AsyncRunner:
         announcement = self.versions.announcement()
         while True:
             try:
-                await self.engine.pin(consistency="linearizable")
+                await self.engine._pin(consistency="linearizable")
                 self.agreement.caught_up = True
                 self.schedule_step()
                 await self.wait_settled(get_machine_log(self.driver).count)
@@ -163,7 +163,7 @@ class AsyncRunner:
         engine = self._engine()
         self.fail_waiters(
             outcome_unknown("had no final outcome when the engine was closed"),
-            ClosedError(CLOSED) if engine is None else engine.closed_error(),
+            ClosedError(CLOSED) if engine is None else engine._closed_error(),
         )
 
     def fail_waiters(self, command_error: Error, query_error: Exception) -> None:
@@ -346,7 +346,7 @@ class AsyncRunner:
             if consistency == "eventual":
                 value, ok, _, _ = await self.in_loop(partial(attempt, 0))
                 break
-            await self.engine.pin(consistency=consistency, timeout=timeout)
+            await self.engine._pin(consistency=consistency, timeout=timeout)
             await self.wait_settled(count := get_machine_log(self.driver).count)
             value, ok, number, resets = await self.in_loop(partial(attempt, count))
             await self.wait_settled(number)

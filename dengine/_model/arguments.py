@@ -5,11 +5,12 @@ Only the compiled hot paths (single-key reads and writes, transactions) do their
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from operator import index
 from reprlib import repr as shortened
-from typing import Any, TypeVar, cast, get_args
+from typing import Any, Protocol, TypeVar, cast, get_args
 
 from dengine._model.types import Bytes, Consistency
 from dengine.errors import ArgumentError, RequestError, RevisionError, TooLargeError
@@ -18,7 +19,26 @@ CONSISTENCIES = get_args(Consistency)
 MIN_TTL_S, MAX_TTL_S = 1.0, 1e9  # of a lease that is kept alive
 MAX_KEYS = 10_000  # in `get_many`, as in a transaction
 Duration = float | timedelta  # a number is in seconds
+RangeArguments = tuple[bytes, bytes, bytes, int | None, bool]  # prefix, start, end, limit, reverse
 T = TypeVar("T")
+
+
+class HeldLease(Protocol):
+    """A Lease or an AsyncLease."""
+
+    @property
+    def id(self) -> int: ...
+
+
+class HeldLock(Protocol):
+    """A Lock or an AsyncLock."""
+
+    @property
+    def fence(self) -> tuple[bytes, int]: ...
+
+
+LeaseOrId = HeldLease | int
+Fence = HeldLock | tuple[Bytes, int]  # the pair is a lock's name and fencing token
 
 
 def as_bytes(data: Bytes) -> bytes:
@@ -120,8 +140,13 @@ def check_fence(fence: Any) -> tuple[bytes, int]:
 
 
 def check_range(
-    prefix: Bytes, start: Bytes, end: Bytes | None, limit: int | None, reverse: bool, max_limit: int
-) -> tuple[bytes, bytes, bytes, int | None, bool]:
+    prefix: Bytes,
+    start: Bytes,
+    end: Bytes | None,
+    limit: int | None,
+    reverse: bool,
+    max_limit: int = sys.maxsize,
+) -> RangeArguments:
     """Return the normalized arguments of a range read, or raise TypeError or ArgumentError."""
     if limit is not None and not 0 <= index(limit) <= max_limit:
         raise ArgumentError(f"limit must be None or a number from 0 to {max_limit}, not {limit}")

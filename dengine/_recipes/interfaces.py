@@ -6,7 +6,7 @@ Compiled implementations are registered as virtual subclasses, which costs them 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
@@ -19,12 +19,16 @@ T = TypeVar("T")
 class RangeIterator(Iterator[T]):
     """A single-use iterator over a range, as returned by `items`, `keys` and `values`.
 
-    All items come from one revision, regardless of concurrent writes. A Store's iterators also
-    support `len()` and `in`. A Client's hold a connection until they are exhausted, closed with
-    `close()` or garbage collected.
+    All items come from one revision, regardless of concurrent writes. It holds that revision or a
+    connection until it is closed or garbage collected. It is false if the range is empty. A Store's
+    iterators also support `len()` and `in`.
     """
 
     __slots__ = ()
+
+    @abstractmethod
+    def close(self) -> None:
+        """End the iteration, and release the revision or the connection."""
 
 
 @public
@@ -35,6 +39,16 @@ class AsyncRangeIterator(AsyncIterator[T], Awaitable[list[T]]):
     one revision. An AsyncClient's iterators hold a connection from the first item until they are
     exhausted, closed with `aclose()` or garbage collected.
     """
+
+    @abstractmethod
+    async def aclose(self) -> None:
+        """End the iteration, and release the revision or the connection."""
+
+    def __await__(self) -> Generator[Any, None, list[T]]:
+        return self._to_list().__await__()
+
+    async def _to_list(self) -> list[T]:
+        return [item async for item in self]
 
 
 @public

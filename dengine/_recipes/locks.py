@@ -238,6 +238,8 @@ class BaseLock(ABC):
 
     def _request_timeout(self, end: float) -> float | None:
         """Return the timeout for a request that must end near `end`, or None for the default."""
+        if not getattr(self._backend, "_waits_for_nodes", True):
+            return None
         left = end - monotonic()
         return max(left, MIN_REQUEST_S) if self._timeout and left < SHORT_TIMEOUT_S else None
 
@@ -273,7 +275,7 @@ class BaseLock(ABC):
     async def _enqueue(self, key: bytes, seconds: float | None) -> Any:
         """Create our key and return its revision, the fencing token."""
         put = self._backend.put
-        if seconds and getattr(self._backend, "_has_timeouts", True):
+        if seconds:
             put = partial(put, timeout=seconds)
         try:
             return await resolve(put(key, owner(), if_revision=0, lease=self._lease.id))
@@ -465,7 +467,7 @@ def fenced(
 
 
 def lead(new_lock: Callable[[], Lock], main: Callable[..., T]) -> T:
-    """Run `main` while holding the lock, and campaign again if it is lost. See `Store.lead`."""
+    """Run `main` while holding the lock, and campaign again if it is lost. See `Database.lead`."""
     if iscoroutinefunction(main) or isasyncgenfunction(main):
         raise async_main_error()
     lock = None

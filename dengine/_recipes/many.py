@@ -1,11 +1,11 @@
-"""`get_many` and `touch`, for every store and client."""
+"""`get_many`, for every store and client."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
-from dengine._model.arguments import Duration, check_key, check_keys, seconds
+from dengine._model.arguments import check_keys
 from dengine._model.outcomes import failure
 from dengine._model.types import Bytes
 from dengine._recipes.blocking import resolve
@@ -32,17 +32,5 @@ async def from_txn(txn: Callable[..., Any], keys: Iterable[Bytes]) -> list[bytes
     reads = [{"get": {"key": key}} for key in check_keys(keys)]
     values: list[bytes | None] | None = None if reads else []
     while values is None:
-        values = (await resolve(txn((), reads))).results
+        values = (await resolve(txn(reads))).results
     return values
-
-
-async def touch(txn: Callable[..., Any], key: Bytes, ttl: Duration | None) -> bool:
-    """Replace a key's TTL. The comparison tells even a deduplicated retry whether it existed."""
-    key = check_key(key)
-    return bool(
-        (
-            await resolve(
-                txn([{"key": key, "exists": True}], [{"touch": {"key": key, "ttl": seconds(ttl)}}])
-            )
-        ).succeeded
-    )

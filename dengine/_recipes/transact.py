@@ -16,7 +16,7 @@ from contextlib import AsyncExitStack, ExitStack
 from contextvars import ContextVar
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
-from dengine._model.arguments import Duration, as_bytes, is_empty_range
+from dengine._model.arguments import Duration, LeaseOrId, as_bytes, is_empty_range
 from dengine._model.types import Bytes, public
 from dengine._system.clock import monotonic
 from dengine._system.fork_hooks import call_after_fork
@@ -112,9 +112,14 @@ class BaseTransaction:
         self._record = Record()
 
     def put(
-        self, key: Bytes, value: Bytes, *, ttl: Duration | None = None, lease: Any = None
+        self,
+        key: Bytes,
+        value: Bytes,
+        *,
+        ttl: Duration | None = None,
+        lease: LeaseOrId | None = None,
     ) -> None:
-        """Set a key when the transaction commits. `ttl` and `lease` are as in `Store.put`."""
+        """Set a key when the transaction commits. `ttl` and `lease` are as in `Database.put`."""
         self._record.writes[as_bytes(key)] = {
             "put": {
                 "key": as_bytes(key),
@@ -164,7 +169,7 @@ class Transaction(BaseTransaction):
     def items(
         self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Return the (key, value) pairs of a range in key order. See `Store.items`."""
+        """Return the (key, value) pairs of a range in key order. See `Database.items`."""
         bounds = as_bytes(prefix), as_bytes(start), as_bytes(end or b"")
         if self._record.needs_range(bounds):
             self._record.ranges[bounds] = list(self._reader.range(*bounds))
@@ -193,7 +198,7 @@ class AsyncTransaction(BaseTransaction):
     async def items(
         self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None
     ) -> list[tuple[bytes, bytes]]:
-        """Return the (key, value) pairs of a range in key order. See `Store.items`."""
+        """Return the (key, value) pairs of a range in key order. See `Database.items`."""
         bounds = as_bytes(prefix), as_bytes(start), as_bytes(end or b"")
         if self._record.needs_range(bounds):
             self._record.ranges[bounds] = list(await self._reader.range(*bounds))

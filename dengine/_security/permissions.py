@@ -80,7 +80,7 @@ def authorize_txn(
 async def restricted(engine: EngineBase, caller: Caller, command: bytes) -> bytes:
     """Return the command to submit for a caller, or raise AccessError; see `Caller.restrict`."""
     if caller.must_catch_up(command):
-        await engine.pin(consistency="linearizable")
+        await engine._pin(consistency="linearizable")
     if id := caller.denied_lease(command):
         raise forbidden_lease(caller, WRITE, id)
     return caller.restrict(command)
@@ -107,7 +107,7 @@ async def renew_leases(
     """
     if caller.may_all(WRITE, b"", None):
         return await leases.renew(engine, ids), []
-    await engine.pin(consistency="linearizable")
+    await engine._pin(consistency="linearizable")
     gone = leases.ended(engine, ids)
     denied = [id for id in ids if not caller.may_lease(WRITE, id)]
     skipped = {*gone, *denied}
@@ -118,7 +118,7 @@ async def read_lease(
     engine: EngineBase, caller: Caller, id: int, consistency: Any
 ) -> tuple[int, int, int, list[bytes]] | None:
     """Return what `leases.lease` does, or raise AccessError."""
-    await engine.pin(consistency=consistency)
+    await engine._pin(consistency=consistency)
     found = await leases.lease(engine, id, consistency="eventual")
     if found is not None and not all(caller.may(READ, key) for key in found[3]):
         raise forbidden_lease(caller, READ, id)

@@ -104,7 +104,7 @@ def create_engine(
     If its callers `can_fail_over` to another node, an unavailable node refuses their calls at once.
     """
     engine = EngineBase()
-    engine.attach(
+    engine._attach(
         node.driver,
         asyncio.get_running_loop(),
         min(config.http.request_timeout_ms / 1000, max_timeout_s),

@@ -132,7 +132,7 @@ class Helper:
         if node.failed.done():  # replaying its log failed
             node.failed.result()
         node.failed.add_done_callback(lambda _: self.shut_down("after an error"))
-        self.engine.attach(
+        self.engine._attach(
             node.driver,
             self.loop,
             config.http.request_timeout_ms / 1000,

@@ -191,7 +191,7 @@ def require_room() -> None:
 def reserve_results(engine: EngineBase, command: bytes) -> Callable[[TxnResult], TxnResult]:
     """Reserve memory for a transaction's results, and return the `result` of its Write."""
     hold = current_hold()
-    hold.reserve(estimate_results(engine.driver.core.kv, command))
+    hold.reserve(estimate_results(engine._driver.core.kv, command))
     return lambda found: (
         found if hold.keep(found.results) is not None else found._replace(results=None)
     )

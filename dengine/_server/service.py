@@ -241,7 +241,7 @@ class Service:
             self.runner.start(engine, self.config.cluster.node_id)
         admission = create_admission(remote, self.node, self.config)
         guard = None if admission is None else admission.guard
-        engine.driver.requests.value_bytes = self.config.limits.value_bytes
+        engine._driver.requests.value_bytes = self.config.limits.value_bytes
         http = application_server(
             self.config, remote, self.runner, admission, limit, max_watches, self.spans
         )
@@ -427,7 +427,7 @@ def application_server(
         config,
         limit,
         router.find,
-        engine.driver,
+        engine._driver,
         None if admission is None else admission.guard,
         spans,
     )

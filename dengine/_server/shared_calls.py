@@ -142,7 +142,7 @@ class Calls:
 
     def read_once(self, call: Call, read: Callable[[Pin], Any]) -> Any:
         """Read from the current revision. Use a task only if the read must wait."""
-        pinned: Any = self.engine.pin(consistency=call.consistency, timeout=call.timeout)
+        pinned: Any = self.engine._pin(consistency=call.consistency, timeout=call.timeout)
         if pinned.done() and not self.backlog.memory.is_full():
             return read(pinned.result())
         return self.read_later(call, pinned, read)
@@ -157,7 +157,7 @@ class Calls:
         return STREAM
 
     async def do_pin(self, call: Call, id: int) -> tuple[int, int]:
-        pin = await self.engine.pin(consistency=call.consistency, timeout=call.timeout)
+        pin = await self.engine._pin(consistency=call.consistency, timeout=call.timeout)
         self.handle.pins[id] = pin
         return pin.revision, len(pin)
 
@@ -170,7 +170,7 @@ class Calls:
         async def find() -> Pin:
             if id in self.handle.pins:
                 return self.handle.pins[id]
-            await self.engine.pin(consistency="linearizable", timeout=call.timeout)
+            await self.engine._pin(consistency="linearizable", timeout=call.timeout)
             if (pin := pin_at(self.node.driver, revision)) is None:
                 raise RevisionGoneError(
                     f"the node was restarted during a read of revision "
@@ -217,7 +217,7 @@ class Calls:
         return self.read_once(call._replace(consistency=None), read)
 
     async def do_lock_position(self, call: Call, prefix: bytes, key: bytes, token: int) -> Any:
-        pin = await self.engine.pin(consistency="linearizable", timeout=call.timeout)
+        pin = await self.engine._pin(consistency="linearizable", timeout=call.timeout)
         return leases.predecessor(self.node.driver, pin, prefix, key, token)
 
     def do_machine(

@@ -1,4 +1,4 @@
-"""The methods that a shared Store and a shared Engine implement alike, as calls to the node.
+"""The primitives that a shared Store and a shared Engine implement alike, as calls to the node.
 
 Each returns its result or, for an Engine, an awaitable of it.
 """
@@ -11,9 +11,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls.store import as_bytes
-from dengine._local.ranges import range_of
-from dengine._model.arguments import check_keys
-from dengine._model.types import MAX_PAGE_ITEMS, Page, item_of
+from dengine._model.arguments import RangeArguments, check_keys
+from dengine._model.types import Page, item_of
 from dengine._recipes.interfaces import MachineProxy
 from dengine._recipes.locks import QueuePosition
 from dengine._shared.attachment import Attachment
@@ -48,33 +47,21 @@ class NodeCalls(SharedCalls):
         if self._attachment.usable:  # not after exit, when the modules' globals may be gone
             self._attachment.close(wait=False)
 
-    def pin(self, *, consistency: str | None = None, timeout: float | None = None) -> Any:
+    def _pin(self, *, consistency: str | None = None, timeout: float | None = None) -> Any:
         return RemotePin(self, timeout).take(consistency)
 
-    def item(
-        self, key: Any, *, consistency: str | None = None, timeout: float | None = None
-    ) -> Any:
+    def _item(self, key: Any, consistency: str | None, timeout: float | None) -> Any:
         return self._call(
             "item", as_bytes(key), convert=item_of, consistency=consistency, timeout=timeout
         )
 
-    def get_many(self, keys: Iterable[Any], *, timeout: float | None = None) -> Any:
+    def _get_many(self, keys: Iterable[Any], timeout: float | None) -> Any:
         return self._call("get_many", check_keys(keys), timeout=timeout)
 
-    def scan(
-        self,
-        prefix: Any = b"",
-        start: Any = b"",
-        *,
-        end: Any = None,
-        limit: int | None = None,
-        reverse: bool = False,
-        consistency: str | None = None,
-        timeout: float | None = None,
-    ) -> Any:
+    def _scan(self, of: RangeArguments, consistency: str | None, timeout: float | None) -> Any:
         return self._call(
             "scan",
-            range_of(prefix, start, end, limit, reverse, MAX_PAGE_ITEMS),
+            of,
             convert=lambda page: Page([*map(tuple, page[0])], *page[1:]),
             consistency=consistency,
             timeout=timeout,
@@ -96,7 +83,7 @@ class NodeCalls(SharedCalls):
             convert=lambda found: QueuePosition(*found),
         )
 
-    def machine(self, name: str, kind: type[Machine] | None = None) -> Any:
+    def _machine(self, name: str, kind: type[Machine] | None) -> Any:
         self._attachment.check()
         paths = self._attachment.options.settings["machines"]
         if not paths:

@@ -117,4 +117,4 @@ class RemoteScan(Iterator[Any]):
         return self._bound
 
     def close(self) -> None:
-        self._pin = None
+        self._pin, self._buffer = None, []

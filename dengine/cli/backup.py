@@ -193,11 +193,11 @@ def open_snapshot(directory: str) -> BinaryIO:
                 warn_stale(directory)
             return open(shared.snapshot(), "rb")
     with open_store(directory) as (data_dir, store):
-        saving = SnapshotRequest(store.driver)
+        saving = SnapshotRequest(store._driver)
         while not saving.done():
-            store.driver.run()
+            store._driver.run()
             time.sleep(SNAPSHOT_POLL_S)
-        return open(data_dir.newest_snapshot(store.driver), "rb", opener=data_dir.files.open)
+        return open(data_dir.newest_snapshot(store._driver), "rb", opener=data_dir.files.open)
 
 
 def is_shared(directory: str) -> bool:

@@ -79,13 +79,13 @@ def jump(directory: str) -> None:
     with open_store(directory) as (_, store):
         until, before, proposed = time.monotonic() + JUMP_S, store.revision, False
         while store.revision == before:
-            proposed = proposed or restore.propose_jump(store.driver)
+            proposed = proposed or restore.propose_jump(store._driver)
             if time.monotonic() > until:
                 raise errors.StorageError(
                     f"{directory} is repaired, but the revision jump could not be written; check "
                     "the disk, and use `dengine recover` if revisions must not repeat"
                 )
-            store.driver.run()
+            store._driver.run()
             time.sleep(POLL_S)
 
 

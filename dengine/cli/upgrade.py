@@ -29,7 +29,7 @@ def upgrade(directory: str | None, health: str, timeout: float) -> None:
     if directory is not None:
         with open_store(directory) as (_, store):
             upgrade_cluster(store)
-            click.echo(f"the store has level {level(store.driver)}")
+            click.echo(f"the store has level {level(store._driver)}")
         return
     request = urllib.request.Request(f"{url_of(health)}/admin/upgrade", method="POST")
     with open_response(request, timeout) as response:

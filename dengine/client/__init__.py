@@ -1,6 +1,7 @@
 """HTTP clients for a cluster. They never load the engine, and Client does not load asyncio.
 
 _sync.py, _async.py     Client and AsyncClient; _base.py has what they share
+_coroutines.py          generated: the methods of AsyncClient that an Engine starts at once
 _commands/              builds each request and decodes its result
 _short_path.py          the common case: one attempt on an open connection
 _retry.py               retries and failover
@@ -11,11 +12,18 @@ _wait.py                how a thread waits for sockets; _async_wait.py, how a ta
 _poller.py              waits for a task whose event loop cannot, as on Windows
 """
 
+from typing import TYPE_CHECKING
+
 from dengine._model.types import Consistency, Page
 from dengine._recipes.interfaces import Watch
 from dengine.client._retry import MAX_TIMEOUT_S as LONGEST_S
 from dengine.client._retry import RETRY_WINDOW_S as REPEAT_S
-from dengine.client._sync import Client, Items
+from dengine.client._sync import Client
+
+if TYPE_CHECKING:  # released programs annotate the result of `items` with this name
+    from dengine._recipes.interfaces import RangeIterator as Items
+else:
+    from dengine.client._sync import Items
 
 # LONGEST_S and REPEAT_S are the names that released versions exported.
 __all__ = ["LONGEST_S", "REPEAT_S", "Client", "Consistency", "Items", "Page", "Watch"]

@@ -6,38 +6,49 @@ from __future__ import annotations
 import os
 import weakref
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, TypeVar
 
 from dengine import errors
-from dengine._model.arguments import check_timeout
+from dengine._api.backend import Backend, RangePart, WatchedKeys
+from dengine._model.arguments import (
+    RangeArguments,
+    check_consistency,
+    check_timeout,
+)
 from dengine._model.types import Bytes, Consistency, Event
+from dengine._recipes import many
 from dengine._recipes.blocking import resolve
-from dengine._recipes.locks import QueuePosition, key_ahead
+from dengine._recipes.locks import RETRY_DELAY_S, QueuePosition, key_ahead
 from dengine._recipes.mirrors import State
 from dengine._recipes.transact import KeyValue
 from dengine._system.clock import monotonic
 from dengine._system.fork_hooks import call_after_fork
 from dengine.client import _tracing
 from dengine.client._auth import File, load_credentials
-from dengine.client._commands import kv, leases, ranges
+from dengine.client._commands import kv, leases, ranges, txn
 from dengine.client._commands.kv import Request
+from dengine.client._commands.machines import RemoteMachine
 from dengine.client._commands.watch import WatchState
 from dengine.client._connection import ResponseStream
 from dengine.client._endpoint import Endpoint, split_endpoints
 from dengine.client._retry import Latency, RetryLoop, Steps
 from dengine.client._short_path import FirstAttempt
 
+STREAMS: dict[str, Any] = {"items": ranges.items, "keys": ranges.keys, "values": ranges.values}
 T = TypeVar("T")
 
 
-class BaseClient(ABC):
-    """Endpoints, settings and the calls that take several requests.
+class BaseClient(Backend):
+    """The HTTP backend, with its endpoints and settings.
 
     The coroutines here suspend only in AsyncClient; see _recipes/blocking.py.
     """
+
+    _writes = SimpleNamespace(put=kv.put, delete=kv.delete, add=txn.add, txn=txn.request)
 
     def __init__(
         self,
@@ -84,6 +95,21 @@ class BaseClient(ABC):
         """Send a request, with retries, and return its result or an awaitable of it."""
 
     @abstractmethod
+    def _request_for_lease(self, request: Request[Any], timeout: float | None) -> Any:
+        """The same, without waiting behind the application's other calls."""
+
+    @abstractmethod
+    def _drive(self, request: Request[Any], timeout: float) -> Any:
+        """The same, without waiting behind any call."""
+
+    @abstractmethod
+    def _stream(self, request: Request[ranges.Rows[Any]], timeout: float | None) -> Any:
+        """Return an iterator over a streamed range."""
+
+    @abstractmethod
+    def _open_watch(self, state: WatchState, send: Any, timeout: float | None) -> Any: ...
+
+    @abstractmethod
     async def _read_all(
         self, request: Request[ranges.Rows[T]], timeout: float | None
     ) -> tuple[list[T], int]:
@@ -96,36 +122,6 @@ class BaseClient(ABC):
     def _steps(self, first: FirstAttempt, request: Request[T], timeout: float) -> Steps[T]:
         return _tracing.steps(RetryLoop(self._endpoints, timeout, self._latency, request, first))
 
-    async def _read_entry(self, key: bytes, timeout: float | None) -> KeyValue | None:
-        found = await resolve(self._request(kv.entry(key, None), timeout))
-        return None if found is None else KeyValue(key, found.value, found.mod_revision)
-
-    async def _read_entries(
-        self, prefix: bytes, start: bytes, end: bytes, timeout: float | None
-    ) -> tuple[list[KeyValue], int]:
-        return await self._read_all(
-            ranges.entries(_range(prefix, start, end, "linearizable")), timeout
-        )
-
-    async def _read_mirror(self, prefix: Bytes) -> State:
-        items, revision = await self._read_all(ranges.items(_range(prefix, b"", b"", None)), None)
-        return State(dict(items), revision)
-
-    async def _read_position(
-        self,
-        send: Callable[[Request[Any], float], Any],
-        prefix: bytes,
-        key: bytes,
-        token: int,
-        timeout: float,
-    ) -> QueuePosition:
-        seconds = min(timeout, self._timeout)
-        with suppress(errors.RequestError):  # a 0.2 node does not have this route
-            position: QueuePosition = await resolve(send(leases.lock_position(key, token), seconds))
-            return position
-        waiters, revision = await self._read_entries(prefix, b"", b"", seconds)
-        return QueuePosition(key_ahead(waiters, key, token), revision)
-
     def _close(self) -> None:
         for endpoint in self._endpoints:
             endpoint.close()
@@ -134,6 +130,135 @@ class BaseClient(ABC):
         """Leave the existing connections to the parent process."""
         for endpoint in self._endpoints:
             endpoint.after_fork()
+
+    # ------------------------------------------------------------------------------------ backend
+    def _get(
+        self, key: Bytes, default: Any, consistency: Consistency | None, timeout: float | None
+    ) -> Any:
+        return self._request(kv.get(key, default, consistency), timeout)
+
+    def _entry(self, key: Bytes, consistency: Consistency | None, timeout: float | None) -> Any:
+        return self._request(kv.entry(key, consistency), timeout)
+
+    def _item(self, key: Bytes, consistency: Consistency | None, timeout: float | None) -> Any:
+        return self._request(leases.item(key, consistency), timeout)
+
+    def _get_many(self, keys: Iterable[Bytes], timeout: float | None) -> Any:
+        return self._run(
+            many.from_txn(lambda reads: self._request(txn.request((), reads, ()), timeout), keys)
+        )
+
+    def _iterate(
+        self,
+        part: RangePart,
+        of: RangeArguments,
+        consistency: Consistency | None,
+        timeout: float | None,
+    ) -> Any:
+        return self._stream(STREAMS[part](_bounds(of, consistency)), timeout)
+
+    def _count(
+        self, of: RangeArguments, consistency: Consistency | None, timeout: float | None
+    ) -> Any:
+        return self._request(ranges.count(_bounds(of, consistency)), timeout)
+
+    def _scan(
+        self, of: RangeArguments, consistency: Consistency | None, timeout: float | None
+    ) -> Any:
+        return self._request(ranges.page(_bounds(of, consistency)), timeout)
+
+    def _delete_range(
+        self,
+        prefix: Bytes | None,
+        start: Bytes | None,
+        end: Bytes | None,
+        limit: int | None,
+        timeout: float | None,
+    ) -> Any:
+        return self._request(txn.clear(prefix, start, end, limit), timeout)
+
+    def _machine(self, name: str, kind: Any) -> Any:
+        return RemoteMachine(self._request, name, kind)
+
+    def _watch(
+        self, keys: WatchedKeys, since: int | None, previous: bool, timeout: float | None
+    ) -> Any:
+        state = WatchState(*keys, since, previous, self._silence)
+        return self._open_watch(state, lambda request: self._request(request, None), timeout)
+
+    def _watch_key(self, key: bytes, since: int, timeout: float) -> Any:
+        state = WatchState(key, None, None, None, since, False, self._silence)
+        return self._open_watch(state, lambda request: self._drive(request, RETRY_DELAY_S), timeout)
+
+    def _read_mirror(self, prefix: Bytes) -> Any:
+        async def read() -> State:
+            items, revision = await self._read_all(
+                ranges.items(_range(prefix, b"", b"", None)), None
+            )
+            return State(dict(items), revision)
+
+        return self._run(read())
+
+    def _grant(self, ttl: float, timeout: float | None) -> Any:
+        return self._request_for_lease(leases.grant(ttl), timeout)
+
+    def _renew(self, ids: Collection[int], timeout: float) -> Any:
+        return self._drive(leases.renew(ids), min(timeout, self._timeout))
+
+    def _revoke(self, id: int, timeout: float | None) -> Any:
+        return self._request_for_lease(leases.revoke(id), timeout)
+
+    def _keys_of(self, id: int, timeout: float | None) -> Any:
+        async def read() -> list[bytes]:
+            return await resolve(self._request(leases.keys_of(id), timeout)) or []
+
+        return self._run(read())
+
+    def _lock_entry(self, key: bytes, timeout: float) -> Any:
+        return self._drive(kv.entry(key, "linearizable"), timeout)
+
+    def _lock_position(self, prefix: bytes, key: bytes, token: int, timeout: float) -> Any:
+        async def read(seconds: float) -> Any:
+            with suppress(errors.RequestError):  # a 0.2 node does not have this route
+                return await resolve(
+                    self._request_for_lease(leases.lock_position(key, token), seconds)
+                )
+            waiters, revision = await self._read_entries(prefix, b"", b"", seconds)
+            return QueuePosition(key_ahead(waiters, key, token), revision)
+
+        return self._run(read(min(timeout, self._timeout)))
+
+    async def _read_entries(
+        self, prefix: bytes, start: bytes, end: bytes, timeout: float | None
+    ) -> tuple[list[KeyValue], int]:
+        return await self._read_all(
+            ranges.entries(_range(prefix, start, end, "linearizable")), timeout
+        )
+
+
+class ClientReader:
+    """Reads for `transact`. Each read sees the latest revision."""
+
+    def __init__(self, client: BaseClient, timeout: float | None) -> None:
+        self._client, self._timeout = client, timeout
+
+    def entry(self, key: bytes) -> Any:
+        async def read() -> KeyValue | None:
+            found = await resolve(self._client._entry(key, None, self._timeout))
+            return None if found is None else KeyValue(key, found.value, found.mod_revision)
+
+        return self._client._run(read())
+
+    def range(self, prefix: bytes, start: bytes, end: bytes) -> Any:
+        async def read() -> list[KeyValue]:
+            return (await self._client._read_entries(prefix, start, end, self._timeout))[0]
+
+        return self._client._run(read())
+
+
+def _bounds(of: RangeArguments, consistency: Consistency | None) -> ranges.Bounds:
+    check_consistency(consistency)
+    return ranges.Bounds(*of, consistency)
 
 
 def _range(

@@ -6,9 +6,9 @@
         e.get_eventual(b"k")
 
 By default the node runs in its own thread (_thread.py), so that a blocking handler in the
-application cannot delay heartbeats. Single-key calls are compiled; see _core/calls/engine.pyx.
-_base.py has the methods that are built on them. With `shared=True`, the node runs in another
-process instead; see _shared.py.
+application cannot delay heartbeats. The common methods are in dengine/_api/, with compiled
+overrides in _core/calls/. With `shared=True`, the node runs in another process instead; see
+_shared.py.
 """
 
 from __future__ import annotations
@@ -26,25 +26,25 @@ from collections.abc import (
     Mapping,
 )
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, cast
 
 from dengine import config as configuration
+from dengine._api._async import AsyncDatabase
+from dengine._api.backend import WatchedKeys, copy_docstrings
 from dengine._core.calls import leases
-from dengine._core.calls.engine import Batch as CompiledBatch
 from dengine._core.calls.engine import EngineBase
 from dengine._core.node import status
 from dengine._local.watches import EngineWatch
-from dengine._model.arguments import check_watch
 from dengine._model.types import (
     Item,
     awaited_item,
     public,
 )
 from dengine._node import ports
-from dengine._recipes.interfaces import AsyncBatch, AsyncWatch, MachineProxy
+from dengine._recipes.interfaces import AsyncWatch, MachineProxy
 from dengine._recipes.locks import RECHECK_S, QueuePosition
 from dengine._shared.attachment import Attachment
-from dengine._shared.options import options_of, required
+from dengine._shared.options import STRATEGY, options_of, required
 from dengine._system.dirlock import LockTimeout, printable
 from dengine._system.paths import user_path
 from dengine.engine._base import BaseEngine, Leadership
@@ -74,8 +74,6 @@ log = logging.getLogger("dengine.engine")
 CHANGES = 64  # leadership changes buffered for a slow listener; older ones are dropped
 
 T = TypeVar("T")
-M = TypeVar("M", bound="Machine")
-AsyncBatch.register(CompiledBatch)
 
 
 def _settings(
@@ -109,7 +107,8 @@ class Engine(EngineBase, BaseEngine):
 
     Its methods may be called from any event loop. Reads accept a `consistency` of "linearizable",
     "lease" or "eventual", which defaults to the configured policy. A request's `timeout` is in
-    seconds and defaults to http.request_timeout_ms.
+    seconds and defaults to http.request_timeout_ms. `get`, `entry`, `put` and `delete` start at
+    once and return futures. Cancelling one only discards its result.
     """
 
     def __init__(
@@ -151,6 +150,7 @@ class Engine(EngineBase, BaseEngine):
         where: str | bytes | os.PathLike[str] | os.PathLike[bytes] | configuration.Config,
         *,
         loop: Literal["own", "current"] = "own",
+        strategy: configuration.Strategy | None = None,
         overrides: dict[str, object] | None = None,
         lock_timeout: float | None = None,
         machines: Mapping[str, Machine | type[Machine] | str] | None = None,
@@ -162,7 +162,8 @@ class Engine(EngineBase, BaseEngine):
         """Return an engine, to be started with `async with`.
 
         `where` is a .toml file, a Config, or the data directory of a single-node cluster.
-        `overrides` maps setting names to values, and applies to a file or directory.
+        `overrides` maps setting names to values, and applies to a file or directory. So does
+        `strategy`, which is as in `dengine.open`.
 
         The node runs in its own thread. With `loop="current"` it runs in the caller's event loop,
         which lowers latency, but a handler that blocks for longer than the leader lease then costs
@@ -182,40 +183,26 @@ class Engine(EngineBase, BaseEngine):
 
         Raises ConfigError. Starting the engine may raise LockedError, FormatError or StorageError.
         """
+        if strategy is not None:
+            overrides = {**(overrides or {}), STRATEGY: strategy}
         settings, from_directory = _settings(where, overrides or {})
         port = (
             None if health_port is None else ports.engine_port(settings, health_host, health_port)
         )
-        if shared:
-            options = options_of(
-                settings,
-                from_directory,
-                machines,
-                None if port is None else [port.host, port.number],
-            )
-            return cast(
-                Self,
-                SharedEngine(
-                    Attachment(
-                        settings.cluster.db_root_dir,
-                        options,
-                        required(options, tuple(overrides or ())),
-                        settings.cluster.lock_timeout_ms / 1000
-                        if lock_timeout is None
-                        else lock_timeout,
-                        cache_bytes,
-                        NOT_STARTED,
-                    )
-                ),
-            )
-        return cls(
-            settings,
-            loop,
-            from_directory,
-            lock_timeout,
-            cast("Mapping[str, Machine] | None", machines),
-            port,
+        if not shared:
+            instances = cast("Mapping[str, Machine] | None", machines)
+            return cls(settings, loop, from_directory, lock_timeout, instances, port)
+        health = None if port is None else [port.host, port.number]
+        options = options_of(settings, from_directory, machines, health)
+        attachment = Attachment(
+            settings.cluster.db_root_dir,
+            options,
+            required(options, tuple(overrides or ())),
+            settings.cluster.lock_timeout_ms / 1000 if lock_timeout is None else lock_timeout,
+            cache_bytes,
+            NOT_STARTED,
         )
+        return cast(Self, SharedEngine(attachment))
 
     # ------------------------------------------------------------------------------- life cycle
     async def start(self) -> None:
@@ -241,10 +228,10 @@ class Engine(EngineBase, BaseEngine):
 
     def _opened(self, node: Node) -> None:
         policy = self.config.raft.read_consistency.default_consistency
-        self.attach(node.driver, node.loop, self.config.http.request_timeout_ms / 1000, policy)
+        self._attach(node.driver, node.loop, self.config.http.request_timeout_ms / 1000, policy)
 
     def _ended(self) -> None:
-        self.disable()
+        self._disable()
         if self._runner is not None:
             self._runner.runner.context.stopped = True
         if not self._engine_thread.forked:  # a child must not wake the parent's waiters
@@ -255,7 +242,7 @@ class Engine(EngineBase, BaseEngine):
 
     async def close(self) -> None:
         """Sync pending writes and stop the node. Idempotent, and implied by garbage collection."""
-        self.disable()
+        self._disable()
         if self._runner is not None:
             self._runner.close()
         await self._engine_thread.close()
@@ -273,30 +260,11 @@ class Engine(EngineBase, BaseEngine):
             if self._runner is not None:
                 self._runner.runner.close()
 
-    @overload
-    def machine(self, name: str) -> MachineProxy: ...
-    @overload
-    def machine(self, name: str, kind: type[M]) -> type[M]: ...
-    def machine(self, name: str, kind: type[Machine] | None = None) -> Any:
-        """Return a proxy for a state machine: `await engine.machine("ledger").transfer(a, b, 5)`.
-
-        A command runs on every node and returns this node's result. It raises Refused if the
-        machine rejects it, and otherwise the errors of `put`. `kind`, the machine's class, is only
-        for type checkers. Raises RequestError for an unknown name.
-        """
-        if self._runner is None:
-            if self._machines is not None:
-                raise self.closed_error()
-            raise RequestError("this engine has no machines; open it with machines={name: object}")
-        from dengine._machines.async_runner import AsyncCalls
-
-        return MachineProxy.register(AsyncCalls)(self._runner, name)
-
     @property
     def _node(self) -> Node | None:
         return self._engine_thread.node
 
-    def closed_error(self) -> Exception:
+    def _closed_error(self) -> Exception:
         """Return the error that calls raise while the engine is not running."""
         if self._engine_thread.forked:
             return forked("engine")
@@ -307,21 +275,19 @@ class Engine(EngineBase, BaseEngine):
             return ClosedError("the engine is not started; use `async with`")
         return ClosedError(CLOSED)
 
-    if TYPE_CHECKING:  # compiled; declared here to give it the exported return type
+    # ---------------------------------------------------------------------------------- backend
+    def _machine(self, name: str, kind: Any) -> Any:
+        if self._runner is None:
+            if self._machines is not None:
+                raise self._closed_error()
+            raise RequestError("this engine has no machines; open it with machines={name: object}")
+        from dengine._machines.async_runner import AsyncCalls
 
-        def batch(  # type: ignore[override]
-            self,
-            *,
-            if_revisions: Mapping[Bytes, int] | None = None,
-            fence: Any = None,
-            timeout: float | None = None,
-        ) -> AsyncBatch: ...
+        return MachineProxy.register(AsyncCalls)(self._runner, name)
 
-    # ------------------------------------------------------------------------------------ leases
-    def item(
-        self, key: Bytes, *, consistency: Consistency | None = None, timeout: float | None = None
+    def _item(
+        self, key: Bytes, consistency: Consistency | None, timeout: float | None
     ) -> Awaitable[Item | None]:
-        """Return the key's value and metadata, or None if it does not exist."""
         return awaited_item(leases.item(self, key, consistency=consistency, timeout=timeout))
 
     def _grant(self, ttl: float, timeout: float | None) -> Awaitable[int]:
@@ -336,26 +302,10 @@ class Engine(EngineBase, BaseEngine):
     def _keys_of(self, id: int, timeout: float | None) -> Awaitable[list[bytes]]:
         return leases.keys(self, id, timeout=timeout)
 
-    # ---------------------------------------------------------------------------------- watches
-    def watch(
-        self,
-        key: Bytes | None = None,
-        *,
-        prefix: Bytes | None = None,
-        start: Bytes | None = None,
-        end: Bytes | None = None,
-        since: int | None = None,
-        previous: bool = False,
-        timeout: float | None = None,
+    def _watch(
+        self, keys: WatchedKeys, since: int | None, previous: bool, timeout: float | None
     ) -> AsyncWatch:
-        """Watch a key or a range with `async for`. See `Store.watch`.
-
-        If this node has not reached `since`, the watch waits as a linearizable read does, and
-        raises RequestError if the revision is still in the future. While the node has no leader,
-        iterating raises UnavailableError and can be retried.
-        """
-        check_watch(key, prefix, start, end, since, timeout)
-        return EngineWatch(self, key, prefix, start, end, since, previous, timeout)
+        return EngineWatch(self, *keys, since, previous, timeout)
 
     async def _lock_position(
         self,
@@ -364,8 +314,8 @@ class Engine(EngineBase, BaseEngine):
         token: int,
         timeout: float,  # noqa: ASYNC109
     ) -> QueuePosition:
-        pin = await self.pin(consistency="linearizable", timeout=min(timeout, RECHECK_S))
-        return QueuePosition(*leases.predecessor(self.driver, pin, prefix, key, token))
+        pin = await self._pin(consistency="linearizable", timeout=min(timeout, RECHECK_S))
+        return QueuePosition(*leases.predecessor(self._driver, pin, prefix, key, token))
 
     # ------------------------------------------------------------------------------- leadership
     @property
@@ -388,14 +338,14 @@ class Engine(EngineBase, BaseEngine):
         in which case this node remains the leader.
         """
         if self._node is None:
-            raise self.closed_error()
+            raise self._closed_error()
         return await self._in_node(self._node.transfer(to or 0))
 
     async def _in_node(self, work: Coroutine[None, None, T]) -> T:
         """Run a coroutine in the node's event loop and return its result."""
         if self._node is None or not self.is_open:
             work.close()
-            raise self.closed_error()
+            raise self._closed_error()
         done = asyncio.run_coroutine_threadsafe(work, self._node.loop)
         try:
             return await asyncio.wrap_future(done)
@@ -437,7 +387,7 @@ class Engine(EngineBase, BaseEngine):
         lost leadership during the change.
         """
         if self._node is None:
-            raise self.closed_error()
+            raise self._closed_error()
         await self._in_node(self._node.change_members(what, node, address, promote=promote))
 
     async def leadership(self) -> AsyncIterator[Leadership]:
@@ -449,13 +399,13 @@ class Engine(EngineBase, BaseEngine):
         self._listeners.append(listener)  # before the check below, so that a close cannot be missed
         try:
             if self._node is None or not self.is_open:
-                raise self.closed_error()
+                raise self._closed_error()
             yield self._leadership(self._node)
             while (change := await listener.next()) is not None:
                 yield change
         finally:
             self._listeners.remove(listener)
-        if not isinstance(error := self.closed_error(), ClosedError):
+        if not isinstance(error := self._closed_error(), ClosedError):
             raise error
 
     def _leadership(self, node: Node) -> Leadership:
@@ -471,11 +421,13 @@ class Engine(EngineBase, BaseEngine):
     def status(self) -> dict[str, Any]:
         """Return this node's role, term, commit index, applied index and counters."""
         if self._node is None or not self.is_open:
-            raise self.closed_error()
+            raise self._closed_error()
         return status.report(self._node.driver)
 
 
 Engine.register(SharedEngine)
+copy_docstrings(AsyncDatabase, Engine)
+copy_docstrings(Engine, SharedEngine)
 
 
 class _Listener:

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from copy import copy
 from typing import Any
 
 from dengine import config as configuration
+from dengine._api.backend import WatchedKeys
 from dengine._core.shared import calls
-from dengine._model.arguments import check_watch
 from dengine._model.types import Bytes
-from dengine._recipes.interfaces import AsyncBatch, AsyncWatch
+from dengine._recipes.interfaces import AsyncWatch
 from dengine._shared.attachment import Attachment, to_thread
 from dengine._shared.calls import NodeCalls
 from dengine._shared.streams import AsyncSharedWatch, AsyncStream
@@ -20,7 +20,6 @@ from dengine.errors import CLOSED, ClosedError, Error
 
 NOT_STARTED = "the engine is not started; use `async with`"
 ADMIN_S = 60.0  # for a transfer or a membership change, which have shorter timeouts in the node
-AsyncBatch.register(calls.AsyncBatch)
 
 
 class SharedEngine(NodeCalls, calls.EngineCalls, BaseEngine):
@@ -75,22 +74,16 @@ class SharedEngine(NodeCalls, calls.EngineCalls, BaseEngine):
     def is_open(self) -> bool:
         return self._attachment.usable
 
-    def closed_error(self) -> Exception:
+    def _closed_error(self) -> Exception:
         return self._attachment.closed_error()
 
-    def watch(
-        self,
-        key: Bytes | None = None,
-        *,
-        prefix: Bytes | None = None,
-        start: Bytes | None = None,
-        end: Bytes | None = None,
-        since: int | None = None,
-        previous: bool = False,
-        timeout: float | None = None,
+    def get_many(self, keys: Iterable[Bytes], *, timeout: float | None = None) -> Any:
+        return self._get_many(keys, timeout)  # a future, which needs no task
+
+    def _watch(
+        self, keys: WatchedKeys, since: int | None, previous: bool, timeout: float | None
     ) -> AsyncWatch:
-        check_watch(key, prefix, start, end, since, timeout)
-        return AsyncSharedWatch(self, (key, prefix, start, end), since, previous, timeout)
+        return AsyncSharedWatch(self, keys, since, previous, timeout)
 
     # -------------------------------------------------------------------------------- the cluster
     def _role(self) -> list[Any]:

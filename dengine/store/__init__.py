@@ -4,9 +4,9 @@
         s[b"k"] = b"v"
         s[b"k"]
 
-Single-key calls are compiled; see _core/calls/store.pyx. _base.py has the methods that are built on
-them, and this module the life cycle: open, close, fork and interpreter exit. With `shared=True`,
-the node runs in another process instead; see _shared.py.
+The common methods are in dengine/_api/, with compiled overrides in _core/calls/. _base.py adds
+those of a dict, and this module the life cycle: open, close, fork and interpreter exit. With
+`shared=True`, the node runs in another process instead; see _shared.py.
 """
 
 from __future__ import annotations
@@ -20,19 +20,19 @@ from collections.abc import (
     Collection,
     Mapping,
 )
-from typing import TYPE_CHECKING, Any, Self, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Self, cast
 
 from dengine import config as configuration
+from dengine._api._sync import Database
+from dengine._api.backend import WatchedKeys, copy_docstrings
 from dengine._core.calls import leases
 from dengine._core.calls.machines import get_machine_log
-from dengine._core.calls.store import Batch as CompiledBatch
 from dengine._core.calls.store import LocalStore
 from dengine._core.node import control, status
 from dengine._local.watches import StoreWatch
-from dengine._model.arguments import check_watch
-from dengine._model.types import Item, item_of, public
+from dengine._model.types import Consistency, Item, item_of, public
 from dengine._node.datadir import Directory, SnapshotRequest, setup_of, upgrade_warning
-from dengine._recipes.interfaces import Batch, MachineProxy, Watch
+from dengine._recipes.interfaces import MachineProxy, Watch
 from dengine._recipes.leases import Renewer
 from dengine._recipes.locks import QueuePosition
 from dengine._shared.attachment import Attachment
@@ -62,9 +62,7 @@ else:
 
 log = logging.getLogger("dengine.store")
 SNAPSHOT_POLL_S = 0.005  # polling interval while a snapshot is being written
-M = TypeVar("M", bound="Machine")
 _open: weakref.WeakSet[Store] = weakref.WeakSet()
-Batch.register(CompiledBatch)
 
 
 @public
@@ -74,12 +72,14 @@ class Store(LocalStore, BaseStore):
     Keys and values may be bytes or str (encoded as UTF-8), and are returned as bytes. The store is
     thread-safe. Each write is atomic, and durable when it returns. `update` and `clear` write in
     batches, each of which is atomic. Close the store with `close` or a `with` block.
+
+    A write's `timeout` defaults to 60 s, or to http.request_timeout_ms for a cluster member.
     """
 
     _directory: Directory
     _closed: bool
     _warned = False
-    _has_timeouts = False  # its calls take no `timeout`, since they never wait for other nodes
+    _waits_for_nodes = False  # so a lock's timeout need not limit its requests
     _ticker: Ticker | None  # the most recently started ticker
     _runner: ThreadRunner | None  # runs the state machines
 
@@ -110,7 +110,7 @@ class Store(LocalStore, BaseStore):
             LocalStore.__init__(self, driver)
             while status.is_starting(driver):
                 time.sleep(0.001)
-                self.tick()
+                self._tick()
             directory.serving = True
             directory.downtime.update(driver)
             if runner is not None:
@@ -125,12 +125,12 @@ class Store(LocalStore, BaseStore):
         self._runner = runner
         _open.add(self)
         self._warn_of_level()
-        if not self.ticking and (leases.has_deadline(self) or status.report(driver)["disk_full"]):
-            self.start_ticking()
+        if not self._ticking and (leases.has_deadline(self) or status.report(driver)["disk_full"]):
+            self._start_ticking()
         return self
 
     def _warn_of_level(self) -> None:
-        if not self._warned and (note := upgrade_warning(self.driver)):
+        if not self._warned and (note := upgrade_warning(self._driver)):
             self._warned = True
             log.warning("%s", note)
 
@@ -149,65 +149,42 @@ class Store(LocalStore, BaseStore):
             state = "closed"
         return f"<dengine.Store {self._directory.path!r}: {state}>"
 
-    if TYPE_CHECKING:  # compiled; declared here to give it the exported return type
-
-        def batch(  # type: ignore[override]
-            self, *, if_revisions: Mapping[Bytes, int] | None = None, fence: Any = None
-        ) -> Batch: ...
-
-    # ------------------------------------------------------------------------------------ leases
-    def item(self, key: Bytes) -> Item | None:
-        """Return the key's value and metadata, or None if it does not exist."""
-        return item_of(leases.item_sync(self, key))
+    # ----------------------------------------------------------------------------------- backend
+    def _item(
+        self, key: Bytes, consistency: Consistency | None, timeout: float | None
+    ) -> Item | None:
+        return item_of(leases.item_sync(self, key, consistency, timeout))
 
     def _grant(self, ttl: float, timeout: float | None) -> int:
-        return leases.grant_sync(self, round(ttl * 1000))
+        return leases.grant_sync(self, round(ttl * 1000), timeout=timeout)
 
     def _renew(self, ids: Collection[int], timeout: float) -> Collection[int]:
         return leases.renew_sync(self, ids)
 
     def _revoke(self, id: int, timeout: float | None) -> bool:
-        return leases.revoke_sync(self, id)
+        return leases.revoke_sync(self, id, timeout)
 
     def _keys_of(self, id: int, timeout: float | None) -> list[bytes]:
         found = leases.lease_sync(self, id)
         return [] if found is None else found[3]
 
-    def start_ticking(self) -> None:
-        """Start the thread that expires keys and leases. Called by the core."""
-        self.ticking = True
-        self._ticker = start_ticker(self, self._directory.downtime)
-        self.ticking = self._ticker is not None
-
-    # ----------------------------------------------------------------------------------- watches
-    def watch(
-        self,
-        key: Bytes | None = None,
-        *,
-        prefix: Bytes | None = None,
-        start: Bytes | None = None,
-        end: Bytes | None = None,
-        since: int | None = None,
-        previous: bool = False,
-        timeout: float | None = None,
+    def _watch(
+        self, keys: WatchedKeys, since: int | None, previous: bool, timeout: float | None
     ) -> Watch:
-        """Return an iterator over the changes to a key or a range, one Event per revision.
-
-        It starts now, or after the revision `since`. With `previous`, changes include the old
-        value. Iterating raises TimeoutError after `timeout` seconds without an event, and
-        CompactedError if the history that it needs is no longer kept. See `Watch`.
-        """
-        check_watch(key, prefix, start, end, since, timeout)
-        return StoreWatch(self, key, prefix, start, end, since, previous, timeout)
+        return StoreWatch(self, *keys, since, previous, timeout)
 
     def _lock_position(
         self, prefix: bytes, key: bytes, token: int, timeout: float
     ) -> QueuePosition:
         self._warn_of_level()
-        return QueuePosition(*leases.predecessor(self.driver, self.pin(), prefix, key, token))
+        return QueuePosition(*leases.predecessor(self._driver, self._pin(), prefix, key, token))
 
-    def _lock_entry(self, key: bytes, timeout: float) -> Any:
-        return self.entry(key)
+    def _machine(self, name: str, kind: Any) -> Any:
+        if self._runner is None:
+            raise RequestError("this store has no machines; open it with machines={name: object}")
+        from dengine._machines.sync_runner import ThreadCalls
+
+        return MachineProxy.register(ThreadCalls)(self, self._runner, name)
 
     # ------------------------------------------------------------------------------- life cycle
     def snapshot(self) -> str:
@@ -218,47 +195,36 @@ class Store(LocalStore, BaseStore):
         self.check()
         if self._runner is not None:
             self._runner.save(self)
-        saving = SnapshotRequest(self.driver)
+        saving = SnapshotRequest(self._driver)
         try:
             while not saving.done():
-                self.driver.run()
+                self._driver.run()
                 time.sleep(SNAPSHOT_POLL_S)
         except StorageError:
             self.check()  # raises ClosedError if the store was closed meanwhile
             raise
-        return self._directory.path_of(self._directory.newest_snapshot(self.driver))
+        return self._directory.path_of(self._directory.newest_snapshot(self._driver))
 
-    @overload
-    def machine(self, name: str) -> MachineProxy: ...
-    @overload
-    def machine(self, name: str, kind: type[M]) -> M: ...
-    def machine(self, name: str, kind: type[Machine] | None = None) -> Any:
-        """Return a proxy for a state machine: `store.machine("ledger").transfer("ann", "bob", 5)`.
-
-        A command is as durable as a put. It raises Refused if the machine rejects it, and otherwise
-        the errors of `put`. `kind`, the machine's class, is only for type checkers. Raises
-        RequestError for an unknown name.
-        """
-        if self._runner is None:
-            raise RequestError("this store has no machines; open it with machines={name: object}")
-        from dengine._machines.sync_runner import ThreadCalls
-
-        return MachineProxy.register(ThreadCalls)(self, self._runner, name)
+    def _start_ticking(self) -> None:
+        """Start the thread that expires keys and leases. Called by the core."""
+        self._ticking = True
+        self._ticker = start_ticker(self, self._directory.downtime)
+        self._ticking = self._ticker is not None
 
     def close(self) -> None:
         """Sync pending writes and close the store. Idempotent."""
         if self._closed:
             return
         self._closed = True
-        self.disable()
+        self._disable()
         _open.discard(self)
         if self._ticker is not None:
             self._ticker.end()
         if self._runner is not None:
             self._runner.close()
         try:
-            control.close(self.driver)
-            self._directory.downtime.update(self.driver)
+            control.close(self._driver)
+            self._directory.downtime.update(self._driver)
         finally:
             self._directory.close()
 
@@ -266,7 +232,7 @@ class Store(LocalStore, BaseStore):
         self._closed = True
         if self._runner is not None:
             self._runner.runner.context.stopped = True
-        self.after_fork()
+        self._after_fork()
 
     def __del__(self) -> None:
         if getattr(self, "_closed", True) is False:
@@ -274,6 +240,8 @@ class Store(LocalStore, BaseStore):
 
 
 Store.register(SharedStore)
+copy_docstrings(Database, Store)
+copy_docstrings(Store, SharedStore)
 
 
 def open_store(
@@ -299,7 +267,7 @@ def open_store(
 
     `lock_timeout` is how many seconds to wait if another process has the directory open (10 by
     default). `mmap` is "Auto", "Always" or "Never", like the setting log.mmap. `machines` maps
-    names to state machines that are persisted with the store; see `Store.machine`.
+    names to state machines that are persisted with the store; see `Database.machine`.
     `count_downtime` is whether TTLs keep running while the store is closed. A new store counts it
     by default, and an existing one keeps its last choice.
     `memory_bytes` replaces the cgroup's memory limit, like the setting limits.memory_bytes.
@@ -323,37 +291,37 @@ def open_store(
     if is_member:
         settings = configuration.load(path, {STRATEGY: strategy, FLUSH: flush_policy, **given})
     else:
+        mode = "DiskFirst" if strategy is None else strategy
         settings = configuration.single(
-            path,
-            flush_policy=flush_policy,
-            overrides=given,
-            strategy="DiskFirst" if strategy is None else strategy,
+            path, flush_policy=flush_policy, overrides=given, strategy=mode
         )
     if lock_timeout is None:
         lock_timeout = settings.cluster.lock_timeout_ms / 1000
-    health = None
-    if health_port is not None:
-        from dengine._node.ports import engine_port  # loads asyncio
-
-        if not shared:
+    if not shared:
+        if health_port is not None:
             raise ConfigError("health_port requires shared=True, or an Engine")
-        port = engine_port(settings, health_host, health_port)
-        health = [port.host, port.number]
-    if shared:
-        options = options_of(settings, not is_member, machines, health)
-        return cast(
-            Store,
-            SharedStore(
-                Attachment(
-                    settings.cluster.db_root_dir,
-                    options,
-                    required(options, (STRATEGY,) if strategy else ()),
-                    lock_timeout,
-                    cache_bytes,
-                    "the store is closed",
-                )
-            ),
-        )
+        return _open_unshared(path, settings, lock_timeout, machines)
+    health = None if health_port is None else _health_address(settings, health_host, health_port)
+    options = options_of(settings, not is_member, machines, health)
+    needed = required(options, (STRATEGY,) if strategy else ())
+    root = settings.cluster.db_root_dir
+    attachment = Attachment(root, options, needed, lock_timeout, cache_bytes, "the store is closed")
+    return cast(Store, SharedStore(attachment))
+
+
+def _health_address(settings: configuration.Config, host: str, number: int) -> list[Any]:
+    from dengine._node.ports import engine_port  # loads asyncio
+
+    port = engine_port(settings, host, number)
+    return [port.host, port.number]
+
+
+def _open_unshared(
+    path: str,
+    settings: configuration.Config,
+    lock_timeout: float,
+    machines: Mapping[str, Any] | None,
+) -> Store:
     lock_wait = LockTimeout(lock_timeout)
     while True:
         try:
@@ -362,7 +330,7 @@ def open_store(
         except LockedError as error:
             time.sleep(lock_wait.next_delay(error))
     try:
-        return Store(opened, settings, cast("Mapping[str, Machine] | None", machines))
+        return Store(opened, settings, machines)
     except BaseException:
         opened.close()
         raise

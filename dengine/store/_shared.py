@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import os
-from typing import Any
 
+from dengine._api.backend import WatchedKeys
 from dengine._core.shared import calls
-from dengine._model.arguments import check_watch
-from dengine._model.types import Bytes
-from dengine._recipes.interfaces import Batch, Watch
+from dengine._recipes.interfaces import Watch
 from dengine._recipes.leases import Renewer
 from dengine._shared.attachment import Attachment
 from dengine._shared.calls import NodeCalls
@@ -17,7 +15,6 @@ from dengine.store._base import BaseStore
 
 TIMEOUT_S = 60.0  # of a request without a configuration, as for an unshared store
 SNAPSHOT_S = 86_400.0
-Batch.register(calls.Batch)
 
 
 class SharedStore(NodeCalls, calls.StoreCalls, BaseStore):
@@ -54,22 +51,10 @@ class SharedStore(NodeCalls, calls.StoreCalls, BaseStore):
     def revision(self) -> int:
         return int(self._call("state")[0])
 
-    def watch(
-        self,
-        key: Bytes | None = None,
-        *,
-        prefix: Bytes | None = None,
-        start: Bytes | None = None,
-        end: Bytes | None = None,
-        since: int | None = None,
-        previous: bool = False,
-        timeout: float | None = None,
+    def _watch(
+        self, keys: WatchedKeys, since: int | None, previous: bool, timeout: float | None
     ) -> Watch:
-        check_watch(key, prefix, start, end, since, timeout)
-        return SharedWatch(self, (key, prefix, start, end), since, previous, timeout)
-
-    def _lock_entry(self, key: bytes, timeout: float) -> Any:
-        return self.item(key, timeout=timeout)
+        return SharedWatch(self, keys, since, previous, timeout)
 
     def snapshot(self) -> str:
         name = self._call("snapshot", timeout=SNAPSHOT_S)

@@ -43,9 +43,9 @@ def _run(reference: weakref.ref[LocalStore], downtime: Downtime, stop: threading
     pause = TICK_S
     while not stop.wait(pause):
         store = reference()
-        if store is None or not store.tick():
+        if store is None or not store._tick():
             return
-        downtime.update(store.driver)
+        downtime.update(store._driver)
         pause = BACKLOG_TICK_S if is_expiring(store) else TICK_S
         del store
 

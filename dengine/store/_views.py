@@ -56,8 +56,8 @@ class View(RangeIterator[T]):
     __slots__ = ()
     _part: int  # what the scan yields
     _noun: str  # for the repr
-    _range: PinnedRange
-    _iterator: Iterator[T]
+    _range: PinnedRange | None  # None once it is closed
+    _iterator: Scan[T]
 
     def __init__(self, of: PinnedRange) -> None:
         self._range, self._iterator = of, of.scan(self._part)
@@ -69,7 +69,11 @@ class View(RangeIterator[T]):
         return next(self._iterator)
 
     def __len__(self) -> int:
-        return len(self._range)
+        return 0 if self._range is None else len(self._range)
+
+    def close(self) -> None:
+        self._iterator.close()
+        self._range = None
 
     def __repr__(self) -> str:
         return f"<{len(self)} {self._noun} of a store>"
@@ -82,7 +86,7 @@ class Keys(View[bytes], KeysView[Bytes]):
     _part, _noun = Part.KEYS, "keys"
 
     def __contains__(self, key: object) -> bool:
-        return self._range.get(key) is not None
+        return self._range is not None and self._range.get(key) is not None
 
 
 class Values(View[bytes], ValuesView[bytes]):
@@ -92,7 +96,7 @@ class Values(View[bytes], ValuesView[bytes]):
     _part, _noun = Part.VALUES, "values"
 
     def __contains__(self, value: object) -> bool:
-        return as_bytes(value) in self._range.scan(Part.VALUES)
+        return self._range is not None and as_bytes(value) in self._range.scan(Part.VALUES)
 
 
 class Items(View[tuple[bytes, bytes]], ItemsView[Bytes, bytes]):
@@ -104,4 +108,4 @@ class Items(View[tuple[bytes, bytes]], ItemsView[Bytes, bytes]):
     def __contains__(self, item: object) -> bool:
         if not isinstance(item, tuple) or len(item) != 2:
             return False
-        return self._range.get(item[0]) == as_bytes(item[1])
+        return self._range is not None and self._range.get(item[0]) == as_bytes(item[1])

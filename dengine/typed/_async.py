@@ -1,32 +1,59 @@
-"""AsyncTyped, the view of an Engine or AsyncClient."""
+"""AsyncTyped, and the source of Typed. Run `make generate` after a change."""
 
 # ruff: noqa: ASYNC109 - `timeout` is passed on to the store
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Generator, Iterable
-from typing import Any, Generic, Self, TypeVar, overload
+from collections.abc import Awaitable, Callable, Iterable
+from itertools import chain
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
 
-from dengine._model.arguments import Duration
+from dengine._model.arguments import Duration, Fence, LeaseOrId, pairs_of
+from dengine._model.codecs import decode_error
 from dengine._model.types import public
 from dengine._recipes.interfaces import AsyncRangeIterator, AsyncWatch
-from dengine.typed._base import NO_DEFAULT, TransactionView, TypedEvent, View, is_lock
+from dengine.typed._base import (
+    NO_DEFAULT,
+    AsyncTransactionBase,
+    AsyncTypedBase,
+    TypedEvent,
+    View,
+    key_error,
+)
+
+if TYPE_CHECKING:
+    from _typeshed import SupportsKeysAndGetItem
 
 T = TypeVar("T")
 R = TypeVar("R")
 
 
 @public
-class AsyncTyped(View[T]):
-    """The keys under a prefix, with values of one type. It has the methods of `Typed`, awaited."""
+class AsyncTyped(AsyncTypedBase[T]):
+    """The keys under a prefix, with values of one type. Returned by `typed`.
+
+    Keys are str and omit the prefix. Every read returns a new object, so write it back after
+    changing it, or use `modify`. Writing a value of the wrong type raises ArgumentError, and
+    reading one raises DecodeError. Ranges and watches skip the keys of locks. A blocking view is
+    also a MutableMapping.
+    """
 
     @overload
     async def get(self, key: str, default: None = None) -> T | None: ...
     @overload
+    async def get(self, key: str, default: T) -> T: ...
+    @overload
     async def get(self, key: str, default: R) -> T | R: ...
     async def get(self, key: str, default: Any = None) -> Any:
         """Return the key's value, or `default` if the key does not exist."""
-        key = self._key(key)
-        return self._decode(key, await self._get(key), default)
+        try:
+            key = self._prefix + key
+        except TypeError:
+            raise key_error(key) from None
+        data = await self._get(key)
+        try:
+            return default if data is None else self._loads(data)
+        except Exception as error:
+            raise decode_error(key, error) from error
 
     async def get_many(self, keys: Iterable[str]) -> list[T | None]:
         """Return the values of several keys at one revision, with None for a missing key."""
@@ -39,15 +66,15 @@ class AsyncTyped(View[T]):
         value: T,
         *,
         ttl: Duration | None = None,
-        lease: Any = None,
-        fence: Any = None,
+        lease: LeaseOrId | None = None,
+        fence: Fence | None = None,
     ) -> int:
-        """Set a key and return the revision of the write."""
+        """Set a key and return the revision of the write. See `AsyncDatabase.put`."""
         return int(
             await self._store.put(*self._encode(key, value), ttl=ttl, lease=lease, fence=fence)
         )
 
-    async def delete(self, key: str, *, fence: Any = None) -> bool:
+    async def delete(self, key: str, *, fence: Fence | None = None) -> bool:
         """Delete a key and return whether it existed."""
         return bool(await self._store.delete(self._key(key), fence=fence))
 
@@ -63,7 +90,11 @@ class AsyncTyped(View[T]):
         default: T = NO_DEFAULT,
         ttl: Duration | None = None,
     ) -> T:
-        """Atomically replace the key's value with `function(value)`. See `Typed.modify`."""
+        """Atomically replace the key's value with `function(value)`, and return the new value.
+
+        The function runs again after a conflict. For a missing key it gets a copy of `default`;
+        without one, KeyError is raised. Like every write, this replaces the key's TTL.
+        """
 
         async def change(t: AsyncTypedTransaction[T]) -> T:
             old: T = await t.get(key, NO_DEFAULT)
@@ -80,16 +111,16 @@ class AsyncTyped(View[T]):
         self,
         function: Callable[[AsyncTypedTransaction[T]], Awaitable[R]],
         *,
-        fence: Any = None,
+        fence: Fence | None = None,
         timeout: float | None = None,
     ) -> R:
-        """Await `function(t)` as a transaction on this view. See `Engine.transact`."""
+        """Run `function(t)` as a transaction on this view. See `AsyncDatabase.transact`."""
         result: R = await self._store.transact(
             lambda t: function(AsyncTypedTransaction(self, t)), fence=fence, timeout=timeout
         )
         return result
 
-    def items(
+    def items(  # type: ignore[override,unused-ignore]
         self,
         prefix: str = "",
         start: str = "",
@@ -98,13 +129,14 @@ class AsyncTyped(View[T]):
         limit: int | None = None,
         reverse: bool = False,
     ) -> AsyncRangeIterator[tuple[str, T]]:
-        """Return the (key, value) pairs of a range, for `async for` or `await`."""
-        return Converted(
-            self._item,
-            self._store.items(**self._range(prefix, start, end), limit=limit, reverse=reverse),
-        )
+        """Return the (key, value) pairs of a range. See `AsyncDatabase.items`.
 
-    def keys(
+        After a DecodeError, the iterator continues with the next key.
+        """
+        found = self._store.items(**self._range(prefix, start, end), limit=limit, reverse=reverse)
+        return self._convert_pairs(self._item, found)
+
+    def keys(  # type: ignore[override,unused-ignore]
         self,
         prefix: str = "",
         start: str = "",
@@ -114,12 +146,10 @@ class AsyncTyped(View[T]):
         reverse: bool = False,
     ) -> AsyncRangeIterator[str]:
         """Return the keys of a range, in order."""
-        return Converted(
-            self._name,
-            self._store.keys(**self._range(prefix, start, end), limit=limit, reverse=reverse),
-        )
+        found = self._store.keys(**self._range(prefix, start, end), limit=limit, reverse=reverse)
+        return self._convert_keys(found)
 
-    def values(
+    def values(  # type: ignore[override,unused-ignore]
         self,
         prefix: str = "",
         start: str = "",
@@ -129,10 +159,8 @@ class AsyncTyped(View[T]):
         reverse: bool = False,
     ) -> AsyncRangeIterator[T]:
         """Return the values of a range, in key order."""
-        return Converted(
-            lambda item: self._item(item)[1],
-            self._store.items(**self._range(prefix, start, end), limit=limit, reverse=reverse),
-        )
+        found = self._store.items(**self._range(prefix, start, end), limit=limit, reverse=reverse)
+        return self._convert_pairs(lambda item: self._item(item)[1], found)
 
     async def count(self, prefix: str = "", start: str = "", *, end: str | None = None) -> int:
         """Return the number of keys in a range, including any keys of locks."""
@@ -146,10 +174,57 @@ class AsyncTyped(View[T]):
         since: int | None = None,
         timeout: float | None = None,
     ) -> AsyncTypedWatch[T]:
-        """Watch a key, a prefix or the whole view. See `Engine.watch`."""
+        """Watch a key, a prefix or the whole view. See `AsyncDatabase.watch`."""
         return AsyncTypedWatch(
             self, self._store.watch(**self._watched(key, prefix), since=since, timeout=timeout)
         )
+
+    @overload
+    async def pop(self, key: str) -> T: ...
+    @overload
+    async def pop(self, key: str, default: T) -> T: ...
+    @overload
+    async def pop(self, key: str, default: R) -> T | R: ...
+    async def pop(self, key: str, default: Any = NO_DEFAULT) -> Any:
+        """Delete a key and return its value. Only one of several concurrent callers gets it."""
+
+        async def take(t: AsyncTypedTransaction[T]) -> Any:
+            if (value := await t.get(key, NO_DEFAULT)) is not NO_DEFAULT:
+                del t[key]
+                return value
+            if default is NO_DEFAULT:
+                raise KeyError(key)
+            return default
+
+        return await self.transact(take)
+
+    async def popitem(self) -> tuple[str, T]:
+        """Delete the first key and return it with its value. Raise KeyError if there is none."""
+        missing = object()
+        async for key in self.keys():
+            value: Any = await self.pop(key, missing)
+            if value is not missing:
+                return key, value
+        raise KeyError("the view is empty")
+
+    async def setdefault(self, key: str, default: T) -> T:
+        """Return the key's value, after atomically setting it to `default` if it has none."""
+
+        async def fill(t: AsyncTypedTransaction[T]) -> T:
+            value: T = await t.get(key, NO_DEFAULT)
+            if value is not NO_DEFAULT:
+                return value
+            t[key] = default
+            return await t.get(key, default)  # a copy, like every read
+
+        return await self.transact(fill)
+
+    async def update(
+        self, other: SupportsKeysAndGetItem[str, T] | Iterable[tuple[str, T]] = (), /, **more: T
+    ) -> None:
+        """Set keys as `dict.update` does, with one write for each."""
+        for key, value in chain(pairs_of(other), more.items()):
+            await self.put(key, value)
 
     async def clear(self) -> None:
         """Delete all keys under the prefix, except those of locks."""
@@ -157,7 +232,7 @@ class AsyncTyped(View[T]):
 
 
 @public
-class AsyncTypedTransaction(TransactionView[T]):
+class AsyncTypedTransaction(AsyncTransactionBase[T]):
     """The object that `AsyncTyped.transact` passes to its function. See `AsyncTransaction`."""
 
     @overload
@@ -169,17 +244,22 @@ class AsyncTypedTransaction(TransactionView[T]):
         key = self._view._key(key)
         return self._view._decode(key, await self._transaction.get(key), default)
 
-    async def items(
-        self, prefix: str = "", start: str = "", *, end: str | None = None
-    ) -> list[tuple[str, T]]:
-        """Return the (key, value) pairs of a range in key order."""
-        found = await self._transaction.items(**self._view._range(prefix, start, end))
-        return [self._view._item(item) for item in found if not is_lock(item[0])]
+    def put(
+        self, key: str, value: T, *, ttl: Duration | None = None, lease: LeaseOrId | None = None
+    ) -> None:
+        """Set a key when the transaction commits."""
+        self._transaction.put(*self._view._encode(key, value), ttl=ttl, lease=lease)
+
+    def __setitem__(self, key: str, value: T) -> None:
+        self.put(key, value)
+
+    def __delitem__(self, key: str) -> None:
+        del self._transaction[self._view._key(key)]
 
 
 @public
 class AsyncTypedWatch(Generic[T]):
-    """An async iterator of `TypedEvent`, as returned by `AsyncTyped.watch`. See `AsyncWatch`."""
+    """An iterator of `TypedEvent`, as returned by `AsyncTyped.watch`. See `AsyncWatch`."""
 
     def __init__(self, view: View[T], watch: AsyncWatch) -> None:
         self._view, self._watch = view, watch
@@ -207,22 +287,3 @@ class AsyncTypedWatch(Generic[T]):
 
     async def __aexit__(self, *_: object) -> None:
         await self.aclose()
-
-
-class Converted(AsyncRangeIterator[T]):
-    """A range of keys or pairs, converted and without the keys of locks."""
-
-    def __init__(self, convert: Callable[[Any], T], rows: AsyncRangeIterator[Any]) -> None:
-        self._convert, self._rows = convert, rows
-
-    async def __anext__(self) -> T:
-        while True:
-            row = await anext(self._rows)
-            if not is_lock(row if isinstance(row, bytes) else row[0]):
-                return self._convert(row)
-
-    def __await__(self) -> Generator[Any, None, list[T]]:
-        return self._all().__await__()
-
-    async def _all(self) -> list[T]:
-        return [each async for each in self]

@@ -1,17 +1,20 @@
-"""What the blocking and the async views share: keys, values and events in both directions."""
+"""The base classes of typed views: conversions, and what differs between blocking and async."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
-from typing import Any, Generic, NamedTuple, TypeVar
+from collections.abc import Callable, Iterable, Iterator, MutableMapping
+from itertools import filterfalse
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
-from dengine._model.arguments import Duration, check_key_list
+from dengine._model.arguments import check_key_list
 from dengine._model.codecs import CodecName, checked_codec
 from dengine._model.types import Event, public
+from dengine._recipes.interfaces import AsyncRangeIterator
 from dengine._recipes.locks import WAITERS
 
 T = TypeVar("T")
+R = TypeVar("R")
 NO_DEFAULT: Any = object()
 is_lock = re.compile(WAITERS + rb"[0-9a-f]{16}\Z").search
 
@@ -92,21 +95,110 @@ class View(Generic[T]):
         )
 
 
-class TransactionView(Generic[T]):
-    """The buffered writes of a typed transaction."""
+class TypedBase(View[T], MutableMapping[str, T]):
+    """The operators and iterators of Typed."""
 
-    def __init__(self, view: View[T], transaction: Any) -> None:
-        self._view, self._transaction = view, transaction
+    if TYPE_CHECKING:  # supplied by Typed
+        count: Any
+        delete: Any
+        put: Any
 
-    def put(self, key: str, value: T, *, ttl: Duration | None = None, lease: Any = None) -> None:
-        """Set a key when the transaction commits."""
-        self._transaction.put(*self._view._encode(key, value), ttl=ttl, lease=lease)
+    def __getitem__(self, key: str) -> T:
+        value: T = self.get(key, NO_DEFAULT)
+        if value is NO_DEFAULT:
+            raise KeyError(key)
+        return value
 
     def __setitem__(self, key: str, value: T) -> None:
         self.put(key, value)
 
     def __delitem__(self, key: str) -> None:
-        del self._transaction[self._view._key(key)]
+        if not self.delete(key):
+            raise KeyError(key)
+
+    def __contains__(self, key: object) -> bool:
+        return isinstance(key, str) and self._get(self._prefix + key) is not None
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.keys())
+
+    def __len__(self) -> int:
+        return int(self.count())
+
+    def _convert_keys(self, keys: Iterator[bytes]) -> Iterator[str]:
+        return map(self._name, filterfalse(is_lock, keys))
+
+    def _convert_pairs(self, convert: Callable[[Any], R], pairs: Iterator[Any]) -> Iterator[R]:
+        return map(convert, (pair for pair in pairs if not is_lock(pair[0])))
+
+
+class AsyncTypedBase(View[T]):
+    """The iterators of AsyncTyped."""
+
+    def _convert_keys(self, keys: AsyncRangeIterator[bytes]) -> AsyncRangeIterator[str]:
+        return Converted(self._name, keys)
+
+    def _convert_pairs(
+        self, convert: Callable[[Any], R], pairs: AsyncRangeIterator[Any]
+    ) -> AsyncRangeIterator[R]:
+        return Converted(convert, pairs)
+
+
+class Converted(AsyncRangeIterator[T]):
+    """A range of keys or pairs, converted and without the keys of locks."""
+
+    def __init__(self, convert: Callable[[Any], T], rows: AsyncRangeIterator[Any]) -> None:
+        self._convert, self._rows = convert, rows
+
+    async def __anext__(self) -> T:
+        while True:
+            row = await anext(self._rows)
+            if not is_lock(row if isinstance(row, bytes) else row[0]):
+                return self._convert(row)
+
+    async def aclose(self) -> None:
+        await self._rows.aclose()
+
+
+class TransactionView(Generic[T]):
+    """A view on top of a transaction."""
+
+    def __init__(self, view: View[T], transaction: Any) -> None:
+        self._view, self._transaction = view, transaction
+
+
+class TransactionBase(TransactionView[T]):
+    """The operators and ranges of TypedTransaction."""
+
+    if TYPE_CHECKING:  # supplied by TypedTransaction
+        get: Any
+
+    def items(
+        self, prefix: str = "", start: str = "", *, end: str | None = None
+    ) -> Iterator[tuple[str, T]]:
+        """Return the (key, value) pairs of a range in key order."""
+        found = self._transaction.items(**self._view._range(prefix, start, end))
+        return map(self._view._item, (item for item in found if not is_lock(item[0])))
+
+    def __getitem__(self, key: str) -> T:
+        if key not in self:
+            raise KeyError(key)
+        value: T = self.get(key, NO_DEFAULT)
+        return value
+
+    def __contains__(self, key: str) -> bool:
+        return self._view._key(key) in self._transaction
+
+
+class AsyncTransactionBase(TransactionView[T]):
+    """The ranges of AsyncTypedTransaction."""
+
+    async def items(
+        self, prefix: str = "", start: str = "", *, end: str | None = None
+    ) -> list[tuple[str, T]]:
+        """Return the (key, value) pairs of a range in key order."""
+        found = await self._transaction.items(**self._view._range(prefix, start, end))
+        return [self._view._item(item) for item in found if not is_lock(item[0])]
 
 
 def key_error(key: object) -> TypeError:

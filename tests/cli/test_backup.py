@@ -361,7 +361,7 @@ def test_snapshot_leaves_free_space_for_the_log(
         with pytest.raises(StorageError, match="free disk space"):
             store.snapshot()
         store["k2"] = "more"
-        store._directory._run_work(store.driver, Received())
+        store._directory._run_work(store._driver, Received())
         assert len(stepped) == 1
         monkeypatch.undo()
         assert store.snapshot()

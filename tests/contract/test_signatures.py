@@ -1,21 +1,17 @@
-"""Store, Engine, Client and AsyncClient have the same methods with the same arguments.
-
-Each deviation is listed with its reason. A deviation that no longer exists also fails the test.
-"""
+"""All six classes have the methods of Database, with the same arguments and with docstrings."""
 
 import inspect
 from typing import Any
 
 import pytest
 
-from dengine import AsyncClient, Client, Engine, Store
+import dengine
+from dengine import AsyncClient, AsyncDatabase, Client, Database, Engine, Store
+from dengine.engine._shared import SharedEngine
+from dengine.store._shared import SharedStore
 
-CLASSES: dict[str, Any] = {
-    "Store": Store,
-    "Engine": Engine,
-    "Client": Client,
-    "AsyncClient": AsyncClient,
-}
+BLOCKING, ASYNC = [Store, SharedStore, Client], [Engine, SharedEngine, AsyncClient]
+EXPORTED = [each for name in dengine.__all__ if inspect.isclass(each := getattr(dengine, name))]
 RANGE = "prefix start *end *limit *reverse *consistency *timeout"
 # A * marks a keyword-only argument.
 SIGNATURES = {
@@ -46,44 +42,78 @@ SIGNATURES = {
     "watch": "key *prefix *start *end *since *previous *timeout",
     "mirror": "prefix *on_change",
 }
-LOCAL = {"*consistency", "*timeout"}
-MISSING = {
-    "Store": {
-        name: (LOCAL, "reads are local, and writes wait only for the disk")
-        for name in {*SIGNATURES} - {"watch", "transact"}
-    },
+SPELLINGS_OF_0_1 = {
+    "put": f"{SIGNATURES['put']} *if_match *if_none_match",
+    "delete": f"{SIGNATURES['delete']} *if_match",
+    "entry": "key consistency *timeout",
 }
-EXTRA = {
-    "Client.put": ({"*if_match", "*if_none_match"}, "the 0.1 spellings of if_revision"),
-    "Client.delete": ({"*if_match"}, "the 0.1 spelling of if_revision"),
-}
-DIFFERENT = {"Client.entry": ("key consistency *timeout", "consistency was positional in 0.1")}
 
 
-def arguments(function: Any) -> list[str]:
-    found = list(inspect.signature(function).parameters.values())[1:]
-    return ["*" * (p.kind is p.KEYWORD_ONLY) + p.name for p in found]
+def public(kind: type) -> set[str]:
+    return {name for name in dir(kind) if not name.startswith("_")}
 
 
-@pytest.mark.parametrize("name", SIGNATURES)
-@pytest.mark.parametrize("kind", CLASSES)
-def test_method_has_the_common_signature(kind: str, name: str) -> None:
-    full = f"{kind}.{name}"
-    found = arguments(getattr(CLASSES[kind], name))
-    if full in DIFFERENT:
-        assert found == DIFFERENT[full][0].split()
-        return
-    missing = MISSING.get(kind, {}).get(name, (set(), ""))[0]
-    extra = EXTRA.get(full, (set(), ""))[0]
-    expected = [argument for argument in SIGNATURES[name].split() if argument not in missing]
-    assert [argument for argument in found if argument not in extra] == expected
-    assert extra <= {*found}
+def parameters(kind: type, name: str) -> dict[str, Any]:
+    """Return the default of each parameter, in order."""
+    found = list(inspect.signature(getattr(kind, name)).parameters.values())[1:]
+    return {"*" * (p.kind is p.KEYWORD_ONLY) + p.name: p.default for p in found}
 
 
-@pytest.mark.parametrize("name", SIGNATURES)
-def test_defaults_are_the_same_in_all_classes(name: str) -> None:
-    defaults: dict[str, set[object]] = {}
-    for kind in CLASSES.values():
-        for parameter in inspect.signature(getattr(kind, name, lambda: None)).parameters.values():
-            defaults.setdefault(parameter.name, set()).add(parameter.default)
-    assert not {name: found for name, found in defaults.items() if len(found) > 1}
+@pytest.mark.parametrize("kind", BLOCKING + ASYNC)
+def test_methods_have_the_common_signatures(kind: type) -> None:
+    assert public(Database) == public(AsyncDatabase) == {*SIGNATURES}
+    assert issubclass(kind, Database) is (kind in BLOCKING)
+    assert issubclass(kind, AsyncDatabase) is (kind in ASYNC)
+    for name, expected in (SIGNATURES | (SPELLINGS_OF_0_1 if kind is Client else {})).items():
+        assert [*parameters(kind, name)] == expected.split(), name
+        found = inspect.signature(getattr(kind, name)).parameters
+        for parameter, default in parameters(Database, name).items():
+            assert found[parameter.lstrip("*")].default == default, (name, parameter)
+
+
+@pytest.mark.parametrize(
+    ("kind", "twin"),
+    [
+        (Store, SharedStore),
+        (Engine, SharedEngine),
+        (dengine.Typed, dengine.AsyncTyped),
+        (dengine.TypedTransaction, dengine.AsyncTypedTransaction),
+        (dengine.Transaction, dengine.AsyncTransaction),
+        (dengine.Cache, dengine.AsyncCache),
+    ],
+)
+def test_twins_have_the_same_members(kind: type, twin: type) -> None:
+    assert public(kind) - {"open"} == public(twin)
+    for name in public(twin):
+        if callable(getattr(twin, name)):
+            assert [*parameters(kind, name).items()] == [*parameters(twin, name).items()], name
+
+
+def test_no_internals_look_public() -> None:
+    def own(kind: type) -> str:
+        return " ".join(sorted(public(kind) - {*SIGNATURES}))
+
+    assert own(Client) == own(AsyncClient) == ""
+    assert own(Store) == "check clear pop popitem revision setdefault snapshot update"
+    assert own(Engine) == (
+        "change_members get_eventual is_leader is_open leader leadership members open start status "
+        "transfer wait_leader"
+    )
+
+
+@pytest.mark.parametrize("kind", [*EXPORTED, SharedStore, SharedEngine])
+def test_public_members_have_docstrings(kind: type) -> None:
+    for name in public(kind):
+        member = getattr(kind, name)
+        if callable(member) or inspect.isdatadescriptor(member):
+            text = (member.__doc__ or "").strip()
+            is_only_signature = f".{name}(self" in text and "\n" not in text  # added by Cython
+            assert (text and not is_only_signature) or hasattr(Exception, name), name
+
+
+def test_the_requests_of_an_async_client_are_coroutine_functions() -> None:
+    """Mocks and task runners decide by this whether to await a call."""
+    plain = sorted(
+        name for name in SIGNATURES if not inspect.iscoroutinefunction(getattr(AsyncClient, name))
+    )
+    assert " ".join(plain) == "batch items keys lease lock machine mirror typed values watch"

@@ -153,7 +153,7 @@ def test_python_without_memfd_create(tmp_path: Path, monkeypatch: pytest.MonkeyP
     """Conda's Python lacks it, and every server creates this table."""
     monkeypatch.delattr(os, "memfd_create", raising=False)
     with dengine.open(tmp_path) as store:
-        table = NodeTable(store.driver)
+        table = NodeTable(store._driver)
         before = os.pread(table.fd, 1 << 24, 0)
         store["k"] = "v"
         assert os.pread(table.fd, 1 << 24, 0) != before

@@ -195,7 +195,7 @@ def test_read_never_uses_a_heartbeat_round_that_started_earlier(tmp_path):
     async def main():
         async with three(tmp_path, "current") as engines:
             leader, _ = others(engines)
-            raft = leader.driver.core.raft
+            raft = leader._driver.core.raft
 
             async def read(after):
                 for _ in range(after):

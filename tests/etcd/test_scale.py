@@ -40,7 +40,7 @@ class Port:
 
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
-        node: Any = SimpleNamespace(status=lambda: {"cluster_id": "1"}, driver=engine.driver)
+        node: Any = SimpleNamespace(status=lambda: {"cluster_id": "1"}, driver=engine._driver)
         config: Any = SimpleNamespace(
             cluster=SimpleNamespace(node_id=1),
             limits=Limits(value_bytes=1 << 20),
@@ -182,12 +182,12 @@ def test_header_has_the_revision_that_was_read(
         async with opened(tmp_path) as port:
 
             async def pin_then_write(**more: Any) -> Any:
-                pin = await Engine.pin(port.engine, **more)
+                pin = await Engine._pin(port.engine, **more)
                 await port.engine.put("k", "later")
                 return pin
 
             await port.engine.put("k", "v")
-            monkeypatch.setattr(port.engine, "pin", pin_then_write)
+            monkeypatch.setattr(port.engine, "_pin", pin_then_write)
             found = await port("kv/range", key=b64("k"))
             assert found["header"]["revision"] == found["kvs"][0]["mod_revision"]
 
@@ -202,10 +202,10 @@ def test_json_ranges_take_turns(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
                 running.append(running[-1] + 1)
                 await asyncio.sleep(0)
                 running.append(running[-1] - 1)
-                return await Engine.pin(port.engine, **more)
+                return await Engine._pin(port.engine, **more)
 
             running = [0]
-            monkeypatch.setattr(port.engine, "pin", slow_pin)
+            monkeypatch.setattr(port.engine, "_pin", slow_pin)
             found = await asyncio.gather(
                 *(port("kv/range", key=b64("a"), range_end=b64("b")) for _ in range(100))
             )
@@ -265,7 +265,7 @@ def test_keys_only_does_not_count_values_and_reads_skip_the_log(tmp_path: Path) 
             assert port.engine.status()["last"] == last
             node = SimpleNamespace(
                 status=port.engine.status,
-                driver=port.engine.driver,
+                driver=port.engine._driver,
                 overview=lambda: {"members": []},
             )
             assert int((await Members(node, port.engine.config).status(None))["dbSize"]) > 1 << 20

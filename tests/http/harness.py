@@ -84,7 +84,7 @@ class Server:
         self.driver = FakeDriver()
         self.driver.put(b"a", b"one")
         self.gate = EngineBase()
-        self.gate.attach(self.driver, asyncio.get_running_loop(), TIMEOUT_S, "eventual")
+        self.gate._attach(self.driver, asyncio.get_running_loop(), TIMEOUT_S, "eventual")
         # Tests can add their own handlers.
         self.table: dict[str, Mapping[str, Handler]] = {
             **client_routes(self.gate, config.single("unused"))

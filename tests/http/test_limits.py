@@ -356,10 +356,10 @@ def test_transaction_result_size_is_counted_exactly(tmp_path: Path, removal: Any
                 with pytest.raises(TooLargeError):
                     store.txn(then=operations)
             assert ("q/1" in store) == (more > 0)
-        digest = store.pin().digest()
+        digest = store._pin().digest()
     with dengine.open(tmp_path, strategy="MemFirst") as store:
         assert list(store.keys()) == [b"q/1", b"q/2", b"rest"]
-        assert store.pin().digest() == digest
+        assert store._pin().digest() == digest
 
 
 def test_transaction_within_the_limits_is_applied(tmp_path: Path) -> None:

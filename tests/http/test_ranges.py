@@ -216,7 +216,7 @@ def test_range_read_honors_its_consistency() -> None:
                 server.driver.fail(Status[status])
                 assert (await client.response()).code == code
             assert (await client.fetch(get(b"/kv"))).status == 200
-            server.gate.disable()
+            server.gate._disable()
             assert (await client.fetch(get(b"/kv"))).code == "stopped"
 
     serving(test)
@@ -284,7 +284,7 @@ def test_stream_releases_its_snapshot_after_a_time_limit() -> None:
 
 def test_stalled_reader_releases_its_snapshot() -> None:
     async def test(server: Server) -> None:
-        scan = (await server.gate.pin()).scan()
+        scan = (await server.gate._pin()).scan()
         pinned = ranges.PinnedScan(scan, 0)
         await server.eventually(lambda: pinned.released)
         assert (pinned.timed_out, pinned.rest) == (True, b"a")

@@ -29,7 +29,7 @@ class Node(Server):
         self.engine = engine
         self.watching = WatchHandler(engine, MAX_WATCHES, heartbeat_s)
         self.http = HttpServer(
-            engine.driver,
+            engine._driver,
             find=Routes({"/watch": {"GET": self.watching}}).find,
             default_policy=2,
             **limits,
@@ -38,7 +38,7 @@ class Node(Server):
 
     @property
     def watches(self) -> int:
-        count: int = status.report(self.engine.driver)["counters"]["watches"]
+        count: int = status.report(self.engine._driver)["counters"]["watches"]
         return count
 
     @asynccontextmanager

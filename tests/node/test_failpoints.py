@@ -125,7 +125,7 @@ from dengine._core.node import status
 with dengine.open(sys.argv[1], strategy="MemFirst") as store:
     for _ in range(20):
         store["k"] = "v"
-    counted = status.report(store.driver)["counters"]
+    counted = status.report(store._driver)["counters"]
 print(counted["turns_blocked"], counted["longest_turn_us"])
 """
 

@@ -38,14 +38,14 @@ class MetricsSource:
         self.store = store
 
     def status(self) -> dict[str, object]:
-        return status.report(self.store.driver) | {"unreached": []}
+        return status.report(self.store._driver) | {"unreached": []}
 
     def overview(self) -> dict[str, object]:
-        return self.status() | {"disk": status.disk(self.store.driver)}
+        return self.status() | {"disk": status.disk(self.store._driver)}
 
 
 def counters(store: Store) -> dict[str, int]:
-    return status.report(store.driver)["counters"]
+    return status.report(store._driver)["counters"]
 
 
 def text_of(store: Store) -> str:

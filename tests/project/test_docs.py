@@ -271,7 +271,7 @@ def test_names_in_the_internals_exist_in_the_code(name: str) -> None:
     text = (DOCS / "internals" / f"{name}.md").read_text()
     sources = [p for p in (ROOT / "dengine").rglob("*") if p.suffix in (".py", ".pyx", ".pxd")]
     words = set(re.findall(r"\w+", " ".join(p.read_text() for p in sources)))
-    words |= {p.name for p in sources} | {p.stem for p in sources} | {"encode_append"}  # made up
+    words |= {p.name for p in sources} | {p.stem for p in sources}
     mentioned = set(re.findall(r"`([A-Za-z_.]+)(?:\([^`]*\))?`", text))
     assert not {each for each in mentioned - words if each.rpartition(".")[2] not in words}
     for package, module in re.findall(r"`(\w+)/(\w+)(?:\.p\w+)?`", text):

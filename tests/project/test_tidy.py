@@ -37,7 +37,9 @@ LAYERS = """
     _core config
     _digest
     _fsck _machines _recipes _security
-    _local _node cache typed
+    _node cache typed
+    _api
+    _local
     _shared
     _server client
     engine store

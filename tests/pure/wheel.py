@@ -18,7 +18,7 @@ DEPENDENCIES = ("click", "httptools", "msgspec", "rich")
 INCLUDED = re.compile(
     r"""dengine/(py\.typed | (
     __init__ | __main__ | _connect | _digest | errors | version
-    | (_model | _recipes | cache | client | contrib | typed)/.*
+    | (_api | _model | _recipes | cache | client | contrib | typed)/.*
     | _machines/(__init__ | base | serialization)
     | _security/(__init__ | tokens)
     | _system/(__init__ | backend | clock | fork_hooks | stdio | tls_errors | unix)

@@ -73,7 +73,7 @@ class Lease:
 class Store:
     """A fake store with a revision and a list of (key, lease ID) pairs."""
 
-    _has_timeouts = False
+    _waits_for_nodes = False
 
     def __init__(self, *expires_after: int) -> None:
         self.keys: list[tuple[KeyValue, int | None]] = []

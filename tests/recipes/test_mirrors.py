@@ -90,7 +90,7 @@ def test_mirror_stops_when_unreferenced_or_its_store_closes(tmp_path: Path) -> N
         s.put("k", "v")
         thread.join(10)
         assert not thread.is_alive()
-        assert status.report(s.driver)["counters"]["watches"] == 1
+        assert status.report(s._driver)["counters"]["watches"] == 1
     mirror._thread.join(10)
     with pytest.raises(ClosedError, match="the store is closed"):
         len(mirror)

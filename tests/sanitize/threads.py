@@ -166,7 +166,7 @@ class Run:
     def watch(self) -> None:
         """Read the status concurrently, as `/metrics` does."""
         while not self.stop.wait(0.01):
-            assert status.report(self.store.driver)["keys"] <= KEYS
+            assert status.report(self.store._driver)["keys"] <= KEYS
 
 
 def name_of(n: int) -> bytes:

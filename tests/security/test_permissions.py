@@ -215,7 +215,7 @@ def test_update_does_not_revive_a_revoked_secret(
             response = await Tokens(engine).change(
                 Request("POST", "/admin/tokens/web", "", {}, b'{"rights": ["read"]}')
             )
-            record = decode_record(tokens.records(engine.driver)[b"web"])
+            record = decode_record(tokens.records(engine._driver)[b"web"])
             assert (response.status, record.hash, record.rights, record.prefixes) == (
                 200,
                 hashed(new),

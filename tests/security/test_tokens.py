@@ -209,7 +209,7 @@ def test_backup_includes_tokens(tmp_path: Path) -> None:
 
     async def read() -> dict[bytes, bytes]:
         async with Engine.open(tmp_path / "new") as engine:
-            return tokens.records(engine.driver)
+            return tokens.records(engine._driver)
 
     run(write())
     for command, *names in (("backup", "old", "file"), ("restore", "file", "new")):

@@ -130,7 +130,7 @@ def test_handle_that_outlives_its_modules(path):
     assert (
         output_of(
             """os.store = dengine.open(sys.argv[1], shared=True)
-os.pin, sys.kept = os.store.pin(), list(sys.modules.values())""",
+os.pin, sys.kept = os.store._pin(), list(sys.modules.values())""",
             path,
         )
         == ""

@@ -59,7 +59,7 @@ def test_all_changes_share_one_revision(store: Store, tmp_path: Path) -> None:
     with dengine.open(tmp_path / "s") as again:
         assert dict(again) == want | {b"k": b"after"}
         assert again.revision == 4
-        assert [again.driver.core.kv.lookup(key)[1:] for key in (b"k", "schlüssel".encode())] == [
+        assert [again._driver.core.kv.lookup(key)[1:] for key in (b"k", "schlüssel".encode())] == [
             (3, 4, 3),
             (3, 3, 1),
         ]
@@ -67,10 +67,10 @@ def test_all_changes_share_one_revision(store: Store, tmp_path: Path) -> None:
 
 def test_batch_without_effect_takes_no_revision(store: Store) -> None:
     store["k"] = "v"
-    last = status.report(store.driver)["last"]
+    last = status.report(store._driver)["last"]
     with store.batch() as b:
         pass
-    assert (b.revision, status.report(store.driver)["last"]) == (0, last)
+    assert (b.revision, status.report(store._driver)["last"]) == (0, last)
     with store.batch() as b:
         del b["none"]
     assert (b.revision, store.revision) == (1, 1)
@@ -87,12 +87,12 @@ def test_exception_in_the_body_discards_the_batch(store: Store) -> None:
 def test_batch_needs_one_fsync(tmp_path: Path) -> None:
     """Like a put, a batch returns only after the fsync."""
     with dengine.open(tmp_path / "s") as store:
-        before = status.report(store.driver)["counters"]["syncs"]
+        before = status.report(store._driver)["counters"]["syncs"]
         for i in range(10):
             with store.batch() as b:
                 for j in range(100):
                     b[f"{i}/{j}"] = "v"
-            assert i < status.report(store.driver)["counters"]["syncs"] - before < 30
+            assert i < status.report(store._driver)["counters"]["syncs"] - before < 30
 
 
 # ------------------------------------------------------------------------------------------ limits
@@ -212,7 +212,7 @@ def test_uninitialized_batches_are_harmless() -> None:
 def test_objects_that_own_native_memory_cannot_be_copied(store: Store) -> None:
     with store.batch() as b:
         b["k"] = "v"
-        for thing in (b, store.driver, store.driver.core.kv):
+        for thing in (b, store._driver, store._driver.core.kv):
             with pytest.raises(TypeError, match="cannot pickle"):
                 copy.copy(thing)
 
@@ -227,7 +227,7 @@ def test_partial_batch_is_not_readable_after_running_out_of_memory(store: Store)
                 read.append(call())
         read.append("checked")
 
-    store.driver.on_fatal = try_reading
+    store._driver.on_fatal = try_reading
     b = store.batch().__enter__()
     for i in range(1000):
         b[f"{i}"] = "v"

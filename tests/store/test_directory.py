@@ -68,7 +68,7 @@ def test_store_adopts_the_identity_in_the_directory(directory: Path) -> None:
         control.close(driver)
     with dengine.open(directory) as store:
         store["k"] = "v"
-        assert status.report(store.driver)["node_id"] == 7
+        assert status.report(store._driver)["node_id"] == 7
     with pytest.raises(FormatError, match="s belongs to node 7, not to node 8"):
         open_as(single_node(directory, 8))()
 

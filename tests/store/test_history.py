@@ -34,7 +34,7 @@ def test_every_past_state_can_be_rebuilt_from_the_newest(tmp_path: Path) -> None
                     async with engine.batch() as batch:
                         for key in rng.sample(KEYS, 2):
                             batch[key] = rng.randbytes(4)
-                pin = await engine.pin()
+                pin = await engine._pin()
                 if pin.revision > before:
                     states.append({row[0]: row for row in pin.scan(part=Part.ROWS)})
             for revision, state in enumerate(states):

@@ -94,7 +94,7 @@ def io_counter(name):
 def test_setting_chooses_the_path(tmp_path, strategy, mmap, writes, reads):
     with dengine.open(tmp_path, strategy=strategy, mmap=mmap) as store:
         store["k"] = "v"
-        report = status.report(store.driver)
+        report = status.report(store._driver)
         assert (report["log_writes"], report["log_reads"]) == (writes, reads)
         assert bool(mapped_segments()) == (mmap == "Always")
     assert not mapped_segments()
@@ -141,7 +141,7 @@ def test_file_system_chooses_the_path(tmp_path, kind, writes):
 import sys, dengine
 from dengine._core.node import status
 with dengine.open(sys.argv[1] + "/store", strategy="MemFirst") as store:
-    print(status.report(store.driver)["log_writes"])
+    print(status.report(store._driver)["log_writes"])
 """,
         ).strip()
         == writes

@@ -70,7 +70,7 @@ def test_only_a_small_snapshot_is_written_to_a_nearly_full_disk(
 @pytest.mark.parametrize("late", [False, True])
 def test_interrupt_while_a_snapshot_starts(store: Store, late: bool) -> None:
     """The next call either starts the snapshot again or finds that it has already started."""
-    begin, interrupts = store.driver.snapshots.on_snapshot, [KeyboardInterrupt()]
+    begin, interrupts = store._driver.snapshots.on_snapshot, [KeyboardInterrupt()]
 
     def interrupted(work: Any) -> None:
         if late:
@@ -79,7 +79,7 @@ def test_interrupt_while_a_snapshot_starts(store: Store, late: bool) -> None:
             raise interrupts.pop()
         begin(work)
 
-    store.driver.snapshots.on_snapshot = interrupted
+    store._driver.snapshots.on_snapshot = interrupted
     store["k"] = "v"
     with pytest.raises(KeyboardInterrupt):
         store.snapshot()
@@ -100,8 +100,8 @@ def test_last_reference_is_dropped_in_the_snapshot_thread(
 
     monkeypatch.setattr(Directory, "_require_space", forget)
     held[0]["k"] = "v"
-    control.request_snapshot(held[0].driver)
-    held[0].driver.run()
+    control.request_snapshot(held[0]._driver)
+    held[0]._driver.run()
     assert forgotten.wait(10)
 
     def opens() -> bool:

@@ -221,7 +221,7 @@ def test_eight_threads_against_a_locked_dict(store: Store) -> None:
 
 def test_concurrent_writers_share_an_fsync(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "s") as store:
-        before = status.report(store.driver)["counters"]["syncs"]
+        before = status.report(store._driver)["counters"]["syncs"]
         start = threading.Barrier(100)
 
         def write(number: int) -> None:
@@ -235,7 +235,7 @@ def test_concurrent_writers_share_an_fsync(tmp_path: Path) -> None:
         for thread in threads:
             thread.join(WAIT_S)
         assert len(store) == 500
-        assert status.report(store.driver)["counters"]["syncs"] - before < 250
+        assert status.report(store._driver)["counters"]["syncs"] - before < 250
 
 
 SLOW_THREAD = """
@@ -243,12 +243,12 @@ import sys, threading
 import dengine
 with dengine.open(sys.argv[1], strategy=sys.argv[2]) as s:
     s["a"] = "1"
-    begin, begins, written = s.driver.snapshots.on_snapshot, threading.Event(), threading.Event()
+    begin, begins, written = s._driver.snapshots.on_snapshot, threading.Event(), threading.Event()
     def slowly(work):
         begins.set()
         print(written.wait(10))
         begin(work)
-    s.driver.snapshots.on_snapshot = slowly
+    s._driver.snapshots.on_snapshot = slowly
     thread = threading.Thread(target=s.snapshot)
     thread.start()
     begins.wait()

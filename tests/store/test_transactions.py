@@ -57,7 +57,7 @@ def test_nodes_agree_on_each_transaction(tmp_path: Path) -> None:
                 command = generator.command()
                 result = await perform_async(rng.choice(engines), command)
                 assert result == perform(model, command), command
-            digests = {(await e.pin()).digest() for e in engines}
+            digests = {(await e._pin()).digest() for e in engines}
             assert len(digests) == 1
 
     run(main())

@@ -24,7 +24,7 @@ KIB = 1 << 10
 
 
 def counter(of: Store | Engine, name: str) -> int:
-    count: int = status.report(of.driver)["counters"][name]
+    count: int = status.report(of._driver)["counters"][name]
     return count
 
 

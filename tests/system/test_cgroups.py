@@ -45,7 +45,7 @@ class Machine:
 
     def state(self, **options: Any) -> dict[str, Any]:
         with dengine.open(self.data, **options) as store:
-            return status.report(store.driver)
+            return status.report(store._driver)
 
 
 @pytest.fixture

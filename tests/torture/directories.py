@@ -138,7 +138,7 @@ def compacted(path: Path, strategy: config.Strategy, puts: int) -> dict[str, byt
         fill(store, puts + 2, 2)
         eventually(
             "the log is compacted",
-            lambda: (store.driver.run(), status.report(store.driver)["first"] > 1)[1],
+            lambda: (store._driver.run(), status.report(store._driver)["first"] > 1)[1],
             WAIT_S,
         )
     eventually(

@@ -17,9 +17,9 @@ def test_touch_raises_the_cluster_version_and_is_replayed(tmp_path):
     with dengine.open(directory) as store:
         store.put("k", "v", ttl=100)
         dengine.Cache(store).set("k", store.get_many(["k"]))
-        assert level(store.driver) == 2
+        assert level(store._driver) == 2
         assert store.touch("k", 5000)
-        assert level(store.driver) == 3
+        assert level(store._driver) == 3
     with dengine.open(directory) as store:
         assert (store["k"], store.item("k").remaining > 4000) == (b"v", True)
 

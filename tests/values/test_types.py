@@ -60,6 +60,9 @@ def test_the_examples_type_check(checker, tmp_path):
     for file, code in zip(files, [*found, PROGRAM], strict=True):
         file.write_text(code)
     done = subprocess.run(
-        [*command, *files, "examples/webapp.py"], cwd=ROOT, text=True, capture_output=True
+        [*command, *files, "examples/webapp.py", "tests/contract/program.py"],
+        cwd=ROOT,
+        text=True,
+        capture_output=True,
     )
     assert done.returncode == 0, done.stdout + done.stderr

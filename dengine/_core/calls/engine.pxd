@@ -4,14 +4,12 @@ from libc.stdint cimport uint8_t, uint64_t
 
 from dengine._core.base.interfaces cimport Outcome, Waiter
 from dengine._core.calls.future cimport LoopState, PendingFuture
+from dengine._core.calls.writes cimport WriteCalls
 from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Driver
-from dengine._core.store.batch cimport Changes
 from dengine._core.store.kv cimport KV
 
 
-cdef int parse_policy(object name) except -1                    # raises ValueError
-cdef uint64_t microseconds(object timeout) except? 0            # likewise
 cdef object running_loop()                                      # raises RuntimeError
 cdef object running_loop_marker()
 cdef object error_of(Core core, int status)
@@ -74,17 +72,17 @@ cdef class PinCall(AsyncCall):
     pass
 
 
-cdef class EngineBase:
+cdef class EngineBase(WriteCalls):
     # Base class of Engine: one future per call, one wake-up per event loop and step.
     cdef object __weakref__
-    cdef readonly Driver driver     # None before `attach`
+    cdef Driver driver          # None before `_attach`
     cdef Core core              # the driver's core
     cdef Mailboxes mailboxes
     cdef Mailbox last           # the most recently used mailbox
     cdef uint64_t timeout_us
     cdef uint8_t policy         # default read consistency
     cdef bint can_fail_over     # its callers can go to another node; see Core.unavailable
-    cdef bint usable            # False if not started, closed or forked; see `closed_error`
+    cdef bint usable            # False if not started, closed or forked; see `_closed_error`
 
     cdef Mailbox mailbox(self)
     cdef int check(self) except -1
@@ -92,14 +90,5 @@ cdef class EngineBase:
     cdef object join_read_group(self, bytes k, object default, uint8_t policy)
     cdef object begin(self, AsyncCall call, object timeout)
     cdef object write(self, uint8_t op, bytes command, object timeout)
-    cdef object write_if(self, uint8_t op, bytes command, bytes key, object revision,
-                         object timeout)
     cdef object read(self, bytes k, object default, bint as_entry, object consistency,
                      object timeout)
-
-
-cdef class Batch(Changes):
-    cdef EngineBase engine
-    cdef object timeout
-    cdef object if_revisions    # None: unconditional
-    cdef object fence           # None: no fencing token

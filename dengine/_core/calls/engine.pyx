@@ -8,27 +8,23 @@ from cpython.object cimport PyObject
 from libc.stdint cimport uint8_t, uint32_t
 
 from dengine._core.base.histogram cimport count_instant
-from dengine._core.base.interfaces cimport (CONFLICT, EVENTUAL, LEASE, LINEARIZABLE, MISSING,
-                                            NOT_PROPOSED, OK, STOPPED, Item, Outcome, unlikely)
+from dengine._core.base.interfaces cimport (CONFLICT, LINEARIZABLE, MISSING, NOT_PROPOSED, OK,
+                                            STOPPED, Item, Outcome, unlikely)
 from dengine._core.base.stopwatch cimport coarse_us
+from dengine._core.calls.arguments cimport microseconds, parse_policy
 from dengine._core.calls.future cimport done_future, pending_future
 from dengine._core.node.queue cimport Queue, newest
-from dengine._core.store.batch cimport CREATED
-from dengine._core.store.command cimport (BATCH, DELETE, DELETE_IF, GET, IS_REVISION, PUT, PUT_IF,
-                                          TXN, UPGRADE, encode_delete, encode_delete_if, encode_put,
-                                          encode_put_if, encode_upgrade, revision_of, text)
+from dengine._core.store.command cimport DELETE, DELETE_IF, GET, TXN, UPGRADE, encode_upgrade, text
 from dengine._core.store.kv cimport KV, Lookup, Pin, value_of
 
 from dengine._core.base.interfaces import Status
-from dengine._core.calls import writes
 from dengine._core.calls.future import run_callbacks
 from dengine._core.calls.writes import txn_result
 from dengine._model.outcomes import conflict, failure, names_by_status
 from dengine._model.types import Entry
-from dengine.errors import ArgumentError, ClosedError, Error
+from dengine.errors import ClosedError, Error
 
 from asyncio import get_running_loop
-from sys import intern
 from threading import Lock
 
 
@@ -36,10 +32,8 @@ cdef extern from "Python.h":
     PyObject *PyThreadState_GetDict() noexcept          # borrowed, as are its items
     PyObject *PyDict_GetItemWithError(PyObject *, object) except? NULL
 
-cdef str LINEARIZABLE_NAME = intern("linearizable")
 cdef dict OUTCOME_NAMES = names_by_status(Status.__members__)           # Status -> outcome name
 cdef enum:
-    MAX_TIMEOUT_S = 1000000         # longest timeout of a call
     MAX_GROUP = 256               # tasks resumed per loop iteration, so that other work gets to run
     PREFETCH_DISTANCE = 8                   # reads between prefetching an item and copying it
 
@@ -63,25 +57,6 @@ cdef object running_loop():
     except RuntimeError:
         raise RuntimeError("no running event loop; call an Engine from an `async def`, or use a "
                            "blocking Store or Client") from None
-
-
-cdef uint64_t microseconds(object timeout) except? 0:
-    if not 0 <= timeout < MAX_TIMEOUT_S:
-        raise ArgumentError(f"timeout must be None or a number of seconds from 0 to "
-                            f"{MAX_TIMEOUT_S}, not {timeout!r}")
-    return <uint64_t>(timeout * 1e6)
-
-
-cdef int parse_policy(object name) except -1:
-    if name is LINEARIZABLE_NAME:                           # fast path for the interned literal
-        return LINEARIZABLE
-    if name == "lease":
-        return LEASE
-    if name == "linearizable":
-        return LINEARIZABLE
-    if name == "eventual":
-        return EVENTUAL
-    raise ArgumentError(f"consistency must be one of linearizable, lease, eventual, not {name!r}")
 
 
 cdef class Mailbox:
@@ -262,11 +237,11 @@ cdef class Mailboxes:
         return box
 
 
-cdef class EngineBase:
+cdef class EngineBase(WriteCalls):
     """Base class of Engine with its key-value calls, usable from any event loop and thread."""
 
-    def attach(self, Driver driver not None, node_loop, double timeout, str policy,
-               bint can_fail_over=False):
+    def _attach(self, Driver driver not None, node_loop, double timeout, str policy,
+                bint can_fail_over=False):
         """Start accepting calls. `node_loop` runs the driver, so its results need no wake-up."""
         self.driver = driver
         self.core = driver.core
@@ -278,11 +253,15 @@ cdef class EngineBase:
         self.can_fail_over = can_fail_over
         self.usable = True
 
-    def disable(self):
-        """Make every later call raise the exception from `closed_error()`."""
+    @property
+    def _driver(self):
+        return self.driver
+
+    def _disable(self):
+        """Make every later call raise the exception from `_closed_error()`."""
         self.usable = False
 
-    def closed_error(self):
+    def _closed_error(self):
         """Return the exception that calls raise while the engine is not open."""
         return ClosedError("the node is not open")
 
@@ -294,7 +273,7 @@ cdef class EngineBase:
     cdef int check(self) except -1:
         if unlikely(not self.usable or self.core.failed is not None or self.core.kv.torn):
             # While it is open, the store is only torn as a snapshot is loaded in its place.
-            raise error_of(self.core, NOT_PROPOSED) if self.is_open else self.closed_error()
+            raise error_of(self.core, NOT_PROPOSED) if self.is_open else self._closed_error()
         return 0
 
     cdef Mailbox mailbox(self):
@@ -355,13 +334,9 @@ cdef class EngineBase:
         return future
 
     cdef object write(self, uint8_t op, bytes command, object timeout):
-        cdef AsyncCall call = AsyncCall.__new__(AsyncCall)
-        call.op = op
-        call.command = command
-        return self.begin(call, timeout)
+        return self.send(op, command, None, None, timeout)
 
-    cdef object write_if(self, uint8_t op, bytes command, bytes key, object revision,
-                         object timeout):
+    cdef object send(self, uint8_t op, bytes command, bytes key, object revision, object timeout):
         cdef AsyncCall call = AsyncCall.__new__(AsyncCall)
         call.op = op
         call.command = command
@@ -369,32 +344,7 @@ cdef class EngineBase:
         call.argument = revision
         return self.begin(call, timeout)
 
-    def put(self, key, value, *, if_revision=None, ttl=None, lease=None, fence=None, timeout=None):
-        """Set `key` to `value`. The future resolves to the new revision.
-
-        It resolves once the write is committed and applied on this node. With `if_revision`,
-        raise ConflictError unless the key is at that revision (0: does not exist).
-        """
-        cdef bytes k = text(key)
-        if ttl is not None or lease is not None or fence is not None:
-            return self.commit(writes.put(key, value, if_revision, ttl, lease, fence),
-                               timeout=timeout)
-        if if_revision is None:
-            return self.write(PUT, encode_put(k, text(value)), timeout)
-        command = encode_put_if(k, text(value), IS_REVISION, revision_of(if_revision))
-        return self.write_if(PUT_IF, command, k, if_revision, timeout)
-
-    def delete(self, key, *, if_revision=None, fence=None, timeout=None):
-        """Delete `key`. The future resolves to whether the key existed."""
-        cdef bytes k = text(key)
-        if fence is not None:
-            return self.commit(writes.delete(key, if_revision, fence), timeout=timeout)
-        if if_revision is None:
-            return self.write(DELETE, encode_delete(k), timeout)
-        command = encode_delete_if(k, IS_REVISION, revision_of(if_revision))
-        return self.write_if(DELETE_IF, command, k, if_revision, timeout)
-
-    def commit(self, write, *, timeout=None):
+    def _commit(self, write, timeout=None):
         """Submit a Write built by calls.writes. The future resolves to its result."""
         cdef AsyncCall call = AsyncCall.__new__(AsyncCall)
         call.op = TXN
@@ -402,28 +352,15 @@ cdef class EngineBase:
         call.argument = write.result
         return self.begin(call, timeout)
 
-    def batch(self, *, if_revisions=None, fence=None, timeout=None):
-        """Return an atomic batch for `async with engine.batch() as b: b[key] = value`."""
-        cdef Batch b = Batch.__new__(Batch)
+    cdef bint allows_large_batch(self) except -1:
         self.check()
-        b.engine = self
         # A cluster that is still forming will start at the highest version.
-        b.large = self.core.machine.level >= 3 or self.core.machine.applied == 0
-        b.timeout = timeout
-        b.if_revisions = if_revisions
-        b.fence = fence
-        b.stage = CREATED
-        return b
+        return self.core.machine.level >= 3 or self.core.machine.applied == 0
 
     def entry(self, key, *, consistency=None, timeout=None):
-        """Read `key` like `get`. The future resolves to an Entry, or to None if it is missing."""
         return self.read(text(key), None, True, consistency, timeout)
 
     def get(self, key, default=None, *, consistency=None, timeout=None):
-        """Read `key`. The future resolves to its value as bytes, or to `default` if it is missing.
-
-        `consistency` is "linearizable", "lease" or "eventual"; the default is configured.
-        """
         return self.read(text(key), default, False, consistency, timeout)
 
     cdef object read(self, bytes k, object default, bint as_entry, object consistency,
@@ -457,7 +394,7 @@ cdef class EngineBase:
         call.as_entry = as_entry
         return self.begin(call, timeout)
 
-    def pin(self, *, consistency=None, timeout=None):
+    def _pin(self, *, consistency=None, timeout=None):
         """Wait like `get`, then resolve to an immutable view of the store for multi-key reads."""
         cdef uint8_t policy = self.policy
         cdef PinCall pin_call
@@ -488,21 +425,3 @@ cdef class EngineBase:
 def upgrade_cluster(EngineBase engine not None, timeout=None):
     """Raise the cluster version to the highest that this release supports. Return a future."""
     return engine.write(UPGRADE, encode_upgrade(), timeout)
-
-
-cdef class Batch(Changes):
-    """Changes that an Engine writes atomically when the `async with` block ends."""
-
-    async def __aenter__(self):
-        self.begin()
-        return self
-
-    async def __aexit__(self, kind, error, trace):
-        cdef bytes command = self.end()
-        if kind is not None or command is None:
-            return
-        if self.if_revisions is None and self.fence is None:
-            self.revision = await self.engine.write(BATCH, command, self.timeout)
-        else:
-            self.revision = await self.engine.commit(
-                writes.batch(command, self.if_revisions or {}, self.fence), timeout=self.timeout)

@@ -7,7 +7,8 @@ from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memcpy
 
 from dengine._core.base.interfaces cimport CONFLICT, OK, RENEWAL, Item, Outcome
-from dengine._core.calls.engine cimport AsyncCall, EngineBase, Failure, parse_policy
+from dengine._core.calls.arguments cimport check_read, parse_policy
+from dengine._core.calls.engine cimport AsyncCall, EngineBase, Failure
 from dengine._core.calls.future cimport done_future
 from dengine._core.calls.store cimport Call, LocalStore
 from dengine._core.http.request cimport with_idempotency_key
@@ -256,17 +257,17 @@ def item(EngineBase engine not None, key, *, consistency=None, timeout=None):
 
 
 # ------------------------------------------------------------------------------------- Store
-def grant_sync(LocalStore store not None, uint64_t ttl_ms, uint64_t lease=0) -> int:
+def grant_sync(LocalStore store not None, uint64_t ttl_ms, uint64_t lease=0, timeout=None) -> int:
     """Blocking version of `grant`."""
-    cdef Call call = store.write(GRANT, encode_grant(lease, ttl_ms))
+    cdef Call call = store.write(GRANT, encode_grant(lease, ttl_ms), timeout)
     if call.outcome.status == CONFLICT:
         raise lease_exists_error(lease)
     return call.outcome.number
 
 
-def revoke_sync(LocalStore store not None, uint64_t lease) -> bool:
+def revoke_sync(LocalStore store not None, uint64_t lease, timeout=None) -> bool:
     """Blocking version of `revoke`."""
-    return store.write(DELETE, encode_revoke(lease)).outcome.status == OK
+    return store.write(DELETE, encode_revoke(lease), timeout).outcome.status == OK
 
 
 def renew_sync(LocalStore store not None, ids) -> list[int]:
@@ -288,9 +289,10 @@ def lease_sync(LocalStore store not None, uint64_t id):
     return lease_of(store.core.machine, id)
 
 
-def item_sync(LocalStore store not None, key):
+def item_sync(LocalStore store not None, key, consistency=None, timeout=None):
     """Blocking version of `item`."""
     cdef bytes k = text(key)
+    check_read(consistency, timeout)
     store.check()
     return item_of(store.core.machine, k)
 

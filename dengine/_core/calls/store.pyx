@@ -6,18 +6,15 @@ and durability of writes.
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport SIZE_MAX, uint32_t
 
-from dengine._core.base.interfaces cimport CONFLICT, DISK_FIRST, OK, STOPPED, Outcome, unlikely
-from dengine._core.store.batch cimport CREATED
-from dengine._core.store.command cimport (BATCH, DELETE, DELETE_IF, IS_REVISION, PUT, PUT_IF, TXN,
-                                          UPGRADE, encode_delete, encode_delete_if, encode_put,
-                                          encode_put_if, encode_upgrade, only_deletes, revision_of,
-                                          text)
+from dengine._core.base.interfaces cimport CONFLICT, DISK_FIRST, OK, STOPPED, Item, Outcome, unlikely
+from dengine._core.calls.arguments cimport check_read, microseconds
+from dengine._core.store.command cimport (DELETE, DELETE_IF, PUT, TXN, UPGRADE, encode_put,
+                                          encode_upgrade, only_deletes, text)
 from dengine._core.store.kv cimport value_of
 
 import time
 
 from dengine._core.base.interfaces import Status
-from dengine._core.calls import writes
 from dengine._core.calls.writes import txn_result
 from dengine._model.outcomes import conflict, failure, names_by_status
 from dengine._model.types import Entry
@@ -50,8 +47,9 @@ cdef extern from "Python.h":
 
 cdef enum:
     WAIT_US = 100000            # longest sleep between checks for signals such as Ctrl-C
+    IDLE_WAIT_US = 1000000      # the same, for a call that another thread will wake
     POLL_US = 1000              # flusher polling interval while waiting for another worker
-    WRITE_TIMEOUT_US = 60000000         # longest wait of a write for an unresponsive disk
+    WRITE_TIMEOUT_US = 60000000         # default wait of a write for an unresponsive disk
     DISK_FULL_TIMEOUT_US = 5000000  # longest wait while the disk is full
     CALLS_PER_POLL = 16         # without semaphores, this many waiting calls check every POLL_US
     MAX_IDLE_STEPS = 4          # steps without progress before the thread sleeps
@@ -80,7 +78,7 @@ cdef class Call(Waiter):
         return 0
 
 
-cdef class LocalStore:
+cdef class LocalStore(WriteCalls):
     """Base class of Store with its key-value calls on a single in-process node."""
 
     def __init__(self, Driver driver not None):
@@ -92,7 +90,7 @@ cdef class LocalStore:
         # The number of threads already bounds the waiting writes.
         driver.requests.waiting_writes = driver.requests.waiting_bytes = SIZE_MAX
         self.waiting = []
-        self.usable = True
+        self.usable = self.blocking = True
         self.syncs = driver.core.log.strategy == DISK_FIRST
         while not (driver.core.may_read(0)
                    and driver.core.machine.applied == driver.core.raft.commit):
@@ -123,38 +121,31 @@ cdef class LocalStore:
         return PyErr_CheckSignals()
 
     # ------------------------------------------------------------------------------------ reads
-    def get(self, key, default=None):
-        """Return the value of `key` as bytes, or `default` if the key is missing."""
+    def get(self, key, default=None, *, consistency=None, timeout=None):
         cdef const Item *item
-        self.find(key, &item)
+        check_read(consistency, timeout)
+        find(self, key, &item)
         return default if item == NULL else value_of(item)
 
-    def entry(self, key):
-        """Return Entry(value, mod_revision, revision) for `key`, or None if it is missing."""
+    def entry(self, key, *, consistency=None, timeout=None):
         cdef const Item *item
-        self.find(key, &item)
+        check_read(consistency, timeout)
+        find(self, key, &item)
         if item == NULL:
             return None
         return Entry(value_of(item), item.mod_revision, self.core.kv.revision)
 
     def __getitem__(self, key):
         cdef const Item *item
-        self.find(key, &item)
+        find(self, key, &item)
         if item == NULL:
             raise KeyError(key)
         return value_of(item)
 
     def __contains__(self, key):
         cdef const Item *item
-        self.find(key, &item)
+        find(self, key, &item)
         return item != NULL
-
-    cdef int find(self, object key, const Item **item) except -1:
-        """Set `item` to the key's item (borrowed until the next change), or to NULL."""
-        cdef bytes k = text(key)
-        check_usable(self)
-        item[0] = self.core.kv.get(PyBytes_AS_STRING(k), <uint32_t>PyBytes_GET_SIZE(k))
-        return 0
 
     def __len__(self):
         check_usable(self)
@@ -166,90 +157,73 @@ cdef class LocalStore:
         check_usable(self)
         return self.core.kv.revision
 
-    def pin(self):
+    def _pin(self, *, consistency=None, timeout=None):
         """Return an immutable view of the current keys and values, for multi-key reads."""
+        check_read(consistency, timeout)
         check_usable(self)
         return self.core.kv.pin()
 
     # ----------------------------------------------------------------------------------- writes
-    def put(self, key, value, *, if_revision=None, ttl=None, lease=None, fence=None):
-        """Set `key` to `value`, and return the new revision once the write is durable."""
-        cdef bytes k = text(key)
-        if ttl is not None or lease is not None or fence is not None:
-            return self.commit(writes.put(key, value, if_revision, ttl, lease, fence))
-        if if_revision is None:
-            return set_key(self, k, text(value)).outcome.revision
-        command = encode_put_if(k, text(value), IS_REVISION, revision_of(if_revision))
-        return self.write_if(PUT_IF, command, k, if_revision).outcome.revision
-
-    def delete(self, key, *, if_revision=None, fence=None):
-        """Delete `key`, and return whether it existed."""
-        cdef bytes k = text(key)
-        if fence is not None:
-            return self.commit(writes.delete(key, if_revision, fence))
-        if if_revision is None:
-            return self.write(DELETE, encode_delete(k)).outcome.status == OK
-        command = encode_delete_if(k, IS_REVISION, revision_of(if_revision))
-        return self.write_if(DELETE_IF, command, k, if_revision).outcome.status == OK
-
     def __setitem__(self, key, value):
-        set_key(self, text(key), text(value))
+        set_key(self, text(key), text(value), None)
 
     def __delitem__(self, key):
         if not self.delete(key):
             raise KeyError(key)
 
-    def batch(self, *, if_revisions=None, fence=None):
-        """Return a batch for `with store.batch() as b: b[key] = value; del b[old]`.
+    cdef object send_put(self, bytes key, bytes value, object timeout):
+        return set_key(self, key, value, timeout).outcome.revision
 
-        The changes (up to 10,000 and 16 MiB) are written atomically at revision `b.revision` when
-        the block ends. Nothing is written if the block raises.
-        """
-        cdef Batch b = Batch.__new__(Batch)
+    cdef object send(self, uint8_t op, bytes command, bytes key, object revision, object timeout):
+        cdef Call call = self.write(op, command, timeout)
+        if call.outcome.status == CONFLICT:
+            raise conflict(key, revision, call.outcome.revision)
+        if op == DELETE or op == DELETE_IF:
+            return call.outcome.status == OK
+        return call.outcome.revision
+
+    cdef bint allows_large_batch(self) except -1:
         check_usable(self)
-        b.store = self
-        b.large = self.core.machine.level >= 3
-        b.if_revisions = if_revisions
-        b.fence = fence
-        b.stage = CREATED
-        return b
+        return self.core.machine.level >= 3
 
-    def commit(self, write):
+    def _commit(self, write, timeout=None):
         """Apply a Write built by calls.writes, and return its result."""
-        cdef Call call = self.write(TXN, write.command)
+        cdef Call call = self.write(TXN, write.command, timeout)
         return write.result(txn_result(call.outcome.status == OK, call.outcome.revision,
                                        call.outcome.number, call.results))
 
-    cdef Call write(self, uint8_t op, bytes command):
+    cdef Call write(self, uint8_t op, bytes command, object timeout=None):
+        cdef uint64_t timeout_us = WRITE_TIMEOUT_US if timeout is None else microseconds(timeout)
         cdef Call call = next_call(self)
         call.op = op
         call.command = command
         check_usable(self)
         if unlikely(self.core.prealloc.full) and not only_deletes(command, len(command), True):
-            self.wait_for_space()
+            self.wait_for_space(min(timeout_us, <uint64_t>DISK_FULL_TIMEOUT_US))
         self.driver.submit(call)
         self.core.flusher.quiet = self.syncs and self.active_call is None
         self.driver.run()
         if not call.finished:
-            self.wait(call)
+            call.has_timeout = timeout is not None
+            self.wait(call, timeout_us)
         elif self.syncs:
             self.core.flusher.kick()
         elif op != TXN:                         # do not retain a transaction's large results
             self.last = call
-        if unlikely(not self.ticking and self.needs_ticks()):
-            self.start_ticking()
+        if unlikely(not self._ticking and self.needs_ticks()):
+            self._start_ticking()
         if unlikely(call.outcome.status > CONFLICT):
             self.raise_failure(call)
         return call
 
     cdef int wait_ticking(self, Call call) except -1:
         self.driver.submit(call)
-        self.tick()
+        self._tick()
         while not call.finished:
             time.sleep(TICK_S)                      # gevent switches here
             if unlikely(self.forked):
                 self.raise_unusable()
-            self.tick()
+            self._tick()
         if call.outcome.status != OK:
             self.raise_failure(call)
         return 0
@@ -259,29 +233,23 @@ cdef class LocalStore:
         return ((self.core.machine.leases.count != 0 or self.core.prealloc.full)
                 and self.usable and self.core.failed is None)
 
-    def tick(self) -> bool:
+    def _tick(self) -> bool:
         """Run one step to advance time, and return whether more ticks are needed."""
         self.core.flusher.quiet = False
         self.driver.run()
         self.core.flusher.kick()
-        if self.ticking and self.needs_ticks():
+        if self._ticking and self.needs_ticks():
             return True
-        self.ticking = False                    # atomic with the check: a new lease restarts ticks
+        self._ticking = False                   # atomic with the check: a new lease restarts ticks
         return False
 
-    def start_ticking(self):
-        """Hook: a subclass sets `ticking`, then calls `tick` every 100 ms until that is False."""
+    def _start_ticking(self):
+        """Hook: a subclass sets `_ticking`, then calls `_tick` every 100 ms until that is False."""
 
-    cdef Call write_if(self, uint8_t op, bytes command, bytes key, object revision):
-        cdef Call call = self.write(op, command)
-        if call.outcome.status == CONFLICT:
-            raise conflict(key, revision, call.outcome.revision)
-        return call
-
-    cdef int wait_for_space(self) except -1:
+    cdef int wait_for_space(self, uint64_t timeout_us) except -1:
         """Wait while space is being freed, so that a put right after a delete succeeds."""
         cdef Core core = self.core
-        cdef uint64_t end_us = core.io.now_us(core.io.ctx) + DISK_FULL_TIMEOUT_US
+        cdef uint64_t end_us = core.io.now_us(core.io.ctx) + timeout_us
         cdef int idle = 0
         while core.prealloc.full and idle < MAX_IDLE_STEPS and self.driver.last_us < end_us:
             core.prealloc.budget.due_us = 0
@@ -311,12 +279,12 @@ cdef class LocalStore:
         raise failure(OUTCOME_NAMES[call.outcome.status], stopped,
                       self.core.error_detail(call.outcome.status)) from stopped
 
-    cdef int wait(self, Call call) except -1:
+    cdef int wait(self, Call call, uint64_t timeout_us) except -1:
         """Block until `call` finishes, driving the node unless another thread already does."""
         cdef timespec until
         cdef unsigned int pause_us
         call.sleeping = True
-        call.deadline_us = self.core.io.now_us(self.core.io.ctx) + WRITE_TIMEOUT_US
+        call.deadline_us = self.core.io.now_us(self.core.io.ctx) + timeout_us
         try:
             while not call.finished:
                 if self.active_call is None:
@@ -332,7 +300,9 @@ cdef class LocalStore:
                     break
                 self.waiting.append(call)
                 clock_gettime(CLOCK_REALTIME, &until)
-                until.tv_sec += 1
+                until.tv_nsec += 1000 * (WAIT_US if call.has_timeout else IDLE_WAIT_US)
+                until.tv_sec += until.tv_nsec // 1000000000
+                until.tv_nsec %= 1000000000
                 pause_us = POLL_US * (1 + len(self.waiting) // CALLS_PER_POLL)
                 with nogil:
                     if HAS_SEMAPHORES:
@@ -341,6 +311,9 @@ cdef class LocalStore:
                         usleep(pause_us)
                 self.waiting.remove(call)
                 PyErr_CheckSignals()
+                if (call.has_timeout and not call.finished and self.usable
+                        and self.core.io.now_us(self.core.io.ctx) >= call.deadline_us):
+                    self._tick()                # the driving thread may be blocked in an fsync
         finally:
             self.core.flusher.kick()
             if self.active_call is None and self.waiting:
@@ -362,7 +335,8 @@ cdef class LocalStore:
                 applied, idle = self.core.machine.applied, 0
             if unlikely(self.core.prealloc.full):
                 self.shorten_waits(call)
-            if worker is None and not self.core.flusher.is_drained() and not self.flush_inline():
+            if (worker is None and not self.core.flusher.is_drained()
+                    and (call.has_timeout or not self.flush_inline())):
                 worker = self.core.flusher
             if worker is not None:
                 self.core.flusher.kick()
@@ -390,7 +364,11 @@ cdef class LocalStore:
         return flushed
 
     # -------------------------------------------------------------------------------- lifecycle
-    def disable(self):
+    @property
+    def _driver(self):
+        return self.driver
+
+    def _disable(self):
         """Reject all later calls."""
         self.usable = False
 
@@ -406,16 +384,24 @@ cdef class LocalStore:
             raise failed.again()
         raise ClosedError("the store is closed")
 
-    def after_fork(self):
+    def _after_fork(self):
         """Make every call raise ForkedError. Called in the child process after a fork."""
         self.usable = False
         self.forked = True
 
 
-cdef inline Call set_key(LocalStore store, bytes key, bytes value):
+cdef inline int find(LocalStore store, object key, const Item **item) except -1:
+    """Set `item` to the key's item (borrowed until the next change), or to NULL."""
+    cdef bytes k = <bytes>key if type(key) is bytes else text(key)
+    check_usable(store)
+    item[0] = store.core.kv.get(PyBytes_AS_STRING(k), <uint32_t>PyBytes_GET_SIZE(k))
+    return 0
+
+
+cdef inline Call set_key(LocalStore store, bytes key, bytes value, object timeout):
     check_usable(store)
     store.core.kv.hint(key, PyBytes_GET_SIZE(value))
-    return store.write(PUT, encode_put(key, value))
+    return store.write(PUT, encode_put(key, value), timeout)
 
 
 cdef inline Call next_call(LocalStore store):
@@ -433,24 +419,6 @@ cdef inline int check_usable(LocalStore store) except -1:
     if unlikely(not store.usable or store.core.failed is not None or store.core.kv.torn):
         store.raise_unusable()
     return 0
-
-
-cdef class Batch(Changes):
-    """Changes that a Store writes atomically when the `with` block ends."""
-
-    def __enter__(self):
-        self.begin()
-        return self
-
-    def __exit__(self, kind, error, trace):
-        cdef bytes command = self.end()
-        if kind is not None or command is None:
-            return
-        if self.if_revisions is None and self.fence is None:
-            self.revision = self.store.write(BATCH, command).outcome.revision
-        else:
-            self.revision = self.store.commit(writes.batch(command, self.if_revisions or {},
-                                                           self.fence))
 
 
 def upgrade_cluster(LocalStore store not None):

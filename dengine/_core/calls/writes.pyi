@@ -8,6 +8,9 @@ from dengine._model.outcomes import Operations, Outcome
 T = TypeVar("T")
 DELETE_CHUNK: int
 
+class Batch: ...
+class AsyncBatch: ...
+
 class TxnResult(NamedTuple):
     """The core's raw result of an applied transaction."""
 
@@ -61,4 +64,4 @@ def chunk_limits(limit: int | None) -> Iterator[int]:
 def txn(
     compare: Operations = (), then: Operations = (), otherwise: Operations = ()
 ) -> Write[Outcome]:
-    """Build a transaction. See Store.txn."""
+    """Build a transaction. See Database.txn."""

@@ -1,8 +1,13 @@
-"""Writes that are expressed as transactions, and the conversion of their results.
+"""Turns the writes of Store and Engine into commands, and converts their results.
 
-Store and Engine share these and differ only in how they wait. store/txn_builder encodes the
-commands, and store/txn applies them.
+The classes differ only in how they send a command and wait for it. Writes with options become
+transactions, which store/txn_builder encodes. dengine/_api/ documents the public methods.
 """
+from dengine._core.store.batch cimport CREATED, Changes
+from dengine._core.store.command cimport (BATCH, DELETE, DELETE_IF, IS_REVISION, PUT, PUT_IF,
+                                          encode_delete, encode_delete_if, encode_put,
+                                          encode_put_if, revision_of, text)
+
 from collections.abc import Mapping
 from reprlib import repr as shortened
 from typing import NamedTuple
@@ -19,6 +24,83 @@ cdef extern from "Python.h":
     PyTypeObject PyTuple_Type
 
 DELETE_CHUNK = 10_000                   # maximum keys that one log entry deletes
+
+
+cdef class WriteCalls:
+    def put(self, key, value, *, if_revision=None, ttl=None, lease=None, fence=None, timeout=None):
+        cdef bytes k = text(key)
+        if ttl is not None or lease is not None or fence is not None:
+            return self._commit(put(key, value, if_revision, ttl, lease, fence), timeout)
+        if if_revision is None:
+            return self.send_put(k, text(value), timeout)
+        command = encode_put_if(k, text(value), IS_REVISION, revision_of(if_revision))
+        return self.send(PUT_IF, command, k, if_revision, timeout)
+
+    def delete(self, key, *, if_revision=None, fence=None, timeout=None):
+        cdef bytes k = text(key)
+        if fence is not None:
+            return self._commit(delete(key, if_revision, fence), timeout)
+        if if_revision is None:
+            return self.send(DELETE, encode_delete(k), None, None, timeout)
+        command = encode_delete_if(k, IS_REVISION, revision_of(if_revision))
+        return self.send(DELETE_IF, command, k, if_revision, timeout)
+
+    def batch(self, *, if_revisions=None, fence=None, timeout=None):
+        cdef BaseBatch b = Batch.__new__(Batch) if self.blocking else AsyncBatch.__new__(AsyncBatch)
+        b.large = self.allows_large_batch()
+        b.calls = self
+        b.timeout = timeout
+        b.if_revisions = if_revisions
+        b.fence = fence
+        b.stage = CREATED
+        return b
+
+    cdef object send_put(self, bytes key, bytes value, object timeout):
+        return self.send(PUT, encode_put(key, value), None, None, timeout)
+
+    cdef object send(self, uint8_t op, bytes command, bytes key, object revision, object timeout):
+        raise NotImplementedError
+
+    cdef bint allows_large_batch(self) except -1:
+        raise NotImplementedError
+
+
+cdef class BaseBatch(Changes):
+    cdef WriteCalls calls
+    cdef object timeout
+    cdef object if_revisions    # None: unconditional
+    cdef object fence           # None: no fencing token
+
+    cdef object write(self, bytes command):
+        if self.if_revisions is None and self.fence is None:
+            return self.calls.send(BATCH, command, None, None, self.timeout)
+        return self.calls._commit(batch(command, self.if_revisions or {}, self.fence), self.timeout)
+
+
+cdef class Batch(BaseBatch):
+    """Changes that a Store writes atomically when the `with` block ends."""
+
+    def __enter__(self):
+        self.begin()
+        return self
+
+    def __exit__(self, kind, error, trace):
+        cdef bytes command = self.end()
+        if kind is None and command is not None:
+            self.revision = self.write(command)
+
+
+cdef class AsyncBatch(BaseBatch):
+    """Changes that an Engine writes atomically when the `async with` block ends."""
+
+    async def __aenter__(self):
+        self.begin()
+        return self
+
+    async def __aexit__(self, kind, error, trace):
+        cdef bytes command = self.end()
+        if kind is None and command is not None:
+            self.revision = await self.write(command)
 
 
 class TxnResult(NamedTuple):

@@ -6,34 +6,30 @@ call returns its result or, for an Engine, a future of it.
 from libc.stdint cimport uint8_t, uint64_t
 
 from dengine._core.base.interfaces cimport EVENTUAL, LINEARIZABLE, MAX_COMMAND, MAX_KEY, unlikely
-from dengine._core.calls.engine cimport (microseconds, parse_policy, running_loop,
-                                         running_loop_marker)
+from dengine._core.calls.arguments cimport microseconds, parse_policy
+from dengine._core.calls.engine cimport running_loop, running_loop_marker
 from dengine._core.calls.future cimport done_future
+from dengine._core.calls.writes cimport WriteCalls
 from dengine._core.shared.cache cimport CachedValue, lookup, now_us
 from dengine._core.shared.channel cimport Channel
 from dengine._core.shared.pool cimport Pool
 from dengine._core.shared.request cimport (ALWAYS, CONVERTED, ENTRY, EXISTED, IN_SESSION, NEVER,
                                            NUMBER, REVISION, VALUE, Request, Result)
 from dengine._core.shared.wire cimport CALL, READ, WRITE
-from dengine._core.store.batch cimport CREATED, Changes
-from dengine._core.store.command cimport (IS_REVISION, encode_delete, encode_delete_if,
-                                          encode_grant, encode_put, encode_put_if, encode_revoke,
-                                          revision_of, text)
+from dengine._core.store.command cimport DELETE, DELETE_IF, encode_grant, encode_revoke, text
 
 from msgspec import msgpack
 
-from dengine._core.calls import writes
 from dengine._model.outcomes import failure
 from dengine._model.records import encode_model
 
 cdef object pack = msgpack.Encoder(enc_hook=encode_model).encode
 
 
-cdef class SharedCalls:
+cdef class SharedCalls(WriteCalls):
     """What a shared Store and a shared Engine have in common."""
     cdef object __weakref__
     cdef readonly Pool _attachment
-    cdef bint blocking
     cdef uint8_t policy         # default read consistency
     cdef uint64_t timeout_us    # default
     cdef Channel last           # the most recently used one
@@ -88,56 +84,26 @@ cdef class SharedCalls:
         request.policy = policy
         return request
 
-    cdef object get_blocking(self, object key, object default, uint8_t policy):
-        cdef bytes k = text(key)
-        cdef CachedValue found = lookup(self._attachment.cache, k, policy == EVENTUAL)
-        if found is None:
-            return self._attachment.exchange(self.read(k, VALUE, default, policy, None))
-        return default if found.value is None else found.value
+    def entry(self, key, *, consistency=None, timeout=None):
+        cdef uint8_t policy = self.policy if consistency is None else parse_policy(consistency)
+        return self.submit(self.read(text(key), ENTRY, None, policy, timeout))
 
     # ----------------------------------------------------------------------------------- writes
     cdef object write(self, bytes command, Result result, object timeout):
         return self.submit(self.request(WRITE, command, result, None, timeout))
 
-    cdef object write_if(self, bytes command, Result result, bytes key, object revision,
-                         object timeout):
+    cdef object send(self, uint8_t op, bytes command, bytes key, object revision, object timeout):
+        cdef Result result = EXISTED if op == DELETE or op == DELETE_IF else REVISION
         cdef Request request = self.request(WRITE, command, result, revision, timeout)
         request.key = key
         return self.submit(request)
 
-    def put(self, key, value, *, if_revision=None, ttl=None, lease=None, fence=None, timeout=None):
-        cdef bytes k = text(key)
-        if ttl is not None or lease is not None or fence is not None:
-            return self.commit(writes.put(key, value, if_revision, ttl, lease, fence),
-                               timeout=timeout)
-        if if_revision is None:
-            return self.write(encode_put(k, text(value)), REVISION, timeout)
-        command = encode_put_if(k, text(value), IS_REVISION, revision_of(if_revision))
-        return self.write_if(command, REVISION, k, if_revision, timeout)
-
-    def delete(self, key, *, if_revision=None, fence=None, timeout=None):
-        cdef bytes k = text(key)
-        if fence is not None:
-            return self.commit(writes.delete(key, if_revision, fence), timeout=timeout)
-        if if_revision is None:
-            return self.write(encode_delete(k), EXISTED, timeout)
-        command = encode_delete_if(k, IS_REVISION, revision_of(if_revision))
-        return self.write_if(command, EXISTED, k, if_revision, timeout)
-
-    def commit(self, write, *, timeout=None):
-        return self.submit(self.request(WRITE, write.command, CONVERTED, write.result, timeout))
-
-    def batch(self, *, if_revisions=None, fence=None, timeout=None):
-        cdef SharedBatch b = Batch.__new__(Batch) if self.blocking else AsyncBatch.__new__(
-            AsyncBatch)
+    cdef bint allows_large_batch(self) except -1:
         self._attachment.check_usable()
-        b.calls = self
-        b.large = True                          # a shared write needs cluster version 3 anyway
-        b.timeout = timeout
-        b.if_revisions = if_revisions
-        b.fence = fence
-        b.stage = CREATED
-        return b
+        return True                             # a shared write needs cluster version 3 anyway
+
+    def _commit(self, write, timeout=None):
+        return self.submit(self.request(WRITE, write.command, CONVERTED, write.result, timeout))
 
     def _grant(self, ttl, timeout):
         return self.write(encode_grant(0, round(ttl * 1000)), NUMBER, timeout)
@@ -157,23 +123,21 @@ cdef class SharedCalls:
 
 
 cdef class StoreCalls(SharedCalls):
-    def get(self, key, default=None):
-        return self.get_blocking(key, default, LINEARIZABLE)
-
-    def entry(self, key):
-        return self.submit(self.read(text(key), ENTRY, None, LINEARIZABLE, None))
+    def get(self, key, default=None, *, consistency=None, timeout=None):
+        cdef uint8_t policy = LINEARIZABLE if consistency is None else parse_policy(consistency)
+        return get_blocking(self, key, default, policy, timeout)
 
     def __getitem__(self, key):
-        value = self.get_blocking(key, None, LINEARIZABLE)
+        value = get_blocking(self, key, None, LINEARIZABLE, None)
         if value is None:
             raise KeyError(key)
         return value
 
     def __contains__(self, key):
-        return self.get_blocking(key, None, LINEARIZABLE) is not None
+        return get_blocking(self, key, None, LINEARIZABLE, None) is not None
 
     def __setitem__(self, key, value):
-        self.write(encode_put(text(key), text(value)), REVISION, None)
+        self.send_put(text(key), text(value), None)
 
     def __delitem__(self, key):
         if not self.delete(key):
@@ -189,44 +153,14 @@ cdef class EngineCalls(SharedCalls):
             return self.submit(self.read(k, VALUE, default, policy, timeout))
         return done_future(self.channel().loop, default if found.value is None else found.value)
 
-    def entry(self, key, *, consistency=None, timeout=None):
-        cdef uint8_t policy = self.policy if consistency is None else parse_policy(consistency)
-        return self.submit(self.read(text(key), ENTRY, None, policy, timeout))
-
     def get_eventual(self, key, default=None):
-        return self.get_blocking(key, default, EVENTUAL)
+        return get_blocking(self, key, default, EVENTUAL, None)
 
 
-cdef class SharedBatch(Changes):
-    cdef SharedCalls calls
-    cdef object timeout
-    cdef object if_revisions    # None: unconditional
-    cdef object fence           # None: no fencing token
-
-    cdef object write(self, bytes command):
-        if self.if_revisions is None and self.fence is None:
-            return self.calls.write(command, REVISION, self.timeout)
-        return self.calls.commit(writes.batch(command, self.if_revisions or {}, self.fence),
-                                 timeout=self.timeout)
-
-
-cdef class Batch(SharedBatch):
-    def __enter__(self):
-        self.begin()
-        return self
-
-    def __exit__(self, kind, error, trace):
-        cdef bytes command = self.end()
-        if kind is None and command is not None:
-            self.revision = self.write(command)
-
-
-cdef class AsyncBatch(SharedBatch):
-    async def __aenter__(self):
-        self.begin()
-        return self
-
-    async def __aexit__(self, kind, error, trace):
-        cdef bytes command = self.end()
-        if kind is None and command is not None:
-            self.revision = await self.write(command)
+cdef inline object get_blocking(SharedCalls calls, object key, object default, uint8_t policy,
+                                object timeout):
+    cdef bytes k = <bytes>key if type(key) is bytes else text(key)
+    cdef CachedValue found = lookup(calls._attachment.cache, k, policy == EVENTUAL)
+    if found is None:
+        return calls._attachment.exchange(calls.read(k, VALUE, default, policy, timeout))
+    return default if found.value is None else found.value

@@ -135,7 +135,7 @@ class Quorum:
 
     def probe(self) -> None:
         try:
-            read = asyncio.ensure_future(self.engine.pin(consistency="linearizable"))
+            read = asyncio.ensure_future(self.engine._pin(consistency="linearizable"))
         except Error as error:
             self.probed(error)
         else:

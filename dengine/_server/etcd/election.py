@@ -95,7 +95,7 @@ class Elections:
 
     async def oldest(self, prefix: bytes) -> tuple[int, Row | None]:
         """Return the store's revision, and the row under the prefix that was created first."""
-        pin = await self.engine.pin(consistency="linearizable")
+        pin = await self.engine._pin(consistency="linearizable")
         scan = pin.scan(prefix, part=Part.ROWS)
         first: list[tuple[int, bytes]] = []  # its create revision and key
         while not scan.ended:

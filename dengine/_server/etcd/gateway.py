@@ -186,7 +186,7 @@ class Gateway:
             authorize_watch(caller, create)
         if self.watches.count + max(1, len(creates)) > self.watches.limit:
             return Problem.TOO_MANY_WATCHES
-        await self.engine.pin(consistency="linearizable")  # without a leader, fail with 503
+        await self.engine._pin(consistency="linearizable")  # without a leader, fail with 503
         watches = WatchStream(self.watches, caller, partial(next, iter(requests), None))
         return stream("WatchResponse", watches.responses())
 
@@ -197,7 +197,7 @@ class Gateway:
         """Report whether a linearizable read succeeds, or a local one with ?serializable=true."""
         local = parse_qs(request.query).get("serializable") == ["true"]
         try:
-            await self.engine.pin(consistency="eventual" if local else "linearizable")
+            await self.engine._pin(consistency="eventual" if local else "linearizable")
         except Error:
             return Response(b'{"health":"false"}', status=503, code="unhealthy")
         return Response(b'{"health":"true"}')

@@ -196,7 +196,7 @@ class Grpc:
         """End the endless calls whose token was changed or revoked."""
         if self.server.drained is not None:
             return
-        records = tokens.records(self.operations.engine.driver)
+        records = tokens.records(self.operations.engine._driver)
         self.server.loop.call_later(TOKENS_S, self.check_tokens, records)
         if records is not before:
             for connection in self.server.open:

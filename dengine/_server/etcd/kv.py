@@ -90,7 +90,7 @@ class Keys:
         if request.lease:
             command, result = writes.put(request.key, request.value, lease=request.lease)
             try:
-                revision = await self.engine.commit(
+                revision = await self.engine._commit(
                     Write(await restricted(self.engine, caller, command), result)
                 )
             except LeaseLostError:
@@ -271,7 +271,7 @@ class Plan:
         ]
         if not (preserving or ranges or self.policy):
             return
-        pin = await self.engine.pin(consistency=self.policy or "linearizable")
+        pin = await self.engine._pin(consistency=self.policy or "linearizable")
         for key in {put.key for put in preserving}:
             row = next(pin.scan(b"", *bounds(key, b""), part=Part.ROWS), None)
             self.current_rows[key] = row
@@ -329,9 +329,9 @@ class Plan:
         keep = reserve_results(self.engine, command)
         try:
             found: TxnResult = (
-                TxnResult(*evaluate(self.engine.driver.core.kv, command))
+                TxnResult(*evaluate(self.engine._driver.core.kv, command))
                 if self.policy
-                else await self.engine.commit(Write(command, keep))
+                else await self.engine._commit(Write(command, keep))
             )
         except LeaseLostError:
             raise await attach_error(
@@ -367,7 +367,7 @@ class Plan:
                 [each.request_txn for each in operations if each.request_txn is not None]
                 for operations in (txn.success, txn.failure)
             ]
-            found: TxnResult = await self.engine.commit(
+            found: TxnResult = await self.engine._commit(
                 Write(
                     writes.txn(
                         comparisons(txn),

@@ -59,7 +59,7 @@ class Locks:
             put = {"put": {"key": key, "value": value, "lease": lease}}
             update = {"txn": {"compare": [{"key": key, "value": {"!=": value}}], "then": [put]}}
             write = writes.txn([{"key": key, "version": 0}], [put], [update] if value else [])
-            created_key = await self.engine.commit(
+            created_key = await self.engine._commit(
                 write._replace(command=await restricted(self.engine, caller, write.command))
             )
             remove |= created_key.succeeded
@@ -99,7 +99,7 @@ class Locks:
                 queue.task.cancel()
                 if self.queues.get(prefix) is queue:
                     del self.queues[prefix]
-        pin = await self.engine.pin(consistency="linearizable")  # the queue may lag behind
+        pin = await self.engine._pin(consistency="linearizable")  # the queue may lag behind
         row = next(pin.scan(b"", key, key + b"\0", part=Part.ROWS), None)
         if row is None or row[3] != created:
             raise no_lease()
@@ -147,7 +147,7 @@ class Queue:
 
     async def load(self) -> int:
         """Read all keys and return the revision of that read."""
-        pin = await self.engine.pin(consistency="eventual")
+        pin = await self.engine._pin(consistency="eventual")
         scan = pin.scan(self.prefix, part=Part.ROWS)
         created = {row[0]: row[3] for row in scan.take(BATCH, BATCH_BYTES)}
         while not scan.ended:

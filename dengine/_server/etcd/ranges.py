@@ -90,7 +90,7 @@ async def read_range(engine: EngineBase, request: Any) -> dict[str, Any]:
     """Handle a RangeRequest. The header carries the revision of the state that was read."""
     if not (key := request.key):
         raise no_key()
-    pin = await engine.pin(consistency="eventual" if request.serializable else "linearizable")
+    pin = await engine._pin(consistency="eventual" if request.serializable else "linearizable")
     header = {"revision": pin.revision + 1}
     if request.range_end or request.revision > 0 or request.count_only or has_filters(request):
         span = bounds(key, request.range_end)

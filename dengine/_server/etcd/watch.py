@@ -204,7 +204,7 @@ class WatchStream:
                     requests = list(islice(iter(self.receive, None), REQUESTS))
                     if any(each.create_request is not None for each in requests):
                         # A watch without a start revision begins after every acknowledged write.
-                        await self.engine.pin(consistency="linearizable")
+                        await self.engine._pin(consistency="linearizable")
                     await self.room()
                     for request in requests:
                         if request.create_request is not None:
@@ -249,7 +249,7 @@ class WatchStream:
                 if self.shared.operations.deletions.may_have(span, since, base):
                     return
                 with suppress(CompactedError):
-                    view = View(await self.engine.pin(consistency="eventual"), span)
+                    view = View(await self.engine._pin(consistency="eventual"), span)
                     await view.rewind(self.engine, base, None)
                     for rows in view.batches(None):
                         if any(row[2] > since for row in rows):

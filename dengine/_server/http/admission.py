@@ -65,7 +65,7 @@ class Admission:
         self.engine = engine
         self.operator_hash = operator_hash
         self.eventual = eventual
-        self.guard = Guard(engine.driver, self.find_caller, names_of, self.on_unknown)
+        self.guard = Guard(engine._driver, self.find_caller, names_of, self.on_unknown)
 
     def find_caller(
         self, records: dict[bytes, bytes], authorization: bytes | None, certificate: tuple[str, ...]
@@ -120,7 +120,7 @@ class Admission:
         epoch = self.guard.epoch
         try:
             async with asyncio.timeout(BARRIER_S):
-                await self.engine.pin(consistency="linearizable")
+                await self.engine._pin(consistency="linearizable")
         except (Error, TimeoutError):
             return False
         self.guard.confirm(epoch)

@@ -264,7 +264,7 @@ class Health:
     async def catch_up(self) -> bool:
         """Wait until this node has applied all acknowledged writes. Return False if it cannot."""
         try:
-            await self.engine.pin(consistency="linearizable")
+            await self.engine._pin(consistency="linearizable")
         except Error:
             return False
         return True

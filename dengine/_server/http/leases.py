@@ -143,7 +143,7 @@ class Leases:
             raise RequestError("key must not be empty; use /item/KEY")
         authorize(request.caller, "get", key)
         # In two steps, or all reads that wait together would copy their values at once.
-        await self.engine.pin(consistency=consistency(params))
+        await self.engine._pin(consistency=consistency(params))
         found = await leases.item(self.engine, key, consistency="eventual")
         if found is None:
             return missing("key", self.engine)
@@ -172,7 +172,7 @@ def only_post(_: Request) -> Response:
 
 def revision(engine: EngineBase) -> dict[str, str]:
     """Return the Dengine-Revision header, by which clients recognize a node's response."""
-    return {"Dengine-Revision": str(engine.driver.core.kv.revision)}
+    return {"Dengine-Revision": str(engine._driver.core.kv.revision)}
 
 
 def missing(what: str, engine: EngineBase) -> Response:

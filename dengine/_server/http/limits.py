@@ -31,7 +31,7 @@ class Limits:
         self.config = config
 
     def __call__(self, request: Request) -> Response:
-        state = status.report(self.engine.driver)
+        state = status.report(self.engine._driver)
         limits = NodeLimits(
             self.config.limits.key_bytes,
             self.config.limits.value_bytes,

@@ -42,10 +42,10 @@ class Waiters:
                 raise RequestError("key and token are required; send ?key=NAME/lock@ID&token=N")
             prefix = name + separator
             authorize(request.caller, "keys", prefix=prefix)
-            pin = await self.engine.pin(consistency="linearizable")
+            pin = await self.engine._pin(consistency="linearizable")
         except Error as error:
             return error_response(error, "bad_query")
-        ahead, revision, orphan = predecessor(self.engine.driver, pin, prefix, key, token)
+        ahead, revision, orphan = predecessor(self.engine._driver, pin, prefix, key, token)
         position = QueuePosition(
             ahead is not None, quote(ahead[len(prefix) :]) if ahead else None, orphan
         )

@@ -67,10 +67,10 @@ class Machines:
             changes = self.changes(machine, name)
             authorize(request.caller, "command" if changes else "query")
             require_room()
-            if self.engine.driver.core.unavailable:  # the runner would wait, as in an Engine
+            if self.engine._driver.core.unavailable:  # the runner would wait, as in an Engine
                 if changes:
                     raise failure("PROPOSED_NOTHING")
-                await self.engine.pin(consistency=policy)
+                await self.engine._pin(consistency=policy)
             args, named = arguments(request.body, request.headers.get("content-type") == MSGPACK)
             key = idempotency_key(request)
             request_id = (

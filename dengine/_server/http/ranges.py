@@ -57,7 +57,7 @@ class Ranges:
         try:
             query = parse_query(request)
             authorize(request.caller, "items", None, *query.range[:3])
-            pin = await self.engine.pin(consistency=query.consistency)
+            pin = await self.engine._pin(consistency=query.consistency)
         except RequestError as error:
             return error_response(error, "bad_query")
         except Error as error:

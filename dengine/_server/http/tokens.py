@@ -69,7 +69,7 @@ class Tokens:
 
     async def all(self, request: Request) -> Response:
         request.parameters()
-        await self.engine.pin(consistency="linearizable")
+        await self.engine._pin(consistency="linearizable")
         return as_json(
             {
                 "tokens": [
@@ -81,7 +81,7 @@ class Tokens:
 
     @property
     def records(self) -> dict[bytes, bytes]:
-        return tokens.records(self.engine.driver)
+        return tokens.records(self.engine._driver)
 
     async def create(self, request: Request) -> Response:
         """Create a token. Unless a hash or certificate is given, generate it and return it once."""
@@ -92,7 +92,7 @@ class Tokens:
         if len(self.records) >= MAX_TOKENS:
             raise RequestError(f"the limit of {MAX_TOKENS} tokens is reached; revoke some first")
         if record.certificate:
-            await self.engine.pin(consistency="linearizable")
+            await self.engine._pin(consistency="linearizable")
         if conflict := self.other_owner(name, record.certificate):
             return conflict
         await self.prepare(record)
@@ -111,7 +111,7 @@ class Tokens:
         name = token_name(request)
         body = parse_body(request)
         for _ in range(ATTEMPTS):
-            await self.engine.pin(consistency="linearizable")
+            await self.engine._pin(consistency="linearizable")
             before = self.records.get(name.encode())
             if before is None:
                 return missing(name)
@@ -127,7 +127,7 @@ class Tokens:
                 certificate=body.certificate or old.certificate,
             )
             await self.prepare(record)
-            if level(self.engine.driver) >= NEW_LEVEL:
+            if level(self.engine._driver) >= NEW_LEVEL:
                 failed = await tokens.swap(self.engine, name.encode(), before, record.encode())
             else:
                 failed = await tokens.replace(self.engine, name.encode(), record.encode())
@@ -155,7 +155,7 @@ class Tokens:
 
     async def prepare(self, record: Record) -> None:
         """Raise the cluster version if older nodes would not honor the record."""
-        if "backup" in record.rights and level(self.engine.driver) < NEW_LEVEL:
+        if "backup" in record.rights and level(self.engine._driver) < NEW_LEVEL:
             # This changes nothing, but needs exactly that version.
             await tokens.swap(self.engine, OPERATOR_NAME.encode(), b"", b"")
 

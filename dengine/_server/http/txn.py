@@ -149,7 +149,7 @@ async def commit(
     if key is not None:
         command = with_idempotency_key(command, key + (b"\0%d" % index if index else b""))
     command = await restricted(engine, request.caller, command)
-    return await engine.commit(Write(command, reserve_results(engine, command)))
+    return await engine._commit(Write(command, reserve_results(engine, command)))
 
 
 # -------------------------------------------------------------------------------------------- JSON

@@ -70,10 +70,10 @@ class WatchHandler:
                 query["start"] or b"",
                 query["end"],
             )
-            watchers = self.engine.driver.core.watchers
+            watchers = self.engine._driver.core.watchers
             if watchers.count >= self.limit and watchers.count_native() >= self.limit:
                 return Problem.TOO_MANY_WATCHES
-            if self.engine.driver.core.unavailable:
+            if self.engine._driver.core.unavailable:
                 return Problem.NO_LEADER
             watch = await EngineWatch(self.engine, **query).begin()
         except RequestError as error:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
 from binascii import a2b_base64
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -72,10 +71,9 @@ def bounds(
     limit: int | None,
     reverse: bool,
     consistency: Consistency | None,
-    max_limit: int = sys.maxsize,
 ) -> Bounds:
     """Validate the arguments of a range read and return its Bounds."""
-    checked = check_range(prefix, start, end, limit, reverse, max_limit)
+    checked = check_range(prefix, start, end, limit, reverse)
     check_consistency(consistency)
     return Bounds(*checked, consistency)
 
@@ -148,6 +146,7 @@ class Rows(Generic[T]):
         self._items: deque[T] = deque()
         self._partial: list[bytes] = []  # the start of an incomplete line
         self._complete = False  # the last line has arrived
+        self.has_items = False  # known once `ready` is true
         self.revision = 0  # known once the stream is complete
         self._aborted = ""  # why the node ended the stream early
         self.fileno = stream.fileno
@@ -183,6 +182,7 @@ class Rows(Generic[T]):
         for line in lines:
             self._parse_line(b"".join(self._partial))
             self._partial = [line]
+        self.has_items |= bool(self._items)
 
     def _parse_line(self, line: bytes) -> None:
         data = json.loads(line)
@@ -209,5 +209,5 @@ class Rows(Generic[T]):
     def close(self) -> None:
         """End the iteration. The connection is aborted unless the response was read in full."""
         self._items.clear()
-        self._complete = True
+        self._complete, self.has_items = True, False
         self._stream.close()

@@ -1,0 +1,485 @@
+"""AsyncDatabase, the source of every common method. Run `make generate` after a change.
+
+A method that is one call of the backend is a plain `def`, so that an Engine starts it at once.
+"""
+
+# ruff: noqa: ASYNC109 - unlike asyncio.timeout, `timeout` reports whether a write was sent
+# mypy: disable-error-code="no-any-return"
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, Self, TypeVar, cast, overload
+
+from dengine._api.backend import Backend
+from dengine._model.arguments import (
+    Duration,
+    Fence,
+    LeaseOrId,
+    check_key,
+    check_range,
+    check_watch,
+    seconds,
+)
+from dengine._model.codecs import CodecName, checked_codec
+from dengine._model.outcomes import Operations, Outcome
+from dengine._model.types import (
+    MAX_PAGE_ITEMS,
+    Bytes,
+    Consistency,
+    Entry,
+    Event,
+    Item,
+    Page,
+    public,
+)
+from dengine._recipes.async_leases import AsyncLease
+from dengine._recipes.async_locks import AsyncLock, lead
+from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch, MachineProxy
+from dengine._recipes.locks import fenced
+from dengine._recipes.mirrors import IDLE_CHECK_S, AsyncMirror
+from dengine._recipes.once import once_async
+from dengine._recipes.transact import AsyncTransaction, Retries, run_async
+from dengine.typed._async import AsyncTyped
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm
+
+    from dengine._machines.base import Machine
+
+T = TypeVar("T")
+M = TypeVar("M", bound="Machine")
+
+
+@public
+class AsyncDatabase(Backend):
+    """What `connect_async` returns: the methods common to `Engine` and `AsyncClient`.
+
+    Use it in annotations. Keys and values may be bytes or str (encoded as UTF-8), and are returned
+    as bytes. `timeout` is in seconds, and overrides the default of the class.
+    """
+
+    # --------------------------------------------------------------------------------------- keys
+    @overload
+    def get(
+        self,
+        key: Bytes,
+        default: None = None,
+        *,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[bytes | None]: ...
+    @overload
+    def get(
+        self,
+        key: Bytes,
+        default: T,
+        *,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[bytes | T]: ...
+    def get(
+        self,
+        key: Bytes,
+        default: Any = None,
+        *,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[Any]:
+        """Return the key's value as bytes, or `default` if the key does not exist.
+
+        `consistency` is "linearizable", "lease" or "eventual". It defaults to "linearizable" for a
+        Store, and otherwise to the node's setting. Raises UnavailableError if the read cannot be
+        served within `timeout` seconds.
+        """
+        return self._get(key, default, consistency, timeout)
+
+    def entry(
+        self, key: Bytes, *, consistency: Consistency | None = None, timeout: float | None = None
+    ) -> Awaitable[Entry | None]:
+        """Return the key's value with the `mod_revision` that `if_revision` needs, or None."""
+        return self._entry(key, consistency, timeout)
+
+    def item(
+        self, key: Bytes, *, consistency: Consistency | None = None, timeout: float | None = None
+    ) -> Awaitable[Item | None]:
+        """Return the key's value and metadata, or None if it does not exist."""
+        return self._item(key, consistency, timeout)
+
+    async def get_many(
+        self, keys: Iterable[Bytes], *, timeout: float | None = None
+    ) -> list[bytes | None]:
+        """Return the values of several keys at one revision, with None for a missing key.
+
+        The limits of a transaction apply: 10,000 keys and 33 MiB.
+        """
+        return await self._get_many(keys, timeout)
+
+    def put(
+        self,
+        key: Bytes,
+        value: Bytes,
+        *,
+        if_revision: int | None = None,
+        ttl: Duration | None = None,
+        lease: LeaseOrId | None = None,
+        fence: Fence | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[int]:
+        """Set a key, and return the revision of the write once it is committed and applied.
+
+        With `if_revision`, raise ConflictError unless that is the key's `mod_revision`; 0 means
+        that the key must not exist. The key expires after `ttl` seconds, or with `lease`. With
+        `fence`, write only while that lock is held.
+
+        Raises LeaseLostError if the lease or lock is gone, and TooLargeError if the key or value
+        exceeds its limit. On a timeout, raises NotProposedError if nothing was changed, and
+        OutcomeUnknownError if the write may still be applied.
+        """
+        return self._commit(self._writes.put(key, value, if_revision, ttl, lease, fence), timeout)
+
+    def delete(
+        self,
+        key: Bytes,
+        *,
+        if_revision: int | None = None,
+        fence: Fence | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[bool]:
+        """Delete a key and return whether it existed. Conditions and errors are as in `put`."""
+        return self._commit(self._writes.delete(key, if_revision, fence), timeout)
+
+    def add(
+        self, key: Bytes, n: int = 1, *, ttl: Duration | None = None, timeout: float | None = None
+    ) -> Awaitable[int]:
+        """Atomically add `n` to a counter and return its new value.
+
+        The value is stored as decimal text, and a missing key counts as 0. `ttl` counts from the
+        creation of the key.
+        """
+        return self._commit(self._writes.add(key, n, ttl), timeout)
+
+    async def touch(
+        self, key: Bytes, ttl: Duration | None, *, timeout: float | None = None
+    ) -> bool:
+        """Replace the key's TTL or lease with `ttl`, or remove it. Return whether the key exists.
+
+        This counts as a put of the same value, so it creates a revision and notifies watches.
+        """
+        key = check_key(key)
+        exists = {"key": key, "exists": True}  # a deduplicated retry reports only comparisons
+        touch = {"touch": {"key": key, "ttl": seconds(ttl)}}
+        outcome = await self.txn([exists], [touch], timeout=timeout)
+        return outcome.succeeded
+
+    # ------------------------------------------------------------------------------------- ranges
+    def items(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> AsyncRangeIterator[tuple[bytes, bytes]]:
+        """Return an iterator over the (key, value) pairs of a range, in key order.
+
+        The range has the keys that begin with `prefix` and satisfy `start <= key < end`, up to
+        `limit` of them. `reverse` begins with the last key. All pairs are read at one revision.
+        `timeout` applies to each wait for the node. See `AsyncRangeIterator`.
+        """
+        of = check_range(prefix, start, end, limit, reverse)
+        return self._iterate("items", of, consistency, timeout)
+
+    def keys(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> AsyncRangeIterator[bytes]:
+        """Return an iterator over the keys of a range, in order. See `items`."""
+        of = check_range(prefix, start, end, limit, reverse)
+        return self._iterate("keys", of, consistency, timeout)
+
+    def values(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> AsyncRangeIterator[bytes]:
+        """Return an iterator over the values of a range, in key order. See `items`."""
+        of = check_range(prefix, start, end, limit, reverse)
+        return self._iterate("values", of, consistency, timeout)
+
+    def count(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[int]:
+        """Return the number of keys in a range. See `items`."""
+        return self._count(check_range(prefix, start, end, limit, reverse), consistency, timeout)
+
+    def scan(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        consistency: Consistency | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[Page]:
+        """Return one page of a range. See `items` for the arguments, and `Page` for continuing.
+
+        A page has up to `limit` items (1,000 by default, 10,000 at most), and ends early once it
+        reaches 1 MiB.
+        """
+        of = check_range(prefix, start, end, limit, reverse, MAX_PAGE_ITEMS)
+        return self._scan(of, consistency, timeout)
+
+    async def delete_range(
+        self,
+        prefix: Bytes | None = None,
+        start: Bytes | None = None,
+        end: Bytes | None = None,
+        limit: int | None = None,
+        *,
+        timeout: float | None = None,
+    ) -> int:
+        """Delete the keys of a range, or only the first `limit`, and return their number.
+
+        At least one bound is required. Keys are deleted in atomic groups of up to 10,000. If a
+        later group fails, raises OutcomeUnknownError, and the earlier groups stay deleted.
+        """
+        return await self._delete_range(prefix, start, end, limit, timeout)
+
+    # ------------------------------------------------------------------------------- transactions
+    def batch(
+        self,
+        *,
+        if_revisions: Mapping[Bytes, int] | None = None,
+        fence: Fence | None = None,
+        timeout: float | None = None,
+    ) -> AsyncBatch:
+        """Return a batch, whose changes are written atomically when its block ends. See `Batch`.
+
+        It holds up to 10,000 changes and 16 MiB. Reads do not see them until then, and the last
+        change to a key wins. Committing raises ConflictError unless every key in `if_revisions` is
+        at its given revision (0: must not exist). `fence` and the other errors are as in `put`.
+        """
+        return self._batch(if_revisions, fence, timeout)
+
+    def txn(
+        self,
+        compare: Operations = (),
+        then: Operations = (),
+        otherwise: Operations = (),
+        *,
+        fence: Fence | None = None,
+        timeout: float | None = None,
+    ) -> Awaitable[Outcome]:
+        """Atomically run `then` if all comparisons hold, else `otherwise`, and return the Outcome.
+
+        Comparisons and operations are dicts, as in the JSON of POST /txn:
+
+            compare=[{"key": "a", "revision": 5}],
+            then=[{"put": {"key": "a", "value": "1"}}],
+            otherwise=[{"get": {"key": "a"}}]
+
+        With `fence`, raise LeaseLostError unless that lock is still held.
+        """
+        if fence is None:
+            return self._commit(self._writes.txn(compare, then, otherwise), timeout)
+        return self._commit(fenced(self._writes.txn, compare, then, otherwise, fence), timeout)
+
+    async def transact(
+        self,
+        function: Callable[[AsyncTransaction], Awaitable[T]],
+        *,
+        fence: Fence | None = None,
+        timeout: float | None = None,
+    ) -> T:
+        """Run `function(t)` as a transaction and return its result. See `AsyncTransaction`.
+
+        Its writes are committed atomically if nothing that it read has changed. Otherwise it runs
+        again, so it should have no side effects. Raises ConflictError after retrying for `timeout`
+        seconds (60 by default). Except in a Store, `timeout` also applies to each request. `fence`
+        is as in `put`.
+        """
+        each = self._transact_timeout(timeout)
+
+        async def commit(compare: Operations, then: Operations) -> bool:
+            outcome = await self.txn(compare, then, fence=fence, timeout=each)
+            return outcome.succeeded
+
+        return await run_async(function, lambda: self._reader(each), commit, Retries(self, timeout))
+
+    # ------------------------------------------------------------------------------------ watches
+    def watch(
+        self,
+        key: Bytes | None = None,
+        *,
+        prefix: Bytes | None = None,
+        start: Bytes | None = None,
+        end: Bytes | None = None,
+        since: int | None = None,
+        previous: bool = False,
+        timeout: float | None = None,
+    ) -> AsyncWatch:
+        """Return an iterator over the changes to a key or a range, one Event per revision.
+
+        It starts now, or after the revision `since`, which must not be in the future. With
+        `previous`, changes include the old value. Iterating raises TimeoutError after `timeout`
+        seconds without an event, and CompactedError if the history that it needs is no longer kept.
+
+        A client fails over between nodes without gaps or duplicates. While an embedded node has no
+        leader, iterating raises UnavailableError and can be retried. See `AsyncWatch`.
+        """
+        check_watch(key, prefix, start, end, since, timeout)
+        return self._watch((key, prefix, start, end), since, previous, timeout)
+
+    def mirror(
+        self, prefix: Bytes = b"", *, on_change: Callable[[Event], object] | None = None
+    ) -> AsyncMirror:
+        """Return a live, read-only dict of the keys that begin with `prefix`.
+
+            async with db.mirror("users/") as users:
+                users[b"users/1"]
+
+        `on_change` is called with each Event after the dict is updated, in the mirror's thread or
+        task. In a task it may be a coroutine function. If it falls so far behind that the history
+        is compacted, it gets the difference as one event. While the cluster is unreachable, the
+        mirror keeps its last contents.
+        """
+        return AsyncMirror(
+            lambda: self._read_mirror(prefix),
+            lambda since: self.watch(prefix=prefix, since=since, timeout=IDLE_CHECK_S),
+            on_change,
+        )
+
+    # --------------------------------------------------------------------------- leases and locks
+    def lease(self, ttl: Duration = 10, *, timeout: float | None = None) -> AsyncLease:
+        """Return a self-renewing lease of `ttl` seconds, for `async with`. See `AsyncLease`."""
+        return AsyncLease(cast(Any, self), ttl, timeout)
+
+    def lock(self, name: Bytes, ttl: Duration = 10, timeout: float | None = None) -> AsyncLock:
+        """Return a fair lock with a fencing token, for `async with`. See `AsyncLock`.
+
+        The lock passes to the next waiter if its holder fails to renew it for `ttl` seconds.
+        Entering the block raises TimeoutError after waiting for `timeout` seconds.
+        """
+        return AsyncLock(self, name, ttl, timeout)
+
+    async def lead(
+        self, name: Bytes, main: Callable[..., Awaitable[T]], *, ttl: Duration = 10
+    ) -> T:
+        """Win the leader election `name`, then run `main(lock)` or `main()` and return its result.
+
+        If leadership is lost, a coroutine is cancelled, and a blocking `main` must return once
+        `lock.lost` is true. This then campaigns again and reruns it. If the leader dies, another
+        candidate takes over after about `ttl` seconds. This election is among your own processes,
+        and unrelated to the Raft leader.
+        """
+        return await lead(lambda: self.lock(name, ttl), main)
+
+    # ----------------------------------------------------------------- Python values and machines
+    @overload
+    def typed(self, prefix: str, kind: type[T], *, codec: CodecName = "json") -> AsyncTyped[T]: ...
+    @overload
+    def typed(
+        self, prefix: str, kind: TypeForm[T], *, codec: CodecName = "json"
+    ) -> AsyncTyped[T]: ...
+    @overload
+    def typed(
+        self, prefix: str = "", kind: Any = Any, *, codec: CodecName = "json"
+    ) -> AsyncTyped[Any]: ...
+    def typed(
+        self, prefix: str = "", kind: Any = Any, *, codec: CodecName = "json"
+    ) -> AsyncTyped[Any]:
+        """Return a view of the keys under `prefix`, with values of the type `kind`.
+
+        `kind` is a pydantic model or any type that msgspec supports, such as a dataclass. Without
+        it, values are plain JSON values. `codec` is "json", "msgpack" or "pickle".
+        See `AsyncTyped`.
+        """
+        return AsyncTyped(self, prefix, kind, codec)
+
+    @overload
+    async def once(
+        self,
+        name: str,
+        function: Callable[[], Awaitable[T]],
+        kind: type[T],
+        *,
+        codec: CodecName = "json",
+        ttl: Duration = 10,
+    ) -> T: ...
+    @overload
+    async def once(
+        self,
+        name: str,
+        function: Callable[[], Awaitable[object]],
+        kind: Any = Any,
+        *,
+        codec: CodecName = "json",
+        ttl: Duration = 10,
+    ) -> Any: ...
+    async def once(
+        self,
+        name: str,
+        function: Callable[[], Awaitable[object]],
+        kind: Any = Any,
+        *,
+        codec: CodecName = "json",
+        ttl: Duration = 10,
+    ) -> Any:
+        """Run `function()` in only one process, and return its result to every caller.
+
+        The result stays at the key `name` until you delete it; `kind` and `codec` are as in
+        `typed`. If the function raises, the next caller runs it. If its process dies, another takes
+        over after `ttl` seconds, so the function runs at least once, not exactly once.
+        """
+        return await once_async(self, name, function, checked_codec(codec, kind), ttl)
+
+    @overload
+    def machine(self, name: str) -> MachineProxy: ...
+    @overload
+    def machine(self, name: str, kind: type[M]) -> type[M]: ...
+    def machine(self, name: str, kind: type[Machine] | None = None) -> Any:
+        """Return a proxy for a state machine: `await db.machine("ledger").transfer(a, b, 5)`.
+
+        A command is as durable as a put. It raises Refused if the machine rejects it, and otherwise
+        the errors of `put`. An unknown name raises RequestError. `kind` is the machine's class. It
+        informs type checkers, and a client needs it to return annotated types instead of JSON.
+        """
+        return self._machine(name, kind)
+
+    # --------------------------------------------------------------------------------- life cycle
+    @abstractmethod
+    async def close(self) -> None:
+        """Release the node or the connections. Idempotent, and called by `async with`."""
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()

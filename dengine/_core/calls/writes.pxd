@@ -1,0 +1,13 @@
+# The compiled `put`, `delete` and `batch` of every Store and Engine, shared or not.
+from libc.stdint cimport uint8_t
+
+
+cdef class WriteCalls:
+    # A subclass implements `send`, `allows_large_batch` and `_commit(write, timeout)`.
+    cdef bint blocking          # writes return their results instead of futures
+
+    # Submit a command that is not a transaction. The result is whether a deleted key existed, or
+    # else the new revision. `key` and `revision` are the condition, if the command has one.
+    cdef object send(self, uint8_t op, bytes command, bytes key, object revision, object timeout)
+    cdef object send_put(self, bytes key, bytes value, object timeout)
+    cdef bint allows_large_batch(self) except -1        # raises if the store is not open

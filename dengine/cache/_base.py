@@ -1,0 +1,55 @@
+"""The base classes of Cache and AsyncCache: construction, and what differs between them."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from dengine._model.codecs import Codec, CodecName, codec_of
+from dengine._recipes.once import is_async
+from dengine.cache._entries import Entries
+from dengine.cache._layout import is_live
+from dengine.cache._memoize import AsyncMemoizeMethod, MemoizeMethod
+
+MAX_BYTES = 64 << 20
+
+
+class BaseCache:
+    """The store, entries and codec of a cache."""
+
+    def __init__(
+        self,
+        store: Any,
+        prefix: str = "cache/",
+        *,
+        max_bytes: int = MAX_BYTES,
+        codec: CodecName | Codec = "msgpack",
+    ) -> None:
+        if not hasattr(store, "txn") or is_async(store) != isinstance(self, AsyncCacheBase):
+            raise TypeError(
+                "Cache takes a Store or Client, and AsyncCache an Engine or "
+                f"AsyncClient; {type(self).__name__} got {type(store).__name__}"
+            )
+        self._store, self._entries = store, Entries(store, prefix, max_bytes)
+        self._codec_name = codec
+        self._codec = codec if isinstance(codec, Codec) else codec_of(codec)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return partial(type(self), max_bytes=self._entries.max_bytes, codec=self._codec_name), (
+            self._store,
+            self._entries.prefix,
+        )
+
+    def __repr__(self) -> str:
+        return f"<dengine.{type(self).__name__} {self._entries.prefix!r}>"
+
+
+class CacheBase(BaseCache, MemoizeMethod):
+    """What only Cache has."""
+
+    def __contains__(self, key: str) -> bool:
+        return is_live(self._store.get(self._entries.key(key)))
+
+
+class AsyncCacheBase(BaseCache, AsyncMemoizeMethod):
+    """What only AsyncCache has."""
