@@ -46,7 +46,7 @@ class AsyncCache(AsyncCacheBase):
                 value = self._entries.value_of(key, entry, self._codec, MISSING)
                 if value is not MISSING:
                     found[key] = value
-        await self._entries.record_if_due()
+        await self._entries.record_if_due()  # async only
         return found
 
     async def set(self, key: str, value: Any, *, ttl: Duration | None = None) -> None:
@@ -89,7 +89,7 @@ class AsyncCache(AsyncCacheBase):
                 value, deadline = default, deadline_after(ttl)
             total: int = value + n
             if await self._entries.replace(name, old, self._codec.encode(key, total), deadline):
-                await self._entries.record_if_due()
+                await self._entries.record_if_due()  # async only
                 return total
 
     async def delete(self, key: str) -> bool:

@@ -45,7 +45,6 @@ class Cache(CacheBase):
                 value = self._entries.value_of(key, entry, self._codec, MISSING)
                 if value is not MISSING:
                     found[key] = value
-        run_blocking(self._entries.record_if_due())
         return found
 
     def set(self, key: str, value: Any, *, ttl: Duration | None = None) -> None:
@@ -92,7 +91,6 @@ class Cache(CacheBase):
             if run_blocking(
                 self._entries.replace(name, old, self._codec.encode(key, total), deadline)
             ):
-                run_blocking(self._entries.record_if_due())
                 return total
 
     def delete(self, key: str) -> bool:

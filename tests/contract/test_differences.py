@@ -44,7 +44,7 @@ def test_one_program_prints_the_same_for_a_directory_and_a_cluster(plain, tmp_pa
     assert capsys.readouterr().out == output
 
 
-@pytest.mark.parametrize("timeout", [20, math.inf])
+@pytest.mark.parametrize("timeout", [20, 1e9, math.inf])
 def test_requests_take_a_timeout(db, timeout):
     with db.lease(timeout=timeout) as lease:
         assert db.put("a", "1", lease=lease, timeout=timeout)
@@ -115,6 +115,14 @@ def test_typed_views_have_the_methods_of_a_dict(db):
     for call in (view.popitem, lambda: view.pop("a")):
         with pytest.raises(KeyError):
             call()
+
+
+@pytest.mark.parametrize("strategy", ["MemFirst", "DiskFirst"])
+def test_an_engine_takes_a_strategy_like_a_store(tmp_path, strategy):
+    assert (
+        dengine.Engine.open(tmp_path, strategy=strategy).config.raft.persistence.strategy
+        == strategy
+    )
 
 
 # --------------------------------------------------------------------- the differences that remain

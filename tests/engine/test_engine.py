@@ -74,7 +74,7 @@ def test_invalid_arguments_raise_before_the_await(tmp_path: Path, loop: Loop) ->
                         call(bad, b"") if call == e.put else call(bad)
                 with pytest.raises(TypeError):
                     e.put("k", bad)
-            for bad in (-1, float("nan"), float("inf"), -0.5, 1e9):
+            for bad in (-1, float("nan"), float("-inf"), -0.5):
                 for call in (e.get, e.delete):
                     with pytest.raises(ValueError, match="timeout must be"):
                         call("k", timeout=bad) if call == e.delete else e.put("k", "", timeout=bad)

@@ -33,7 +33,7 @@ def core(modules: set[str]) -> set[str]:
     "code",
     [
         "import dengine; dir(dengine); dengine.errors.Error; dengine.__version__",
-        "from dengine import Change, Entry, Event",
+        "from dengine import Cache, Change, Database, Entry, Event",
         "from dengine.client import Client; Client('localhost:1').close()",
         "from dengine.cli import root; root.get_command(None, 'put')",
     ],

@@ -183,6 +183,13 @@ def test_only_eventual_reads_hit_in_a_cluster(tmp_path):
                         assert engine.get_eventual("k") == b"v"
                         with pytest.raises(UnavailableError):
                             await engine.get("k", consistency=consistency, timeout=0.01)
+            node = node_of(engines[2], cluster)
+            with dengine.open(node.config, shared=True, health_port=node.health) as store:
+                assert store["k"] == b"v"
+                with paused(node_pid(node.data)):
+                    assert store.get("k", consistency="eventual") == b"v"
+                    with pytest.raises(UnavailableError):
+                        store.get("k", timeout=0.01)
 
     cluster = Cluster(tmp_path)
     asyncio.run(main())

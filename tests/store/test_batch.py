@@ -18,8 +18,7 @@ import pytest
 
 import dengine
 from dengine import Engine, Store
-from dengine._core.calls import engine as task
-from dengine._core.calls import store as local
+from dengine._core.calls import writes
 from dengine._core.node import status
 from dengine.errors import (
     ClosedError,
@@ -198,12 +197,12 @@ def test_key_that_exits_the_batch_is_rejected(store: Store) -> None:
 
 
 def test_uninitialized_batches_are_harmless() -> None:
-    for kind in (local.Batch, task.Batch):
+    for kind in (writes.Batch, writes.AsyncBatch):
         b: Any = kind.__new__(kind)
         assert len(b) == b.revision == 0
         with pytest.raises(RuntimeError):
             b["k"] = "v"
-    uninitialized: Any = local.Batch.__new__(local.Batch)
+    uninitialized: Any = writes.Batch.__new__(writes.Batch)
     with pytest.raises(RuntimeError, match="used only once"), uninitialized:
         pass
     uninitialized.__exit__(None, None, None)

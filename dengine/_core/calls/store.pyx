@@ -188,33 +188,13 @@ cdef class LocalStore(WriteCalls):
 
     def _commit(self, write, timeout=None):
         """Apply a Write built by calls.writes, and return its result."""
-        cdef Call call = self.write(TXN, write.command, timeout)
-        return write.result(txn_result(call.outcome.status == OK, call.outcome.revision,
-                                       call.outcome.number, call.results))
+        command, convert = <tuple>write         # the attributes of a NamedTuple are slow
+        cdef Call call = self.write(TXN, command, timeout)
+        return convert(txn_result(call.outcome.status == OK, call.outcome.revision,
+                                  call.outcome.number, call.results))
 
     cdef Call write(self, uint8_t op, bytes command, object timeout=None):
-        cdef uint64_t timeout_us = WRITE_TIMEOUT_US if timeout is None else microseconds(timeout)
-        cdef Call call = next_call(self)
-        call.op = op
-        call.command = command
-        check_usable(self)
-        if unlikely(self.core.prealloc.full) and not only_deletes(command, len(command), True):
-            self.wait_for_space(min(timeout_us, <uint64_t>DISK_FULL_TIMEOUT_US))
-        self.driver.submit(call)
-        self.core.flusher.quiet = self.syncs and self.active_call is None
-        self.driver.run()
-        if not call.finished:
-            call.has_timeout = timeout is not None
-            self.wait(call, timeout_us)
-        elif self.syncs:
-            self.core.flusher.kick()
-        elif op != TXN:                         # do not retain a transaction's large results
-            self.last = call
-        if unlikely(not self._ticking and self.needs_ticks()):
-            self._start_ticking()
-        if unlikely(call.outcome.status > CONFLICT):
-            self.raise_failure(call)
-        return call
+        return run_write(self, op, command, timeout)
 
     cdef int wait_ticking(self, Call call) except -1:
         self.driver.submit(call)
@@ -392,7 +372,7 @@ cdef class LocalStore(WriteCalls):
 
 cdef inline int find(LocalStore store, object key, const Item **item) except -1:
     """Set `item` to the key's item (borrowed until the next change), or to NULL."""
-    cdef bytes k = <bytes>key if type(key) is bytes else text(key)
+    cdef bytes k = text(key)
     check_usable(store)
     item[0] = store.core.kv.get(PyBytes_AS_STRING(k), <uint32_t>PyBytes_GET_SIZE(k))
     return 0
@@ -401,7 +381,32 @@ cdef inline int find(LocalStore store, object key, const Item **item) except -1:
 cdef inline Call set_key(LocalStore store, bytes key, bytes value, object timeout):
     check_usable(store)
     store.core.kv.hint(key, PyBytes_GET_SIZE(value))
-    return store.write(PUT, encode_put(key, value), timeout)
+    return run_write(store, PUT, encode_put(key, value), timeout)
+
+
+cdef inline Call run_write(LocalStore store, uint8_t op, bytes command, object timeout):
+    cdef uint64_t timeout_us = WRITE_TIMEOUT_US if timeout is None else microseconds(timeout)
+    cdef Call call = next_call(store)
+    call.op = op
+    call.command = command
+    check_usable(store)
+    if unlikely(store.core.prealloc.full) and not only_deletes(command, len(command), True):
+        store.wait_for_space(min(timeout_us, <uint64_t>DISK_FULL_TIMEOUT_US))
+    store.driver.submit(call)
+    store.core.flusher.quiet = store.syncs and store.active_call is None
+    store.driver.run()
+    if not call.finished:
+        call.has_timeout = timeout is not None
+        store.wait(call, timeout_us)
+    elif store.syncs:
+        store.core.flusher.kick()
+    elif op != TXN:                         # do not retain a transaction's large results
+        store.last = call
+    if unlikely(not store._ticking and store.needs_ticks()):
+        store._start_ticking()
+    if unlikely(call.outcome.status > CONFLICT):
+        store.raise_failure(call)
+    return call
 
 
 cdef inline Call next_call(LocalStore store):

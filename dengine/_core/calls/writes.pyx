@@ -24,6 +24,7 @@ cdef extern from "Python.h":
     PyTypeObject PyTuple_Type
 
 DELETE_CHUNK = 10_000                   # maximum keys that one log entry deletes
+cdef object build_txn = txn_builder.build_txn           # saves a lookup per transaction
 
 
 cdef class WriteCalls:
@@ -217,7 +218,7 @@ def txn(compare=(), then=(), otherwise=()):
         cdef tuple t = <tuple>raw               # indexing a NamedTuple is slow
         return outcome(t[0], t[1], t[3], then, otherwise)
 
-    return make_named_tuple(Write, (txn_builder.build_txn(compare, then, otherwise), result))
+    return make_named_tuple(Write, (build_txn(compare, then, otherwise), result))
 
 
 cdef object outcome(bint succeeded, object revision, list results, object then, object otherwise):

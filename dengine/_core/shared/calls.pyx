@@ -16,7 +16,8 @@ from dengine._core.shared.pool cimport Pool
 from dengine._core.shared.request cimport (ALWAYS, CONVERTED, ENTRY, EXISTED, IN_SESSION, NEVER,
                                            NUMBER, REVISION, VALUE, Request, Result)
 from dengine._core.shared.wire cimport CALL, READ, WRITE
-from dengine._core.store.command cimport DELETE, DELETE_IF, encode_grant, encode_revoke, text
+from dengine._core.store.command cimport (DELETE, DELETE_IF, encode_grant, encode_put,
+                                          encode_revoke, text)
 
 from msgspec import msgpack
 
@@ -84,6 +85,13 @@ cdef class SharedCalls(WriteCalls):
         request.policy = policy
         return request
 
+    cdef object get_blocking(self, object key, object default, uint8_t policy):
+        cdef bytes k = text(key)
+        cdef CachedValue found = lookup(self._attachment.cache, k, policy == EVENTUAL)
+        if found is None:
+            return self._attachment.exchange(self.read(k, VALUE, default, policy, None))
+        return default if found.value is None else found.value
+
     def entry(self, key, *, consistency=None, timeout=None):
         cdef uint8_t policy = self.policy if consistency is None else parse_policy(consistency)
         return self.submit(self.read(text(key), ENTRY, None, policy, timeout))
@@ -91,6 +99,9 @@ cdef class SharedCalls(WriteCalls):
     # ----------------------------------------------------------------------------------- writes
     cdef object write(self, bytes command, Result result, object timeout):
         return self.submit(self.request(WRITE, command, result, None, timeout))
+
+    cdef object send_put(self, bytes key, bytes value, object timeout):
+        return self.write(encode_put(key, value), REVISION, timeout)
 
     cdef object send(self, uint8_t op, bytes command, bytes key, object revision, object timeout):
         cdef Result result = EXISTED if op == DELETE or op == DELETE_IF else REVISION
@@ -103,7 +114,8 @@ cdef class SharedCalls(WriteCalls):
         return True                             # a shared write needs cluster version 3 anyway
 
     def _commit(self, write, timeout=None):
-        return self.submit(self.request(WRITE, write.command, CONVERTED, write.result, timeout))
+        command, convert = <tuple>write         # the attributes of a NamedTuple are slow
+        return self.submit(self.request(WRITE, command, CONVERTED, convert, timeout))
 
     def _grant(self, ttl, timeout):
         return self.write(encode_grant(0, round(ttl * 1000)), NUMBER, timeout)
@@ -125,16 +137,20 @@ cdef class SharedCalls(WriteCalls):
 cdef class StoreCalls(SharedCalls):
     def get(self, key, default=None, *, consistency=None, timeout=None):
         cdef uint8_t policy = LINEARIZABLE if consistency is None else parse_policy(consistency)
-        return get_blocking(self, key, default, policy, timeout)
+        cdef bytes k = text(key)                # repeats `get_blocking`, to save a call per hit
+        cdef CachedValue found = lookup(self._attachment.cache, k, policy == EVENTUAL)
+        if found is None:
+            return self.submit(self.read(k, VALUE, default, policy, timeout))
+        return default if found.value is None else found.value
 
     def __getitem__(self, key):
-        value = get_blocking(self, key, None, LINEARIZABLE, None)
+        value = self.get_blocking(key, None, LINEARIZABLE)
         if value is None:
             raise KeyError(key)
         return value
 
     def __contains__(self, key):
-        return get_blocking(self, key, None, LINEARIZABLE, None) is not None
+        return self.get_blocking(key, None, LINEARIZABLE) is not None
 
     def __setitem__(self, key, value):
         self.send_put(text(key), text(value), None)
@@ -154,13 +170,4 @@ cdef class EngineCalls(SharedCalls):
         return done_future(self.channel().loop, default if found.value is None else found.value)
 
     def get_eventual(self, key, default=None):
-        return get_blocking(self, key, default, EVENTUAL, None)
-
-
-cdef inline object get_blocking(SharedCalls calls, object key, object default, uint8_t policy,
-                                object timeout):
-    cdef bytes k = <bytes>key if type(key) is bytes else text(key)
-    cdef CachedValue found = lookup(calls._attachment.cache, k, policy == EVENTUAL)
-    if found is None:
-        return calls._attachment.exchange(calls.read(k, VALUE, default, policy, timeout))
-    return default if found.value is None else found.value
+        return self.get_blocking(key, default, EVENTUAL)
