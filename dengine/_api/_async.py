@@ -378,11 +378,11 @@ class AsyncDatabase(Backend):
 
     # --------------------------------------------------------------------------- leases and locks
     def lease(self, ttl: Duration = 10, *, timeout: float | None = None) -> AsyncLease:
-        """Return a self-renewing lease of `ttl` seconds, for `async with`. See `AsyncLease`."""
+        """Return a self-renewing lease of `ttl` seconds, as a context manager."""
         return AsyncLease(cast(Any, self), ttl, timeout)
 
     def lock(self, name: Bytes, ttl: Duration = 10, timeout: float | None = None) -> AsyncLock:
-        """Return a fair lock with a fencing token, for `async with`. See `AsyncLock`.
+        """Return a fair lock with a fencing token, as a context manager. See `AsyncLock`.
 
         The lock passes to the next waiter if its holder fails to renew it for `ttl` seconds.
         Entering the block raises TimeoutError after waiting for `timeout` seconds.

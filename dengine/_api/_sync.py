@@ -371,11 +371,11 @@ class Database(Backend):
 
     # --------------------------------------------------------------------------- leases and locks
     def lease(self, ttl: Duration = 10, *, timeout: float | None = None) -> Lease:
-        """Return a self-renewing lease of `ttl` seconds, for `with`. See `Lease`."""
+        """Return a self-renewing lease of `ttl` seconds, as a context manager."""
         return Lease(cast(Any, self), ttl, timeout)
 
     def lock(self, name: Bytes, ttl: Duration = 10, timeout: float | None = None) -> Lock:
-        """Return a fair lock with a fencing token, for `with`. See `Lock`.
+        """Return a fair lock with a fencing token, as a context manager. See `Lock`.
 
         The lock passes to the next waiter if its holder fails to renew it for `ttl` seconds.
         Entering the block raises TimeoutError after waiting for `timeout` seconds.

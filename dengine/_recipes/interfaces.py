@@ -19,9 +19,9 @@ T = TypeVar("T")
 class RangeIterator(Iterator[T]):
     """A single-use iterator over a range, as returned by `items`, `keys` and `values`.
 
-    All items come from one revision, regardless of concurrent writes. It holds that revision or a
-    connection until it is closed or garbage collected. It is false if the range is empty. A Store's
-    iterators also support `len()` and `in`.
+    All items come from one revision, regardless of concurrent writes. It is false if the range is
+    empty. A Store's iterators also support `len()` and `in`. A Client's hold a connection until
+    they are exhausted, closed or garbage collected.
     """
 
     __slots__ = ()

@@ -1,5 +1,6 @@
 """The methods of an Engine that do not depend on which process runs its node."""
 
+# ruff: noqa: ASYNC109 - `timeout` is part of the API
 from __future__ import annotations
 
 import asyncio
@@ -72,7 +73,7 @@ class BaseEngine(AsyncDatabase, CoreBackend):
         await self.start()
         return self
 
-    async def wait_leader(self, timeout: float | None = None) -> int:  # noqa: ASYNC109
+    async def wait_leader(self, timeout: float | None = None) -> int:
         """Wait for a Raft leader and return its id. Raise TimeoutError after `timeout` seconds."""
         async with asyncio.timeout(timeout):
             async for change in self.leadership():
@@ -81,7 +82,7 @@ class BaseEngine(AsyncDatabase, CoreBackend):
         raise self._closed_error()
 
     # ------------------------------------------------------------------------------------ backend
-    async def _get_many(self, keys: Iterable[Bytes], timeout: float | None) -> list[bytes | None]:  # noqa: ASYNC109
+    async def _get_many(self, keys: Iterable[Bytes], timeout: float | None) -> list[bytes | None]:
         return many.from_pin(await self._pin(timeout=timeout), keys)
 
     def _iterate(
@@ -104,7 +105,7 @@ class BaseEngine(AsyncDatabase, CoreBackend):
     ) -> Awaitable[Page]:
         return _read_pinned(Range(*of).page, self._pin(consistency=consistency, timeout=timeout))
 
-    async def _reader(self, timeout: float | None) -> tuple[AsyncPinReader, bool]:  # noqa: ASYNC109
+    async def _reader(self, timeout: float | None) -> tuple[AsyncPinReader, bool]:
         return AsyncPinReader(await self._pin(timeout=timeout)), True
 
     async def _read_mirror(self, prefix: Bytes) -> State:

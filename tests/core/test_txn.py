@@ -254,16 +254,16 @@ def many(tmp_path: Path) -> Iterator[Store]:
 
 
 def commit(store: Store, data: bytes) -> TxnResult:
-    return store.commit(Write(data, lambda result: result))
+    return store._commit(Write(data, lambda result: result))
 
 
 def refused(store: Store, kind: type[Exception], then: list[Any], **more: Any) -> None:
     """Assert that the transaction fails atomically, without applying its earlier operations."""
-    before = store.pin().digest(), store.revision
+    before = store._pin().digest(), store.revision
     with pytest.raises(kind) as raised:
         store.txn(then=[{"put": {"key": "before", "value": "x"}}, *then], **more)
     assert "nothing was changed" in str(raised.value)
-    assert (store.pin().digest(), store.revision) == before
+    assert (store._pin().digest(), store.revision) == before
 
 
 def test_limit_on_changed_keys(many: Store) -> None:

@@ -102,4 +102,5 @@ def test_stub_declares_every_public_name(name: str) -> None:
     module = importlib.import_module(f"dengine._core.{name}")
     stub = ROOT / "dengine" / "_core" / f"{name.replace('.', '/')}.pyi"
     missing = set(present(module)) - set(declared(ast.parse(stub.read_text()).body))
+    missing -= {"LocalStore.get", "LocalStore.entry"}  # Database declares them
     assert not {m for m in missing if m.split(".")[0] not in INTERNAL}

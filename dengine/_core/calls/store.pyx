@@ -6,7 +6,8 @@ and durability of writes.
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport SIZE_MAX, uint32_t
 
-from dengine._core.base.interfaces cimport CONFLICT, DISK_FIRST, OK, STOPPED, Item, Outcome, unlikely
+from dengine._core.base.interfaces cimport (CONFLICT, DISK_FIRST, OK, STOPPED, Item, Outcome,
+                                            unlikely)
 from dengine._core.calls.arguments cimport check_read, microseconds
 from dengine._core.store.command cimport (DELETE, DELETE_IF, PUT, TXN, UPGRADE, encode_put,
                                           encode_upgrade, only_deletes, text)
