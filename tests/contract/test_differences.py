@@ -133,7 +133,8 @@ def test_only_a_store_is_a_dict(db):
         return
     assert not any(hasattr(inner, name) for name in ("revision", "__contains__", "__getitem__"))
     if isinstance(inner, dengine.Client):
-        assert not hasattr(found := db.items(), "__len__")
+        found = db.items()
+        assert not hasattr(found, "__len__")
         found.close()
 
 

@@ -249,7 +249,7 @@ def test_the_reference_has_every_client_method() -> None:
     """site/reference.py must not hide a public method."""
     text = (DOCS / "reference" / "python.md").read_text()
     methods = {name for name in dir(dengine.Client) if not name.startswith("_")}
-    for cls in ("Store", "Engine", "Client", "AsyncClient"):
+    for cls in ("Database", "AsyncDatabase"):
         assert methods <= set(re.findall(rf"^### {cls}\.(\w+)$", text, re.MULTILINE)), cls
 
 

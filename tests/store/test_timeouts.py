@@ -17,11 +17,11 @@ def set_disk(mode):
     with open(os.environ["TORTURE_DISK"], "r+b") as file:
         file.write(mode.to_bytes(4, sys.byteorder))
 
-def times_out(write, *args):
+def error_of(write, *args):
     try:
         write(*args, timeout=0.05)
-    except dengine.errors.OutcomeUnknownError:
-        return True
+    except dengine.errors.Error as error:
+        return type(error).__name__
 
 with dengine.open(sys.argv[1]) as store, ThreadPoolExecutor() as pool:
     for is_behind_another_thread in (False, True):
@@ -32,9 +32,13 @@ with dengine.open(sys.argv[1]) as store, ThreadPoolExecutor() as pool:
             patient = pool.submit(store.put, "other", "v")
             while status.report(store._driver)["last"] == last:
                 os.sched_yield()
-        results = times_out(store.put, "n", "1"), times_out(store.add, "n"), store["n"]
+        unknown = 0
+        while unknown < 100 and (error := error_of(store.add, "n")) == "OutcomeUnknownError":
+            unknown += 1
+        print(error, error_of(store.put, "n", "refused"), store["n"])  # so they cannot pile up
         set_disk({Mode.FINE})
-        print(*results, store.add("n", timeout=30))
+        assert store.add("n", 0, timeout=30) == unknown
+        assert unknown or is_behind_another_thread
     assert patient.result()
     store.transact(lambda t: t.put("k", "v"), timeout=0)  # limits only the retries
 """
@@ -51,4 +55,6 @@ def test_a_write_gives_up_on_a_hung_disk(tmp_path):
         capture_output=True,
         timeout=50,
     )
-    assert (done.returncode, done.stdout) == (0, "True True b'0' 3\n" * 2), done.stderr
+    assert (done.returncode, done.stdout) == (0, "NotProposedError NotProposedError b'0'\n" * 2), (
+        done.stderr
+    )
