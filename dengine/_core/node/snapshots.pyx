@@ -103,7 +103,7 @@ cdef class Snapshots:
             budget.due_us = now_us + FULL_CHECK_US
             if budget.free > was_free and not core.prealloc.dropping_reserve:
                 core.prealloc.retry_us = 0              # space was freed, so the log can retry now
-        if core.alone and core.machine.applied < core.checkpoint.replayed:
+        if core.single_node and core.state.applied < core.checkpoint.replayed:
             budget.due_bytes = 0                        # decide before it serves; see is_starting
         if (core.checkpoint.writer is not None or now_us < core.checkpoint.retry_us
                 or core.state.applied <= core.checkpoint.base.index
@@ -112,7 +112,7 @@ cdef class Snapshots:
         if core.prealloc.full or budget.rejected_record:
             budget.rejected_record = False
             return self.frees_space(next)
-        if core.alone and is_log_near_bound(core):
+        if core.single_node and is_log_near_bound(core):
             return True
         return (core.log.bytes_written - core.checkpoint.written >= max(segment, next // USEFUL)
                 and budget.is_low(next, segment) and budget.free >= next)
