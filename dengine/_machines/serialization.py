@@ -62,7 +62,7 @@ def is_plain(kind: object) -> bool:
     """Return whether instances of this class count as plain data."""
     if not isinstance(kind, type):
         return False
-    fields = field_names(kind)  # type: ignore[arg-type]
+    fields = field_names(kind)
     return kind in PLAIN or issubclass(kind, Enum) or fields is not None
 
 
