@@ -131,7 +131,7 @@ def no_response(url: str, error: Exception) -> errors.UnavailableError:
 
 def is_from_raft_port(error: Exception) -> bool:
     """Return whether the peer protocol's refusal arrived in place of a status line."""
-    return isinstance(error, BadStatusLine) and RAFT.decode() in error.line
+    return isinstance(error, BadStatusLine) and RAFT.decode() in error.args[0]
 
 
 def is_tls_error(reason: object) -> bool:
