@@ -26,7 +26,6 @@ class RangeIterator(Iterator[T]):
 
     __slots__ = ()
 
-    @abstractmethod
     def close(self) -> None:
         """End the iteration, and release the revision or the connection."""
 
@@ -40,7 +39,6 @@ class AsyncRangeIterator(AsyncIterator[T], Awaitable[list[T]]):
     exhausted, closed with `aclose()` or garbage collected.
     """
 
-    @abstractmethod
     async def aclose(self) -> None:
         """End the iteration, and release the revision or the connection."""
 

@@ -199,11 +199,8 @@ class AsyncItems(AsyncRangeIterator[T]):
     def __init__(self, send: Callable[[], Awaitable[Rows[T]]], timeout: float) -> None:
         self._request, self._timeout = send, timeout
         self._rows: Rows[T] | None = None
-        self._closed = False
 
     async def __anext__(self) -> T:
-        if self._closed:
-            raise StopAsyncIteration
         if self._rows is None:
             self._rows = await self._request()
         while not self._rows.ready():
@@ -220,7 +217,6 @@ class AsyncItems(AsyncRangeIterator[T]):
 
     async def aclose(self) -> None:
         """End the iteration and release the connection."""
-        self._closed = True
         if self._rows is not None:
             self._rows.close()
 

@@ -144,9 +144,8 @@ class BaseClient(Backend):
         return self._request(leases.item(key, consistency), timeout)
 
     def _get_many(self, keys: Iterable[Bytes], timeout: float | None) -> Any:
-        return self._run(
-            many.from_txn(lambda reads: self._request(txn.request((), reads, ()), timeout), keys)
-        )
+        public: Any = self  # a subclass may override `txn`
+        return self._run(many.from_txn(lambda reads: public.txn((), reads, timeout=timeout), keys))
 
     def _iterate(
         self,

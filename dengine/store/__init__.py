@@ -162,7 +162,7 @@ class Store(LocalStore, BaseStore):
         return leases.renew_sync(self, ids)
 
     def _revoke(self, id: int, timeout: float | None) -> bool:
-        return leases.revoke_sync(self, id, timeout)
+        return leases.revoke_sync(self, id, None)  # a slow disk must not leave a lock held
 
     def _keys_of(self, id: int, timeout: float | None) -> list[bytes]:
         found = leases.lease_sync(self, id)

@@ -94,14 +94,16 @@ def test_closing_a_range_ends_it(db, taken):
 
     db.put("l", "2")
     if isinstance(db, Blocking):
-        assert run(db._loop, close, unwrapped(db)) == []
-        assert run(db._loop, close, unwrapped(db).typed()) == []
+        left = 2 if is_client(db) and not taken else 0  # as in 0.3, it has nothing to close yet
+        assert len(run(db._loop, close, unwrapped(db))) == left
+        if not left:
+            assert run(db._loop, close, unwrapped(db).typed()) == []
     else:
         found = db.items()
         for _ in range(taken):
             next(found)
         found.close()
-        assert not found
+        assert bool(found) == is_client(db)  # as in 0.3
         assert list(found) == []
 
 

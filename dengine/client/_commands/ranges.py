@@ -209,5 +209,6 @@ class Rows(Generic[T]):
     def close(self) -> None:
         """End the iteration. The connection is aborted unless the response was read in full."""
         self._items.clear()
-        self._complete, self.has_items = True, False
+        self.has_items |= not self._complete  # it is not known to be empty
+        self._complete = True
         self._stream.close()
