@@ -282,7 +282,7 @@ def test_limit_on_changed_keys(many: Store) -> None:
         compare=[{"key": "a", "exists": True}],
         otherwise=[clear],
     )
-    pin = many.pin()
+    pin = many._pin()
     done = many.txn(then=[{"delete_range": {"prefix": "m", "limit": 10_000}}])
     assert done.results == [10_000]
     assert many.count("m") == 1

@@ -167,14 +167,16 @@ cdef class LocalStore(WriteCalls):
 
     # ----------------------------------------------------------------------------------- writes
     def __setitem__(self, key, value):
-        set_key(self, text(key), text(value), None)
+        set_key(self, text(key), text(value))
 
     def __delitem__(self, key):
         if not self.delete(key):
             raise KeyError(key)
 
     cdef object send_put(self, bytes key, bytes value, object timeout):
-        return set_key(self, key, value, timeout).outcome.revision
+        if unlikely(timeout is not None):
+            return self.send(PUT, encode_put(key, value), None, None, timeout)
+        return set_key(self, key, value).outcome.revision
 
     cdef object send(self, uint8_t op, bytes command, bytes key, object revision, object timeout):
         cdef Call call = self.write(op, command, timeout)
@@ -196,7 +198,8 @@ cdef class LocalStore(WriteCalls):
                                   call.outcome.number, call.results))
 
     cdef Call write(self, uint8_t op, bytes command, object timeout=None):
-        return run_write(self, op, command, timeout)
+        return run_write(self, op, command,
+                         FOREVER if timeout is None else wait_for_disk(self, microseconds(timeout)))
 
     cdef int wait_ticking(self, Call call) except -1:
         self.driver.submit(call)
@@ -380,28 +383,26 @@ cdef inline int find(LocalStore store, object key, const Item **item) except -1:
     return 0
 
 
-cdef inline Call set_key(LocalStore store, bytes key, bytes value, object timeout):
+cdef inline Call set_key(LocalStore store, bytes key, bytes value):
     check_usable(store)
     store.core.kv.hint(key, PyBytes_GET_SIZE(value))
-    return run_write(store, PUT, encode_put(key, value), timeout)
+    return run_write(store, PUT, encode_put(key, value), FOREVER)
 
 
-cdef inline Call run_write(LocalStore store, uint8_t op, bytes command, object timeout):
-    cdef uint64_t timeout_us = WRITE_TIMEOUT_US
+cdef inline Call run_write(LocalStore store, uint8_t op, bytes command, uint64_t timeout_us):
+    """Write and wait. A `timeout_us` of FOREVER stands for the default."""
     cdef Call call = next_call(store)
     call.op = op
     call.command = command
     check_usable(store)
-    if timeout is not None:
-        timeout_us = wait_for_disk(store, microseconds(timeout))
     if unlikely(store.core.prealloc.full) and not only_deletes(command, len(command), True):
         store.wait_for_space(min(timeout_us, <uint64_t>DISK_FULL_TIMEOUT_US))
     store.driver.submit(call)
     store.core.flusher.quiet = store.syncs and store.active_call is None
     store.driver.run()
     if not call.finished:
-        call.has_timeout = timeout is not None
-        store.wait(call, timeout_us)
+        call.has_timeout = timeout_us != FOREVER
+        store.wait(call, timeout_us if call.has_timeout else WRITE_TIMEOUT_US)
     elif store.syncs:
         store.core.flusher.kick()
     elif op != TXN:                         # do not retain a transaction's large results
@@ -418,6 +419,7 @@ cdef uint64_t wait_for_disk(LocalStore store, uint64_t timeout_us) except? 0:
 
     A write that has timed out stays in memory, so such writes must not pile up on a hung disk.
     """
+    check_usable(store)
     cdef Core core = store.core
     cdef uint64_t now_us = core.io.now_us(core.io.ctx), end_us = now_us + timeout_us
     while is_stalled(core, now_us):
