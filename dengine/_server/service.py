@@ -302,8 +302,8 @@ class Service:
     async def drain(
         self,
         health_port: HealthPort,
-        listeners: list[Listener | asyncio.Server | SharedServer],
-        servers: list[HttpServer | EtcdPort],
+        listeners: "list[Listener | asyncio.Server | SharedServer]",
+        servers: "list[HttpServer | EtcdPort]",
     ) -> None:
         logger.info("stopping: finishing requests in progress")
         health_port.mark_stopping()
