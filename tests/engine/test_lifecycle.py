@@ -225,9 +225,11 @@ def test_fatal_error_is_raised_by_every_later_call(tmp_path: Path, loop: Loop) -
         await asyncio.sleep(0)
         for file in (tmp_path / "n" / "log").iterdir():
             break_descriptors(file)
-        results = await asyncio.gather(
-            *[e.put(f"{i}", "v" * 1000) for i in range(5)], return_exceptions=True
-        )
+
+        async def put(key: str) -> int:  # raises at once if the node's thread has already failed
+            return await e.put(key, "v" * 1000)
+
+        results = await asyncio.gather(*map(put, "01234"), return_exceptions=True)
         assert all(isinstance(r, (OutcomeUnknownError, StorageError)) for r in results)
         for call in (
             lambda: e.put("k", ""),
