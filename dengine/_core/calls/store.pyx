@@ -52,7 +52,6 @@ cdef enum:
     POLL_US = 1000              # flusher polling interval while waiting for another worker
     WRITE_TIMEOUT_US = 60000000         # default wait of a write for an unresponsive disk
     DISK_FULL_TIMEOUT_US = 5000000  # longest wait while the disk is full
-    STALL_US = 1000000          # a sync that takes longer holds back writes that have a timeout
     CALLS_PER_POLL = 16         # without semaphores, this many waiting calls check every POLL_US
     MAX_IDLE_STEPS = 4          # steps without progress before the thread sleeps
 
@@ -198,8 +197,7 @@ cdef class LocalStore(WriteCalls):
                                   call.outcome.number, call.results))
 
     cdef Call write(self, uint8_t op, bytes command, object timeout=None):
-        return run_write(self, op, command,
-                         FOREVER if timeout is None else wait_for_disk(self, microseconds(timeout)))
+        return run_write(self, op, command, FOREVER if timeout is None else microseconds(timeout))
 
     cdef int wait_ticking(self, Call call) except -1:
         self.driver.submit(call)
@@ -412,29 +410,6 @@ cdef inline Call run_write(LocalStore store, uint8_t op, bytes command, uint64_t
     if unlikely(call.outcome.status > CONFLICT):
         store.raise_failure(call)
     return call
-
-
-cdef uint64_t wait_for_disk(LocalStore store, uint64_t timeout_us) except? 0:
-    """Wait while earlier writes are stuck in a sync, and return the rest of the timeout.
-
-    A write that has timed out stays in memory, so such writes must not pile up on a hung disk.
-    """
-    check_usable(store)
-    cdef Core core = store.core
-    cdef uint64_t now_us = core.io.now_us(core.io.ctx), end_us = now_us + timeout_us
-    while is_stalled(core, now_us):
-        store.pause()
-        check_usable(store)
-        store._tick()
-        now_us = core.io.now_us(core.io.ctx)
-        if now_us >= end_us and is_stalled(core, now_us):
-            raise failure("PROPOSED_NOTHING", what="the disk has not finished earlier writes")
-    return end_us - min(now_us, end_us)
-
-
-cdef inline bint is_stalled(Core core, uint64_t now_us) noexcept:
-    return (core.raft.commit < core.raft.last and core.log.unsynced_us != 0
-            and now_us > core.log.unsynced_us + STALL_US)
 
 
 cdef inline Call next_call(LocalStore store):

@@ -27,6 +27,7 @@ from dengine._core.store.command cimport (GET, IN_SESSION, KEYED, MACHINE_COMMAN
                                           stamp_time)
 
 cdef enum:
+    UNCOMMITTED_BYTES = 64 << 20    # twice what the writes in flight can take
     EXPIRE_US = 50000           # interval between deadline checks
     REGISTER_US = 500000        # retry interval for session registration
     READ_US = 1000000           # time allowed for draining the sockets after a pause
@@ -187,7 +188,7 @@ cdef class Requests:
     cdef bint has_work(self, uint64_t now_us) noexcept:
         cdef Core core = self.core
         return (self.has_next() and self.may_propose(now_us) and core.prealloc.stalled_us == 0
-                and not core.prealloc.full
+                and not core.prealloc.full and not has_piled_up(core)
                 and not (core.raft.role == LEADER and core.writes.has_unsent()))
 
     cdef int expire(self, uint64_t now_us) except -1:
@@ -382,7 +383,7 @@ cdef class Requests:
         cdef bytes command = oldest(&self.backlog).command
         if not self.fits_budget(PyBytes_GET_SIZE(command)):
             return NO_SPACE
-        if not has_file_for(core.log, PyBytes_GET_SIZE(command)):
+        if has_piled_up(core) or not has_file_for(core.log, PyBytes_GET_SIZE(command)):
             return WAITING
         if core.writes.unsent == core.writes.next and self.fits(command):
             return OK
@@ -613,3 +614,12 @@ cdef bint has_keyed_write(Requests self) noexcept:
         if is_keyed(<Waiter>self.backlog.waiters[self.backlog.first + i]):
             return True
     return False
+
+
+cdef bint has_piled_up(Core core) noexcept:
+    """Return whether a hung disk has left so much in memory that no new segment should begin.
+
+    A write that times out stays in the log. In a cluster, such a leader steps down instead.
+    """
+    return (core.single_node and core.raft.commit < core.raft.last
+            and core.log.segments.bytes_after(core.raft.commit) > UNCOMMITTED_BYTES)
