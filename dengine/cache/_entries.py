@@ -44,6 +44,7 @@ LONG_KEY = 500  # characters, of up to four bytes each
 BATCH_BYTES = 512 << 10  # of `set_many`; a server accepts that by default
 MAX_OVERWRITTEN, MAX_OVERWRITTEN_BYTES = 32, 64 << 10
 RECORD_S, RECORD_AFTER_ERROR_S = 0.5, 30  # between the reads that record the others
+AMPLE_BYTES = 48 << 20  # more free room than writers fill between two such reads
 CLEANUP_S = 10
 CLEANUP_PREFIXES = 16  # that one cleanup visits
 MAX_RECORDED = 1 << 15
@@ -57,6 +58,7 @@ class Deferred:
         self.reads: dict[int, float] = {}  # ID: deadline
         self.recorded: dict[int, float] = {}  # ID: a time of use that the store has
         self.recorded_at = self.record_at = 0.0  # on the wall clock, which a read needs anyway
+        self.ample_until = 0.0  # likewise; reads before then need not be noted
         self.retry_at = self.cleanup_at = 0.0  # monotonic
         self.overwritten: list[Record] = []
         self.overwritten_bytes = 0
@@ -130,6 +132,8 @@ class Entries:
             log.warning("ignoring the cached value of %.200r: %s", key, error)
             return default
         deferred = self.deferred
+        if deferred.recorded_at <= now < deferred.ample_until:
+            return value
         deferred.reads[id] = deadline
         if not (deferred.recorded_at <= now < deferred.record_at or self.is_async):
             run_blocking(self.record_reads())
@@ -144,13 +148,13 @@ class Entries:
         """Record the reads of entries that are in the older half of a cache that is half full."""
         deferred, index, now = self.deferred, self.index, time()
         deferred.recorded_at, deferred.record_at = now, now + RECORD_S
-        reads, deferred.reads = deferred.reads, {}
+        reads, deferred.reads, deferred.ample_until = deferred.reads, {}, 0.0
         try:
-            if (
-                not reads
-                or monotonic() < deferred.retry_at
-                or (await index.size() or 0) < self.max_bytes // 2
-            ):
+            if not reads or monotonic() < deferred.retry_at:
+                return
+            if (size := await index.size() or 0) < self.max_bytes // 2:
+                if self.max_bytes - size > AMPLE_BYTES:
+                    deferred.ample_until = deferred.record_at
                 return
             median, recorded, then = await index.median_use(), deferred.recorded, []
             if len(recorded) > MAX_RECORDED:
