@@ -25,6 +25,7 @@ def listed_bytes(store):
 def test_ten_times_the_bound_stays_within_it(store):
     bound = 200_000
     cache = dengine.Cache(store, max_bytes=bound)
+    cache.set("first", 1)  # creates the sum, which an entry that expires at once does not
 
     def traffic(seed):
         rng, written = random.Random(seed), 0
