@@ -87,6 +87,9 @@ cdef class Checkpoint:
 
     cdef bint due(self, uint64_t applied, uint64_t last, uint64_t written,
                   uint64_t now_us) noexcept:
+        if not (self.requested or applied - self.base.index >= self.entries
+                or written - self.written >= self.bytes):
+            return False                        # the usual case, since `wait` only lengthens these
         if self.writer is not None or applied == self.base.index or now_us < self.retry_us:
             return False
         if self.requested:
