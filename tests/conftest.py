@@ -128,6 +128,25 @@ def closed() -> Iterator[str]:
 
 
 @pytest.fixture(autouse=True)
+def _take_turn(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[None]:
+    """Let no other worker run a long test beside one that is marked `exclusive`."""
+    if not hasattr(request.config, "workerinput") or not request.node.get_closest_marker("long"):
+        yield
+        return
+    import fcntl  # the tests of the pure wheel run without it
+
+    shared = tmp_path_factory.getbasetemp().parent
+    mode = fcntl.LOCK_EX if request.node.get_closest_marker("exclusive") else fcntl.LOCK_SH
+    with open(shared / "running", "a+") as running:
+        with open(shared / "waiting", "a") as waiting:  # so that later tests cannot overtake
+            fcntl.lockf(waiting, fcntl.LOCK_EX)
+            fcntl.lockf(running, mode)
+        yield
+
+
+@pytest.fixture(autouse=True)
 def _isolate_logging() -> Iterator[None]:
     """Keep log settings, queued records and repeated warnings from affecting later tests."""
     logger = logging.getLogger("dengine")

@@ -167,6 +167,7 @@ class Nodes(Gateways):
 
 
 @pytest.mark.long
+@pytest.mark.exclusive
 def test_maximum_limits_through_a_follower(tmp_path: Path) -> None:
     with Nodes(tmp_path, {}, 16 * MIB) as cluster:
         i = cluster.follower()

@@ -68,6 +68,7 @@ def test_outcomes(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.exclusive
 def test_memory(tmp_path: Path) -> None:
     result = memory.campaign(tmp_path, 384 << 20, [1_000_000, 20_000])
     assert result["violations"] == []
