@@ -5,7 +5,7 @@
 
 An improvement of over 3 % passes, with a reminder to update the file.
 
-Callgrind does the counting, so the machine's load does not matter. Each operation runs n and 3n
+Callgrind does the counting, so the machine's load matters little. Each operation runs n and 3n
 times, the difference gives the cost of 2n, and the median of three such rounds is used.
 
 The counts depend on the compiler, interpreter and C library, so the guard is skipped if these
