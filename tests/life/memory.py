@@ -80,6 +80,7 @@ class Run:
         self.size = 0
         self.versions: dict[int, int] = {}  # acknowledged, by group
         self.numbers = itertools.count()  # for groups and versions
+        self.unknown: list[str] = []  # first keys of the writes whose outcome had to be read
         self.sampler = sampler
         self.phases: dict[str, str] = {}
         self.violations: list[str] = []
@@ -195,8 +196,11 @@ class Run:
         )
         with Client(f"127.0.0.1:{self.cluster.nodes[node].http}", timeout=WAIT_S) as client:
             found = client.items(consistency="eventual")
-            if wrong := sum(a != b for a, b in itertools.zip_longest(found, expected)):
-                self.violations.append(f"node {node} differs in {wrong} keys")
+            if wrong := [(a or b)[0] for a, b in itertools.zip_longest(found, expected) if a != b]:
+                self.violations.append(
+                    f"node {node} differs in {len(wrong)} keys, such as {wrong[:5]}; "
+                    f"unknown outcomes: {self.unknown}"
+                )
         return len(self.versions) * self.group_keys
 
     # -------------------------------------------------------------------------------- requests
@@ -230,6 +234,14 @@ class Run:
         assert answer is not None
         if is_unknown and answer.status != 200:  # an earlier attempt may have been applied
             first = operations[0]["put"]
+            # It may not be committed yet, so a read could miss it. A later write waits for it.
+            port = self.cluster.nodes[node].http
+            eventually(
+                "a later write is committed",
+                lambda: request(port, "DELETE", "/kv/none").status in (200, 404),
+                WAIT_S,
+            )
+            self.unknown.append(first["key"])
             stored = eventually(
                 "a read",
                 lambda: (
