@@ -11,7 +11,7 @@ from pathlib import Path
 from time import monotonic
 from typing import Any
 from urllib.parse import quote
-from weakref import WeakSet
+from weakref import WeakSet, ref
 
 from dengine._connect import Url, connect, parse
 from dengine.errors import ClosedError, StorageError
@@ -29,6 +29,7 @@ class Connection:
     def __init__(self, url: Url) -> None:
         self.url = url
         self.users: WeakSet[Backend] = WeakSet()
+        self.recent_user: ref[Backend] | None = None  # is in `users`, and quicker to check
         self.current: Any = None  # None while closed
         self._directory: Url | None = None  # as an absolute URL
         self._check_at = 0.0
@@ -61,6 +62,7 @@ class Connection:
 
     def leave(self, user: Backend) -> None:
         self.users.discard(user)
+        self.recent_user = None
         if not self.users and (store := self.current) is not None:
             self.current = None
             store.close()
@@ -85,7 +87,9 @@ class Backend:
     def store(self) -> Any:
         """The store or client. Do not keep it, as it changes if its directory is removed."""
         connection = connection_to(self.url)
-        connection.users.add(self)
+        if (user := ref(self)) is not connection.recent_user:
+            connection.recent_user = user
+            connection.users.add(self)
         return connection.store()
 
     def disconnect(self) -> None:
