@@ -15,9 +15,10 @@ from threading import Event, Thread
 
 import pytest
 
-from tests.support.cluster import START_S, Answer, Cluster, eventually, put, request
+from tests.support.cluster import Answer, Cluster, eventually, put, request
 
 IDS = (1, 2, 3)
+FAILOVER_S = 2.0
 DEADLINE_MS = 1000  # request timeout in tests that wait for it to expire
 CYCLES = int(os.environ.get("DENGINE_CRASH_CYCLES", "3"))
 SEED = int(os.environ.get("DENGINE_SEED", "1"))
@@ -36,14 +37,14 @@ def code(response: Answer) -> str:
     return str(response.json["code"])
 
 
-def put_until(cluster: Cluster, i: int, key: str, value: str) -> None:
+def put_until(cluster: Cluster, i: int, key: str, value: str, seconds: float) -> None:
     """Retry a put at node i until it is acknowledged.
 
     A write in flight when the leader dies may block until its deadline, so each attempt times out
     after half a second.
     """
     eventually(
-        f"a write at node {i}", lambda: cluster.put(i, key, value, 0.5).status == 200, START_S
+        f"a write at node {i}", lambda: cluster.put(i, key, value, 0.5).status == 200, seconds
     )
 
 
@@ -55,7 +56,7 @@ def settle(cluster: Cluster) -> int:
     def followed() -> bool:
         return all(cluster.check(i, "/replica") == 200 for i in others)
 
-    eventually(f"nodes {others} follow {leader}", followed, START_S)
+    eventually(f"nodes {others} follow {leader}", followed, 3.0)
     return leader
 
 
@@ -102,13 +103,14 @@ def test_write_to_any_node_is_immediately_visible_on_all(cluster: Cluster) -> No
 
 
 def test_writes_continue_after_the_leader_is_killed(cluster: Cluster) -> None:
-    """tests/core/test_cluster.py checks how soon, in simulated time."""
     leader = settle(cluster)
     assert cluster.put(leader, "before", "1").status == 200
     cluster.kill(leader)
     others = cluster.alive()
     with ThreadPoolExecutor() as pool:
-        for done in [pool.submit(put_until, cluster, i, f"after{i}", "2") for i in others]:
+        for done in [
+            pool.submit(put_until, cluster, i, f"after{i}", "2", FAILOVER_S) for i in others
+        ]:
             done.result()
     assert cluster.wait_leader() != leader
     for i in others:
@@ -130,7 +132,7 @@ def test_node_without_a_quorum_serves_only_eventual_reads(role: str, tmp_path: P
         dead = [i for i in IDS if i != survivor]
         assert cluster.put(survivor, "k", "v").status == 200
         cluster.kill(*dead)
-        eventually("no primary", lambda: cluster.check(survivor, "/primary") == 503, START_S)
+        eventually("no primary", lambda: cluster.check(survivor, "/primary") == 503, 3.0)
 
         begin = time.monotonic()
         refused = cluster.put(survivor, "k", "lost")

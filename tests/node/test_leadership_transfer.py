@@ -15,6 +15,8 @@ from tests.cli.invoke import dengine as cli
 from tests.support.cluster import SLOW_ELECTIONS, START_S, Cluster, eventually, request
 from tests.support.engines import Loop, leader_of, others, run, three, until
 
+STEP_S = 0.5  # timeout for what takes a few milliseconds
+
 
 class Writer(threading.Thread):
     """Writes sequentially through one node until it is stopped."""
@@ -59,13 +61,13 @@ def test_transfer_to_each_node_in_turn(tmp_path: Path) -> None:
                         0,
                         f"node {node} is now the leader\n",
                     )
-                    assert cluster.wait_leader() == node
+                    assert cluster.wait_leader(STEP_S) == node
                     assert cluster.health(node)["term"] == term + 1, "no other election"
         before = cluster.wait_leader()
         code, output = transfer(cluster)
         assert (code, output) == (
             0,
-            f"node {cluster.wait_leader(other_than=[before])} is now the leader\n",
+            f"node {cluster.wait_leader(STEP_S, [before])} is now the leader\n",
         )
         statuses = [status for writer in writers for status in writer.stop()]
         assert set(statuses) == {200}
@@ -110,7 +112,7 @@ def test_leader_transfers_leadership_on_sigterm(tmp_path: Path) -> None:
         assert cluster.terminate(leader) == 0
         took = time.monotonic() - begun
         assert "leader" in [cluster.health(i)["role"] for i in (a, b)], "no successor yet"
-        successor = cluster.wait_leader()  # once its first entry is committed
+        successor = cluster.wait_leader(STEP_S)  # once its first entry is committed
         assert cluster.health(successor)["term"] == term + 1  # type: ignore[index]
         assert {status for writer in writers for status in writer.stop()} == {200}
         assert took < 5

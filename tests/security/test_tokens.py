@@ -20,10 +20,11 @@ from dengine._security.callers import ANONYMOUS, find_caller
 from dengine._security.tokens import new_record, new_token, token_error
 from dengine.errors import RequestError
 from tests.cli.invoke import dengine as cli
-from tests.support.cluster import START_S, Answer, Cluster, eventually, request
+from tests.support.cluster import Answer, Cluster, eventually, request
 from tests.support.engines import run
 
 HOST = "127.0.0.1"
+SOON_S = 1.0
 
 
 class SecuredCluster:
@@ -52,7 +53,7 @@ class SecuredCluster:
             eventually(
                 "the token is known",
                 lambda port=node.http: status_of(port, "GET", token) != 503,
-                START_S,
+                SOON_S,
             )
         return token
 
