@@ -77,7 +77,15 @@ cdef class Peer(Link):
         if self.closed:
             return
         self.received_us = self.core.io.now_us(self.core.io.ctx)
-        self.feed(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
+        if not self.up or self.driver.scheduled or self.driver.loop is None:
+            self.feed(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
+            return
+        # A peer's frames already are a batch, so run their step now, not in a later callback.
+        self.driver.scheduled = True
+        try:
+            self.feed(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
+        finally:
+            self.driver.wake()
 
     def eof_received(self):
         return False
