@@ -1,6 +1,6 @@
 """Reports a campaign: a progress line per run, a summary table and an evidence file.
 
-The evidence groups runs by the last commit to the core and by environment ("namespaces" or
+The evidence holds the runs on the current core, grouped by environment ("namespaces" or
 "loopback"). Void runs count as neither passed nor failed.
 """
 

@@ -30,7 +30,7 @@ from tests.check.history_client import Totals, record
 from tests.check.search import by_key, search
 from tests.check.witness import check_file
 from tests.support.cluster import ROOT, Cluster
-from tests.support.evidence import commit, core, load, save
+from tests.support.evidence import commit, core, current, save
 
 NODES = 3
 CLIENTS, KEYS = 20, 8
@@ -197,15 +197,12 @@ def summed(runs: list[dict[str, Any]]) -> dict[str, Any]:
 
 
 class Evidence:
-    """The evidence file, with runs and totals grouped by the core's commit."""
+    """The evidence file, with the runs and totals of the current core."""
 
     def __init__(self, file: Path) -> None:
         self.file = file
-        self.data = load(file)
-        found = [c for c in self.data["campaigns"] if c["core"] == core()]
+        found = current(file)["campaigns"]
         self.campaign = found[0] if found else {"core": core(), "runs": []}
-        if not found:
-            self.data["campaigns"].append(self.campaign)
 
     def has(self, seed: int, operations: int) -> bool:
         return any(
@@ -218,7 +215,7 @@ class Evidence:
             {**asdict(verdict), "void": verdict.void, "commit": commit(".")}
         )
         self.campaign["totals"] = summed(self.campaign["runs"])
-        save(self.file, self.data)
+        save(self.file, {"campaigns": [self.campaign]})
 
 
 def keep(directory: Path, seed: int) -> Path:

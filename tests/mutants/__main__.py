@@ -134,7 +134,6 @@ def pick(count: int, file: Path = EVIDENCE) -> list[int]:
 
 
 def save_results(file: Path, rows: dict[int, dict[str, Any]]) -> None:
-    others = [c for c in load(file)["campaigns"] if c["core"] != core()]
     named = {
         str(n): {"name": MUTANTS[n].name, "rule": MUTANTS[n].rule, **r} for n, r in rows.items()
     }
@@ -143,7 +142,6 @@ def save_results(file: Path, rows: dict[int, dict[str, Any]]) -> None:
         file,
         {
             "campaigns": [
-                *others,
                 {
                     "core": core(),
                     "commit": commit("."),

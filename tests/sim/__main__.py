@@ -26,7 +26,7 @@ from typing import Any
 from tests.sim.plan import Plan, plan
 from tests.sim.run import replay, run, totals
 from tests.sim.shrink import shrink
-from tests.support.evidence import commit, core, load, save
+from tests.support import evidence
 
 REPEAT_EVERY = 100  # every nth seed runs twice
 MAX_FAILURES = 10  # a campaign stops after more failures than this
@@ -138,11 +138,14 @@ def never_met(done: dict[str, Any]) -> list[str]:
 
 
 def keep(file: Path, done: dict[str, Any]) -> None:
-    """Add a campaign to the evidence file. Those of an older core are kept, but not totalled."""
-    kept = load(file)
-    kept["campaigns"].append({"core": core(), "commit": commit("."), **done})
-    save(file, kept)
-    same = [c for c in kept["campaigns"] if c["core"] == core()]
+    """Save a campaign, in place of those of another core and those whose seeds it repeats."""
+    same = [
+        c
+        for c in evidence.current(file)["campaigns"]
+        if c["first"] < done["first"] or c["first"] + c["seeds"] > done["first"] + done["seeds"]
+    ]
+    same.append({"core": evidence.core(), "commit": evidence.commit("."), **done})
+    evidence.save(file, {"campaigns": same})
     print(
         f"\ntotal for this core: {sum(c['steps'] for c in same):,} steps, "
         f"{sum(c['seeds'] for c in same):,} seeds, "

@@ -1,15 +1,18 @@
-"""Reads and writes evidence files, which record campaign results by commit."""
+"""Reads and writes evidence files, which hold the campaigns' latest results."""
 
 from __future__ import annotations
 
 import json
 import subprocess
+import sys
 from collections import Counter
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
 GIT_S = 10.0
+STARTED = datetime.now(UTC).isoformat()  # tells this run's results from those of earlier runs
 
 
 def commit(*paths: str) -> str:
@@ -36,6 +39,12 @@ def load(file: Path) -> dict[str, Any]:
     return data
 
 
+def current(file: Path) -> dict[str, Any]:
+    """Like `load`, without the campaigns of other cores. Saving the result drops those."""
+    latest = core()
+    return {"campaigns": [c for c in load(file)["campaigns"] if c["core"] == latest]}
+
+
 def save(file: Path, data: dict[str, Any]) -> None:
     """Replace the file atomically, because campaigns may be interrupted."""
     file.parent.mkdir(parents=True, exist_ok=True)
@@ -46,7 +55,7 @@ def save(file: Path, data: dict[str, Any]) -> None:
 
 def add(file: Path, head: dict[str, Any], seed: int, totals: dict[str, Any]) -> None:
     """Add a run's seed and totals to the campaign that matches the current core and `head`."""
-    data, head = load(file), {"core": core(), **head}
+    data, head = current(file), {"core": core(), **head}
     campaign = next(
         (c for c in data["campaigns"] if all(c.get(k) == v for k, v in head.items())), None
     )
@@ -60,13 +69,18 @@ def add(file: Path, head: dict[str, Any], seed: int, totals: dict[str, Any]) -> 
 
 
 def note(file: Path | None, result: dict[str, Any]) -> None:
-    """Print a standalone result, and append it to `file` if one is given."""
+    """Print a standalone result, and save it in place of earlier runs of the same command."""
     for name, value in result.items():
         print(f"{name:24} {value}")
     if file:
-        data = load(file)
-        data["campaigns"].append({"core": core(), "commit": commit("."), **result})
-        save(file, data)
+        command = " ".join(sys.orig_argv[1:]).replace(str(file), file.name)
+        kept = [
+            c
+            for c in current(file)["campaigns"]
+            if c.get("command") != command or c["started"] == STARTED
+        ]
+        head = {"core": core(), "commit": commit("."), "command": command, "started": STARTED}
+        save(file, {"campaigns": [*kept, head | result]})
 
 
 def merged(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:

@@ -26,7 +26,7 @@ from dengine._fsck.verify import Verification
 from dengine.config import Strategy
 from dengine.errors import CorruptionError, FormatError, StorageError
 from tests.sim.disk import Disk
-from tests.support.evidence import core, load, save
+from tests.support.evidence import core, current, save
 from tests.torture.directories import CAPACITY, Victim, loaded, victim
 from tests.torture.start import PATH, Started, names_of, reader_of, start
 
@@ -260,7 +260,7 @@ def main() -> int:
 
 def keep(file: Path, directory: str, table: Table) -> None:
     """Replace the directory's previous campaign, since each campaign is exhaustive."""
-    data = load(file)
+    data = current(file)
     data["campaigns"] = [c for c in data["campaigns"] if c.get("directory") != directory]
     data["campaigns"].append(
         {
