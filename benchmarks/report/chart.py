@@ -1,16 +1,18 @@
 """Draws the chart of the README, and latency plots. Only this module needs matplotlib."""
 
 from pathlib import Path
+from statistics import median
 from typing import Any
 
 import matplotlib
 import numpy as np
+from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 
 from benchmarks.harness.sample import Sample
-from benchmarks.report.figures import QUANTILES, Run, number
+from benchmarks.report.figures import QUANTILES, Row, Run, amount
 
-BETTER, WORSE, TEXT, GRID = "#2b6c99", "#d9722b", "#1f2933", "#e1e6eb"
+OURS, PEER, WORSE, TEXT, GRID = "#2b6c99", "#b4bdc6", "#b8500f", "#1f2933", "#e1e6eb"
 STYLE: Any = {
     "font.size": 9,
     "text.color": TEXT,
@@ -24,36 +26,43 @@ STYLE: Any = {
 
 
 def draw(run: Run, path: Path) -> None:
-    """Draw each ratio as a bar from 1x on a log scale, in the format that the suffix names.
+    """Draw dengine's values beside its peers', in the format that the suffix names.
 
     The background is opaque, so that the chart is readable on light and dark pages.
     """
     rows = [row for row in run.rows() if row.figure.chart]
-    ratios = [row.ratio for row in rows]
+    panels = {
+        "Throughput: longer is better": [row for row in rows if row.figure.unit == "/s"],
+        "Time and memory: shorter is better": [row for row in rows if row.figure.unit != "/s"],
+    }
     with matplotlib.rc_context(STYLE):
-        figure = Figure(figsize=(7.4, 0.85 + 0.24 * len(rows)), layout="constrained")
-        axes = figure.subplots()
-        bars = axes.barh(
-            [f"{row.figure.chart} vs {row.figure.peer}" for row in rows],
-            [ratio - 1 for ratio in ratios],
-            left=1,
-            height=0.62,
-            color=[BETTER if ratio >= 1 else WORSE for ratio in ratios],
+        figure = Figure(figsize=(8, 1.1 + 0.4 * len(rows)), layout="constrained")
+        grid = figure.subplots(len(panels), height_ratios=[*map(len, panels.values())])
+        for axes, (title, members) in zip(grid, panels.items(), strict=True):
+            axes.set_title(title, loc="left", fontsize=10, fontweight="bold")
+            draw_pairs(axes, members)
+        figure.supxlabel(
+            "Each pair has its own scale, from zero. Clusters have three nodes, and fsync unless "
+            "noted.",
+            fontsize=8,
         )
-        axes.bar_label(bars, [f"{number(ratio)}x" for ratio in ratios], padding=3)
-        axes.set_xscale("log")
-        ticks = [0.1, 0.2, 0.5, 1, 2, 5, 10, 20, 50, 100]
-        axes.set_xticks(ticks, [f"{tick:g}x" for tick in ticks])
-        axes.set_xlim(min(1, *ratios) / 2.5, max(1, *ratios) * 2)
-        axes.set_xlabel("Ratio to the peer, log scale. Above 1x, dengine is better.")
-        axes.axvline(1, color=TEXT, linewidth=0.8)
-        axes.invert_yaxis()
-        axes.minorticks_off()
-        axes.tick_params(length=0)
-        axes.spines[:].set_visible(False)
-        axes.set_axisbelow(True)
-        axes.grid(axis="x", color=GRID)
         figure.savefig(path, facecolor="white", metadata={"Date": None, "Creator": None})
+
+
+def draw_pairs(axes: Axes, rows: list[Row]) -> None:
+    """Draw two labelled bars for each row, scaled so that the longer one has length 1."""
+    for y, row in enumerate(rows):
+        values = np.array([median(row.ours), median(row.theirs)])
+        ours, theirs = (amount(value, row.figure.unit) for value in values)
+        bars = axes.barh([y - 0.19, y + 0.19], values / values.max(), 0.35, color=[OURS, PEER])
+        labels = [f"dengine {ours}", f"{row.figure.peer} {theirs}"]
+        label, _ = axes.bar_label(bars, labels, padding=3, fontsize=8)
+        if row.ratio < 1:
+            label.set(text=f"{labels[0]} (worse)", color=WORSE)
+    axes.set_yticks(range(len(rows)), [row.figure.chart for row in rows])
+    axes.set(xlim=(0, 1.45), ylim=(len(rows) - 0.5, -0.5), xticks=[])
+    axes.tick_params(length=0)
+    axes.spines[:].set_visible(False)
 
 
 def draw_percentiles(title: str, workloads: dict[str, dict[str, list[Sample]]], path: Path) -> None:

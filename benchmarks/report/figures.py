@@ -1,7 +1,8 @@
 """The published figures and their goals.
 
-A goal is a ratio against a peer that was measured in turns with dengine in the same run. To add a
-row, save a measurement from a program and add a Figure with its name to FIGURES.
+A goal is a ratio against a peer that was measured in turns with dengine in the same run. Only the
+terminal shows goals. To add a row, save a measurement from a program and add a Figure with its name
+to FIGURES.
 """
 
 from collections.abc import Sequence
@@ -14,9 +15,10 @@ import numpy as np
 Unit = Literal["s", "/s", "B"]  # more is better only for "/s"
 SERVERS = "Servers, fsync"
 ENGINE = "Embedded cluster, no fsync"
-STORE = "Embedded store"
-PROCESSES = "Several processes, no fsync"
+STORE = "In-process store"
+PROCESSES = "Shared and clients, no fsync"
 REPLICATED = "Servers, no fsync"
+SHARED_PUTS = "Shared store puts, 4 processes, no fsync"
 LIMIT = "limit"  # in place of a peer, for a goal that is a fixed amount
 QUANTILES = 1 - np.geomspace(0.5, 0.0001, 50)  # of a latency plot: from p50 to p99.99
 RESAMPLES = 10_000
@@ -70,7 +72,7 @@ FIGURES = [
     ),
     Figure(SERVERS, "watch p50", "watch: p50", "s", "etcd"),
     Figure(SERVERS, "watch p99", "watch: p99", "s", "etcd", chart="Watch latency, p99"),
-    Figure(SERVERS, "failover", "failover", "s", "etcd", chart="Failover time", headline=True),
+    Figure(SERVERS, "failover", "failover", "s", "etcd", chart="Failover time"),
     Figure(
         SERVERS,
         "memory, empty",
@@ -80,8 +82,23 @@ FIGURES = [
         chart="Memory of an empty server",
         headline=True,
     ),
-    Figure(SERVERS, "memory, 100,000 keys", "memory, 100,000 keys", "B", "etcd"),
-    Figure(REPLICATED, "put p50, 1 client", "replicated put, 1 client: p50", "s", "Redis", 0.75),
+    Figure(
+        SERVERS,
+        "memory, 100,000 keys",
+        "memory, 100,000 keys",
+        "B",
+        "etcd",
+        chart="Memory with 100,000 keys",
+    ),
+    Figure(
+        REPLICATED,
+        "put p50, 1 client",
+        "replicated put, 1 client: p50",
+        "s",
+        "Redis",
+        0.75,
+        "Cluster put p50, no fsync",
+    ),
     Figure(REPLICATED, "put p99.9, 1 client", "replicated put, 1 client: p999", "s", "NATS", 1.5),
     Figure(REPLICATED, "put p99, 64 clients", "replicated put, 64 clients: p99", "s", "Redis"),
     Figure(REPLICATED, "put, 64 clients", "replicated put, 64 clients: rate", "/s", "Redis"),
@@ -95,24 +112,42 @@ FIGURES = [
         "PySyncObj",
         chart="Embedded cluster puts, no fsync",
     ),
-    Figure(STORE, "get", "store get", "/s", "lmdb", 4, "Embedded reads", headline=True),
+    Figure(STORE, "get", "store get", "/s", "lmdb", 4, "In-process store reads"),
     Figure(STORE, "get", "store get", "/s", "diskcache"),
     Figure(
-        STORE, "put, no fsync", "store put, no fsync", "/s", "lmdb", 1.5, "Embedded puts, no fsync"
+        STORE,
+        "put, no fsync",
+        "store put, no fsync",
+        "/s",
+        "lmdb",
+        1.5,
+        "In-process store puts, no fsync",
+        headline=True,
     ),
     Figure(STORE, "put, no fsync", "store put, no fsync", "/s", "diskcache"),
     Figure(STORE, "put, fsync", "store put, fsync", "/s", "lmdb", 2),
-    Figure(STORE, "put, fsync", "store put, fsync", "/s", "SQLite", chart="Embedded puts, fsync"),
+    Figure(
+        STORE,
+        "put, fsync",
+        "store put, fsync",
+        "/s",
+        "SQLite",
+        chart="In-process store puts, fsync",
+    ),
     Figure(STORE, "put, fsync, 100 threads", "store put, fsync, 100 threads", "/s", "lmdb", 25),
-    Figure(PROCESSES, "shared get", "shared get", "/s", "lmdb", 1.5),
+    Figure(
+        PROCESSES, "shared get", "shared get", "/s", "lmdb", 1.5, "Shared store reads, 4 processes"
+    ),
+    Figure(PROCESSES, "shared, 5% puts", "shared, 5% puts", "/s", "lmdb"),
     Figure(PROCESSES, "shared, 5% puts", "shared, 5% puts", "/s", "diskcache", 5),
     Figure(PROCESSES, "shared put", "shared put", "/s", "redis-py", 2),
-    Figure(PROCESSES, "shared put", "shared put", "/s", "diskcache", 2),
+    Figure(PROCESSES, "shared put", "shared put", "/s", "diskcache", 2, SHARED_PUTS, headline=True),
+    Figure(PROCESSES, "shared put", "shared put", "/s", "lmdb", chart=SHARED_PUTS),
     *(
-        Figure(PROCESSES, name, name, "/s", "redis-py", goal)
-        for name, goal in (
-            ("Client get, 1 process", 1),
-            ("Client put, 1 process", 1),
+        Figure(PROCESSES, name, name, "/s", "redis-py", goal, *chart)
+        for name, goal, *chart in (
+            ("Client get, 1 process", 1, "Client reads, 1 process"),
+            ("Client put, 1 process", 1, "Client puts, 1 process, no fsync"),
             ("Client get, 4 processes", 1.2),
             ("Client put, 4 processes", 1.2),
             ("AsyncClient get, 100 tasks", 1.5),

@@ -58,11 +58,19 @@ def summary(run: Run) -> list[str]:
     return [*goals(rows), *setup(run, rows), *noise_warning(run)]
 
 
+def published(row: Row) -> list[str]:
+    """Return the row's cells without its goal, and mark it if the peer is better."""
+    label, ours, theirs, ratio, _ = cells(row)
+    if row.figure.peer == LIMIT:
+        return [label, ours, "", ""]
+    return [label, ours, theirs, ratio if row.ratio >= 1 else f"**worse:** {ratio}"]
+
+
 def markdown(run: Run) -> str:
     """Return the table of docs/benchmarks.md, followed by the hardware and the versions."""
-    table = [["", *HEAD], ["---", "--:", "--:", "--:", "---"]]
+    table = [["", *HEAD[:-1]], ["---", "--:", "--:", "--:"]]
     for group, rows in groupby(run.rows(), lambda row: row.figure.group):
-        table += [[f"**{group}**", *[""] * len(HEAD)], *map(cells, rows)]
+        table += [[f"**{group}**", "", "", ""], *map(published, rows)]
     source = f"Measured by `{run.command}` on\n" + ",\nwith ".join(setup(run, run.rows())) + "."
     return "".join(f"| {' | '.join(line)} |\n" for line in table) + f"\n{source}\n"
 

@@ -25,7 +25,7 @@ from benchmarks.harness.program import in_turns
 from benchmarks.harness.sample import Sample
 from benchmarks.harness.workers import engines
 from benchmarks.report import tables
-from benchmarks.report.figures import FIGURES, Figure, Row, Run, Unit, amount
+from benchmarks.report.figures import FIGURES, LIMIT, Figure, Row, Run, Unit, amount
 from benchmarks.rivals import etcd, nats, redis
 from tests.support.cluster import ROOT
 
@@ -368,5 +368,8 @@ def test_only_the_text_between_the_markers_is_replaced(tmp_path: Path) -> None:
 def test_the_documents_can_be_filled() -> None:
     run = complete_run()
     text = page.replaced(ROOT / "docs" / "benchmarks.md", page.TABLE, tables.markdown(run))
-    assert text.count("x missed |") == len(FIGURES)
+    assert text.count("| **worse:** 0.") == sum(figure.peer != LIMIT for figure in FIGURES)
+    assert all(f"| {figure.label} |" in text for figure in FIGURES)
+    assert not re.search(rf"goal|missed|\| {LIMIT} ", text)
+    assert tables.published(Row(Figure("", "", "", "s", "peer"), [1.0], [2.0]))[-1] == "2x"
     assert 3 <= tables.headlines(run).count("- ") <= 5
