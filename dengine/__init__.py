@@ -1,13 +1,9 @@
-"""dengine: a strongly consistent key-value store inside your Python process, or as three nodes.
+"""dengine: a strongly consistent key-value store, on a local directory or as a cluster.
 
-    with dengine.open("./data") as s:               # single-node store, blocking
-        s[b"k"] = b"v"
+    with dengine.connect("./data") as db:       # or "http://a:8081,b:8081,c:8081"
+        db.put("k", "v")
 
-    async with dengine.Engine.open("config/n1.toml") as e:      # a cluster node in this process
-        await e.put(b"k", b"v")
-
-    async with dengine.AsyncClient("http://127.0.0.1:8081") as c:   # or the blocking Client
-        await c.put(b"k", b"v")
+Use `connect_async` with asyncio. `open` and `Engine.open` run a node inside this process.
 
 Exports are imported on first use, so a program that only uses a client never loads the engine.
 """

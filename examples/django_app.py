@@ -20,7 +20,7 @@ from django.views.decorators.http import require_http_methods
 import dengine
 
 settings.configure(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["127.0.0.1", "localhost"])
-store = dengine.open(os.environ.get("STORE", "./data"), shared=True)
+store = dengine.connect(os.environ.get("STORE", "./data"))
 
 
 @require_http_methods(["GET", "POST"])

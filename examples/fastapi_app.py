@@ -23,8 +23,8 @@ from dengine.errors import OutcomeUnknownError, UnavailableError
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    async with dengine.Engine.open(os.environ.get("STORE", "./data"), shared=True) as engine:
-        app.state.engine = engine
+    async with dengine.connect_async(os.environ.get("STORE", "./data")) as store:
+        app.state.store = store
         yield
 
 
@@ -32,13 +32,13 @@ app = FastAPI(lifespan=lifespan)
 
 
 @app.post("/visits/{page}")
-async def visit(page: str) -> int:  # must be async: the engine needs a loop
-    return await app.state.engine.add(f"visits/{page}")
+async def visit(page: str) -> int:  # must be async: the store needs a loop
+    return await app.state.store.add(f"visits/{page}")
 
 
 @app.get("/visits/{page}")
 async def visits(page: str) -> int:
-    return int(await app.state.engine.get(f"visits/{page}", b"0"))
+    return int(await app.state.store.get(f"visits/{page}", b"0"))
 
 
 @app.exception_handler(UnavailableError)

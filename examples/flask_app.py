@@ -16,7 +16,7 @@ import dengine
 from dengine.errors import OutcomeUnknownError, UnavailableError
 
 app = Flask(__name__)
-store = dengine.open(os.environ.get("STORE", "./data"), shared=True)
+store = dengine.connect(os.environ.get("STORE", "./data"))
 
 
 @app.post("/visits/<page>")

@@ -33,7 +33,7 @@ async def main(endpoints: str) -> None:
     except (ValueError, KeyError, TypeError, AttributeError):
         sys.exit('expected the output of: etcdctl get "" --prefix -w json')
     failed = 0
-    async with dengine.AsyncClient(endpoints) as client:
+    async with dengine.AsyncClient(endpoints) as client:  # unlike connect, never a local store
         revision = await raise_revision(client, target)
         for key, value in permanent:
             try:

@@ -16,7 +16,7 @@ nav:
       - Contents: manual.md
       - Start:
           - install.md
-          - platforms.md
+          - quickstart.md
           - tutorial.md
           - Examples: examples/index.md
       - guarantees.md
@@ -48,16 +48,19 @@ nav:
           - comparison.md
           - etcd.md
           - benchmarks.md
+          - platforms.md
   - Reference:
       - Python API: reference/python.md
       - Command line: reference/cli.md
       - Settings: reference/settings.md
       - HTTP routes: reference/routes.md
+      - etcd port: reference/etcd.md
       - Errors: reference/errors.md
       - Metrics: reference/metrics.md
       - Changelog: changelog.md
       - Security policy: policy.md
   - Internals:
+      - contributing.md
       - internals/architecture.md
       - internals/formats.md
       - internals/decisions.md

@@ -15,8 +15,14 @@ from mkdocs.structure.pages import Page
 
 ROOT = Path(__file__).parent.parent
 ASSETS = ("iframe-worker.js", "wide.css", "favicon.svg")
-# Top-level files and their names on the site. All other pages are in docs/.
-PAGES = {"README.md": "index.md", "CHANGELOG.md": "changelog.md", "SECURITY.md": "policy.md"}
+# The pages outside docs/, and their names on the site.
+PAGES = {
+    "README.md": "index.md",
+    "CHANGELOG.md": "changelog.md",
+    "CONTRIBUTING.md": "contributing.md",
+    "SECURITY.md": "policy.md",
+    "examples/README.md": "examples/index.md",
+}
 FENCED = re.compile(r"(^```.*?^```$)", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"\]\((?![a-z]+:)([^)#\s]+)(#[^)\s]*)?\)")
 CODE_IN_TABLE = re.compile(r"`[^`\n]*`")
@@ -46,8 +52,6 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
         for page in files.documentation_pages()
         for target in links(source_of(page), page.content_string)
     }
-    for directory in [path for path in linked if (ROOT / path).is_dir()]:
-        linked |= {str(file.relative_to(ROOT)) for file in files_in(ROOT / directory)}
     for path in sorted(linked - PAGES.keys()):
         if (ROOT / path).exists() and not path.startswith("docs/"):  # MkDocs handles docs/
             files.append(
@@ -96,14 +100,14 @@ def source_of(file: File) -> str:
             return source
     if (ROOT / "docs" / file.src_uri).exists():
         return f"docs/{file.src_uri}"
-    return file.src_uri.removesuffix("/index.md").removesuffix(".md")
+    return file.src_uri.removesuffix(".md")
 
 
 def page_of(path: str) -> str:
-    """Return the site page for a file or directory in the repository."""
+    """Return the site page for a file in the repository."""
     if path in PAGES or path.startswith("docs/"):
         return PAGES.get(path, path.removeprefix("docs/"))
-    return f"{path}/index.md" if (ROOT / path).is_dir() else f"{path}.md"
+    return f"{path}.md"
 
 
 def links(source: str, text: str) -> set[str]:
@@ -125,24 +129,7 @@ def rebase(target: str, source: str, page: Page) -> str:
 
 
 def render(path: str) -> str:
-    """Render a source file, or a directory listing, as Markdown."""
+    """Render a source file as Markdown."""
     file = ROOT / path
-    if file.is_dir():
-        rows = [f"| [{f.name}]({path}/{f.name}) | {summary(f)} |" for f in files_in(file)]
-        header = [f"# {path.capitalize()}", "", "| File | Description |", "|---|---|"]
-        return "\n".join(header + rows)
     text = file.read_text()
     return f"# {path}\n\n````{LANGUAGES.get(file.suffix, 'text')}\n{text.rstrip()}\n````\n"
-
-
-def files_in(directory: Path) -> list[Path]:
-    return sorted(file for file in directory.iterdir() if file.is_file())
-
-
-def summary(file: Path) -> str:
-    """Return the first paragraph of a file's docstring, or its first comment line."""
-    text = file.read_text()
-    if text.startswith('"""'):
-        return " ".join(text[3:].split("\n\n")[0].removesuffix('"""').split())
-    comment = re.match(r"# (.*)", text)
-    return comment[1] if comment else ""

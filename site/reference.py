@@ -46,7 +46,7 @@ DATABASES = {
     "Client": "Database",
     "AsyncClient": "AsyncDatabase",
 }
-MAIN = ("open", "Database", "AsyncDatabase", *DATABASES)
+MAIN = ("connect", "connect_async", "open", "Database", "AsyncDatabase", *DATABASES)
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 

@@ -26,7 +26,7 @@ def test_service_registers_again_after_an_outage(tmp_path: Path) -> None:
     (tmp_path / "service.py").write_text(code.replace("ttl=10", "ttl=3"))
     (port,), log = free_ports(1), tmp_path / "log"
     with Cluster(tmp_path) as cluster, log.open("wb") as output:
-        nodes = ",".join(f"127.0.0.1:{node.http}" for node in cluster.nodes.values())
+        nodes = ",".join(f"http://127.0.0.1:{node.http}" for node in cluster.nodes.values())
         server = subprocess.Popen(
             [sys.executable, "-m", "uvicorn", "service:app", "--port", str(port)],
             cwd=tmp_path,

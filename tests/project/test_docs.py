@@ -39,6 +39,7 @@ RUNNABLE = [
             "proxies",
             "pytest",
             "python",
+            "quickstart",
             "ranges",
             "transactions",
             "tutorial",
@@ -48,10 +49,10 @@ RUNNABLE = [
         )
     ),
 ]
-PAGES = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md")])
+PAGES = sorted([*ROOT.glob("*.md"), ROOT / "examples" / "README.md", *DOCS.rglob("*.md")])
 HTTP_PORTS, HEALTH_PORTS = (8081, 8082, 8083), (10001, 10002, 10003)
 PORTS = (*HTTP_PORTS, *HEALTH_PORTS, 9081, 9082, 9083, 8080, 8090)
-SKIPPED = ("pip install .", "make test")
+SKIPPED = ("python3 -m venv .venv && . .venv/bin/activate\npip install .", "make test")
 # Commands that keep running, and the ports on which they respond once they are up.
 SERVERS = {
     "make start-cluster": HEALTH_PORTS,

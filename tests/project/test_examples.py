@@ -76,6 +76,11 @@ def running() -> Iterator[list[Example]]:
         example.process.wait()
 
 
+def test_the_index_lists_every_example() -> None:
+    listed = re.findall(r"\]\((\w+\.py)\)", (ROOT / "examples" / "README.md").read_text())
+    assert sorted(listed) == sorted(path.name for path in ROOT.glob("examples/*.py"))
+
+
 def test_store(tmp_path: Path) -> None:
     example = Example(tmp_path, "store.py", tmp_path / "data")
     assert example.process.wait(START_S) == 0, example.lines
@@ -89,7 +94,7 @@ def test_store(tmp_path: Path) -> None:
 
 def test_an_application_with_an_engine(tmp_path: Path, running: list[Example]) -> None:
     (port,) = free_ports(1)
-    app = Example(tmp_path, "engine_fastapi_free.py", tmp_path / "data", port)
+    app = Example(tmp_path, "embedded_node.py", tmp_path / "data", port)
     running.append(app)
     app.wait_for("serving on")
     responses = [request(port, "POST", "/page").body for _ in range(3)]
@@ -102,7 +107,7 @@ def test_three_applications_count_every_visit_once(tmp_path: Path, running: list
     cluster = Cluster(tmp_path)  # only its configurations are used
     ports = free_ports(3)
     for node, port in zip(cluster.nodes.values(), ports, strict=True):
-        running.append(Example(node.directory, "engine_fastapi_free.py", node.config, port))
+        running.append(Example(node.directory, "embedded_node.py", node.config, port))
     for app in running:
         app.wait_for("serving on")
     counts = [int(request(port, "POST", "/page").body) for _ in range(5) for port in ports]

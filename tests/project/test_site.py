@@ -5,7 +5,8 @@ from collections import Counter
 
 from tests.support.cluster import ROOT
 
-GENERATED = {"index.md", "changelog.md", "policy.md", "examples/index.md"}  # by site/pages.py
+# site/pages.py adds these.
+GENERATED = {"index.md", "changelog.md", "contributing.md", "policy.md", "examples/index.md"}
 
 
 def test_every_page_is_in_the_navigation_once() -> None:

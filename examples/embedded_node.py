@@ -1,6 +1,6 @@
 """A visit counter in plain asyncio, without a web framework. Each process is a cluster node.
 
-    python examples/engine_fastapi_free.py NODE PORT
+    python examples/embedded_node.py NODE PORT
 
 NODE is a data directory for a single node, or a configuration file. For a cluster, start three
 processes with config/n1.toml, n2.toml and n3.toml. Then, on any of them:
