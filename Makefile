@@ -69,7 +69,7 @@ test-portable: $(BUILT_TESTS) $(INSTALLED) ## run the contract and crash tests o
 cross: $(BUILT) .venv/cross ## compile and link the core for macOS and musl: SHORT=1
 	$(RUN) -m tests.cross $(if $(SHORT),--short)
 
-# Campaigns append to tests/evidence. FROM= sets the first seed; SEED= repeats a single run.
+# Campaigns write to tests/evidence. FROM= sets the first seed; SEED= repeats a single run.
 chaos: $(BUILT_TESTS) $(INSTALLED) ## inject faults into real nodes, as root: MINUTES= RUNS= FROM= SEED=
 	$(RUN) -m tests.chaos $(if $(MINUTES),--minutes $(MINUTES)) $(if $(RUNS),--runs $(RUNS)) \
 		$(if $(FROM),--from $(FROM)) $(if $(SEED),--seed $(SEED),--evidence $(EVIDENCE)/chaos.json)
@@ -166,6 +166,8 @@ wheel: $(INSTALLED) ## build the sdist and a wheel into dist/
 		then rm dist/*-linux_*.whl; \
 		else echo "the wheel runs only on systems like this one, or newer" >&2; fi
 	@ls -l dist
+	@$(RUN) -m zipfile --list dist/*.whl | grep '/http2\.[^ ]*so ' >/dev/null || \
+		echo "this wheel has no gRPC for etcd clients; install libnghttp2-dev and build it again" >&2
 
 pure-wheel: $(TOOLS) ## build the wheel of the clients for Windows and macOS into dist/
 	$(RUN) -m tests.pure.wheel

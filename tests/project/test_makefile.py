@@ -3,6 +3,8 @@
 import os
 import re
 import subprocess
+import sys
+import zipfile
 from pathlib import Path
 
 import pytest
@@ -50,3 +52,23 @@ def test_clean_refuses_while_a_node_runs(tmp_path):
         assert store["k"] == b"precious"
     make("clean", directory=tmp_path)
     assert not (tmp_path / "db").exists()
+
+
+@pytest.mark.parametrize("has_grpc", [False, True])
+def test_wheel_ends_with_a_warning_if_it_lacks_grpc(tmp_path, has_grpc):
+    with zipfile.ZipFile(tmp_path / "built", "w") as wheel:
+        wheel.writestr("dengine/_core/http/http2.pyi", "")
+        if has_grpc:
+            wheel.writestr("dengine/_core/http/http2.cpython-311-x86_64-linux-gnu.so", "")
+    # These two modules take the place of the tools, which need minutes.
+    (tmp_path / "build.py").write_text("import os; os.renames('built', 'dist/dengine.whl')")
+    (tmp_path / "auditwheel.py").write_text("raise SystemExit(1)")
+    options = f"RUN={sys.executable}", "INSTALLED="
+    output = subprocess.check_output(
+        ["make", "-f", ROOT / "Makefile", "wheel", *options],
+        cwd=tmp_path,
+        env={"PATH": os.environ["PATH"]},
+        stderr=subprocess.STDOUT,
+        text=True,
+    )
+    assert ("libnghttp2-dev" in output.splitlines()[-1]) != has_grpc

@@ -17,6 +17,7 @@ from tests.support.cluster import ROOT
 GENERATED = shutil.ignore_patterns("*.c", "*.so", "*.html", "__pycache__", "db", "logs")
 EXTRA_FILES = (
     "CHANGELOG.md",
+    "CONTRIBUTING.md",
     "Dockerfile",
     "LICENSE",
     "README.md",
@@ -34,6 +35,7 @@ def build(tmp_path: Path, **environment: str) -> "subprocess.CompletedProcess[st
         "dengine/errors.py",
         "dengine/version.py",
         "dengine/_core/base/crc.pyx",
+        "dengine/_core/http/nghttp2.LICENSE",
     ):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text((ROOT / name).read_text())
@@ -109,6 +111,8 @@ def test_sdist_contains_all_sources_and_documents(tmp_path: Path) -> None:
     with tarfile.open(next(tmp_path.glob("dengine-*.tar.gz"))) as packed:
         members = {name.partition("/")[2] for name in packed.getnames()}
         top = packed.getnames()[0]
+        info = packed.extractfile(f"{top}/PKG-INFO").read()
+        assert b"License-File: dengine/_core/http/nghttp2.LICENSE" in info
         for file in (ROOT / "config").iterdir():  # some are links into the package
             assert packed.extractfile(f"{top}/config/{file.name}").read() == file.read_bytes()
     sources = source_files(checkout, "config", "dengine", "docs", "examples")

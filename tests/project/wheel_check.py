@@ -1,6 +1,7 @@
 """Smoke test for an installed wheel. Run it outside the checkout; it prints OK on success.
 
-It covers a Store, a shared one, an Engine, the command line, and a server with a client.
+It covers a Store, a shared one, an Engine, the command line, and a server with a client. The wheel
+must have gRPC, so build it with libnghttp2-dev installed.
 """
 
 import asyncio
@@ -10,10 +11,17 @@ import sys
 import tempfile
 import threading
 from contextlib import ExitStack
+from importlib import import_module, metadata
 from pathlib import Path
 from urllib.request import urlopen
 
 import dengine
+
+
+def grpc() -> None:
+    import_module("dengine._core.http.http2")  # missing if the build found no libnghttp2-dev
+    licenses = metadata.metadata("dengine").get_all("License-File") or []
+    assert "dengine/_core/http/nghttp2.LICENSE" in licenses, licenses
 
 
 def store(directory: Path) -> None:
@@ -79,6 +87,7 @@ if __name__ == "__main__":
     assert not (package.parent / "setup.py").exists(), f"this is a checkout: {package.parent}"
     assert (package / "py.typed").exists(), "the types are not in the wheel"
     assert (package / "monitoring" / "alerts.yml").exists(), "the alerts are not in the wheel"
+    grpc()
     output = subprocess.run(
         [sys.executable, "-m", "dengine", "--version"], check=True, text=True, capture_output=True
     ).stdout

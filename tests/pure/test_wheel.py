@@ -175,11 +175,10 @@ def test_backends_work_with_their_frameworks(home, plain, tmp_path):  # noqa: F8
 
 def test_wheel_is_for_windows_and_macos_only(wheel):
     own = parse_wheel_filename(wheel.name)[3]
-    assert not own & {*tags.sys_tags()}
+    assert not own & {*tags.sys_tags(), *tags.compatible_tags(platforms=["win32"])}
     for platforms in (
         ["win_amd64"],
         ["win_arm64"],
-        ["win32"],
         [*tags.mac_platforms((11, 0), "arm64")],
         [*tags.mac_platforms((10, 13), "x86_64")],
     ):
@@ -194,3 +193,9 @@ def test_wheel_has_four_dependencies(wheel):
     for system in ("win32", "darwin"):
         assert required(requires, sys_platform=system) == {"click", "httptools", "msgspec", "rich"}
     assert "uvloop" in required(requires, sys_platform="linux")  # for lock files
+
+
+def test_wheel_lists_only_its_own_license(wheel):
+    [found] = metadata.distributions(path=[str(wheel)])
+    assert found.metadata["License-Expression"] == "Apache-2.0"
+    assert found.metadata.get_all("License-File") == ["LICENSE"]

@@ -1,7 +1,8 @@
 """Builds the pure Python wheel, which has only the clients, into dist/: `make pure-wheel`.
 
 It is tagged for Windows and macOS only, so pip still builds from source on a Linux for which there
-is no compiled wheel. On macOS, pip prefers a compiled wheel, whose tags are more specific.
+is no compiled wheel. On macOS, pip prefers a compiled wheel, whose tags are more specific. 32-bit
+Windows is left out, because msgspec has no wheels for it.
 """
 
 import re
@@ -13,8 +14,9 @@ import tomllib
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-TAG = "py3-none-macosx_10_9_universal2.win32.win_amd64.win_arm64"
+TAG = "py3-none-macosx_10_9_universal2.win_amd64.win_arm64"
 DEPENDENCIES = ("click", "httptools", "msgspec", "rich")
+NGHTTP2_LICENSE = "dengine/_core/http/nghttp2.LICENSE"
 INCLUDED = re.compile(
     r"""dengine/(py\.typed | (
     __init__ | __main__ | _connect | _digest | errors | version
@@ -49,13 +51,14 @@ def for_clients(pyproject: str) -> str:
     """Limit the server's dependencies to Linux, where this wheel is never installed.
 
     They are not removed, because uv and Poetry lock all systems from the metadata of one wheel.
+    Also drop the license of libnghttp2, which this wheel does not bundle.
     """
     for requirement in tomllib.loads(pyproject)["project"]["dependencies"]:
         if re.split(r"[^\w-]", requirement)[0] not in DEPENDENCIES:
             pyproject = pyproject.replace(
                 f'"{requirement}"', f"\"{requirement.partition(';')[0]}; sys_platform == 'linux'\""
             )
-    return pyproject
+    return pyproject.replace(" AND MIT", "").replace(f', "{NGHTTP2_LICENSE}"', "")
 
 
 def build(source: Path, out: Path) -> Path:
