@@ -1,0 +1,37 @@
+# The linters and the tests that need no root. .ci/run has the complete checks.
+name: Tests
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: tests-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  test:
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.15"]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0  # some tests read earlier releases from the history
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: ${{ matrix.python }}
+      - run: sudo apt-get update
+      - run: sudo apt-get install --yes --no-install-recommends libnghttp2-dev nginx haproxy strace
+      - run: make lint
+        if: matrix.python == '3.11'
+      - run: make test
+      - run: make test-long
