@@ -321,7 +321,7 @@ def test_missing_response_is_recorded_as_unknown(closes: bool, tmp_path: Path) -
     async def main() -> None:
         server = await asyncio.start_server(never, "127.0.0.1", 0)
         port = server.sockets[0].getsockname()[1]
-        totals = await record({1: ("127.0.0.1", port)}, tmp_path / "h", operations=9, clients=3)
+        totals = await record({1: ("127.0.0.1", port)}, tmp_path / "h", seconds=0.5, clients=3)
         server.close()
         assert totals.operations == totals.of("unknown") > 0
 
@@ -356,6 +356,9 @@ def test_real_history_across_a_leader_crash(tmp_path: Path) -> None:
             )
         )
         recorder = await started
+        loop, early = asyncio.get_running_loop(), asyncio.Future()
+        loop.call_later(3.0, lambda: early.set_result(recorder.totals.of("ok")))
+        await asyncio.wait([recording], timeout=1.0)
         await until("operations succeed", lambda: recorder.totals.of("ok") > 150)
         leader = await asyncio.to_thread(cluster.wait_leader)
         await asyncio.to_thread(cluster.kill, leader)
@@ -363,10 +366,10 @@ def test_real_history_across_a_leader_crash(tmp_path: Path) -> None:
         await asyncio.to_thread(cluster.restart, leader)
         before = recorder.totals.of("ok")
         await until("operations succeed again", lambda: recorder.totals.of("ok") > before + 150)
+        assert await early > 300
         recorder.finished = True
         totals = await recording
         assert totals.unexpected == []
-        assert totals.of("ok") > 300
         assert totals.of("unknown") > 0
 
     with Cluster(tmp_path / "nodes") as cluster:

@@ -39,9 +39,7 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield f"http://127.0.0.1:{cluster.nodes[1].http}"
 
 
-def start(
-    url: str, name: str, *command: str, ttl: int = 10, **more: Any
-) -> subprocess.Popen[bytes]:
+def start(url: str, name: str, *command: str, **more: Any) -> subprocess.Popen[bytes]:
     environment = {
         **os.environ,
         "PYTHONPATH": str(ROOT),
@@ -50,7 +48,7 @@ def start(
     }
     more = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **more}
     return subprocess.Popen(
-        [sys.executable, "-m", "dengine", "run", "--lead", name, "--ttl", str(ttl), *command],
+        [sys.executable, "-m", "dengine", "run", "--lead", name, "--ttl", "1", *command],
         env=environment,
         **more,
     )
@@ -110,7 +108,7 @@ def test_commands_of_successive_leaders_never_overlap(url: str, tmp_path: Path) 
     log.touch()
 
     def begin() -> subprocess.Popen[bytes]:
-        return start(url, "only", "--", "sh", "-c", STUBBORN, ttl=3, env={"LOG": str(log)})
+        return start(url, "only", "--", "sh", "-c", STUBBORN, env={"LOG": str(log)})
 
     def tokens() -> list[int]:
         return [int(line) for line in log.read_text().split()]

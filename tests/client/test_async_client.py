@@ -6,6 +6,7 @@ Most of test_client.py runs with it too. test_async_cluster.py tests it against 
 import asyncio
 import select
 import threading
+import time
 
 import pytest
 
@@ -38,9 +39,7 @@ def test_no_retry_is_sent_after_the_loop_was_blocked(
     run(main())
 
 
-def test_response_that_arrived_while_the_loop_was_blocked_is_used(
-    peer: Peer, client_clock: ClientClock
-) -> None:
+def test_response_that_arrived_while_the_loop_was_blocked_is_used(peer: Peer) -> None:
     """This holds even if the call's timeout has expired by then."""
     released = threading.Event()
     response = b'HTTP/1.1 200 OK\r\nDengine-Revision: 1\r\nContent-Length: 14\r\n\r\n{"revision":1}'
@@ -53,7 +52,7 @@ def test_response_that_arrived_while_the_loop_was_blocked_is_used(
             (connection,) = client._endpoints[0].addresses[0].busy
             released.set()
             assert select.select([connection.sock], [], [], 20)[0]
-            client_clock.now += 0.7
+            time.sleep(0.7)  # noqa: ASYNC251
             assert await writing == 1
 
     run(main())
@@ -113,7 +112,7 @@ def test_waiting_for_a_call_slot_counts_against_the_timeout(peer: Peer) -> None:
         async with AsyncClient(peer.url, timeout=60, max_calls=1) as client:
             first = asyncio.create_task(client.put("a", "1"))
             await until("the request arrives", lambda: peer.requests)
-            with pytest.raises(errors.OverloadedError, match="max_calls"):
+            with pytest.raises(errors.OverloadedError, match=r"nothing was changed.*max_calls"):
                 await client.put("b", "2", timeout=0.05)
             released.set()
             assert await first == 1

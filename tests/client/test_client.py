@@ -6,6 +6,7 @@ import os
 import select
 import socket
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
@@ -153,7 +154,7 @@ def test_unknown_outcome_is_retried_with_the_same_idempotency_key(peer, fail):
         other.fail = fail
         with (
             Client([peer.url, other.url], timeout=0.2) as client,
-            pytest.raises(errors.OutcomeUnknownError),
+            pytest.raises(errors.OutcomeUnknownError, match="may or may not be applied"),
         ):
             client.put("k", "v")
 
@@ -238,7 +239,7 @@ def test_infinite_timeout(kind, peer, closed, monkeypatch):
 @pytest.mark.usefixtures("client_clock")
 def test_all_nodes_are_unreachable(kind, closed):
     with kind([closed, closed], timeout=0.2) as client:
-        with pytest.raises(errors.NotProposedError, match=r"refused.*refused"):
+        with pytest.raises(errors.NotProposedError, match=r"nothing was changed.*refused.*refused"):
             client.put("k", "v")
         with pytest.raises(errors.UnavailableError, match="refused") as e:
             client.get("k")
@@ -300,6 +301,25 @@ def test_silent_node_does_not_use_up_the_timeout(kind, peer, silent, client_cloc
         silent.accept()
 
 
+def test_timeouts_and_hedging_in_real_time(kind, peer, silent):
+    """The simulated clock of the other tests would hide a wait that lasts too long."""
+    started = time.monotonic()
+    with kind(url_of(silent), timeout=0.5) as client, pytest.raises(errors.UnavailableError):
+        client.get("k")
+    assert time.monotonic() - started < 1.5
+
+    with kind([url_of(silent), peer.url], timeout=60) as client:
+        assert client.put("k", "v") == 1
+    assert time.monotonic() - started < 5
+
+    peer.fail, started = drop, time.monotonic()
+    with kind(peer.url) as client:
+        for call in (client.get, client.entry, client.delete):
+            with pytest.raises(errors.UnavailableError):
+                call("k", timeout=0.1)
+    assert time.monotonic() - started < 3
+
+
 def test_late_response_is_still_used(kind, peer, silent, monkeypatch):
     """A hedged request to another node does not cancel the first attempt."""
     monkeypatch.setattr("dengine.client._retry.HEDGE_DELAY_S", 0.01)
@@ -344,7 +364,7 @@ def test_write_without_a_leader_is_known_to_have_failed(kind, peer, monkeypatch,
             node.fail = no_leader
         with (
             kind([node.url for node in nodes], timeout=1.0) as client,
-            pytest.raises(errors.NotProposedError),
+            pytest.raises(errors.NotProposedError, match="nothing was changed"),
         ):
             client.put("k", "v")
         assert sum(len(node.requests) for node in nodes) == 2
@@ -632,14 +652,17 @@ def test_error_identifies_the_health_port(kind, peer):
     peer.fail = lambda h: h.wfile.write(problem(Problem.NO_CHECK)) and drop(h)
     with kind(peer.url) as client:
         for call in (lambda: client.get("k"), lambda: client.put("k", "v")):
-            with pytest.raises(errors.RequestError, match="health port"):
+            with pytest.raises(errors.RequestError, match=r"health port.*use its HTTP port"):
                 call()
 
 
 def test_error_identifies_the_raft_port(kind, peer):
     assert any(RAFT.decode() in words for words in FAULTS.values())
     peer.fail = lambda h: h.wfile.write(b"\x50\0\0\0\1" + RAFT) and drop(h)
-    with kind(peer.url) as client, pytest.raises(errors.RequestError, match="Raft port"):
+    with (
+        kind(peer.url) as client,
+        pytest.raises(errors.RequestError, match=r"Raft port.*HTTP port"),
+    ):
         client.put("k", "v")
 
 
@@ -648,5 +671,5 @@ def test_interrupt_inside_the_http_parser_reaches_the_caller(peer, monkeypatch):
         raise KeyboardInterrupt
 
     monkeypatch.setattr("dengine.client._connection.Connection.on_header", interrupt)
-    with Client(peer.url, timeout=20) as client, pytest.raises(KeyboardInterrupt):
+    with Client(peer.url, timeout=1) as client, pytest.raises(KeyboardInterrupt):
         client.get("k")

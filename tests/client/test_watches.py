@@ -73,8 +73,7 @@ def test_watch_resumes_where_the_stream_broke(kind: Any, peer: Peer, other: Peer
 def test_watch_leaves_a_node_that_goes_silent(kind: Any, peer: Peer, other: Peer) -> None:
     finished = threading.Event()
     peer.fail = watch_stream(progress(3), change_at(4), finished)
-    resumed = watch_stream(progress(4), change_at(5))
-    other.fail = lambda h: resumed(h) if "since=4" in h.path else drop(h)  # it may leave early
+    other.fail = watch_stream(progress(4), change_at(5))
     try:
         found, _ = WatchReader(kind, [peer.url, other.url], silence=0.2).take(2, since=3)
         assert revisions(found) == [4, 5]
@@ -104,19 +103,14 @@ def test_rejected_watch_is_not_retried(kind: Any, peer: Peer, other: Peer) -> No
 
 
 def test_watch_is_usable_after_a_timeout(peer: Peer) -> None:
-    def poll() -> Event | None:
-        try:
-            return next(watch)
-        except TimeoutError:
-            return None
-
     more = threading.Event()
     peer.fail = watch_stream(progress(3), progress(6), more, change_at(7))
     with Client(peer.url) as client, client.watch("k", timeout=0.1) as watch:
-        eventually("the progress arrives", lambda: poll() or watch.revision == 6, 20)
-        assert (poll(), watch.revision) == (None, 6)
+        with pytest.raises(TimeoutError):
+            next(watch)
+        assert watch.revision == 6
         more.set()
-        assert eventually("the change arrives", poll, 20).revision == 7
+        assert next(watch).revision == 7
 
 
 def test_close_wakes_a_waiting_thread(peer: Peer) -> None:

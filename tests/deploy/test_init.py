@@ -395,10 +395,10 @@ def test_files_are_written_all_or_none(tmp_path: Path, monkeypatch: pytest.Monke
         replace(source, target)
 
     monkeypatch.setattr(os, "replace", full)
-    with pytest.raises(ConfigError, match="No space left on device"):
+    with pytest.raises(ConfigError, match="No space left on device; nothing was written"):
         templates.write(str(tmp_path), {"first": "1", "second": "2", "third": "3"}, force=False)
     assert [path.name for path in tmp_path.iterdir()] == ["old"]
-    with pytest.raises(ConfigError, match="old/new: Not a directory"):
+    with pytest.raises(ConfigError, match=r"old/new: Not a directory.*choose a writable directory"):
         templates.write(str(tmp_path / "old" / "new"), {"first": "1"}, force=False)
 
 

@@ -1,6 +1,5 @@
 """Watches through the shipped proxies: events are not buffered and streams do not time out."""
 
-import statistics
 import threading
 import time
 from http.client import HTTPConnection
@@ -14,10 +13,10 @@ from tests.support.fake_node import Handler, Peer, drop
 from tests.support.proxies import proxies, proxy_process
 
 SHORT = {
-    "nginx": {"6s": "2s", "10s": "2s", "15s": "2s"},
-    "haproxy": {"6s": "2s", "10s": "2s", "15s": "2s", "30s": "2s"},
+    "nginx": {"6s": "500ms", "10s": "500ms", "15s": "500ms"},
+    "haproxy": {"6s": "500ms", "10s": "500ms", "15s": "500ms", "30s": "500ms"},
 }
-LINES = 16
+LINES = 8
 
 
 @proxies
@@ -33,7 +32,7 @@ def test_stream_outlives_all_proxy_timeouts(name: str, peer: Peer, tmp_path: Pat
             b"X-Accel-Buffering: no\r\nTransfer-Encoding: chunked\r\n\r\n"
         )
         for n in range(LINES):
-            handler.wfile.write(b"7\r\nid: %x\n\n\r\n" % n)
+            handler.wfile.write(b"7\r\nid: %d\n\n\r\n" % n)
             assert read.acquire(timeout=20)
             time.sleep(0.2)
         return drop(handler)
@@ -45,7 +44,7 @@ def test_stream_outlives_all_proxy_timeouts(name: str, peer: Peer, tmp_path: Pat
         client.request("GET", "/watch")
         with client.getresponse() as response:
             for n in range(LINES):
-                assert response.readline() == b"id: %x\n" % n
+                assert response.readline() == b"id: %d\n" % n
                 assert response.readline() == b"\n"
                 read.release()
         client.close()
@@ -61,12 +60,10 @@ def test_client_watches_through_a_proxy(name: str, tmp_path: Path) -> None:
             Client(f"http://127.0.0.1:{front}") as client,
             client.watch(prefix="a") as watch,
         ):
-            seconds = []
+            began = time.monotonic()
             for n in range(20):
-                began = time.monotonic()
                 revision = client.put(f"a{n}", "v")
                 assert next(watch).revision == revision
-                seconds.append(time.monotonic() - began)
-            assert statistics.median(seconds) < 0.15, "the proxy delays each event by 200 ms"
+            assert time.monotonic() - began < 3, "the proxy delays each event by 200 ms"
             with pytest.raises(TimeoutError):
                 next(client.watch("b", timeout=0))

@@ -28,7 +28,7 @@ from dengine.errors import (
     TooLargeError,
     UnavailableError,
 )
-from tests.support.cluster import SLOW_ELECTIONS, Cluster
+from tests.support.cluster import Cluster
 from tests.support.engines import Loop, others, run, three, until
 
 
@@ -120,7 +120,7 @@ def test_open_accepts_a_directory_or_a_configuration(
 
 def test_three_nodes(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
-        async with three(tmp_path, loop, **SLOW_ELECTIONS) as engines:
+        async with three(tmp_path, loop) as engines:
             for i, writer in enumerate(engines):
                 revision = await writer.put("k", f"{i}")
                 assert revision == i + 1
@@ -304,6 +304,7 @@ def test_without_a_leader(tmp_path: Path, loop: Loop) -> None:
             results = await asyncio.gather(*calls, return_exceptions=True)
             assert 0.28 < time.monotonic() - start < 3
             assert [type(r) for r in results] == [NotProposedError] * 3 + [UnavailableError] * 2
+            assert "it is safe to retry" in str(results[0])
             assert results[0].outcome == "PROPOSED_NOTHING"
             assert await e.get("k", consistency="eventual") is e.get_eventual("k") is None
             assert e.leader is None
@@ -361,7 +362,7 @@ def test_leader_shuts_down_during_writes(tmp_path: Path) -> None:
 # -------------------------------------------------------------------------------------- leadership
 def test_leadership(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
-        async with three(tmp_path, loop, **SLOW_ELECTIONS) as engines:
+        async with three(tmp_path, loop) as engines:
             leader, rest = others(engines)
             seen: list[Leadership] = []
             ended = asyncio.Event()

@@ -78,7 +78,9 @@ def test_failing_log_handler_does_not_hide_leader_changes(
 def test_engine_opened_by_directory_cannot_add_members(tmp_path: Path) -> None:
     async def main() -> None:
         async with Engine.open(tmp_path / "n") as engine:
-            with pytest.raises(RequestError, match="opened by its directory"):
+            with pytest.raises(
+                RequestError, match=r"opened by its directory.*open it with a configuration"
+            ):
                 await engine.change_members("add", 2, f"127.0.0.1:{free_ports(1)[0]}")
 
     run(main())

@@ -239,7 +239,7 @@ def test_fatal_error_is_raised_by_every_later_call(tmp_path: Path, loop: Loop) -
             lambda: e.get("k", consistency="eventual"),
             e.status,
         ) * 2:
-            with pytest.raises(StorageError, match="Bad file descriptor"):
+            with pytest.raises(StorageError, match=r"Bad file descriptor.*the node stops"):
                 call()
         with pytest.raises(StorageError):
             await listener
@@ -272,7 +272,7 @@ def test_failed_node_disconnects_from_its_peers(tmp_path: Path, loop: Loop) -> N
             with pytest.raises(ConnectionRefusedError):
                 await asyncio.open_connection(host, int(port))
             for node in followers:
-                await until("one peer is left", lambda n=node: len(n.status()["connected"]) == 1)
+                assert len(node.status()["connected"]) == 1
 
     run(main())
 
@@ -351,7 +351,7 @@ def test_forked_child_gets_an_error(tmp_path: Path, loop: Loop) -> None:
                     lambda: e.get_eventual("k"),
                     e.status,
                 ):
-                    with pytest.raises(errors.ForkedError):
+                    with pytest.raises(errors.ForkedError, match="opened in the parent"):
                         call()
                 assert e.leader is None
 

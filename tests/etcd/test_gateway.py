@@ -23,7 +23,7 @@ from dengine.errors import UnavailableError
 from tests.cli.invoke import dengine as cli
 from tests.etcd.clients.gateways import Gateways
 from tests.etcd.harness import WITHIN_S, Stream, b64, call, locks_of
-from tests.support.cluster import SLOW_ELECTIONS, eventually, free_ports, request
+from tests.support.cluster import eventually, free_ports, request
 from tests.support.engines import run
 
 SOON_S = 2.5  # etcd clients try the next node after about 3 s
@@ -31,7 +31,7 @@ SOON_S = 2.5  # etcd clients try the next node after about 3 s
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Gateways]:
-    with Gateways(tmp_path_factory.mktemp("gateways"), 3, settings=SLOW_ELECTIONS) as opened:
+    with Gateways(tmp_path_factory.mktemp("gateways"), 3) as opened:
         yield opened
 
 
@@ -244,16 +244,15 @@ def test_failed_lock_request_does_not_release_the_held_lock(
 
 
 def test_watch_on_an_empty_range_stays_open(cluster: Gateways) -> None:
-    watch = http.client.HTTPConnection("127.0.0.1", cluster.ports[1], timeout=WITHIN_S)
+    watch = http.client.HTTPConnection("127.0.0.1", cluster.ports[1], timeout=0.5)
     watch.request(
         "POST",
         "/v3/watch",
         json.dumps({"create_request": {"key": b64("b"), "range_end": b64("a")}})
         + '{"progress_request": {}}',
     )
-    connection, response = watch.sock, watch.getresponse()
+    response = watch.getresponse()
     assert "watcher range is empty" in response.read1(1 << 20).decode()
-    connection.settimeout(0.5)
     with pytest.raises(TimeoutError):
         response.read1(1 << 20)
     watch.close()

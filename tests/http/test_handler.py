@@ -367,7 +367,7 @@ def test_drain_ends_endless_streams_and_waits_for_finite_ones() -> None:
             async with asyncio.timeout(TIMEOUT_S):
                 await drained
 
-    serving(test, grace_ms=5000)
+    serving(test, grace_ms=50)
 
 
 def test_close_cancels_unfinished_streams() -> None:

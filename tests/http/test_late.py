@@ -10,7 +10,6 @@ import pytest
 from dengine._server.http.handler import Response
 from tests.http.harness import Client, Server, get, request, serving
 
-LIMITS = {"late_ms": 1200, "idle_timeout_ms": 3200}  # the server counts in steps of 400 ms
 KEYED = request(b"PUT", b"/kv/k", b"Idempotency-Key: a", body=b"value")
 PLAIN = request(b"PUT", b"/kv/k", body=b"value")
 
@@ -26,13 +25,13 @@ def test_possibly_stale_write_is_rejected(cut: int) -> None:
         async with server.client() as client:
             assert (await client.fetch(get(b"/kv/a"))).status == 200
             client.send(KEYED[:cut])
-            await pause(client, 1.3)
+            await pause(client, 0.5)
             late = await client.fetch(KEYED[cut:])
             assert (late.status, late.code) == (503, "not_proposed")
             assert server.driver.revision == 1, "nothing was changed"
             assert (await client.fetch(KEYED)).json == {"revision": 2}, "a retry must succeed"
 
-    serving(test, **LIMITS)
+    serving(test, late_ms=300, idle_timeout_ms=800)
 
 
 def test_possibly_stale_write_reaches_no_handler() -> None:
@@ -42,35 +41,35 @@ def test_possibly_stale_write_reaches_no_handler() -> None:
         server.table["/txn"] = {"POST": lambda each: handled.append(each) or Response(b"{}")}
         async with server.client() as client:
             client.send(keyed[:-1])
-            await pause(client, 1.3)
+            await pause(client, 0.5)
             late = await client.fetch(keyed[-1:])
             assert (late.status, late.code, handled) == (503, "not_proposed", [])
             assert (await client.fetch(keyed)).status == 200, "a retry must succeed"
 
-    serving(test, **LIMITS)
+    serving(test, late_ms=400, idle_timeout_ms=800)
 
 
 def test_write_without_a_key_is_never_stale() -> None:
     async def test(server: Server) -> None:
         async with server.client() as client:
-            await pause(client, 1.3)
+            await pause(client, 0.5)
             assert (await client.fetch(PLAIN)).json == {"revision": 2}
             await pause(client, 0.1)
             assert (await client.fetch(KEYED)).json == {"revision": 3}
 
-    serving(test, **LIMITS)
+    serving(test, late_ms=300, idle_timeout_ms=800)
 
 
 def test_continuous_pipeline_is_not_stale() -> None:
     async def test(server: Server) -> None:
         async with server.client() as client:
-            end = asyncio.get_running_loop().time() + 2
+            end = asyncio.get_running_loop().time() + 0.8
             client.send(KEYED)
             while asyncio.get_running_loop().time() < end:
                 client.send(KEYED)
                 assert (await client.response()).status == 200
 
-    serving(test, **LIMITS)
+    serving(test, late_ms=300, idle_timeout_ms=800)
 
 
 def test_write_queued_behind_slowly_read_responses_is_stale() -> None:
@@ -81,10 +80,10 @@ def test_write_queued_behind_slowly_read_responses_is_stale() -> None:
             client.send(get(b"/kv/big") * 8)
             await client.run_loop(50)
             client.send(KEYED)
-            await asyncio.sleep(2)
+            await asyncio.sleep(0.6)
             client.reader._transport.resume_reading()  # type: ignore[attr-defined]
             for _ in range(8):
                 assert (await client.response()).status == 200
             assert (await client.response()).code == "not_proposed"
 
-    serving(test, **LIMITS)
+    serving(test, late_ms=300, idle_timeout_ms=800)

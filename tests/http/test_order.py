@@ -255,10 +255,10 @@ def test_slow_reader_gets_the_whole_response() -> None:
                 part = await client.reader.read(16_384)
                 assert part, "the connection was closed"
                 read += part
-                await asyncio.sleep(0.025)
+                await asyncio.sleep(0.005)
             assert read == b"x" * (2 << 20)
 
-    serving(test, idle_timeout_ms=1000)
+    serving(test, idle_timeout_ms=200)
 
 
 def test_client_that_never_reads_is_dropped() -> None:

@@ -324,6 +324,9 @@ def test_page_updates_live_and_reconnects_after_a_restart(tmp_path: Path) -> Non
             assert tab.evaluate("document.documentElement.scrollWidth") == 390
             assert errors_of(tab) == []
             expect(tab.locator(".plot svg").first).to_be_visible()
+            quiet = visit(reduced_motion="reduce")
+            eventually("its charts are drawn", lambda: quiet.evaluate(DRAWN), WAIT_S)
+            assert quiet.locator(".plot svg").first.is_hidden()
             tab.emulate_media(reduced_motion="reduce")
             expect(tab.locator(".plot svg").first).to_be_hidden()
 

@@ -100,7 +100,7 @@ def test_replay_draws_the_same_random_numbers(tmp_path: Path) -> None:
     with opened(tmp_path / "s", notes=Notes()) as store:
         notes = store.machine("notes")
         drawn = [notes.draw()]
-        with pytest.raises(errors.RequestError, match="ValueError: always"):
+        with pytest.raises(errors.RequestError, match="ValueError: always: nothing was changed"):
             notes.fail()
         assert notes.all() == drawn
         drawn.append(notes.draw())

@@ -163,7 +163,7 @@ def test_command_that_did_not_run_before_close_has_an_unknown_outcome(tmp_path: 
             runner.step = lambda: None  # as if it were never scheduled
             late = ledger.pay_in("a", 1)
             await until("it is in the log", lambda: runner.results)
-        with pytest.raises(OutcomeUnknownError, match="exactly once"):
+        with pytest.raises(OutcomeUnknownError, match="exactly once on every node"):
             await late
         async with Engine.open(tmp_path / "e", machines={"ledger": Ledger()}) as engine:
             await engine.wait_leader(timeout=WAIT_S)

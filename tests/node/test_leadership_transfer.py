@@ -12,7 +12,7 @@ import pytest
 import dengine
 from dengine.errors import RequestError, UnavailableError
 from tests.cli.invoke import dengine as cli
-from tests.support.cluster import SLOW_ELECTIONS, START_S, Cluster, eventually, request
+from tests.support.cluster import START_S, Cluster, eventually, request
 from tests.support.engines import Loop, leader_of, others, run, three, until
 
 STEP_S = 0.5  # timeout for what takes a few milliseconds
@@ -49,7 +49,7 @@ def transfer(cluster: Cluster, *arguments: str) -> tuple[int, str]:
 
 def test_transfer_to_each_node_in_turn(tmp_path: Path) -> None:
     """With writers on every node, no write fails and each is applied exactly once."""
-    with Cluster(tmp_path, settings=SLOW_ELECTIONS) as cluster:
+    with Cluster(tmp_path) as cluster:
         writers = [Writer(cluster, i) for i in cluster.nodes]
         for writer in writers:
             writer.start()
@@ -77,7 +77,7 @@ def test_transfer_to_each_node_in_turn(tmp_path: Path) -> None:
 
 
 def test_impossible_transfers_are_refused(tmp_path: Path, closed: str) -> None:
-    with Cluster(tmp_path, settings=SLOW_ELECTIONS) as cluster:
+    with Cluster(tmp_path) as cluster:
         leader = cluster.wait_leader()
         code, output = transfer(cluster, "--to", "9")
         assert (code, "node 9 is not a voter" in output) == (1, True)
@@ -96,7 +96,7 @@ def test_impossible_transfers_are_refused(tmp_path: Path, closed: str) -> None:
 
 def test_leader_transfers_leadership_on_sigterm(tmp_path: Path) -> None:
     """Another node leads before the process exits, and no write to the other nodes fails."""
-    with Cluster(tmp_path, settings=SLOW_ELECTIONS) as cluster:
+    with Cluster(tmp_path) as cluster:
         leader = cluster.wait_leader()
         term = cluster.health(leader)["term"]  # type: ignore[index]
         a, b = (i for i in cluster.nodes if i != leader)
@@ -121,7 +121,7 @@ def test_leader_transfers_leadership_on_sigterm(tmp_path: Path) -> None:
 @pytest.mark.parametrize("loop", ["own", "current"])
 def test_engine_transfers_leadership(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
-        async with three(tmp_path, loop, **SLOW_ELECTIONS) as engines:
+        async with three(tmp_path, loop) as engines:
             leader, (a, b) = others(engines)
             assert await leader.transfer(a.config.cluster.node_id) == a.config.cluster.node_id
             assert await until("a leads", lambda: leader_of(engines)) is a

@@ -8,7 +8,7 @@ import pytest
 import dengine
 from dengine._system.backend import PORTABLE
 from dengine.errors import NoMemoryError, NotProposedError
-from tests.support.cluster import SLOW_ELECTIONS, Cluster, eventually, request, toml
+from tests.support.cluster import Cluster, eventually, request, toml
 from tests.support.engines import run, until
 
 pytestmark = pytest.mark.skipif(PORTABLE, reason="needs Linux")
@@ -108,8 +108,7 @@ def test_engine_never_reads_a_gap_while_it_loads_a_snapshot_in_place(
             await until("it is logged", lambda: "in place of the old data" in caplog.text)
 
     with Cluster(
-        tmp_path,
-        settings={**SLOW_ELECTIONS, "raft.snapshot.keep_bytes": 0, "log.segment_bytes": 1 << 20},
+        tmp_path, settings={"raft.snapshot.keep_bytes": 0, "log.segment_bytes": 1 << 20}
     ) as cluster:
         leader = cluster.wait_leader()
         follower = leader % 3 + 1

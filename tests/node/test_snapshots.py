@@ -9,12 +9,11 @@ import pytest
 
 from dengine._fsck.findings import Severity
 from dengine._fsck.scan import scan_directory
-from tests.support.cluster import SLOW_ELECTIONS, Cluster, eventually
+from tests.support.cluster import Cluster, eventually
 
 SETTLE_S = 20.0
 VALUE = "v" * 2000
 SETTINGS = {
-    **SLOW_ELECTIONS,
     "log.segment_bytes": 1 << 20,
     "raft.snapshot.entries": 1000,
     "raft.snapshot.keep_bytes": 0,

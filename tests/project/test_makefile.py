@@ -33,6 +33,11 @@ def test_help_is_the_default_and_names_every_target():
         assert re.search(rf"^  .*\b{target}\b.*  \w", text, re.MULTILINE), target
 
 
+@pytest.mark.parametrize("target", TARGETS)
+def test_targets_exist(target):
+    make("--dry-run", target)
+
+
 def test_clean_removes_logs_and_databases_only(tmp_path):
     for name in ("db/n1/log", "logs", "config"):
         (tmp_path / name).mkdir(parents=True)
@@ -50,3 +55,26 @@ def test_clean_refuses_while_a_node_runs(tmp_path):
         assert store["k"] == b"precious"
     make("clean", directory=tmp_path)
     assert not (tmp_path / "db").exists()
+
+
+def test_each_build_flavour_has_its_own_stamp_file(tmp_path):
+    for name in ("pyproject.toml", "setup.py"):
+        (tmp_path / name).touch()
+    for target in ("install", "test"):
+        for flavour in ("release", "debug"):
+            plan = make("--dry-run", target, f"DENGINE_BUILD={flavour}", directory=tmp_path)
+            assert f".venv/built-{flavour}" in plan
+            assert ("DENGINE_TESTS=1" in plan) == (target == "test")
+
+
+@pytest.mark.parametrize("target", ["start-cluster", "start-node1", "install"])
+def test_starting_nodes_does_not_install_test_tools(tmp_path: Path, target: str) -> None:
+    for name in ("pyproject.toml", "setup.py"):
+        (tmp_path / name).touch()
+    plan = make("--dry-run", target, directory=tmp_path)
+    assert plan.count("--editable") == 1
+    assert ("[test,lint,wheel]" in plan) == (target == "install")
+
+
+def test_release_forwards_the_interpreter_list() -> None:
+    assert "tests.wheels one two\n" in make("--dry-run", "release", "PYTHONS=one two")

@@ -50,7 +50,7 @@ HEIGHT = {
     name: height for height, line in enumerate(LAYERS.strip().splitlines()) for name in line.split()
 }
 
-FUNCTION = 70
+FUNCTION, COLUMNS = 70, 100
 LONG_FUNCTIONS: dict[str, str] = {}
 
 PYTHON = sorted(
@@ -199,6 +199,16 @@ def test_functions_are_short() -> None:
     check_exemptions(found, LONG_FUNCTIONS, FUNCTION)
 
 
+def test_lines_are_short() -> None:
+    """The linters allow a long line that ends in a pragma or a URL."""
+    assert not [
+        f"{name_of(path)}:{number}"
+        for path in [*PYTHON, *CYTHON, *STUBS]
+        for number, line in enumerate(path.read_text().splitlines(), 1)
+        if len(line) > COLUMNS
+    ]
+
+
 # --------------------------------------------------------------------------------------- contracts
 CDEF = re.compile(
     r"^[ \t]*cp?def\s+(?!class\b|extern\b|enum\b|struct\b|packed\b|union\b)(?:inline\s+)?"
@@ -303,6 +313,9 @@ MAY_SLEEP = {
     "test_key_is_cached_no_longer_than_its_ttl": "outlasts a TTL",
     "test_deadlines_hold_across_a_restart": "outlasts a TTL",
     "test_lease_that_is_granted_too_late_is_lost": "outlasts a TTL",
+    "test_short_ttl_survives_downtime_that_is_not_counted": "outlasts a TTL",
+    "test_leases_over_http": "outlasts a TTL",
+    "test_response_that_arrived_while_the_loop_was_blocked_is_used": "outlasts a timeout",
     "run_and_kill": "varies the moment of a crash",
 }
 SLEEP = re.compile(
@@ -338,7 +351,7 @@ def test_disguised_sleeps_are_recognized(sleep: str, wait: str) -> None:
 
 @pytest.mark.long
 def test_tests_do_not_sleep() -> None:
-    """Wait for an event instead. An exempt function must not care how much longer it sleeps."""
+    """Wait for an event instead."""
     found = {}
     for path in (ROOT / "tests").rglob("*.py"):
         if name_of(path).removeprefix("tests/").startswith(REAL_TIME):

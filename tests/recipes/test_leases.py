@@ -42,13 +42,12 @@ def store(tmp_path: Path) -> Any:
     threads = new_threads()
     with dengine.open(tmp_path / "s", strategy="MemFirst") as opened:
         yield opened
-    assert "dengine-time" not in threads()
-    eventually("the renewal thread exits", lambda: not threads(), WAIT_S)
+    assert not threads()
 
 
 # --------------------------------------------------------------------------------------- Store
 def test_keys_attach_to_and_detach_from_a_lease(store: Store) -> None:
-    store["stays"], started = b"v", time.monotonic()
+    store["stays"] = b"v"
     with store.lease() as lease:
         store.put("a", "1", lease=lease)
         store.put("b", "2", lease=lease)
@@ -56,7 +55,7 @@ def test_keys_attach_to_and_detach_from_a_lease(store: Store) -> None:
         assert lease.keys() == [b"a"]
         found = store.item("a")
         assert found == (b"1", 2, 2, 1, lease.id, found and found.remaining)
-        assert 9 - (time.monotonic() - started) < ((found and found.remaining) or 0) <= 10
+        assert 9 < ((found and found.remaining) or 0) <= 10
         before = store.revision
     assert dict(store.items()) == {b"b": b"3", b"stays": b"v"}
     assert store.revision == before + 1
@@ -70,12 +69,22 @@ def test_key_expires_after_its_ttl(store: Store) -> None:
     """The key expires without further writes, and the timer thread then exits."""
     started, threads = time.monotonic(), new_threads()
     store.put("k", "v", ttl=0.3)
-    assert (threads() == ["dengine-time"] and "k" in store) or time.monotonic() >= started + 0.3
+    assert threads() == ["dengine-time"]
+    assert b"k" in store
     eventually("the key expires", lambda: "k" not in store, WAIT_S)
     assert 0.3 <= time.monotonic() - started < 2.3
     eventually("the timer thread exits", lambda: not threads(), WAIT_S)
     store.put("k", "v", ttl=0.1)
     eventually("a new timer thread expires the key", lambda: "k" not in store, WAIT_S)
+
+
+def test_short_ttl_survives_downtime_that_is_not_counted(tmp_path: Path) -> None:
+    with dengine.open(tmp_path / "s", count_downtime=False) as s:
+        s.put("k", "v", ttl=0.4)
+    time.sleep(0.5)
+    with dengine.open(tmp_path / "s") as s:
+        assert "k" in s
+        eventually("the key expires", lambda: "k" not in s, WAIT_S)
 
 
 def test_restore_and_recover_keep_ttls(tmp_path: Path) -> None:
@@ -116,7 +125,7 @@ def test_maximum_ttl_survives_a_snapshot(tmp_path: Path) -> None:
 @pytest.mark.parametrize("id", [2**52, 2**63])
 def test_lease_id_in_the_automatic_range_is_rejected(store: Store, id: int) -> None:
     before = store.revision
-    with pytest.raises(RequestError, match=f"lease ID {id} is reserved"):
+    with pytest.raises(RequestError, match=f"lease ID {id} is reserved.*choose another"):
         calls.grant_sync(store, 1000, id)
     assert store.revision == before
 
@@ -143,10 +152,9 @@ def test_process_exits_cleanly_while_holding_leases(tmp_path: Path) -> None:
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
 
 
-@pytest.mark.usefixtures("quick_renewals")
 def test_closed_store_loses_its_leases(tmp_path: Path) -> None:
     s = dengine.open(tmp_path / "s", strategy="MemFirst")
-    with pytest.raises(LeaseLostError, match="closed"), s.lease(60) as lease:
+    with pytest.raises(LeaseLostError, match="closed"), s.lease(1) as lease:
         s.close()
         eventually("the lease is lost", lambda: lease.lost, WAIT_S)
 
@@ -155,26 +163,25 @@ def test_invalid_ttl_and_use_outside_with(store: Store) -> None:
     for ttl in (0, -1, 0.5, 2e9, float("nan"), float("inf"), "10", None, True):
         with pytest.raises(RequestError, match="ttl must be a number"):
             store.lease(ttl)  # type: ignore[arg-type]
-    with pytest.raises(RuntimeError, match="not held"):
+    with pytest.raises(RuntimeError, match="not held; use `with`"):
         print(store.lease().id)
 
 
 # --------------------------------------------------------------------------------------- Engine
-@pytest.mark.usefixtures("quick_renewals")
 def test_body_is_cancelled_when_its_lease_is_lost(tmp_path: Path) -> None:
     async def main() -> None:
         async with Engine.open(tmp_path / "e") as e:
-            async with e.lease(60) as lease:
+            async with e.lease(1) as lease:
                 await e.put("k", "v", lease=lease)
                 assert await lease.keys() == [b"k"]
                 assert (await e.item("k") or ())[4] == lease.id
             assert await e.get("k") is None
             with pytest.raises(LeaseLostError, match="expired or was revoked"):
-                async with e.lease(60) as lease:
+                async with e.lease(1) as lease:
                     await calls.revoke(e, lease.id)
                     await asyncio.Event().wait()
             with pytest.raises(LeaseLostError):
-                async with e.lease(60) as lease:
+                async with e.lease(1) as lease:
                     lease._lose("the test expired it")
                     for _ in range(2):  # the timer and the renewer notice at the same time
                         lease._check_lost()
@@ -198,10 +205,7 @@ class FakeCluster:
 
     def __init__(self, slow: bool) -> None:
         self._renewers: dict[asyncio.AbstractEventLoop, AsyncRenewer] = {}
-        self.slow, self.leases = (
-            slow,
-            [AsyncLease(self, 600, None), AsyncLease(self, 2 if slow else 60, None)],
-        )
+        self.slow, self.leases = slow, [AsyncLease(self, 10, None), AsyncLease(self, 1, None)]
         self.granted = 0
         self.renewing, self.ended = asyncio.Event(), asyncio.Event()
 
@@ -226,7 +230,6 @@ class FakeCluster:
         return []
 
 
-@pytest.mark.usefixtures("quick_renewals")
 @pytest.mark.parametrize("how", ["on exit", "late", "explicit"])
 def test_revoking_a_lease_is_not_mistaken_for_losing_it(how: str) -> None:
     """A renewal in flight reports the revoked lease as gone, which must not cancel any task."""
@@ -274,7 +277,6 @@ BAD_REQUESTS = {
 }
 
 
-@pytest.mark.usefixtures("quick_renewals")
 def test_leases_over_http(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as cluster:
         cluster.wait_leader()
@@ -309,15 +311,9 @@ def test_leases_over_http(tmp_path: Path) -> None:
         assert call("GET", path, status=404)["code"] == "lease_not_found"
         threads = new_threads()
         with Client(url) as c:
-            with c.lease(60) as lease:
+            with c.lease(1) as lease:
                 c.put("k", "v", lease=lease)
-                c.put("later", "v", ttl=60)
-                eventually(
-                    "the node extends the lease",
-                    lambda: c.item("later").remaining + 0.1 < c.item("k").remaining,
-                    WAIT_S,
-                )
-                c.delete("later")
+                time.sleep(1.2)
                 assert lease.keys() == [b"k"]
                 found = c.item("k")
                 assert found is not None
@@ -330,12 +326,12 @@ def test_leases_over_http(tmp_path: Path) -> None:
 
 async def check_async_client(url: str) -> None:
     async with AsyncClient(url) as c:
-        async with c.lease(60) as lease:
+        async with c.lease(1) as lease:
             await c.put("k", "v", lease=lease)
             assert await lease.keys() == [b"k"]
         assert await c.item("k") is None
         with pytest.raises(LeaseLostError):
-            async with c.lease(60) as lease:
+            async with c.lease(1) as lease:
                 await lease.revoke()
                 await c.put("k", "v", lease=lease)
 

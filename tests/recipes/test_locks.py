@@ -117,7 +117,7 @@ def raise_in(holder: Any, name: str) -> None:
 
 def test_lock_object_is_reusable_but_not_concurrently(holder: Any) -> None:
     lock = holder.lock("once")
-    with pytest.raises(RuntimeError, match="not held"):
+    with pytest.raises(RuntimeError, match="not held; use `with`"):
         holder.put("k", "v", fence=lock)
     with lock:
         with pytest.raises(RuntimeError, match="already in use"):
@@ -128,12 +128,11 @@ def test_lock_object_is_reusable_but_not_concurrently(holder: Any) -> None:
         assert lock.token > first
 
 
-@pytest.mark.usefixtures("quick_renewals")
 def test_revoked_lease_fences_off_the_old_holder(holder: Any) -> None:
     """The next caller acquires the lock at once. The old holder cannot write with its fencing
     token, learns of the loss, and does not release the new holder's lock on exit."""
     with ExitStack() as first:
-        lock = first.enter_context(holder.lock("taken", ttl=60))
+        lock = first.enter_context(holder.lock("taken", ttl=1))
         fence = lock.fence
         holder.put("fenced", "1", fence=fence)
         holder._revoke(lock._lease.id, None)
@@ -152,7 +151,9 @@ def test_revoked_lease_fences_off_the_old_holder(holder: Any) -> None:
                     holder.txn(*steps, fence=fence)
             assert holder.get("fenced") == b"1"
             assert lock.wait_lost(SOON_S), "the next renewal must detect the loss"
-            with pytest.raises(LeaseLostError, match="'taken' was lost"):
+            with pytest.raises(
+                LeaseLostError, match="'taken' was lost.*stop the work that it protects"
+            ):
                 lock.check()
             with pytest.raises(LeaseLostError, match="the lock 'taken' was lost because "):
                 first.close()
@@ -178,14 +179,13 @@ def test_forked_child_does_not_inherit_a_lock(holder: Any) -> None:
         holder.put("k", "v", fence=lock)
 
 
-@pytest.mark.usefixtures("quick_renewals")
 def test_waiter_that_loses_its_lease_queues_again(
     holder: Any, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(locks, "RETRY_DELAY_S", 0.01)
 
     def work() -> None:
-        with holder.lock("place", ttl=4) as lock:
+        with holder.lock("place", ttl=1) as lock:
             tokens.append(lock.token)
 
     def waiter() -> int:
@@ -241,7 +241,7 @@ from dengine import Client, errors
 
 with Client(sys.argv[1]) as client:
     try:
-        with client.lock("paused", ttl=3) as lock:
+        with client.lock("paused", ttl=1) as lock:
             fence = lock.fence
             print("acquired", lock.token, flush=True)
             sys.stdin.readline()
@@ -264,10 +264,10 @@ def test_paused_holder_loses_the_lock(url: str) -> None:
         dead = child(HOLDER, url, stdin=-1)
         eventually("the waiter is queued", lambda: queue_length(client, "paused") == 2, SOON_S)
         try:
-            started = time.monotonic()
             os.kill(first.pid, signal.SIGSTOP)
             dead.kill()
-            with client.lock("paused", ttl=60, timeout=SOON_S) as lock:
+            started = time.monotonic()
+            with client.lock("paused", ttl=2, timeout=SOON_S) as lock:
                 assert time.monotonic() - started > 0.5
                 client.put("written", "by the next", fence=lock)
                 os.kill(first.pid, signal.SIGCONT)
@@ -279,7 +279,7 @@ def test_paused_holder_loses_the_lock(url: str) -> None:
             assert lost == "True"
             assert local_error == end
             assert end.startswith("the lock 'paused' was lost")
-            assert "not renewed for 2.4 s" in end
+            assert "not renewed for 0.8 s" in end
             assert refused.startswith("the lock 'paused' is no longer held with fencing token ")
         finally:
             finish(dead)
@@ -366,14 +366,13 @@ def test_cancellation_at_every_suspension_point(opened: Callable[[], Any], held:
     run(main())
 
 
-@pytest.mark.usefixtures("quick_renewals")
 def test_body_is_cancelled_when_the_lock_is_lost(opened: Callable[[], Any]) -> None:
     async def main() -> None:
         async with opened() as e:
             fences = []
 
             async def work() -> None:
-                async with e.lock("lost", ttl=60) as lock:
+                async with e.lock("lost", ttl=1) as lock:
                     fences.append(lock.fence)
                     await e._revoke(lock._lease.id, None)
                     await asyncio.Event().wait()
@@ -398,7 +397,6 @@ def test_body_is_cancelled_when_the_lock_is_lost(opened: Callable[[], Any]) -> N
 
 
 # --------------------------------------------------------------------------------- leader election
-@pytest.mark.usefixtures("quick_renewals")
 def test_lead_campaigns_again_after_losing_leadership(
     holder: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -416,7 +414,7 @@ def test_lead_campaigns_again_after_losing_leadership(
             holder.put("k", "v", fence=lock)  # raises
         return "done"
 
-    assert holder.lead("lead", work, ttl=60) == "done"
+    assert holder.lead("lead", work, ttl=1) == "done"
     assert len({*tokens}) == 3
     assert holder.lead("lead", lambda: "without a lock") == "without a lock"
     assert holder.lead("lead", lambda verbose=False: verbose) is False
@@ -451,7 +449,6 @@ def test_lead_retries_while_the_cluster_is_unavailable(
     assert holder.lead("late", lambda: "there") == "there"
 
 
-@pytest.mark.usefixtures("quick_renewals")
 def test_async_lead_cancels_main_when_leadership_is_lost(
     opened: Callable[[], Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -476,12 +473,12 @@ def test_async_lead_cancels_main_when_leadership_is_lost(
             async def other() -> None:
                 raise LeaseLostError("another one")
 
-            assert await e.lead("lead", work, ttl=60) == "done"
+            assert await e.lead("lead", work, ttl=1) == "done"
             assert cancelled == [True]
             assert tokens == sorted({*tokens})
             with pytest.raises(LeaseLostError, match="another one"):
                 await e.lead("lead", other)
-            leading = asyncio.create_task(e.lead("lead", asyncio.Event().wait))
+            leading = asyncio.create_task(e.lead("lead", partial(asyncio.sleep, SOON_S)))
             await queued(e, "lead/", 1)
             leading.cancel()
             with pytest.raises(asyncio.CancelledError):
@@ -491,7 +488,6 @@ def test_async_lead_cancels_main_when_leadership_is_lost(
     run(main())
 
 
-@pytest.mark.usefixtures("quick_renewals")
 def test_waiting_task_that_loses_its_lease_queues_again(
     opened: Callable[[], Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -502,7 +498,7 @@ def test_waiting_task_that_loses_its_lease_queues_again(
         async with opened() as e:
 
             async def work() -> int:
-                async with e.lock("place", ttl=60) as lock:
+                async with e.lock("place", ttl=1) as lock:
                     return int(lock.token)
 
             async with e.lock("place") as lock:
@@ -559,12 +555,11 @@ def test_lock_requests_grow_linearly_with_the_waiters(tmp_path, monkeypatch):
     assert not [path for path in paths if path.startswith("/kv?")]
 
 
-@pytest.mark.usefixtures("quick_renewals")
 def test_renewals_do_not_wait_for_other_calls(url):
     async def main():
         async with AsyncClient(url, max_calls=1) as client:
             await client._loop_slots()[0].acquire()  # simulate a slow call
-            async with client.lease(60) as lease:
+            async with client.lease(1) as lease:
                 granted = lease._sent
                 await until("the lease is renewed", lambda: lease._sent > granted)
 

@@ -243,7 +243,7 @@ def test_revision_that_a_restarted_node_no_longer_has(store, path):
     items, runs = store.items(), []
     next(items)
     assert (store.transact(read), runs) == (b"v", [b"v", b"changed"])
-    with pytest.raises(RevisionGoneError):
+    with pytest.raises(RevisionGoneError, match="read again"):
         list(items)
     with pytest.raises(ConflictError):  # no retry can help a function that uses the old iterator
         store.transact(lambda _: list(items), timeout=0.1)

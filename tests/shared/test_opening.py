@@ -214,7 +214,9 @@ def test_machines_that_the_helper_cannot_import(path):
 def test_other_protocol_version(path, monkeypatch):
     with dengine.open(path, shared=True) as store, monkeypatch.context() as patch:
         patch.setattr(attachment, "PROTOCOL", attachment.PROTOCOL + 1)
-        with pytest.raises(ConfigError, match=r"is open with dengine .* cannot share"):
+        with pytest.raises(
+            ConfigError, match=r"is open with dengine .* cannot share.*open it with one version"
+        ):
             dengine.open(path, shared=True)
         assert store.put("k", "v") == 1
 

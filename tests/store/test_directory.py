@@ -143,12 +143,12 @@ def test_newer_format_is_rejected(directory: Path) -> None:
     meta = (directory / "meta").read_bytes()
     for slot in (0, PAGE):
         overwrite(directory / "meta", slot + 8, b"\xff")
-    with pytest.raises(FormatError, match="meta has a newer format"):
+    with pytest.raises(FormatError, match="meta has a newer format; nothing was changed"):
         dengine.open(directory)
     (directory / "meta").write_bytes(meta)
     segment = segments(directory)[0]
     segment.write_bytes(of_format(segment.read_bytes(), 255))
-    with pytest.raises(FormatError, match=r"seg has a newer format"):
+    with pytest.raises(FormatError, match=r"seg has a newer format; nothing was changed"):
         dengine.open(directory)
 
 
@@ -156,10 +156,10 @@ def test_lost_meta_file(directory: Path) -> None:
     populate(directory)
     meta = (directory / "meta").read_bytes()
     (directory / "meta").unlink()
-    with pytest.raises(CorruptionError, match=r"no `meta` file"):
+    with pytest.raises(CorruptionError, match=r"no `meta` file.*vote is lost.*never use an older"):
         dengine.open(directory)
     (directory / "meta").write_bytes(bytes(len(meta)))
-    with pytest.raises(CorruptionError, match=r"meta: both copies"):
+    with pytest.raises(CorruptionError, match=r"meta: both copies.*run `dengine repair`"):
         dengine.open(directory)
     (directory / "meta").write_bytes(meta[:PAGE] + bytes(PAGE))  # one copy is enough
     with dengine.open(directory) as store:

@@ -149,7 +149,7 @@ def test_forked_child_gets_an_error_and_the_parent_continues(store: Store, direc
 
     def use() -> None:
         for call in every_call(store):
-            with pytest.raises(ForkedError):
+            with pytest.raises(ForkedError, match="opened in the parent"):
                 call()
         store.close()
         with pytest.raises(LockedError):

@@ -159,7 +159,7 @@ def test_compare_and_swap(store: Store) -> None:
         ),
     )
     for call, at, why in refused:
-        with pytest.raises(ConflictError, match=f"{why}:") as error:
+        with pytest.raises(ConflictError, match=f"{why}: nothing was changed") as error:
             call()
         assert error.value.revision == at
     assert store.delete("k", if_revision=revision) is True

@@ -157,27 +157,24 @@ def fill(store, size):
         while True:
             with store.batch() as batch:
                 for i in range(len(store), len(store) + 900_000 // size):
-                    batch[b"%07d" % i] = value
+                    batch[b"%d/%d" % (size, i)] = value
     except NoMemoryError:
         resident, shared = map(int, open("/proc/self/statm").read().split()[1:3])
         print(len(store) * size >> 20, (resident - shared) * resource.getpagesize() >> 20)
 
 with dengine.open(sys.argv[1], strategy="MemFirst", memory_bytes=256 << 20) as s:
-    fill(s, int(sys.argv[2]))
-    s.snapshot()
-    s.clear()
-    fill(s, int(sys.argv[3]))
+    for size in (500, 900_000, 20_000, 1000):
+        fill(s, size)
+        s.snapshot()
+        s.clear()
 """
 )
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("old", "new"), [(500, 900_000), (900_000, 20_000), (20_000, 1000)])
-def test_deleted_values_make_room_for_values_of_any_size(
-    tmp_path: Path, old: int, new: int
-) -> None:
-    code, out, err = finish(child(REFILL, tmp_path / "s", old, new))
-    assert (code, err, out.count("\n")) == (0, "", 2)
+def test_deleted_values_make_room_for_values_of_any_size(tmp_path: Path) -> None:
+    code, out, err = finish(child(REFILL, tmp_path / "s"))
+    assert (code, err, out.count("\n")) == (0, "", 4)
     for line in out.splitlines():
         data_mib, used_mib = map(int, line.split())
         assert data_mib > 100, out

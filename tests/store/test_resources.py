@@ -10,9 +10,8 @@ import pytest
 import dengine
 from dengine.errors import StorageError
 from tests.store.resident_memory import resident_bytes
-from tests.support.cluster import eventually
 from tests.support.data_directory import overwrite, populate, segments
-from tests.support.processes import WAIT_S, child, finish
+from tests.support.processes import child, finish
 
 
 def test_log_with_more_segments_than_the_descriptor_limit(directory: Path) -> None:
@@ -104,7 +103,7 @@ def test_open_and_close_leak_nothing(directory: Path, tmp_path: Path) -> None:
         use(i)
     gc.collect()
     assert set(os.listdir("/proc/self/fd")) <= fds
-    eventually("its threads exit", lambda: set(os.listdir("/proc/self/task")) <= threads, WAIT_S)
+    assert set(os.listdir("/proc/self/task")) <= threads
     assert resident_bytes() - memory < 8 << 20
 
 

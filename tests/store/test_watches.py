@@ -186,7 +186,9 @@ def test_watch_requires_a_history(tmp_path: Path) -> None:
     async def main() -> None:
         async with small_engine(tmp_path, 0) as e:
             await e.put("k", "v")
-            with pytest.raises(RequestError, match="keeps no history"):
+            with pytest.raises(
+                RequestError, match=r"keeps no history.*set watch\.history_bytes above 0"
+            ):
                 e.watch()
             assert counter(e, "history_bytes") == 0
 

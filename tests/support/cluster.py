@@ -36,7 +36,7 @@ START_S = 15.0  # Python startup on a busy machine, plus an election
 STOP_S = 10.0
 CONTEXTS: dict[int, ssl.SSLContext] = {}  # by port, for ports that require TLS
 LOG_LINES = 40  # printed per node when a test fails
-# For tests in which the leader must not change just because a node was starved of CPU time.
+# For tests with values of 16 MiB, which keep a node busy for longer than the usual timeout.
 SLOW_ELECTIONS = {
     "raft.election.election_timeout_min_ms": 2000,
     "raft.election.election_timeout_max_ms": 3000,

@@ -107,7 +107,7 @@ def test_lock_timeout_is_an_argument_and_a_setting(tmp_path: Path, loop: Loop) -
             pass
 
     with held(tmp_path / "s"):
-        with pytest.raises(LockedError, match=r"other process \(pid \d+\)"):
+        with pytest.raises(LockedError, match=r"other process \(pid \d+\); close it there"):
             dengine.open(tmp_path / "s", lock_timeout=0)
         with pytest.raises(LockedError, match=r"gave up after 0.1 s"):
             dengine.open(tmp_path / "s", lock_timeout=0.1)
@@ -175,7 +175,7 @@ def test_path_that_is_not_a_directory(tmp_path: Path) -> None:
         (tmp_path / "file.db" / "below", "file.db is a file, not a directory"),
         (tmp_path / "link", "link is a broken symbolic link, not a"),
     ):
-        with pytest.raises(StorageError, match=why):
+        with pytest.raises(StorageError, match=f"{why}.*; use another path"):
             dengine.open(path)
 
 

@@ -38,8 +38,7 @@ class BlockingHandler(logging.Handler):
 
 
 @pytest.fixture
-def slow(monkeypatch: pytest.MonkeyPatch) -> Iterator[BlockingHandler]:
-    monkeypatch.setattr(logs, "FLUSH_TIMEOUT_S", 10.0)
+def slow() -> Iterator[BlockingHandler]:
     handler, logger = BlockingHandler(), logging.getLogger("dengine")
     before = logger.level
     logger.addHandler(handler)
@@ -51,11 +50,13 @@ def slow(monkeypatch: pytest.MonkeyPatch) -> Iterator[BlockingHandler]:
     eventually("the queue is empty", lambda: not logs._queue.behind, 10)
 
 
-def in_loop(emit: Callable[[], object]) -> None:
+def in_loop(emit: Callable[[], object], seconds: float = 0.5) -> None:
     """Call `emit` inside an event loop, where it must not wait for a blocked handler."""
 
     async def main() -> None:
+        began = time.monotonic()
         emit()
+        assert time.monotonic() - began < seconds
 
     asyncio.run(main())
     assert logs._queue.behind
@@ -66,7 +67,7 @@ def test_blocked_handler_neither_stalls_the_loop_nor_exhausts_memory(slow: Block
     count = log_queue.MAX_LINES + 50
     in_loop(lambda: LOG.info("first"))
     assert slow.begun.wait(10)
-    in_loop(lambda: [LOG.info("line %d", i) for i in range(count)])
+    in_loop(lambda: [LOG.info("line %d", i) for i in range(count)], 5)
     assert len(logs._queue._lines) == log_queue.MAX_LINES
     slow.released.set()
     eventually("the queue is empty", lambda: not logs._queue.behind, 10)
@@ -75,14 +76,11 @@ def test_blocked_handler_neither_stalls_the_loop_nor_exhausts_memory(slow: Block
     assert rest == [f"line {i}" for i in range(50, count)]
 
 
-def test_blocking_caller_waits_briefly_for_its_records(
-    slow: BlockingHandler, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_blocking_caller_waits_briefly_for_its_records(slow: BlockingHandler) -> None:
     slow.released.set()
     LOG.info("handled")
     assert slow.texts == ["handled"]
     slow.released.clear()
-    monkeypatch.undo()
     began = time.monotonic()
     for i in range(5):
         LOG.info("waits %d", i)

@@ -39,7 +39,7 @@ def test_a_function_that_blocks_the_loop_past_its_lock_still_finishes(tmp_path):
                     eventually("the lock expires", lambda key=key: not engine.get_eventual(key), 30)
                 return "done"
 
-            return await engine.once("name", block, ttl=2)
+            return await engine.once("name", block, ttl=1)
 
     assert (asyncio.run(main()), runs) == ("done", [1])
 
