@@ -124,8 +124,11 @@ def test_failure_is_durable_once_reported(tmp_path, amount):
 
 def test_verdict_read_after_its_command_has_run(tmp_path):
     """The log is applied in slices, and the state is saved between them."""
-    with dengine.open(tmp_path, strategy="MemFirst", machines={"till": Till()}) as db:
-        pay(db, *[1, -1] * 3000)
+    with dengine.open(tmp_path, strategy="MemFirst", machines={"till": (till := Till())}) as db:
+        paid = till.paid
+        for _ in range(3000):
+            pay(db, 1, -1)
+            assert till.paid is paid, "a refusal must not reload the state and replay the log"
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("dengine._machines.runner.SAVED_BYTES", 1)
         with dengine.open(tmp_path, machines={"till": Lenient()}) as db:

@@ -10,7 +10,7 @@ campaign resumes if the evidence file has results for this version of the core.
 `--some K` is the short form. It picks K mutants at random, seeded by the commit, and skips those
 that were slow in the last campaign.
 
-The exit status is 1 if fewer than 95% are killed, or if a survivor has no explanation.
+The exit status is 1 if fewer than 95% are killed, a survivor has no explanation, or a run hangs.
 """
 
 from __future__ import annotations
@@ -19,11 +19,13 @@ import argparse
 import json
 import os
 import random
+import signal
 import subprocess
 import sys
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -39,15 +41,23 @@ EVIDENCE = ROOT / "tests" / "evidence" / "mutants.json"
 
 
 def python(mutant: int, *arguments: str) -> subprocess.CompletedProcess[str]:
+    """Run Python, and kill the nodes that it leaves behind. Raise TimeoutExpired if it hangs."""
     env = {**os.environ, "DENGINE_MUTANT": str(mutant), "PYTHONHASHSEED": "0"}
-    return subprocess.run(
+    with subprocess.Popen(
         [sys.executable, *arguments],
         cwd=PLANTED,
         env=env,
         text=True,
-        capture_output=True,
-        timeout=TIMEOUT_S,
-    )
+        stdout=subprocess.PIPE,
+        stderr=subprocess.DEVNULL,
+        start_new_session=True,
+    ) as process:
+        try:
+            output, _ = process.communicate(timeout=TIMEOUT_S)
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+    return subprocess.CompletedProcess(process.args, process.returncode, output)
 
 
 def simulate(mutant: int, seeds: int) -> dict[str, Any]:
@@ -61,14 +71,19 @@ def simulate(mutant: int, seeds: int) -> dict[str, Any]:
 
 def run_mutant(mutant: int, seeds: int, tests: Sequence[str]) -> dict[str, Any]:
     began = time.monotonic()
-    check = run_tests(mutant, tests) if tests else ""
-    row = {"seeds": None, "steps": None, "check": check} if check else simulate(mutant, seeds)
+    row: dict[str, Any] = {"seeds": None, "steps": None, "check": ""}
+    try:
+        check = run_tests(mutant, tests) if tests else ""
+        row |= {"check": check} if check else simulate(mutant, seeds)
+    except subprocess.TimeoutExpired:  # not a kill, since the machine may just be slow
+        row["hang"] = f"HANGS: no result within {TIMEOUT_S:g} s"
     return row | {"seconds": round(time.monotonic() - began, 1)}
 
 
 def baseline_passes(seeds: int, tests: Iterable[str]) -> bool:
     """Return whether the tests and seeds pass without a mutant, so that failures are meaningful."""
-    if check := run_mutant(0, seeds, sorted(set(tests)))["check"]:
+    row = run_mutant(0, seeds, sorted(set(tests)))
+    if check := row.get("hang", row["check"]):
         print(f"the baseline without a mutant fails: {check}")
     return not check
 
@@ -101,7 +116,7 @@ def killing_tests(rows: dict[int, dict[str, Any]]) -> Iterator[str]:
 def format_row(number: int, result: dict[str, Any]) -> str:
     by = result["check"] or "SURVIVES: " + (MUTANTS[number].why or "not explained")
     seeds = result["seeds"] if result["seeds"] is not None else "-"
-    return f"{number:3}  {MUTANTS[number].name:76}  {seeds:>5}  {by}"
+    return f"{number:3}  {MUTANTS[number].name:76}  {seeds:>5}  {result.get('hang', by)}"
 
 
 def load_results(file: Path | None) -> dict[int, dict[str, Any]]:
@@ -188,7 +203,8 @@ def main() -> int:
     killed = sum(bool(r["check"]) for r in rows.values())
     unexplained = [n for n, r in rows.items() if not r["check"] and not MUTANTS[n].why]
     print(f"\n{killed} of {len(rows)} killed")
-    return 1 if killed < MIN_KILL_RATE * len(rows) or unexplained else 0
+    hangs = any("hang" in row for row in rows.values())
+    return 1 if killed < MIN_KILL_RATE * len(rows) or unexplained or hangs else 0
 
 
 if __name__ == "__main__":

@@ -2,7 +2,9 @@
 
 import ast
 import json
+import os
 import re
+import select
 import subprocess
 import sys
 import sysconfig
@@ -10,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.mutants import __main__ as runner
 from tests.mutants import plant
 from tests.mutants.__main__ import killing_tests, pick
 from tests.mutants.table import MUTANTS
@@ -84,6 +87,34 @@ def test_short_form_uses_the_killing_tests_as_its_baseline() -> None:
             }
         )
     ) == ["tests/test_a.py::test_b", *MUTANTS[10].tests]
+
+
+# Stands in for pytest. Under mutant 2 it hangs, and so does a child process. Both hold a FIFO open.
+HANGING = """
+import os, time
+if os.environ["DENGINE_MUTANT"] == "2":
+    os.write(os.open("fifo", os.O_WRONLY), b"started")
+    os.fork()
+    time.sleep(60)
+print("FAILED tests/test_a.py::test_b")
+"""
+
+
+def test_campaign_continues_after_a_hang(tmp_path, monkeypatch, capsys) -> None:
+    (tmp_path / "pytest.py").write_text(HANGING)
+    os.mkfifo(tmp_path / "fifo")
+    monkeypatch.setattr(runner, "PLANTED", tmp_path)
+    monkeypatch.setattr(runner, "TIMEOUT_S", 3)
+    monkeypatch.setattr(runner, "MIN_KILL_RATE", 0)
+    monkeypatch.setattr(runner, "MUTANTS", dict.fromkeys((2, 3), MUTANTS[321]))
+    monkeypatch.setattr(runner, "build_apart", lambda _: None)
+    monkeypatch.setattr(runner, "baseline_passes", lambda *_: True)
+    monkeypatch.setattr(sys, "argv", ["mutants"])
+    with open(os.open(tmp_path / "fifo", os.O_RDONLY | os.O_NONBLOCK), "rb", 0) as fifo:
+        assert runner.main() == 1
+        assert fifo.read(100) == b"started"
+        assert select.select([fifo], [], [], 20)[0], "a process is left"
+    assert re.search(r"HANGS.*\n.*test_b\n\n1 of 2 killed", capsys.readouterr().out)
 
 
 def machine_code(source: str, name: str, directory: Path) -> bytes:
