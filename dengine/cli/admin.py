@@ -163,7 +163,7 @@ def error_from(url: str, error: urllib.error.HTTPError, *, changes: bool) -> err
                 f"{message}; the request may have succeeded, so check before retrying"
             )
         return errors.UnavailableError(message + USE_RUNNING_NODE)
-    if "/kv" in text:  # both ports use the code not_found; only their advice differs
+    if code == "not_found" and "/kv" in text:  # both ports use this code; their advice differs
         return errors.RequestError(f"{url} is the HTTP port of a node; {USE_HEALTH_PORT}")
     kind = (
         errors.AccessError

@@ -20,7 +20,7 @@ ERRORS = [row for row in OUTCOMES.values() if row.error is not None]
 BY_STATUS = {row.http: row for row in reversed(ERRORS) if row.http < 500} | {
     429: OUTCOMES["TOO_BUSY"]
 }
-HEALTH = "/primary"  # appears in the health port's response to an unknown path
+HEALTH = "/primary"  # both ports use the code not_found; only the health port's advice has this
 NOT_FROM_NODE = "NOT_FROM_NODE"  # Error.outcome for a proxy's response; see Request.explain
 HTTP_PORT = "nothing was changed; use its HTTP port (http.port in its configuration)"
 
@@ -50,7 +50,7 @@ def parse_error(response: Response, write: bool, url: str) -> ErrorResponse | No
     known = row_of(str(problem.get("code")), detail)
     row = known or by_status(response.status)
     reason = "" if known is None else what_happened(known, detail)
-    if HEALTH in detail:
+    if problem.get("code") == "not_found" and HEALTH in detail:
         detail = f"{url} is the health port of a node: {HTTP_PORT}"
     elif known is not None and known.python_advice:  # replace the advice for HTTP users
         detail = known.message(reason)
@@ -66,7 +66,10 @@ def parse_error(response: Response, write: bool, url: str) -> ErrorResponse | No
 
 
 def row_of(code: str, detail: str) -> OutcomeSpec | None:
-    """Return the row for a problem code. If several share it, match by the text of the detail."""
+    """Return the row for a problem code.
+
+    Rows that share a code differ only in their wording, so the detail selects among those.
+    """
     rows = [row for row in ERRORS if row.code == code]
     return max(rows, key=lambda row: detail.startswith(f"{sentence(row.what)}."), default=None)
 

@@ -173,6 +173,11 @@ def test_interrupted_read_exits_with_status_130(peer):
 
 
 # ------------------------------------------------------------------------------------- health ports
+def test_path_in_an_error_is_not_mistaken_for_the_http_port(peer):
+    peer.fail = lambda h: h.problem(507, "no_space", detail="The disk of /srv/kv is full.") or True
+    assert "/srv/kv is full" in dengine("snapshot", "--health", peer.url, status=3).stderr
+
+
 def test_wrong_health_port_is_identified(peer, closed):
     """The error says which port was given and which one to use."""
     snapshot = ("snapshot", "--timeout", "5", "--health")

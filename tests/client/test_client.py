@@ -23,7 +23,7 @@ from dengine.client._connection import (
     Response,
     TransportError,
 )
-from dengine.client._response import retry_after
+from dengine.client._response import ERRORS, retry_after, row_of
 from dengine.client._retry import RETRY_WINDOW_S
 from tests.support.cluster import eventually, free_ports
 from tests.support.fake_node import Handler, drop, hang, serving
@@ -654,6 +654,19 @@ def test_error_identifies_the_health_port(kind, peer):
         for call in (lambda: client.get("k"), lambda: client.put("k", "v")):
             with pytest.raises(errors.RequestError, match=r"health port.*use its HTTP port"):
                 call()
+
+
+def test_key_in_an_error_is_not_mistaken_for_the_health_port(peer):
+    detail = "Permission denied on 'db/primary'."
+    peer.fail = lambda h: h.problem(403, "forbidden", detail=detail) or True
+    with Client(peer.url) as client, pytest.raises(errors.AccessError, match="db/primary"):
+        client.get("db/primary")
+
+
+def test_detail_selects_among_the_rows_of_a_code():
+    for row in ERRORS:
+        assert row_of(row.code, row.detail()).what == row.what
+        assert row_of(row.code, "Another release's wording.").action is row.action
 
 
 def test_error_identifies_the_raft_port(kind, peer):

@@ -17,6 +17,7 @@ from dengine import Client, config, errors
 from dengine._security import ca as certificates
 from dengine._security.ca import CertSpec, write_certificates
 from dengine._security.tls import Identity, is_for
+from dengine._system.tls_errors import explain_tls_error
 from tests.cli.invoke import dengine as cli
 from tests.support.cluster import CONTEXTS, Cluster, eventually, request
 
@@ -86,6 +87,51 @@ def test_client_error_explains_the_tls_problem(
         if "no response" not in str(raised.value):
             break
     raised.match(expected)
+
+
+@pytest.mark.parametrize(
+    ("server", "host", "client", "expected"),
+    [
+        ("old", HOST, "web", "renew it"),
+        ("new", HOST, "web", "check the clocks"),
+        ("n1", "elsewhere", "web", "issue one for this host"),
+        ("n1", "127.0.0.2", "web", "issue one for this host"),
+        ("foreign/n1", HOST, "web", "set --ca to"),
+        ("foreign/ca", HOST, "web", "set --ca to"),
+        ("web", HOST, "web", "needs another certificate"),
+        ("n1", HOST, "", "requires a client certificate"),
+        ("n1", HOST, "old", "rejected this client's certificate"),
+        ("", HOST, "web", "closed the connection"),
+    ],
+)
+def test_advice_for_the_codes_of_openssl(
+    certs: Path, server: str, host: str, client: str, expected: str
+) -> None:
+    def context(purpose: ssl.Purpose, name: str) -> ssl.SSLContext:
+        made = ssl.create_default_context(purpose, cafile=certs / "ca.crt")
+        made.verify_mode = ssl.CERT_REQUIRED
+        if name:
+            made.load_cert_chain(*pair(certs, name))
+        return made
+
+    def exchange() -> None:
+        for _ in range(3):
+            with suppress(ssl.SSLWantReadError):
+                ours.do_handshake()
+                ours.read()
+            with suppress(ssl.SSLError):
+                theirs.do_handshake() if server else down.write_eof()
+
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    ours = context(ssl.Purpose.SERVER_AUTH, client).wrap_bio(down, up, server_hostname=host)
+    theirs = context(ssl.Purpose.CLIENT_AUTH, server).wrap_bio(up, down, server_side=True)
+    with pytest.raises(ssl.SSLError) as raised:
+        exchange()
+    assert expected in explain_tls_error(raised.value, "--ca")
+
+
+def test_reason_that_python_cannot_name() -> None:
+    assert "use http://" in explain_tls_error(ssl.SSLError(1, "[SSL] record layer failure"))
 
 
 @pytest.mark.usefixtures("client_clock")
