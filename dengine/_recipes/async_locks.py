@@ -105,8 +105,8 @@ class AsyncLock(BaseLock):
         except TimeoutError:
             raise self._name.timeout_error() from None
 
-    async def _next_event(self, watch: AsyncWatch) -> None:
-        async with aclosing(watch):
+    async def _next_event(self, key: bytes, since: int, seconds: float) -> None:
+        async with aclosing(self._backend._watch_key(key, since, seconds)) as watch:
             with suppress(TimeoutError, StopAsyncIteration):
                 await watch.__anext__()
 

@@ -300,7 +300,7 @@ class BaseLock(ABC):
         if left <= 0:
             raise self._name.timeout_error()
         try:
-            await self._next_event(self._backend._watch_key(key, since, left))
+            await self._next_event(key, since, left)
         except RequestError:  # the node keeps no history, so poll
             await self._sleep(min(left, RETRY_DELAY_S))
         except UnavailableError:  # no watch is available; the caller polls instead
@@ -332,8 +332,8 @@ class BaseLock(ABC):
         """Wait until we are first in this process's queue. Raise TimeoutError at `end`."""
 
     @abstractmethod
-    async def _next_event(self, watch: Any) -> None:
-        """Wait for one event or for the watch's timeout, then close the watch."""
+    async def _next_event(self, key: bytes, since: int, seconds: float) -> None:
+        """Watch `key` until it changes, the lease is lost or `seconds` have passed."""
 
     @abstractmethod
     async def _sleep(self, seconds: float) -> None: ...
@@ -412,9 +412,15 @@ class Lock(BaseLock):
             if monotonic() >= end:
                 raise self._name.timeout_error()
 
-    async def _next_event(self, watch: Watch) -> None:
-        with watch, suppress(TimeoutError):
-            next(watch, None)
+    async def _next_event(self, key: bytes, since: int, seconds: float) -> None:
+        waits = int(seconds / MAX_WAIT_S) + 1  # between them, see what the renewer has found
+        with self._backend._watch_key(key, since, seconds / waits) as watch:
+            for _ in range(waits):
+                with suppress(TimeoutError):
+                    next(watch, None)
+                    return
+                if self.lost:
+                    return
 
     async def _sleep(self, seconds: float) -> None:
         time.sleep(seconds)  # noqa: ASYNC251 - runs in run_blocking, not in an event loop

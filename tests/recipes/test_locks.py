@@ -22,7 +22,7 @@ import pytest
 
 import dengine
 from dengine import AsyncClient, Client, Engine, errors
-from dengine._recipes import locks
+from dengine._recipes import leases, locks
 from dengine.errors import LeaseLostError, OutcomeUnknownError
 from tests.support.cluster import Cluster, eventually
 from tests.support.engines import run, until
@@ -152,7 +152,7 @@ def test_revoked_lease_fences_off_the_old_holder(holder: Any) -> None:
             assert holder.get("fenced") == b"1"
             assert lock.wait_lost(SOON_S), "the next renewal must detect the loss"
             with pytest.raises(
-                LeaseLostError, match="'taken' was lost.*stop the work that it protects"
+                LeaseLostError, match=r"'taken' was lost.*stop the work that it protects"
             ):
                 lock.check()
             with pytest.raises(LeaseLostError, match="the lock 'taken' was lost because "):
@@ -179,13 +179,17 @@ def test_forked_child_does_not_inherit_a_lock(holder: Any) -> None:
         holder.put("k", "v", fence=lock)
 
 
+@pytest.mark.parametrize("ttl", [1, 600])
 def test_waiter_that_loses_its_lease_queues_again(
-    holder: Any, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    holder: Any, ttl: int, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """It does so after the next renewal, however much of the TTL is left."""
+    for name in ("RENEW_FRACTION", "BATCH_FRACTION"):
+        monkeypatch.setattr(leases, name, getattr(leases, name) / ttl)
     monkeypatch.setattr(locks, "RETRY_DELAY_S", 0.01)
 
     def work() -> None:
-        with holder.lock("place", ttl=1) as lock:
+        with holder.lock("place", ttl=ttl) as lock:
             tokens.append(lock.token)
 
     def waiter() -> int:
@@ -193,7 +197,7 @@ def test_waiter_that_loses_its_lease_queues_again(
         return next((id for id in names if id != lock._lease.id), 0)
 
     tokens: list[int] = []
-    with holder.lock("place") as lock:
+    with holder.lock("place", ttl=10 * ttl) as lock:
         thread = Thread(work)
         gone = eventually("the waiter is queued", waiter, SOON_S)
         holder._revoke(gone, None)
