@@ -28,7 +28,7 @@ BLOCKING = {  # regular expressions, applied in order
 }
 PACKAGES = {  # with further replacements, which are applied first
     "_api": {"`Engine`": "`Store`", r"-> type\[M\]": "-> M"},
-    "typed": {"-> AsyncRangeIterator": "-> Iterator", "import Awaitable": "import Iterator"},
+    "typed": {},
     "cache": {  # the methods of Entries are coroutines for both classes
         r"await (self\._entries\.[\w.]+\((?:[^()]|\([^()]*\))*\))": r"run_blocking(\1)",
         r"(?=from dengine\.errors)": "from dengine._recipes.blocking import run_blocking\n",

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator, MutableMapping
-from itertools import filterfalse
+from itertools import chain, filterfalse, islice
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from dengine._model.arguments import check_key_list
 from dengine._model.codecs import CodecName, checked_codec
 from dengine._model.types import Event, public
-from dengine._recipes.interfaces import AsyncRangeIterator
+from dengine._recipes.interfaces import AsyncRangeIterator, RangeIterator
 from dengine._recipes.locks import WAITERS
 
 T = TypeVar("T")
@@ -125,26 +125,52 @@ class TypedBase(View[T], MutableMapping[str, T]):
     def __len__(self) -> int:
         return int(self.count())
 
-    def _convert_keys(self, keys: Iterator[bytes]) -> Iterator[str]:
-        return map(self._name, filterfalse(is_lock, keys))
+    def _convert_keys(self, keys: RangeIterator[bytes]) -> RangeIterator[str]:
+        return Converted(self._name, keys, filterfalse(is_lock, keys))
 
-    def _convert_pairs(self, convert: Callable[[Any], R], pairs: Iterator[Any]) -> Iterator[R]:
-        return map(convert, (pair for pair in pairs if not is_lock(pair[0])))
+    def _convert_pairs(
+        self, convert: Callable[[Any], R], pairs: RangeIterator[Any]
+    ) -> RangeIterator[R]:
+        return Converted(convert, pairs, (pair for pair in pairs if not is_lock(pair[0])))
+
+
+class Converted(RangeIterator[T]):
+    """The converted `rows`, which are those of `source` without the keys of locks."""
+
+    def __init__(
+        self, convert: Callable[[Any], T], source: RangeIterator[Any], rows: Iterator[Any]
+    ) -> None:
+        self._source, self._first = source, list(islice(rows, 1))
+        self._is_empty = not self._first
+        self._iterator = map(convert, chain(self._first, rows))
+
+    def __iter__(self) -> Iterator[T]:
+        return self._iterator
+
+    def __next__(self) -> T:
+        return next(self._iterator)
+
+    def __bool__(self) -> bool:
+        return not self._is_empty
+
+    def close(self) -> None:
+        self._first.clear()
+        self._source.close()
 
 
 class AsyncTypedBase(View[T]):
     """The iterators of AsyncTyped."""
 
     def _convert_keys(self, keys: AsyncRangeIterator[bytes]) -> AsyncRangeIterator[str]:
-        return Converted(self._name, keys)
+        return AsyncConverted(self._name, keys)
 
     def _convert_pairs(
         self, convert: Callable[[Any], R], pairs: AsyncRangeIterator[Any]
     ) -> AsyncRangeIterator[R]:
-        return Converted(convert, pairs)
+        return AsyncConverted(convert, pairs)
 
 
-class Converted(AsyncRangeIterator[T]):
+class AsyncConverted(AsyncRangeIterator[T]):
     """A range of keys or pairs, converted and without the keys of locks."""
 
     def __init__(self, convert: Callable[[Any], T], rows: AsyncRangeIterator[Any]) -> None:

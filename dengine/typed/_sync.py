@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
 
 from dengine._model.arguments import Duration, Fence, LeaseOrId, pairs_of
 from dengine._model.codecs import decode_error
 from dengine._model.types import public
-from dengine._recipes.interfaces import Watch
+from dengine._recipes.interfaces import RangeIterator, Watch
 from dengine.typed._base import (
     NO_DEFAULT,
     TransactionBase,
@@ -125,7 +125,7 @@ class Typed(TypedBase[T]):
         end: str | None = None,
         limit: int | None = None,
         reverse: bool = False,
-    ) -> Iterator[tuple[str, T]]:
+    ) -> RangeIterator[tuple[str, T]]:
         """Return the (key, value) pairs of a range. See `Database.items`.
 
         After a DecodeError, the iterator continues with the next key.
@@ -141,7 +141,7 @@ class Typed(TypedBase[T]):
         end: str | None = None,
         limit: int | None = None,
         reverse: bool = False,
-    ) -> Iterator[str]:
+    ) -> RangeIterator[str]:
         """Return the keys of a range, in order."""
         found = self._store.keys(**self._range(prefix, start, end), limit=limit, reverse=reverse)
         return self._convert_keys(found)
@@ -154,7 +154,7 @@ class Typed(TypedBase[T]):
         end: str | None = None,
         limit: int | None = None,
         reverse: bool = False,
-    ) -> Iterator[T]:
+    ) -> RangeIterator[T]:
         """Return the values of a range, in key order."""
         found = self._store.items(**self._range(prefix, start, end), limit=limit, reverse=reverse)
         return self._convert_pairs(lambda item: self._item(item)[1], found)

@@ -107,6 +107,25 @@ def test_closing_a_range_ends_it(db, taken):
         assert list(found) == []
 
 
+@pytest.mark.parametrize("name", ["items", "keys", "values"])
+def test_typed_ranges_are_false_if_empty_and_can_be_closed(db, name):
+    if isinstance(db, Blocking):
+        pytest.skip("an async range reads nothing until it is awaited")
+    db.put("l", "2")
+    read = getattr(db.typed("", int), name)
+    with db.lock("job"):
+        assert not read("job")
+        found = read()
+    assert (bool(found), len(list(found)), bool(found)) == (True, 2, True)
+    for taken in (0, 1):
+        found = read()
+        rows = iter(found)
+        for _ in range(taken):
+            next(found)
+        found.close()
+        assert [*rows, *found] == []
+
+
 def test_typed_views_have_the_methods_of_a_dict(db):
     view = unwrapped(db).typed("n/", int | None)
     view = Blocking(view, db._loop) if isinstance(db, Blocking) else view
