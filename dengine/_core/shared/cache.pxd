@@ -3,6 +3,8 @@
 # A hit is as fresh as a read from that node's memory: see store/changes.pxd. When the cache is
 # full, the oldest quarter of its entries is evicted.
 cimport cython
+from cpython.dict cimport PyDict_GetItemWithError
+from cpython.ref cimport PyObject
 from libc.stdint cimport UINT64_MAX, uint64_t
 from posix.time cimport clock_gettime, timespec
 
@@ -41,11 +43,15 @@ cdef class ReadCache(MappedTable):
     cdef int evict(self, bytes key) except -1
 
 
-cdef inline CachedValue lookup(ReadCache cache, bytes key, bint eventual):
-    """Return the key's entry if it is still current, else None."""
-    cdef CachedValue found = <CachedValue>cache.values.get(key)
-    if (found is not None and load_acquire(found.counter) == found.count and is_alive(cache.table)
+cdef inline bint is_current(CachedValue found, ReadCache cache, bint eventual) noexcept:
+    return (load_acquire(found.counter) == found.count and is_alive(cache.table)
             and (found.authoritative or eventual)
-            and (found.expires_us == UINT64_MAX or now_us() < found.expires_us)):
-        return found
-    return None
+            and (found.expires_us == UINT64_MAX or now_us() < found.expires_us))
+
+
+cdef inline PyObject *lookup(ReadCache cache, bytes key, bint eventual) except? NULL:
+    """Return a borrowed reference to the key's current value or to None, or NULL for a miss."""
+    cdef PyObject *found = PyDict_GetItemWithError(cache.values, key)
+    if found != NULL and is_current(<CachedValue>found, cache, eventual):
+        return <PyObject *>(<CachedValue>found).value
+    return NULL

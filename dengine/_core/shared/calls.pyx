@@ -3,6 +3,7 @@
 They build the same commands as the unshared classes, and send them to the node's process. Each
 call returns its result or, for an Engine, a future of it.
 """
+from cpython.ref cimport PyObject
 from libc.stdint cimport uint8_t, uint64_t
 
 from dengine._core.base.interfaces cimport EVENTUAL, LINEARIZABLE, MAX_COMMAND, MAX_KEY, unlikely
@@ -10,7 +11,7 @@ from dengine._core.calls.arguments cimport microseconds, parse_policy
 from dengine._core.calls.engine cimport running_loop, running_loop_marker
 from dengine._core.calls.future cimport done_future
 from dengine._core.calls.writes cimport WriteCalls
-from dengine._core.shared.cache cimport CachedValue, lookup, now_us
+from dengine._core.shared.cache cimport lookup, now_us
 from dengine._core.shared.channel cimport Channel
 from dengine._core.shared.pool cimport Pool
 from dengine._core.shared.request cimport (ALWAYS, CONVERTED, ENTRY, EXISTED, IN_SESSION, NEVER,
@@ -87,10 +88,10 @@ cdef class SharedCalls(WriteCalls):
 
     cdef object get_blocking(self, object key, object default, uint8_t policy):
         cdef bytes k = text(key)
-        cdef CachedValue found = lookup(self._attachment.cache, k, policy == EVENTUAL)
-        if found is None:
+        cdef PyObject *found = lookup(self._attachment.cache, k, policy == EVENTUAL)
+        if found == NULL:
             return self._attachment.exchange(self.read(k, VALUE, default, policy, None))
-        return default if found.value is None else found.value
+        return default if <object>found is None else <object>found
 
     def entry(self, key, *, consistency=None, timeout=None):
         cdef uint8_t policy = self.policy if consistency is None else parse_policy(consistency)
@@ -138,10 +139,10 @@ cdef class StoreCalls(SharedCalls):
     def get(self, key, default=None, *, consistency=None, timeout=None):
         cdef uint8_t policy = LINEARIZABLE if consistency is None else parse_policy(consistency)
         cdef bytes k = text(key)                # repeats `get_blocking`, to save a call per hit
-        cdef CachedValue found = lookup(self._attachment.cache, k, policy == EVENTUAL)
-        if found is None:
+        cdef PyObject *found = lookup(self._attachment.cache, k, policy == EVENTUAL)
+        if found == NULL:
             return self.submit(self.read(k, VALUE, default, policy, timeout))
-        return default if found.value is None else found.value
+        return default if <object>found is None else <object>found
 
     def __getitem__(self, key):
         value = self.get_blocking(key, None, LINEARIZABLE)
@@ -164,10 +165,11 @@ cdef class EngineCalls(SharedCalls):
     def get(self, key, default=None, *, consistency=None, timeout=None):
         cdef bytes k = text(key)
         cdef uint8_t policy = self.policy if consistency is None else parse_policy(consistency)
-        cdef CachedValue found = lookup(self._attachment.cache, k, policy == EVENTUAL)
-        if found is None:
+        cdef PyObject *found = lookup(self._attachment.cache, k, policy == EVENTUAL)
+        if found == NULL:
             return self.submit(self.read(k, VALUE, default, policy, timeout))
-        return done_future(self.channel().loop, default if found.value is None else found.value)
+        value = default if <object>found is None else <object>found   # before `channel` runs Python
+        return done_future(self.channel().loop, value)
 
     def get_eventual(self, key, default=None):
         return self.get_blocking(key, default, EVENTUAL)
