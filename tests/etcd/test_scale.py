@@ -359,9 +359,10 @@ async def handover_seconds(engine: Engine, waiters: int) -> float:
 
 def test_lock_handover_cost_is_independent_of_the_queue_length(tmp_path: Path) -> None:
     async def main() -> None:
-        async with opened(tmp_path) as port:
-            few = await handover_seconds(port.engine, 10)
-            many = await handover_seconds(port.engine, 5000)
+        async with Engine.open(config.single(tmp_path, strategy="MemFirst")) as engine:
+            await engine.wait_leader(timeout=WITHIN_S)
+            few = await handover_seconds(engine, 10)
+            many = await handover_seconds(engine, 5000)
             print(f"a hand-over: {few * 1e6:.0f} us with 10, {many * 1e6:.0f} us with 5,000")
             assert many < 4 * few
 

@@ -172,6 +172,7 @@ with dengine.open(sys.argv[1], strategy="MemFirst", memory_bytes=256 << 20) as s
 
 
 @pytest.mark.long
+@pytest.mark.exclusive
 def test_deleted_values_make_room_for_values_of_any_size(tmp_path: Path) -> None:
     code, out, err = finish(child(REFILL, tmp_path / "s"))
     assert (code, err, out.count("\n")) == (0, "", 4)
