@@ -28,7 +28,8 @@ install = attempt() { DENGINE_MODULES= $(PIP) --config-settings editable_mode=co
                       --editable '$(1)' "$$@"; }; \
           attempt --no-build-isolation --only-binary :all: 2>/dev/null || attempt
 TOOL_EXTRAS := test,lint,wheel
-PYTEST := $(RUN) -m pytest --numprocesses 3 --dist worksteal
+PROCESSES = 3
+PYTEST = $(RUN) -m pytest --numprocesses $(PROCESSES) --dist worksteal
 
 export DENGINE_BUILD
 
@@ -58,6 +59,8 @@ start-nginx: ## run Nginx in front of the three nodes (config/nginx.conf)
 test: $(BUILT_TESTS) $(INSTALLED) ## run the tests, except the long ones: TESTS=tests/http
 	$(PYTEST) -m "not long" $(TESTS)
 
+# These spend much of their time waiting for timeouts.
+test-long: PROCESSES = 4
 test-long: $(BUILT_TESTS) $(INSTALLED) ## run the tests that take several seconds each: TESTS=
 	$(PYTEST) -m long $(TESTS)
 

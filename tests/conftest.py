@@ -54,6 +54,7 @@ LONG = (
     "tests/store/test_corruption.py",
     "tests/life/",
     "tests/node/test_membership.py",
+    "tests/pure/test_wheel.py::test_contract_suite",
     "tests/torture/",
 )
 WORKERS = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
@@ -189,15 +190,28 @@ def pytest_ignore_collect(collection_path: Path) -> bool | None:
     return True if COUNTED and not wanted else None
 
 
+def spread(items: list[pytest.Item]) -> list[pytest.Item]:
+    """Order the tests for xdist, which gives each worker a consecutive share of them.
+
+    Exclusive tests come first, while the other workers have no long one for them to wait for.
+    """
+    first = [item for item in items if item.get_closest_marker("exclusive")]
+    others = [item for item in items if item not in first]
+    long = [item for item in others if item.nodeid.startswith(LONG)]
+    rest = iter([item for item in others if not item.nodeid.startswith(LONG)])
+    order: list[pytest.Item] = []
+    for i in range(WORKERS):
+        share = (len(items) - len(order)) // (WORKERS - i)
+        own = [*(first[i::WORKERS] or islice(rest, 1)), *long[i::WORKERS]]
+        order += [*own, *islice(rest, max(0, share - len(own)))]
+    assert len(order) == len(items)
+    return order
+
+
+@pytest.hookimpl(trylast=True)  # after -m and -k have selected the tests
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     if WORKERS > 1:
-        long = [item for item in items if item.nodeid.startswith(LONG)]
-        rest = iter([item for item in items if not item.nodeid.startswith(LONG)])
-        order: list[pytest.Item] = []
-        for i in range(WORKERS):
-            order += long[i::WORKERS]
-            order += islice(rest, len(items) * (i + 1) // WORKERS - len(order))
-        items[:] = order
+        items[:] = spread(items)
     if not COMPILED:
         return
     from tests.sim.live import COUNTED

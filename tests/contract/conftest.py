@@ -1,6 +1,7 @@
 """The `db` fixture: an empty store with the state machine "bank", for each class and transport."""
 
 from contextlib import ExitStack, contextmanager
+from functools import cache
 
 import pytest
 
@@ -93,8 +94,23 @@ def opened(variant, request, directory):
             yield Blocking(inner, loop)
 
 
+@pytest.fixture(scope="module")
+def served(request, tmp_path_factory):
+    """Return the directory of a shared variant. Its helper process runs for a whole test file."""
+
+    @cache
+    def directory_of(variant):
+        directory = tmp_path_factory.mktemp("shared") / "data"
+        stack.enter_context(opened(variant, request, directory))
+        return directory
+
+    with ExitStack() as stack:
+        yield directory_of
+
+
 @pytest.fixture(params=VARIANTS)
-def db(request, tmp_path):
-    with opened(request.param, request, tmp_path / "data") as found:
+def db(request, tmp_path, served):
+    directory = served(request.param) if request.param.endswith("shared") else tmp_path / "data"
+    with opened(request.param, request, directory) as found:
         found.delete_range(start=b"\0")
         yield found

@@ -126,10 +126,6 @@ def asan(short: bool, seconds: int) -> list[str]:
         "asan",
         "-m",
         "pytest",
-        "-p",
-        "no:cacheprovider",
-        "-o",
-        "addopts=-q",
         "--capture=sys",
         *(ASAN_SHORT if short else ASAN_TESTS),
     ):
