@@ -138,6 +138,9 @@ def test_protocol_is_recognized_from_single_bytes(node: Gateways) -> None:
 
 
 def test_installation_without_grpc_says_so(tmp_path: Path) -> None:
+    def warnings() -> int:
+        return node.log.read_text().count("libnghttp2-dev")
+
     cluster = Gateways(tmp_path, 1)
     node = cluster.nodes[1]
     (node.directory / "without.py").write_text(
@@ -159,10 +162,11 @@ def test_installation_without_grpc_says_so(tmp_path: Path) -> None:
             lambda: call(cluster.ports[1], "kv/put", key="aw==").status == 200,
             WITHIN_S,
         )
+        eventually("a warning at startup", lambda: warnings() == 1, WITHIN_S)
         with Channel(cluster.ports[1]) as channel, pytest.raises(ConnectionError):
             list(iter(channel.pump, 0))
         assert b"has no gRPC" in (channel.goaway or b"")
-        eventually("a warning", lambda: "libnghttp2-dev" in node.log.read_text(), WITHIN_S)
+        eventually("another for the client", lambda: warnings() == 2, WITHIN_S)
     finally:
         cluster.stop()
 

@@ -75,6 +75,8 @@ class EtcdPort(Collector):
                 self.http,
                 lambda: not health.stopping and node.is_ready(),
             ).server
+        if self.grpc is None:
+            logger.warning("the etcd port serves only JSON: %s", NO_GRPC)
         self.recorder = (
             Recorder(gateway.operations.deletions, node) if (config.watch.history_bytes) else None
         )
