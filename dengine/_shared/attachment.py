@@ -19,7 +19,7 @@ from dengine._core.shared.channel import Channel
 from dengine._core.shared.link import Disconnected, Link
 from dengine._core.shared.pool import Pool, start_stream
 from dengine._node.datadir import has_node, read_meta
-from dengine._shared.handshake import PROTOCOL, NotListening, Welcome, greet
+from dengine._shared.handshake import PROTOCOL, NotListening, Welcome, greet, may_be_busy
 from dengine._shared.launch import HelperDied, claim, start_helper
 from dengine._shared.options import Options, check_agreement
 from dengine._system.clock import monotonic
@@ -155,10 +155,11 @@ class Attachment(Pool):
                     if (deaths := deaths + 1) == MAX_DEATHS:
                         raise StorageError(str(error)) from None
                 except LockedError as error:  # at first, it may be a helper that is just starting
-                    if locked or error.here:
-                        lock_wait.next_delay(error)
-                        time.sleep(LOCKED_DELAY_S)
-                    locked, began = True, monotonic() if opening else began
+                    if error.here or not may_be_busy(self.directory):
+                        if locked or error.here:
+                            lock_wait.next_delay(error)
+                            time.sleep(LOCKED_DELAY_S)
+                        locked, began = True, monotonic() if opening else began
             except OSError as error:
                 raise unusable(self.directory, error) from None
             check()

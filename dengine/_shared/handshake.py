@@ -12,12 +12,13 @@ from __future__ import annotations
 import errno
 import os
 import socket
+import stat
 import struct
 from collections.abc import Callable
 from typing import NamedTuple
 
 from dengine._model.names import SOCKET_FILE
-from dengine._system.backend import NO_SIGNAL, peer_user
+from dengine._system.backend import NO_SIGNAL, PORTABLE, peer_user
 from dengine._system.unix import address_of
 
 MAGIC = b"\0dengine"
@@ -41,7 +42,7 @@ class Welcome(NamedTuple):
 
 
 class NotListening(Exception):
-    """No process has the directory's socket open."""
+    """No process has the directory's socket open; but see `may_be_busy`."""
 
 
 def greet(directory: str, handle: bytes, check: Callable[[], object]) -> Welcome | None:
@@ -77,6 +78,17 @@ def greet(directory: str, handle: bytes, check: Callable[[], object]) -> Welcome
         finally:
             for fd in fds:
                 os.close(fd)
+
+
+def may_be_busy(directory: str) -> bool:
+    """Return whether a locked directory may have a shared node although `greet` found none.
+
+    macOS refuses a connection when the backlog is full. An unshared store has no socket.
+    """
+    try:
+        return PORTABLE and stat.S_ISSOCK(os.lstat(os.path.join(directory, SOCKET_FILE)).st_mode)
+    except OSError:
+        return False
 
 
 def receive(

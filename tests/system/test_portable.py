@@ -177,6 +177,39 @@ with ports._bind("127.0.0.1", 0) as held:
     )
 
 
+def test_shared_store_does_not_rely_on_msg_dontwait(tmp_path: Path) -> None:
+    """macOS ignores it when sending, so a full socket would block the event loop."""
+    program = """
+import asyncio, os, sys, dengine
+value = os.urandom(1_000_000)
+async def main():
+    async with dengine.connect_async(sys.argv[1]) as engine:
+        await engine.put("b", await engine.get("a"))
+        print({os.get_blocking(link.fd) for link in engine._attachment.links})
+with dengine.connect(sys.argv[1]) as store:
+    store["a"] = value
+    asyncio.run(main())
+    assert store["b"] == value
+"""
+    assert output_of(program, tmp_path) == "{False}"
+
+
+def test_shared_store_with_a_full_backlog_is_waited_for(tmp_path: Path) -> None:
+    """Where Linux reports EAGAIN, macOS refuses the connection."""
+    program = """
+import errno, socket, sys, dengine
+refusals, connect = [OSError(errno.ECONNREFUSED, "")] * 2, socket.socket.connect
+def busy(*arguments):
+    if refusals:
+        raise refusals.pop()
+    connect(*arguments)
+socket.socket.connect = busy
+print(dengine.open(sys.argv[1], shared=True, lock_timeout=0).add("n"), refusals)
+"""
+    with dengine.connect(tmp_path):
+        assert output_of(program, tmp_path) == "1 []"
+
+
 def test_a_port_for_other_machines_is_refused(tmp_path: Path) -> None:
     """The port is bound, but nothing listens on it."""
     done = subprocess.run(

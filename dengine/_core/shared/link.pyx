@@ -19,6 +19,7 @@ from sys import modules
 from msgspec import msgpack
 
 from dengine._model.remote_errors import unpack_error
+from dengine._system.backend import PORTABLE
 
 cdef extern from "<sys/socket.h>" nogil:
     int MSG_DONTWAIT, MSG_NOSIGNAL, SHUT_RDWR, SOL_SOCKET, SO_RCVTIMEO, SO_SNDTIMEO
@@ -27,10 +28,23 @@ cdef extern from "<sys/socket.h>" nogil:
     int setsockopt(int fd, int level, int name, const void *value, unsigned int size)
     int shutdown(int fd, int how)
 
+cdef extern from "<poll.h>" nogil:
+    struct pollfd:
+        int fd
+        short events
+        short revents
+    short POLLIN, POLLOUT
+    int poll(pollfd *fds, unsigned int n, int timeout_ms)
+
 cdef enum:
     WAIT_US = 100000
     BUFFER = 16 << 10           # bytes; the initial size, and the least that a receive asks for
     KEPT_BUFFER = 256 << 10
+
+# On a blocking socket, one system call waits and receives. But macOS ignores MSG_DONTWAIT when
+# sending, so the portable backend uses a non-blocking socket and poll().
+cdef bint BLOCKING = not PORTABLE
+cdef int NO_WAIT = MSG_DONTWAIT if BLOCKING else 0
 
 
 class Disconnected(Exception):
@@ -55,7 +69,7 @@ cdef class Link:
         self.fd = fd
         self.inode = socket_inode(fd)
         self.cache = cache
-        os.set_blocking(fd, True)               # so that one system call waits and receives
+        os.set_blocking(fd, BLOCKING)
         setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &wait, sizeof(wait))
         setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &wait, sizeof(wait))
 
@@ -80,7 +94,7 @@ cdef class Link:
         self.start = self.end = 0
 
     cdef Py_ssize_t send_some(self, const char *data, size_t n, bint wait) except -1:
-        cdef Py_ssize_t sent = send(self.fd, data, n, MSG_NOSIGNAL | MSG_DONTWAIT)
+        cdef Py_ssize_t sent = send(self.fd, data, n, MSG_NOSIGNAL | NO_WAIT)
         cdef int error = errno
         if unlikely(sent < 0) and error == EAGAIN and wait and not uses_gevent():
             with nogil:
@@ -90,7 +104,7 @@ cdef class Link:
 
     cdef Py_ssize_t receive_some(self, bint wait) except -1:
         cdef Py_ssize_t n
-        cdef int error, flags = 0 if wait and not uses_gevent() else MSG_DONTWAIT
+        cdef int error, flags = 0 if wait and not uses_gevent() else NO_WAIT
         if self.start:
             memmove(self.buffer, self.buffer + self.start, self.end - self.start)
             self.start, self.end = 0, self.end - self.start
@@ -104,14 +118,18 @@ cdef class Link:
         return n
 
     cdef int not_ready(self, int error, bint wait, bint sending) except -1:
+        cdef pollfd wanted = pollfd(self.fd, POLLOUT if sending else POLLIN, 0)
         if error != EAGAIN and error != EINTR:
             raise Disconnected
         if wait and uses_gevent():
             from gevent import select
 
-            poll = select.poll()
-            poll.register(self.fd, select.POLLOUT if sending else select.POLLIN)
-            poll.poll(WAIT_US // 1000)
+            poller = select.poll()
+            poller.register(self.fd, select.POLLOUT if sending else select.POLLIN)
+            poller.poll(WAIT_US // 1000)
+        elif wait and not BLOCKING:
+            with nogil:
+                poll(&wanted, 1, WAIT_US // 1000)
         return PyErr_CheckSignals() if wait else 0
 
     cdef const ResponseHead *take(self) noexcept:
