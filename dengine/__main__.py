@@ -1,5 +1,6 @@
 """Entry point of `dengine` and `python -m dengine`. The commands are in `dengine.cli`."""
 
+import atexit
 import gc
 import io
 import sys
@@ -11,6 +12,7 @@ GC_THRESHOLD = 100_000  # more objects than importing all modules allocates, so 
 
 def main() -> None:
     gc.set_threshold(GC_THRESHOLD)
+    atexit.register(gc.freeze)  # collecting the modules takes a tenth of a short command's time
     from dengine.cli import root
 
     occupy()  # before any long-lived file can take over a closed standard descriptor

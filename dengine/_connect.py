@@ -55,9 +55,12 @@ def connect(url: Url) -> Store | Client:
 
         return Client(endpoints, **options)
     require_core(f"a local store ({directory})")
-    from dengine.store import open_store  # lazy, so that a client never loads the engine
+    from dengine._shared.launch import early_helper
 
-    return open_store(directory, shared=True, **options)
+    with early_helper(directory):
+        from dengine.store import open_store  # lazy, so that a client never loads the engine
+
+        return open_store(directory, shared=True, **options)
 
 
 def connect_async(url: Url) -> Engine | AsyncClient:
@@ -69,8 +72,9 @@ def connect_async(url: Url) -> Engine | AsyncClient:
         return AsyncClient(endpoints, **options)
     require_core(f"a local store ({directory})")
     from dengine._shared.attachment import Attachment
-    from dengine._shared.options import STRATEGY, options_of, required
+    from dengine._shared.options import options_of, required
     from dengine.config import single
+    from dengine.config._schema import STRATEGY
     from dengine.engine import Engine
     from dengine.engine._shared import NOT_STARTED, SharedEngine
 

@@ -1,4 +1,4 @@
-"""The watches of Store and Engine, on top of the core's watchers."""
+"""The watch of an Engine, on top of the core's watchers."""
 
 from __future__ import annotations
 
@@ -6,17 +6,13 @@ import asyncio
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Self
 
-from dengine._core.calls.watch import TaskWatcher, ThreadWatcher
+from dengine._core.calls.watch import TaskWatcher
 from dengine._model.types import Event
-from dengine._recipes.interfaces import AsyncWatch, Watch
+from dengine._recipes.interfaces import AsyncWatch
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
     from dengine._core.store.batch import _Bytes as Bytes
-
-
-class StoreWatch(ThreadWatcher, Watch):
-    """The watch that `Store.watch` returns."""
 
 
 class EngineWatch(TaskWatcher, AsyncWatch):

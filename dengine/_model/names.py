@@ -1,4 +1,4 @@
-"""File names, key names and media types that both clients and servers use."""
+"""Names of files, keys, media types and environment variables that several packages use."""
 
 ADMIN_TOKEN_FILE = "admin.token"  # the operator's access token, in the node's data directory
 SOCKET_FILE = "socket"  # in the data directory of a shared store or of `dengine serve`
@@ -10,3 +10,6 @@ DELETIONS_FILE = "deletions"  # lets etcd watches resume after a restart
 # lock "a" covers neither the keys of lock "a/b" nor ordinary keys.
 WAITERS = b"/lock@"
 MSGPACK = "application/msgpack"
+# The environment variables with a client's credentials.
+TOKEN, TOKEN_FILE = "DENGINE_ACCESS_TOKEN", "DENGINE_TOKEN_FILE"
+CA, CERTIFICATE, KEY = "DENGINE_CA", "DENGINE_CERTIFICATE", "DENGINE_KEY"

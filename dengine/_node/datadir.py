@@ -21,15 +21,15 @@ import errno
 import logging
 import os
 import resource
-import secrets
 import socket
 import stat
 import threading
 import time
 import uuid
 import weakref
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
+
+from msgspec import Struct, field
 
 from dengine._core.base.digest import hashed
 from dengine._core.base.kernel import free_bytes
@@ -84,11 +84,10 @@ _instances: weakref.WeakSet[Directory] = weakref.WeakSet()
 
 def random_id() -> int:
     """Return a random non-zero 63-bit id."""
-    return secrets.randbits(63) | 1
+    return int.from_bytes(os.urandom(8)) >> 1 | 1
 
 
-@dataclass(kw_only=True)
-class Setup:
+class Setup(Struct, kw_only=True):
     """The parameters with which the core opens a directory."""
 
     node: int
@@ -208,7 +207,7 @@ def kernel_boot_id() -> bytes:
         with open("/proc/sys/kernel/random/boot_id") as file:
             return uuid.UUID(file.read().strip()).bytes
     except (OSError, ValueError):
-        return secrets.token_bytes(16)
+        return os.urandom(16)
 
 
 def raise_file_limit() -> None:
@@ -359,7 +358,7 @@ class Directory:
         driver.core.memory.on_warning = lambda text: log.warning("%s", text)
         if setup.memory_bytes:
             driver.core.memory.enable(
-                setup.memory_bytes, cgroups.memory_files(), bytes(cgroups.PROC / "meminfo")
+                setup.memory_bytes, cgroups.memory_files(), os.fsencode(f"{cgroups.PROC}/meminfo")
             )
         return driver
 

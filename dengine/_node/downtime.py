@@ -11,7 +11,6 @@ import logging
 import os
 import re
 from contextlib import suppress
-from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from dengine._core.base.digest import hashed
@@ -114,8 +113,8 @@ def boot_clock_id(boot_id: bytes) -> bytes:
     """Return an ID that is the same wherever the time since boot is, or b"" if there is none."""
     if PORTABLE:
         return b""
-    with suppress(OSError):  # a container may have a time namespace
-        boot_id += Path("/proc/self/timens_offsets").read_bytes()
+    with suppress(OSError), open("/proc/self/timens_offsets", "rb") as offsets:
+        boot_id += offsets.read()  # a container may have a time namespace
     return hashed(boot_id, 8).hex().encode()
 
 

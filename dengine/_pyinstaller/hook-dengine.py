@@ -24,7 +24,6 @@ hiddenimports = [
     "lz4.block",
     "msgspec.json",
     "os",
-    "random",
     "re",
     "reprlib",
     "socket",

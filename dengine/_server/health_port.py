@@ -6,29 +6,25 @@ The routes are in dengine/_server/http/health.py.
 from __future__ import annotations
 
 import asyncio
-import logging
 import socket
 from contextlib import suppress
-from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from dengine._core.calls.engine import EngineBase
 from dengine._node.ports import drop_sockets
 from dengine._node.transport import listen
 from dengine._security.audit import Audit
-from dengine._security.tokens import create_operator_token
+from dengine._server.application import create_admission, host_names
 from dengine._server.http.admission import Admission
 from dengine._server.http.health import STALLED_MS, Health
 from dengine._server.http.page.view import SAMPLE_S
 from dengine._system.backend import PORTABLE
-from dengine.config import Config, split_address
+from dengine.config import Config
 
 if TYPE_CHECKING:
     from dengine._core.http.server import HttpServer
     from dengine._node.node import Node
     from dengine._node.transport import Listener
-
-log = logging.getLogger("dengine.server")
 
 BACKLOG = 1024  # connections waiting to be accepted
 
@@ -112,41 +108,3 @@ def create_engine(
         can_fail_over,
     )
     return engine
-
-
-def create_admission(
-    engine: EngineBase, node: Node, config: Config, host: str = ""
-) -> Admission | None:
-    """Return the access control, or None if it is off. Warn if it is off on a non-local host."""
-    host = host or config.http.host
-    if config.access.required:
-        admission = Admission(
-            engine,
-            create_operator_token(node.files),
-            eventual=(config.raft.read_consistency.default_policy == "EventualRead"),
-        )
-        node.on_role.append(admission.guard.invalidate)
-        return admission
-    if not is_local(host):
-        log.warning(
-            "anyone who can reach %s can read and change all data and remove nodes; set "
-            "access.required, or keep that network private",
-            host,
-        )
-    return None
-
-
-def is_local(host: str) -> bool:
-    """Return whether the host is a loopback address."""
-    with suppress(ValueError):
-        return ip_address(host).is_loopback
-    return host.lower() == "localhost"
-
-
-def host_names(config: Config, host: str = "") -> frozenset[str]:
-    """Return the names that browsers may use for this node: configured ones and the host name."""
-    members = (split_address(member.address)[0] for member in config.cluster.initial_cluster)
-    return frozenset(
-        name.lower()
-        for name in (host or config.http.host, socket.gethostname(), *members, *config.http.names)
-    )

@@ -2,13 +2,17 @@
 
 dengine/_shared/launch.py starts it. It detaches itself from its parent, logs to DIR/node.log, and
 exits when its last handle is closed, or soon after all its users have died. It may outlive
-its starter's working directory and installation, so it loads everything before it serves.
+its starter's working directory and installation, so it loads all it needs before it serves.
 """
 
 from __future__ import annotations
 
-import asyncio
 import gc
+
+if __name__ == "__main__":
+    gc.disable()  # until everything is loaded, which leaves hardly any garbage
+
+import asyncio
 import json
 import logging
 import os
@@ -25,20 +29,18 @@ import uvloop
 
 from dengine import config as configuration
 from dengine._core.calls.engine import EngineBase
-from dengine._machines.worker import Worker, load_machines
 from dengine._model.names import LOG_FILE
 from dengine._model.remote_errors import explainers, pack_error
 from dengine._node import ports
 from dengine._node.datadir import raise_file_limit
 from dengine._node.join import cluster_to_join
 from dengine._node.node import Node
-from dengine._server.health_port import HealthPort, create_admission
-from dengine._server.http import page
-from dengine._server.service import application_server
+from dengine._server.application import application_server, create_admission
 from dengine._server.shared import SharedServer
 from dengine._shared.launch import PID, REPORT, helper_user, is_reserved
 from dengine._shared.options import Options
 from dengine._system import logs
+from dengine._system.backend import PORTABLE
 from dengine._system.dirlock import printable
 from dengine._system.files import Files
 from dengine._system.fork import close_other_descriptors
@@ -58,8 +60,6 @@ OWN_LOG = LOG_TITLE + rb"|(?s:.*?) node=\d+ term=\d+ "  # the logs of 0.3 have n
 CHECK_S = 0.5
 IDLE_CHECKS = 4  # in a row without a user, after which the helper exits
 GC_THRESHOLD = 100_000
-# What would otherwise be imported on first use.
-LAZY_MODULES = "concurrent.futures.thread", "encodings.idna", "tempfile"
 
 
 class Helper:
@@ -97,6 +97,8 @@ class Helper:
 
     async def open(self, stack: ExitStack) -> None:
         if self.config.machines:
+            from dengine._machines.worker import Worker, load_machines  # see `preload`
+
             worker = Worker(load_machines(self.config.machines))
             stack.callback(worker.close)
             self.runner = worker.runner
@@ -147,6 +149,8 @@ class Helper:
         if config.access.required or self.options.health is not None:
             self.admission = create_admission(self.engine, node, config, host)
         if self.options.health is not None:
+            from dengine._server.health_port import HealthPort  # see `preload`
+
             [port] = await ports.hold(ports.engine_port(config, *self.options.health), one=True)
             ports.ready(stack.enter_context(port))
             health = HealthPort(node, config, None, self.engine, self.admission, host=host)
@@ -243,6 +247,21 @@ def detach() -> tuple[Options, socket.socket]:
     return options, starter
 
 
+def preload(options: Options) -> None:
+    """Load what would otherwise be loaded on first use, perhaps as a user who cannot read it."""
+    import_module("concurrent.futures.thread")
+    import_module("encodings.idna")
+    if PORTABLE:
+        import_module("tempfile")
+    if options.settings["machines"]:
+        import_module("dengine._machines.worker")
+    if options.health is not None:
+        import_module("dengine._server.health_port")
+        page = import_module("dengine._server.http.page")
+        for name in ("page.html", *page.FILES):
+            page.read(name)
+
+
 def drop_root(files: Files, options: Options) -> None:
     """Root must neither import what another user's node named, nor leave files that lock it out."""
     if os.geteuid() == 0 and options.user is not None and options.user[0] != 0:
@@ -294,10 +313,7 @@ async def serve(files: Files, options: Options, starter: socket.socket) -> int:
 
 def main(directory: str) -> Any:
     options, starter = detach()
-    for name in LAZY_MODULES:
-        import_module(name)
-    for name in ("page.html", *page.FILES):
-        page.read(name)
+    preload(options)
     files = Files(directory)
     drop_root(files, options)
     os.umask(0o077)
@@ -309,6 +325,7 @@ def main(directory: str) -> Any:
     raise_file_limit()
     gc.freeze()
     gc.set_threshold(GC_THRESHOLD, 10, 10)
+    gc.enable()
     status = uvloop.run(serve(files, options, starter))
     with suppress(OSError):
         sys.stdout.flush()

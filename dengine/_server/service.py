@@ -19,27 +19,17 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import uvloop
 from prometheus_client import Gauge
 
-from dengine._core.http.access import Guard
 from dengine._core.http.server import HttpServer
-from dengine._core.node.driver import Driver
-from dengine._model.arguments import CONSISTENCIES
 from dengine._node import ports
 from dengine._node.datadir import Directory, raise_file_limit
 from dengine._node.join import cluster_to_join
 from dengine._node.node import Node
 from dengine._node.transport import listen
 from dengine._security.tls import identity_of
-from dengine._server.health_port import (
-    BACKLOG,
-    HealthPort,
-    create_admission,
-    create_engine,
-    host_names,
-)
-from dengine._server.http.idempotency import HANDSHAKES, safe_timeouts
-from dengine._server.http.routes import Routes
+from dengine._server.application import application_server, create_admission, http_server
+from dengine._server.health_port import BACKLOG, HealthPort, create_engine
+from dengine._server.http.idempotency import HANDSHAKES
 from dengine._server.response_memory import response_memory
-from dengine._server.route_table import client_routes
 from dengine._server.shared import SharedServer
 from dengine._shared.launch import reserve
 from dengine._shared.options import options_of
@@ -52,11 +42,9 @@ from dengine.config import Config
 from dengine.errors import ConfigError, Error, LockedError, RemovedError
 
 if TYPE_CHECKING:
-    from dengine._core.calls.engine import EngineBase
     from dengine._machines.async_runner import AsyncRunner
     from dengine._node.transport import Listener
     from dengine._server.etcd.port import EtcdPort
-    from dengine._server.http.admission import Admission
     from dengine._server.http.tracing import Spans
 
 KEEPALIVE_S = 15  # idle time before the first TCP keep-alive probe, and between probes
@@ -414,71 +402,6 @@ def start_tracing(config: Config, stack: contextlib.ExitStack) -> "Spans":
         ) from None
     stack.callback(provider.close)
     return Spans(provider.tracer)
-
-
-def application_server(
-    config: Config,
-    engine: "EngineBase",
-    runner: "AsyncRunner | None",
-    admission: "Admission | None",
-    limit: int,
-    max_watches: int,
-    spans: "Spans | None" = None,
-) -> HttpServer:
-    """Build the server of the HTTP API."""
-    router = Routes(client_routes(engine, config, max_watches, runner, admission), None, admission)
-    return http_server(
-        config,
-        limit,
-        router.find,
-        engine._driver,
-        None if admission is None else admission.guard,
-        spans,
-    )
-
-
-def http_server(
-    config: Config,
-    limit: int,
-    find: Any,
-    driver: Driver | None = None,
-    guard: Guard | None = None,
-    spans: "Spans | None" = None,
-) -> HttpServer:
-    """Build an HttpServer from the configuration. With a driver it also serves single keys."""
-    http, limits = config.http, config.limits
-    idle, late = safe_timeouts(http.idle_timeout_ms, http.idempotency_retention_ms)
-    if idle < http.idle_timeout_ms:
-        logger.info(
-            "closing idle connections after %d ms instead of http.idle_timeout_ms = %d: "
-            "with http.idempotency_retention_ms = %d, a longer timeout could let a "
-            "delayed write be applied twice",
-            idle,
-            http.idle_timeout_ms,
-            http.idempotency_retention_ms,
-        )
-    return HttpServer(
-        driver,
-        find=find,
-        memory=response_memory(),
-        default_policy=CONSISTENCIES.index(config.raft.read_consistency.default_consistency),
-        request_timeout_us=http.request_timeout_ms * 1000,
-        idle_timeout_ms=idle,
-        late_ms=late,
-        header_timeout_ms=http.header_timeout_ms,
-        max_connections=limit,
-        max_pipeline=http.max_pipeline,
-        max_line_bytes=http.max_line_bytes,
-        max_header_bytes=http.max_header_bytes,
-        max_headers=http.max_headers,
-        max_body_bytes=http.max_body_bytes,
-        max_key_bytes=limits.key_bytes,
-        max_value_bytes=limits.value_bytes,
-        waiting_bytes=limits.waiting_bytes,
-        names=host_names(config),
-        guard=guard,
-        trace=spans,
-    )
 
 
 def export_response_memory(health_port: HealthPort) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import os
 import threading
@@ -10,7 +9,7 @@ import time
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec import msgpack
 
@@ -18,9 +17,10 @@ from dengine._core.shared.cache import ReadCache
 from dengine._core.shared.channel import Channel
 from dengine._core.shared.link import Disconnected, Link
 from dengine._core.shared.pool import Pool, start_stream
+from dengine._model.remote_errors import unpack_error
 from dengine._node.datadir import has_node, read_meta
 from dengine._shared.handshake import PROTOCOL, NotListening, Welcome, greet, may_be_busy
-from dengine._shared.launch import HelperDied, claim, start_helper
+from dengine._shared.launch import REPORT, launch
 from dengine._shared.options import Options, check_agreement
 from dengine._system.clock import monotonic
 from dengine._system.dirlock import (
@@ -31,6 +31,7 @@ from dengine._system.dirlock import (
     unusable,
 )
 from dengine._system.exit_hooks import after_exit_handlers
+from dengine._system.limits import inherited_limits
 from dengine._system.stdio import hold
 from dengine.errors import (
     ArgumentError,
@@ -44,6 +45,9 @@ from dengine.errors import (
 )
 from dengine.version import VERSION
 
+if TYPE_CHECKING:
+    import asyncio
+
 CACHE_BYTES = 32 << 20
 CONNECT_S = 60.0  # for a node that another process is starting, or that is paused
 LEAVE_S = 5.0  # for the node to confirm that a handle has closed
@@ -54,6 +58,10 @@ MIN_DELAY_S, MAX_DELAY_S = 0.005, 1.0
 LOCKED_DELAY_S = 0.25  # between helpers while an unshared store has the directory open
 MAX_DEATHS = 3  # of helpers in a row, before their cause is reported
 _attachments: weakref.WeakSet[Attachment] = weakref.WeakSet()
+
+
+class HelperDied(StorageError):
+    """The helper exited without a report."""
 
 
 class Attachment(Pool):
@@ -194,10 +202,24 @@ class Attachment(Pool):
             return False
         if locked := own_lock_error(self.directory):
             raise locked
-        with claim(self.directory, waited_s) as claimed:
-            if claimed:
-                start_helper(self.directory, self.options, check)
-            return claimed
+        try:
+            helper = launch(self.directory, waited_s)
+        except OSError as cause:
+            raise unusable(self.directory, cause) from None
+        with helper:
+            if not helper.claimed:
+                return False
+            output = helper.run(json.dumps(self.options).encode(), check)
+        text, reported, error = output.partition(REPORT)
+        if not reported:
+            why = text.decode(errors="replace").strip().rpartition("\n")[2] or "it was killed"
+            raise HelperDied(
+                f"the process that runs {printable(self.directory)} could not start: {why}; "
+                f"see node.log in that directory{inherited_limits()}"
+            )
+        if error:
+            raise unpack_error(error)
+        return True
 
     def _accept(self, welcome: Welcome) -> Link:
         try:
@@ -340,18 +362,6 @@ def in_thread(
             loop.call_soon_threadsafe(done, *outcome)
 
     threading.Thread(target=run, name="dengine-attach", daemon=True).start()
-
-
-async def to_thread(work: Callable[[], Any]) -> Any:
-    """Await `work` in a new thread."""
-
-    def done(result: Any, error: Exception | None) -> None:
-        if not future.done():
-            future.set_result(result) if error is None else future.set_exception(error)
-
-    future = asyncio.get_running_loop().create_future()
-    in_thread(future.get_loop(), work, done)
-    return await future
 
 
 def _after_fork() -> None:

@@ -4,13 +4,14 @@ The helper's standard streams are one socket. It reads its options from there as
 writes back PID and REPORT, followed by an exception if it could not start. Any number of helpers
 may be started at once, since only one gets the directory's lock. Locks on DIR/start keep that
 number low, and make a helper give way to `dengine serve`.
+
+Whatever this module imports delays `early_helper`.
 """
 
 from __future__ import annotations
 
 import errno
 import fcntl
-import json
 import os
 import re
 import signal
@@ -21,28 +22,80 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 
-from dengine._model.names import START_FILE
-from dengine._model.remote_errors import unpack_error
+from dengine._model.names import SOCKET_FILE, START_FILE
 from dengine._shared.handshake import WAIT_S
-from dengine._shared.options import Options
 from dengine._system.backend import NO_SIGNAL
-from dengine._system.dirlock import printable, unusable
 from dengine._system.files import Files
-from dengine._system.limits import inherited_limits
 from dengine._system.ownership import owner_of
-from dengine.errors import ConfigError, StorageError
+from dengine._system.stdio import hold
+from dengine.errors import ConfigError, Error, StorageError
 
 HELPER = "dengine._server.helper"
 REPORT = b"\0report\0"
 PID = b"\0pid %b\n"
+ANY_PID = PID % rb"(\d+)"
 REAP_S = 0.2  # between checks whether a helper that this process adopted has exited
 CLAIM_S = 2  # how long one process may take to start a helper before another one tries too
 _claims: set[tuple[str, int]] = set()  # of this process, whose threads lockf does not tell apart
+_early: dict[str, Launch] = {}  # by directory
 os.register_at_fork(after_in_child=_claims.clear)
+os.register_at_fork(after_in_child=_early.clear)
 
 
-class HelperDied(StorageError):
-    """The helper exited without a report."""
+class Launch(ExitStack):
+    """A claim to start a helper and, if it was granted, the process, which waits for its options.
+
+    Closing it releases the claim, and ends a helper that has not detached itself.
+    """
+
+    def __init__(self, directory: str, waited_s: float) -> None:
+        super().__init__()
+        self.output = bytearray()
+        with ExitStack() as stack:
+            self.claimed = stack.enter_context(claim(directory, waited_s))
+            if self.claimed:
+                self.channel, theirs = socket.socketpair()
+                stack.enter_context(self.channel)
+                with theirs:
+                    os.set_blocking(theirs.fileno(), True)
+                    stack.callback(self._reap, spawn(directory, theirs.fileno()))
+            self.push(stack.pop_all())
+
+    def run(self, options: bytes, check: Callable[[], object]) -> bytes:
+        """Send the options, and return the output and report. `check` raises to give up."""
+        self.channel.settimeout(WAIT_S)
+        exchange(self.channel, options + b"\n", self.output, check)
+        return re.sub(ANY_PID, b"", bytes(self.output), count=1)
+
+    def _reap(self, pid: int) -> None:
+        with suppress(OSError):  # the application may have reaped it
+            if os.waitpid(pid, os.WNOHANG)[0] == 0:  # it exits once it has forked the helper
+                os.kill(pid, signal.SIGKILL)
+                os.waitpid(pid, 0)
+        if helper := re.search(ANY_PID, self.output):
+            reap_if_adopted(int(helper[1]))
+
+
+def launch(directory: str, waited_s: float) -> Launch:
+    """Take over the launch of `early_helper`, or begin one. May raise OSError."""
+    return _early.pop(directory, None) or Launch(directory, waited_s)
+
+
+@contextmanager
+def early_helper(directory: str) -> Iterator[None]:
+    """Let the helper of a closed store load its modules while the block loads ours and opens it."""
+    with suppress(OSError, ValueError, Error):  # opening the store reports them
+        directory = os.path.realpath(os.path.abspath(os.fsdecode(directory)))  # as in Attachment
+        if os.path.exists(f"{directory}/meta") and not os.path.exists(f"{directory}/{SOCKET_FILE}"):
+            hold()
+            begun = Launch(directory, 0)
+            if not begun.claimed or _early.setdefault(directory, begun) is not begun:
+                begun.close()
+    try:
+        yield
+    finally:
+        if unused := _early.pop(directory, None):
+            unused.close()
 
 
 @contextmanager
@@ -73,7 +126,7 @@ def claim(directory: str, waited_s: float) -> Iterator[bool]:
                 claimed = False
         except OSError as error:  # the helper explains other errors, or may not mind them
             if error.errno == errno.EACCES:
-                raise unusable(directory, error) from None
+                raise
         yield claimed
 
 
@@ -103,35 +156,6 @@ def is_reserved(files: Files) -> bool:
 def helper_user(files: Files) -> tuple[int, int] | None:
     """For root, return the other user who owns the store or, before it exists, its directory."""
     return owner_of(files.stat("meta") or files.stat("."))
-
-
-def start_helper(directory: str, options: Options, check: Callable[[], object]) -> None:
-    """Start a helper and wait until it serves, or raise its error. `check` raises to give up."""
-    ours, theirs = socket.socketpair()
-    output, announcement = bytearray(), re.compile(PID % rb"(\d+)")
-    with ours:
-        with theirs:
-            os.set_blocking(theirs.fileno(), True)
-            pid = spawn(directory, theirs.fileno())
-        try:
-            ours.settimeout(WAIT_S)
-            exchange(ours, json.dumps(options).encode() + b"\n", output, check)
-        finally:
-            with suppress(OSError):  # the application may have reaped it
-                if os.waitpid(pid, os.WNOHANG)[0] == 0:  # it exits once it has forked the helper
-                    os.kill(pid, signal.SIGKILL)
-                    os.waitpid(pid, 0)
-            if helper := announcement.search(output):
-                reap_if_adopted(int(helper[1]))
-    text, reported, error = announcement.sub(b"", bytes(output), 1).partition(REPORT)
-    if not reported:
-        why = text.decode(errors="replace").strip().rpartition("\n")[2] or "it was killed"
-        raise HelperDied(
-            f"the process that runs {printable(directory)} could not start: {why}; "
-            f"see node.log in that directory{inherited_limits()}"
-        )
-    if error:
-        raise unpack_error(error)
 
 
 def reap_if_adopted(pid: int) -> None:
@@ -166,7 +190,7 @@ def spawn(directory: str, channel: int) -> int:
         )
     except OSError as error:
         raise StorageError(
-            f"cannot start {python} to run {printable(directory)}: {error.strerror}"
+            f"cannot start {python} to run {directory!r}: {error.strerror}"
         ) from None
 
 

@@ -10,12 +10,11 @@ from typing import Any, NamedTuple
 
 from dengine import config as configuration
 from dengine._system.dirlock import printable
-from dengine.config._schema import FIELDS, show
+from dengine.config._schema import FIELDS, STRATEGY, show
 from dengine.errors import ConfigError
 
 log = logging.getLogger("dengine.shared")
 
-STRATEGY = "raft.persistence.strategy"
 # A process is not attached to a node that differs in one of these. Other differences are logged.
 ESSENTIAL = ("cluster.node_id", "cluster.name", "access.required", "tls.", "machines")
 IGNORED = ("cluster.db_root_dir", "cluster.lock_timeout_ms")

@@ -6,12 +6,10 @@ written survives its process, and the stream then resumes on the node's successo
 
 from __future__ import annotations
 
-import asyncio
 import math
 import threading
 from collections.abc import Callable
-from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any
 
 from msgspec import msgpack
 
@@ -20,8 +18,8 @@ from dengine._core.shared.link import Disconnected, Link
 from dengine._core.shared.pool import start_stream
 from dengine._model.types import Change, Event
 from dengine._recipes.blocking import run_blocking
-from dengine._recipes.interfaces import AsyncWatch, Watch
-from dengine._shared.attachment import CONNECT_S, to_thread
+from dengine._recipes.interfaces import Watch
+from dengine._shared.attachment import CONNECT_S
 from dengine._system.clock import monotonic
 from dengine.errors import Error, UnavailableError
 
@@ -77,27 +75,6 @@ class Stream:
 
     async def _receive(self, link: Link, seconds: float) -> Any:
         return link.receive(seconds)
-
-
-class AsyncStream(Stream):
-    """The messages of a call, for a task."""
-
-    async def _connect(self, seconds: float) -> Link:
-        link: Link = await to_thread(lambda: self._calls._attachment.connect(seconds))
-        return link
-
-    async def _receive(self, link: Link, seconds: float) -> Any:
-        if (message := link.receive(0)) is not None:
-            return message
-        loop, readable = asyncio.get_running_loop(), asyncio.Event()
-        loop.add_reader(link.fd, readable.set)
-        try:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(seconds):
-                    await readable.wait()
-        finally:
-            loop.remove_reader(link.fd)
-        return link.receive(0)
 
 
 class BaseWatch:
@@ -179,46 +156,4 @@ class SharedWatch(BaseWatch, Watch):
         return event
 
     def close(self) -> None:
-        self._stream.close()
-
-
-class AsyncSharedWatch(BaseWatch, AsyncWatch):
-    """The watch of a shared Engine. It starts as an EngineWatch does."""
-
-    def __init__(
-        self,
-        calls: SharedCalls,
-        keys: tuple[Any, ...],
-        since: int | None,
-        previous: bool,
-        timeout: float | None,
-    ) -> None:
-        attachment = calls._attachment
-        attachment.check()
-        self._fresh: list[bool] = []
-        if since is None:
-            since = attachment.cache.revision
-            since = calls._call("state", blocking=True)[0] if since is None else since
-            if (loop := asyncio._get_running_loop()) is not None:
-                self._fresh.append(True)
-                loop.call_soon(self._fresh.clear)
-        super().__init__(AsyncStream, calls, keys, since, previous, timeout)
-        self._lock = asyncio.Lock()
-
-    async def __aenter__(self) -> Self:
-        async with self._lock:
-            if self._fresh and not self._started:  # start after all acknowledged writes
-                self._received[0] = None
-            await self._begin()
-        return self
-
-    async def __anext__(self) -> Event:
-        end = monotonic() + self._timeout
-        async with self._lock:
-            event = await self._next(end)
-        if event is None:
-            raise StopAsyncIteration
-        return event
-
-    async def aclose(self) -> None:
         self._stream.close()

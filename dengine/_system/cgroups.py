@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 import re
-from pathlib import Path
+from itertools import accumulate
 
-PROC = Path("/proc")
+PROC = "/proc"
 # By file system type. Above memory.high the kernel throttles a process almost to a halt.
 LIMITS = {"cgroup": ("memory.limit_in_bytes",), "cgroup2": ("memory.max", "memory.high")}
 
@@ -14,14 +14,11 @@ LIMITS = {"cgroup": ("memory.limit_in_bytes",), "cgroup2": ("memory.max", "memor
 def memory_files() -> list[tuple[bytes, list[bytes]]]:
     """Return the usage file and the limit files of this process's cgroup and of its ancestors."""
     try:
-        groups, mounts = (
-            os.fsdecode((PROC / "self" / name).read_bytes()).splitlines()
-            for name in ("cgroup", "mountinfo")
-        )
+        groups, mounts = lines_of("cgroup"), lines_of("mountinfo")
     except OSError:
         return []
     paths = {
-        controller: Path(path)
+        controller: path
         for _, controllers, path in (g.split(":", 2) for g in groups)
         for controller in controllers.split(",")
     }
@@ -29,12 +26,15 @@ def memory_files() -> list[tuple[bytes, list[bytes]]]:
     if own is None:
         return []
     return [
-        (bytes(directory / "memory.stat"), [bytes(directory / name) for name in LIMITS[kind]])
+        (
+            os.fsencode(f"{directory}/memory.stat"),
+            [os.fsencode(f"{directory}/{name}") for name in LIMITS[kind]],
+        )
         for directory in directories(own, kind, mounts)
     ]
 
 
-def directories(own: Path, kind: str, mounts: list[str]) -> list[Path]:
+def directories(own: str, kind: str, mounts: list[str]) -> list[str]:
     """Return the directories of the cgroup `own` and of its visible ancestors, innermost first."""
     for line in reversed(mounts):  # a later mount hides an earlier one
         mount, _, filesystem = (part.split(" ") for part in line.partition(" - "))
@@ -42,13 +42,18 @@ def directories(own: Path, kind: str, mounts: list[str]) -> list[Path]:
             kind == "cgroup" and "memory" not in filesystem[-1].split(",")
         ):
             continue
-        root, point = unescaped(mount[3]), unescaped(mount[4])
-        if own.is_relative_to(root) and ".." not in own.parts:  # a container mounts only its part
-            below = own.relative_to(root)
-            return [point / each for each in (below, *below.parents)]
+        parts, root = (path.rstrip("/").split("/") for path in (own, unescaped(mount[3])))
+        if parts[: len(root)] == root and ".." not in parts:  # a container mounts only its part
+            point = unescaped(mount[4])
+            return [*accumulate(parts[len(root) :], os.path.join, initial=point)][::-1]
     return []
 
 
-def unescaped(field: str) -> Path:
+def lines_of(name: str) -> list[str]:
+    with open(f"{PROC}/self/{name}", "rb") as file:
+        return os.fsdecode(file.read()).splitlines()
+
+
+def unescaped(field: str) -> str:
     """Decode a path in mountinfo, which writes spaces and backslashes in octal."""
-    return Path(re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), field))
+    return re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), field)

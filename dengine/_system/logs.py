@@ -7,7 +7,6 @@ configures the "dengine" logger as usual and does not need to call anything here
 
 from __future__ import annotations
 
-import asyncio
 import atexit
 import contextlib
 import logging
@@ -17,14 +16,16 @@ import threading
 import time
 import traceback
 from contextvars import Context, copy_context
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
+
+from msgspec import Struct
 
 from dengine._system.log_queue import LogQueue
 from dengine._system.stdio import write
 from dengine.errors import ConfigError
 
 if TYPE_CHECKING:
+    import asyncio
     from collections.abc import Hashable
 
 LEVELS = ("debug", "info", "warning", "error")
@@ -58,8 +59,7 @@ BURST = 10  # how often the same warning may be logged per PAUSE_S, across all l
 
 
 # ------------------------------------------------------------------------------------ rate limiting
-@dataclass
-class _Entry:
+class _Entry(Struct):
     since: float  # start of the current interval
     burst: int
     line: object
@@ -144,8 +144,8 @@ class _QueueFilter(logging.Filter):
 def _may_wait(record: logging.LogRecord) -> bool:
     """Return whether this is a blocking application call, whose lines must precede its return."""
     try:
-        asyncio.get_running_loop()
-    except RuntimeError:
+        sys.modules["asyncio"].get_running_loop()
+    except (KeyError, AttributeError, RuntimeError):  # not loaded, being loaded, or no loop
         return not (record.threadName or "").startswith("dengine")
     return False
 
@@ -188,9 +188,11 @@ def log_loop_error(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> Non
 
 async def delivered() -> None:
     """Wait until all queued records have been handled, for at most FLUSH_TIMEOUT_S."""
+    import asyncio  # the caller has loaded it, and a Store does not need it
+
     end = time.monotonic() + FLUSH_TIMEOUT_S
     while _queue.behind and not _queue.late:
-        await asyncio.sleep(0.005)
+        await asyncio.sleep(0.001)
         _queue.late = time.monotonic() > end
 
 

@@ -13,9 +13,8 @@ import click
 from click.core import ParameterSource
 
 from dengine import errors
-from dengine._model.names import ADMIN_TOKEN_FILE, SOCKET_FILE
+from dengine._model.names import ADMIN_TOKEN_FILE, SOCKET_FILE, TOKEN, TOKEN_FILE
 from dengine._model.without_core import require_core
-from dengine.client._auth import TOKEN, TOKEN_FILE
 
 directory_option = click.option(
     "--dir",
@@ -31,13 +30,18 @@ directory_option = click.option(
 def attached(directory: str, instead_of: str = "") -> Iterator[Any]:
     """Open an existing store with shared=True. `instead_of` is an option that must not be given."""
     require_core("--dir")
-    from dengine.cli.directory import require_data_directory  # these load the core
-    from dengine.store import open_store
+    from dengine._shared.launch import early_helper  # the pure Python wheel lacks these
+    from dengine.cli.paths import require_data_directory
 
     if click.get_current_context().get_parameter_source(instead_of) is ParameterSource.COMMANDLINE:
         raise click.UsageError(f"--dir cannot be combined with --{instead_of}.")
     require_data_directory(directory)
-    with open_store(directory, shared=True, lock_timeout=0) as store:
+    with early_helper(directory):
+        import dengine.client  # noqa: F401 - for the command, while the helper is still loading
+        from dengine.store import open_store
+
+        store = open_store(directory, shared=True, lock_timeout=0)
+    with store:
         yield store
 
 

@@ -37,8 +37,9 @@ from dengine._system.unix import address_of
 from dengine.cli.admin import open_response, refuse_password, urls_of
 from dengine.cli.arguments import SECONDS
 from dengine.cli.attach import attached, directory_option
-from dengine.cli.directory import require_data_directory, signals_raise, writable
+from dengine.cli.directory import signals_raise, writable
 from dengine.cli.output import print_error
+from dengine.cli.paths import require_data_directory
 from dengine.cli.progress import Bar
 from dengine.cli.snapshot import request_snapshot
 from dengine.cli.transfer import PROBE_S

@@ -9,7 +9,7 @@ import os
 
 import click
 
-from dengine.client._auth import CA, CERTIFICATE, KEY, TOKEN, TOKEN_FILE
+from dengine._model.names import CA, CERTIFICATE, KEY, TOKEN, TOKEN_FILE
 
 ENDPOINT_PARAMETERS = {"endpoint", "health"}  # a command with one of these connects to a node
 URL_COMMANDS = {"backup"}  # these take the node's URL as an argument

@@ -23,8 +23,9 @@ from dengine._system.dirlock import ancestors
 from dengine._system.files import Files
 from dengine._system.ownership import SUBDIRECTORIES, chown_tree, owner_of
 from dengine.cli.output import print_error
+from dengine.cli.paths import diagnose_path
 from dengine.cli.progress import Bar
-from dengine.errors import LockedError, StorageError
+from dengine.errors import LockedError
 
 UNREADABLE = 3  # exit status of the read-only commands
 
@@ -37,37 +38,6 @@ def require_node(directory: str) -> None:
     if why := diagnose_path(directory):
         print_error(f"{directory} {why}")
         click.get_current_context().exit(UNREADABLE)
-
-
-def diagnose_path(directory: str) -> str:
-    """Return why the path is not a data directory and what to use instead, or "" if it may be."""
-    if not os.path.isdir(directory):
-        what = "it is a file" if os.path.lexists(directory) else "no such directory"
-        return f"could not be read: {what}; specify a node's data directory"
-    if is_node(directory):
-        return ""
-    above = os.path.dirname(os.path.abspath(directory))
-    if os.path.basename(os.path.abspath(directory)) in SUBDIRECTORIES and is_node(above):
-        return f"is a subdirectory of the data directory {above}; specify that instead"
-    inside = sorted(
-        entry.path for entry in os.scandir(directory) if entry.is_dir() and is_node(entry.path)
-    )
-    return f"is not a data directory; specify one of: {', '.join(inside)}" if inside else ""
-
-
-def require_data_directory(directory: str) -> None:
-    """Raise StorageError unless a node has been started in the directory."""
-    if why := diagnose_path(directory):
-        raise StorageError(f"{directory} {why}")
-    if not os.path.lexists(os.path.join(directory, "meta")):
-        raise StorageError(
-            f"{directory} is not a data directory; specify the directory that "
-            "contains `meta` and `log`"
-        )
-
-
-def is_node(directory: str) -> bool:
-    return any(os.path.lexists(os.path.join(directory, name)) for name in ("meta", "log"))
 
 
 def require_stopped(directory: str) -> None:

@@ -16,8 +16,7 @@ import click
 from click.core import ParameterSource
 
 from dengine import config
-from dengine._model.names import ADMIN_TOKEN_FILE
-from dengine.client._auth import CA
+from dengine._model.names import ADMIN_TOKEN_FILE, CA
 from dengine.config._schema import Strategy
 from dengine.deploy import program
 from dengine.deploy.plan import (

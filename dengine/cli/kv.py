@@ -1,10 +1,12 @@
 """`dengine put`, `get` and `delete`, and the options shared by all commands that use a Client."""
 
+from __future__ import annotations
+
 import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
@@ -14,7 +16,9 @@ from dengine._system import stdio
 from dengine.cli.arguments import SECONDS, TextCommand, bytes_of
 from dengine.cli.attach import with_directory
 from dengine.cli.output import print_error, standard_output
-from dengine.client import Client, Consistency
+
+if TYPE_CHECKING:
+    from dengine.client import Client, Consistency
 
 F = TypeVar("F", bound=Callable[..., Any])
 SLOW_S = 1.0
@@ -129,6 +133,8 @@ def delete(key: str, if_match: int | None, prefix: bool, endpoint: str, timeout:
 @contextmanager
 def open_client(endpoint: str, timeout: float, *, write: bool) -> Iterator[Client]:
     """Yield a Client. Report a slow request on a terminal, and an interrupted write as unknown."""
+    from dengine.client import Client  # not before --dir has started its helper
+
     waiting = threading.Timer(
         SLOW_S, print_error, [f"no response yet from {endpoint}; retrying for up to {timeout:g} s"]
     )

@@ -11,7 +11,8 @@ from dengine import errors
 from dengine._node.datadir import Setup, setup_of
 from dengine._system.paths import user_path
 from dengine.cli.backup import election_timeout_option, require_empty
-from dengine.cli.directory import diagnose_path, require_stopped, verify, writable
+from dengine.cli.directory import require_stopped, verify, writable
+from dengine.cli.paths import diagnose_path
 from dengine.cli.progress import Bar
 
 

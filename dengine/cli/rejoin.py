@@ -16,7 +16,8 @@ from dengine._fsck.findings import Severity
 from dengine._fsck.verify import Verification
 from dengine._node.datadir import Setup, setup_of
 from dengine.cli.admin import open_response, url_of
-from dengine.cli.directory import diagnose_path, require_stopped, verify, writable
+from dengine.cli.directory import require_stopped, verify, writable
+from dengine.cli.paths import diagnose_path
 
 HEALTH_S = 5.0
 

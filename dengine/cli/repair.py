@@ -4,7 +4,6 @@ As in a multi-node cluster, recovery keeps the entries before the damage. No pee
 the command reports what will be lost and asks for confirmation.
 """
 
-import dataclasses
 import itertools
 import os
 import shutil
@@ -13,6 +12,7 @@ import time
 from typing import Any
 
 import click
+from msgspec.structs import replace
 
 from dengine import config as configuration
 from dengine import errors
@@ -120,7 +120,7 @@ def read_without_meta(directory: str, found: Verification, setup: Setup) -> dict
         for name in ("log", "snapshot"):
             os.symlink(os.path.join(os.path.abspath(directory), name), os.path.join(scratch, name))
         restore.rejoin(files, setup, newest_term(found), 0)
-        return restore.describe(files, dataclasses.replace(setup, from_directory=False))
+        return restore.describe(files, replace(setup, from_directory=False))
 
 
 def back_up_segments(files: Files, found: Verification, left: int) -> None:

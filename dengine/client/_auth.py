@@ -12,6 +12,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
+from dengine._model.names import CA, CERTIFICATE, KEY, TOKEN, TOKEN_FILE
 from dengine.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -21,9 +22,6 @@ if TYPE_CHECKING:
     from dengine.client._tls import TlsSocket
 
 File = str | os.PathLike[str]
-TOKEN, TOKEN_FILE = "DENGINE_ACCESS_TOKEN", "DENGINE_TOKEN_FILE"
-
-CA, CERTIFICATE, KEY = "DENGINE_CA", "DENGINE_CERTIFICATE", "DENGINE_KEY"
 
 
 class Credentials(NamedTuple):

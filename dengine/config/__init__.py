@@ -8,19 +8,17 @@ built in code; it is then validated when the node starts.
 """
 
 import contextlib
-import difflib
 import json
 import logging
 import os
 import re
-from collections.abc import Iterator, Mapping
-from pathlib import Path
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 import msgspec
 
 from dengine._system.paths import store_path, user_path
-from dengine.config._normalize import coerce, decode_file, normalize_key, parse_toml, toml_value
+from dengine.config._normalize import coerce, normalize_key
 from dengine.config._reference import reference
 from dengine.config._schema import (
     FIELDS,
@@ -28,6 +26,7 @@ from dengine.config._schema import (
     KEYS,
     RULES,
     SECTIONS,
+    STRATEGY,
     Access,
     Batch,
     BatchPolicy,
@@ -103,26 +102,10 @@ def load(
     default `os.environ`) override the file. `overrides`, such as `{"http.port": 8081}`, override
     both; entries whose value is None are ignored.
     """
-    file = Path(user_path(path, "configuration"))
-    try:
-        if not file.is_file():
-            if file.is_dir():
-                raise ConfigError(f"{file}: is a directory; specify a .toml file" + _example(file))
-            file = file.parent / (file.name.removesuffix(".toml") + ".toml")
-        data = file.read_bytes()
-    except OSError as e:
-        raise ConfigError(f"{file}: {e.strerror}; specify a .toml file") from None
-    return loads(
-        decode_file(data, str(file)),
-        str(file),
-        overrides,
-        os.environ if environ is None else environ,
-    )
+    from dengine.config._toml import read_file
 
-
-def _example(directory: Path) -> str:
-    names = sorted(file.name for file in directory.glob("*.toml"))
-    return f", such as {directory / names[0]}" if names else ""
+    text, name = read_file(user_path(path, "configuration"))
+    return loads(text, name, overrides, os.environ if environ is None else environ)
 
 
 def loads(
@@ -132,6 +115,8 @@ def loads(
 
     Environment variables apply only if `environ` is passed.
     """
+    from dengine.config._toml import parse_toml
+
     config = _check(name, parse_toml(text, name), overrides, environ)
     if any(m.status == 2 for m in config.cluster.initial_cluster):
         log.warning("%s: status = 2 is read as 3 (active)", name)
@@ -162,7 +147,7 @@ def single(
             "initial_cluster": [{"id": 1, "address": "127.0.0.1:9081"}],
         }
     }
-    given = {"raft.persistence.strategy": strategy, FLUSH: flush_policy}
+    given = {STRATEGY: strategy, FLUSH: flush_policy}
     return _check(name, table, {**given, **overrides}, {})
 
 
@@ -271,6 +256,8 @@ def _from_environment(environ: Mapping[str, str]) -> Iterator[tuple[str, Setting
         if path not in FIELDS:
             raise _unknown(f"${name}", path.lower(), value)
         if environ[name].strip()[0] in "'\"":
+            from dengine.config._toml import toml_value
+
             with contextlib.suppress(ValueError, RecursionError):
                 value = toml_value(environ[name])
         yield path, Setting(value, f"${name}")
@@ -297,7 +284,7 @@ def _check_type(path: str, setting: Setting) -> None:
             value = value[int(index) if index else name]
         if unknown := re.search("unknown field `(.+)`", what):
             names = [n for s in (Member, BatchPolicy, Batch) for n in s.__struct_encode_fields__]
-            near = difflib.get_close_matches(unknown[1], names, 1)
+            near = _closest(unknown[1], names)
             fix = "".join(f"did you mean {n}? " for n in near) + fix
         key = path + inside.removesuffix("`")
         message = f"{setting.origin}: {key} = {show(value)}: {_explain(what, value)}; {fix}"
@@ -328,8 +315,8 @@ def _unknown(origin: str, path: str, value: object) -> ConfigError:
             f"as {spelled(first)}"
         )
     leaves = {p.rpartition(".")[2]: p for p in KEYS}
-    near = difflib.get_close_matches(path, KEYS, 1, 0.8) or [
-        leaves[k] for k in difflib.get_close_matches(path.rpartition(".")[2], leaves, 1)
+    near = _closest(path, KEYS, 0.8) or [
+        leaves[k] for k in _closest(path.rpartition(".")[2], leaves)
     ]
     fix = f"did you mean {near[0]}?" if near else "remove it: this version has no such key"
     if near and origin.startswith("$") and near[0] in FIELDS:
@@ -346,6 +333,12 @@ KINDS = {
     "array": "an array",
     "object": "a table",
 }
+
+
+def _closest(word: str, known: Iterable[str], cutoff: float = 0.6) -> list[str]:
+    from difflib import get_close_matches  # a valid configuration does not need it
+
+    return get_close_matches(word, known, 1, cutoff)
 
 
 def _explain(what: str, value: Any) -> str:

@@ -6,8 +6,6 @@ The settings reference is generated from these definitions.
 
 import re
 from collections.abc import Callable, Iterator
-from contextlib import suppress
-from ipaddress import ip_address
 from typing import Annotated, Any, Literal, NamedTuple, get_args
 
 import msgspec
@@ -788,16 +786,6 @@ def is_address(text: str) -> bool:
     return re.fullmatch(ADDRESS, text) is not None and 0 < split_address(text)[1] < 65536
 
 
-def is_host(text: str) -> bool:
-    """Return whether the text is a DNS name or IP address, without port, brackets or zone."""
-    with suppress(ValueError):
-        return ip_address(text) is not None and "%" not in text
-    labels = text.removesuffix(".").split(".")
-    return not labels[-1].isdecimal() and all(
-        re.fullmatch(r"\w[\w-]{0,62}", label, re.ASCII) for label in labels
-    )
-
-
 def _only_with(key: str, other: str, fix: str) -> Rule:
     return Rule(
         key, "not be set without", other, fix, lambda value, needed: bool(needed or not value)
@@ -815,6 +803,7 @@ MEMBERS, LISTEN, FLUSH = (
     "cluster.listen_address",
     "raft.persistence.flush_policy",
 )
+STRATEGY = "raft.persistence.strategy"
 NO_TLS = "the node serves plain HTTP without a certificate; set tls.certificate or remove this key"
 RULES = (
     Rule(
@@ -933,7 +922,7 @@ RULES = (
         lambda listen, port: split_address(listen)[1] != port,
     ),
     Rule(
-        "raft.persistence.strategy",
+        STRATEGY,
         'be "MemFirst" to use a batched',
         FLUSH,
         'DiskFirst always syncs immediately, so remove flush_policy or set strategy = "MemFirst"',

@@ -5,12 +5,14 @@ from __future__ import annotations
 import os
 import re
 import socket
+from contextlib import suppress
 from dataclasses import dataclass
+from ipaddress import ip_address
 from itertools import count
 
 from dengine._node import ports
 from dengine.config import explain_address, explain_text
-from dengine.config._schema import ADDRESS, FIELDS, Strategy, is_host, split_address
+from dengine.config._schema import ADDRESS, FIELDS, Strategy, split_address
 from dengine.deploy.program import PLAIN_PATH, is_hidden
 from dengine.errors import ConfigError
 from dengine.version import VERSION
@@ -304,3 +306,13 @@ class Plan:
 
 def invalid(flag: str, value: object, why: str) -> ConfigError:
     return ConfigError(f"{flag} = {value}: {why}; nothing was written")
+
+
+def is_host(text: str) -> bool:
+    """Return whether the text is a DNS name or IP address, without port, brackets or zone."""
+    with suppress(ValueError):
+        return ip_address(text) is not None and "%" not in text
+    labels = text.removesuffix(".").split(".")
+    return not labels[-1].isdecimal() and all(
+        re.fullmatch(r"\w[\w-]{0,62}", label, re.ASCII) for label in labels
+    )

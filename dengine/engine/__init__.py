@@ -44,9 +44,10 @@ from dengine._node import ports
 from dengine._recipes.interfaces import AsyncWatch, MachineProxy
 from dengine._recipes.locks import RECHECK_S, QueuePosition
 from dengine._shared.attachment import Attachment
-from dengine._shared.options import STRATEGY, options_of, required
+from dengine._shared.options import options_of, required
 from dengine._system.dirlock import LockTimeout, printable
 from dengine._system.paths import user_path
+from dengine.config._schema import STRATEGY
 from dengine.engine._base import BaseEngine, Leadership
 from dengine.engine._shared import NOT_STARTED, SharedEngine
 from dengine.engine._thread import EngineThread

@@ -12,9 +12,9 @@ from dengine._api.backend import WatchedKeys
 from dengine._core.shared import calls
 from dengine._model.types import Bytes
 from dengine._recipes.interfaces import AsyncWatch
-from dengine._shared.attachment import Attachment, to_thread
+from dengine._shared.async_streams import AsyncSharedWatch, AsyncStream, to_thread
+from dengine._shared.attachment import Attachment
 from dengine._shared.calls import NodeCalls
-from dengine._shared.streams import AsyncSharedWatch, AsyncStream
 from dengine.engine._base import BaseEngine, Leadership
 from dengine.errors import CLOSED, ClosedError, Error
 

@@ -5,243 +5,26 @@
         s[b"k"]
 
 The common methods are in dengine/_api/, with compiled overrides in _core/calls/. _base.py adds
-those of a dict, and this module the life cycle: open, close, fork and interpreter exit. With
+those of a dict, and _unshared.py the life cycle: open, close, fork and interpreter exit. With
 `shared=True`, the node runs in another process instead; see _shared.py.
 """
 
 from __future__ import annotations
 
-import contextlib
-import logging
 import os
-import time
-import weakref
-from collections.abc import (
-    Collection,
-    Mapping,
-)
-from typing import TYPE_CHECKING, Any, Self, cast
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
 
 from dengine import config as configuration
-from dengine._api._sync import Database
-from dengine._api.backend import WatchedKeys, copy_docstrings
-from dengine._core.calls import leases
-from dengine._core.calls.machines import get_machine_log
-from dengine._core.calls.store import LocalStore
-from dengine._core.node import control, status
-from dengine._local.watches import StoreWatch
-from dengine._model.types import Consistency, Item, item_of, public
-from dengine._node.datadir import Directory, SnapshotRequest, setup_of, upgrade_warning
-from dengine._recipes.interfaces import MachineProxy, Watch
-from dengine._recipes.leases import Renewer
-from dengine._recipes.locks import QueuePosition
-from dengine._shared.attachment import Attachment
-from dengine._shared.options import STRATEGY, options_of, required
-from dengine._system.dirlock import LockTimeout
-from dengine._system.exit_hooks import after_exit_handlers
 from dengine._system.paths import user_path
-from dengine.config._schema import FLUSH
-from dengine.errors import (
-    ConfigError,
-    Error,
-    LockedError,
-    RequestError,
-    StorageError,
-    without_machines,
-)
-from dengine.store._base import BaseStore
-from dengine.store._shared import SharedStore
-from dengine.store._ticker import Ticker, start_ticker
+from dengine.config._schema import FLUSH, STRATEGY
+from dengine.errors import ConfigError
+from dengine.store._unshared import Store, open_unshared
 
 if TYPE_CHECKING:
-    from dengine._core.store.batch import _Bytes as Bytes
     from dengine._machines.base import Machine
-    from dengine._machines.sync_runner import ThreadRunner
-else:
-    Bytes = bytes
 
-log = logging.getLogger("dengine.store")
-SNAPSHOT_POLL_S = 0.005  # polling interval while a snapshot is being written
-_open: weakref.WeakSet[Store] = weakref.WeakSet()
-
-
-@public
-class Store(LocalStore, BaseStore):
-    """A persistent dict of bytes, embedded in this process. Create one with `dengine.open`.
-
-    Keys and values may be bytes or str (encoded as UTF-8), and are returned as bytes. The store is
-    thread-safe. Each write is atomic, and durable when it returns. `update` and `clear` write in
-    batches, each of which is atomic. Close the store with `close` or a `with` block.
-
-    A write's `timeout` defaults to 60 s, or to http.request_timeout_ms for a cluster member.
-    """
-
-    _directory: Directory
-    _closed: bool
-    _warned = False
-    _waits_for_nodes = False  # so a lock's timeout need not limit its requests
-    _ticker: Ticker | None  # the most recently started ticker
-    _runner: ThreadRunner | None  # runs the state machines
-
-    def __new__(
-        cls,
-        directory: Directory,
-        settings: configuration.Config | None = None,
-        machines: Mapping[str, Machine] | None = None,
-    ) -> Self:
-        """Open the store here, because using an instance without a core would crash Python."""
-        if settings is None:
-            raise TypeError("use dengine.open(directory) to create a Store")
-        driver = directory.open_driver(setup_of(settings, from_directory=True))
-        runner = None
-        try:
-            for note in driver.core.warnings:
-                log.warning("%s", note)
-            if machines is not None:
-                from dengine._machines.sync_runner import ThreadRunner  # lazy: rarely needed
-
-                runner = ThreadRunner(machines)
-                runner.attach(driver)
-            elif get_machine_log(driver).count:
-                raise without_machines(settings.cluster.db_root_dir)
-            control.start(driver, -1)
-            self = super().__new__(cls)
-            self._ticker, self._directory = None, directory
-            LocalStore.__init__(self, driver)
-            while status.is_starting(driver):
-                time.sleep(0.001)
-                self._tick()
-            directory.serving = True
-            directory.downtime.update(driver)
-            if runner is not None:
-                runner.begin(self)
-        except BaseException:
-            if runner is not None:
-                runner.close()
-            control.close(driver)
-            raise
-        self._closed = False
-        self._renewer = Renewer()
-        self._runner = runner
-        _open.add(self)
-        self._warn_of_version()
-        if not self._ticking and (leases.has_deadline(self) or status.report(driver)["disk_full"]):
-            self._start_ticking()
-        return self
-
-    def _warn_of_version(self) -> None:
-        if not self._warned and (note := upgrade_warning(self._driver)):
-            self._warned = True
-            log.warning("%s", note)
-
-    def __init__(
-        self,
-        directory: Directory,
-        settings: configuration.Config,
-        machines: Mapping[str, Machine] | None = None,
-    ) -> None:
-        """Do nothing: `__new__` has opened the store."""
-
-    def __repr__(self) -> str:
-        try:
-            state = f"{len(self)} keys at revision {self.revision}"
-        except Error:
-            state = "closed"
-        return f"<dengine.Store {self._directory.path!r}: {state}>"
-
-    # ----------------------------------------------------------------------------------- backend
-    def _item(
-        self, key: Bytes, consistency: Consistency | None, timeout: float | None
-    ) -> Item | None:
-        return item_of(leases.item_sync(self, key, consistency, timeout))
-
-    def _grant(self, ttl: float, timeout: float | None) -> int:
-        return leases.grant_sync(self, round(ttl * 1000), timeout=timeout)
-
-    def _renew(self, ids: Collection[int], timeout: float) -> Collection[int]:
-        return leases.renew_sync(self, ids)
-
-    def _revoke(self, id: int, timeout: float | None) -> bool:
-        return leases.revoke_sync(self, id, None)  # a slow disk must not leave a lock held
-
-    def _keys_of(self, id: int, timeout: float | None) -> list[bytes]:
-        found = leases.lease_sync(self, id)
-        return [] if found is None else found[3]
-
-    def _watch(
-        self, keys: WatchedKeys, since: int | None, previous: bool, timeout: float | None
-    ) -> Watch:
-        return StoreWatch(self, *keys, since, previous, timeout)
-
-    def _lock_position(
-        self, prefix: bytes, key: bytes, token: int, timeout: float
-    ) -> QueuePosition:
-        self._warn_of_version()
-        return QueuePosition(*leases.predecessor(self._driver, self._pin(), prefix, key, token))
-
-    def _machine(self, name: str, kind: Any) -> Any:
-        if self._runner is None:
-            raise RequestError("this store has no machines; open it with machines={name: object}")
-        from dengine._machines.sync_runner import ThreadCalls
-
-        return MachineProxy.register(ThreadCalls)(self, self._runner, name)
-
-    # ------------------------------------------------------------------------------- life cycle
-    def snapshot(self) -> str:
-        """Write a snapshot and return the path of the file, which `dengine restore` accepts.
-
-        The store remains usable meanwhile. Raises StorageError if the snapshot cannot be written.
-        """
-        self.check()
-        if self._runner is not None:
-            self._runner.save(self)
-        saving = SnapshotRequest(self._driver)
-        try:
-            while not saving.done():
-                self._driver.run()
-                time.sleep(SNAPSHOT_POLL_S)
-        except StorageError:
-            self.check()  # raises ClosedError if the store was closed meanwhile
-            raise
-        return self._directory.path_of(self._directory.newest_snapshot(self._driver))
-
-    def _start_ticking(self) -> None:
-        """Start the thread that expires keys and leases. Called by the core."""
-        self._ticking = True
-        self._ticker = start_ticker(self, self._directory.downtime)
-        self._ticking = self._ticker is not None
-
-    def close(self) -> None:
-        """Sync pending writes and close the store. Idempotent."""
-        if self._closed:
-            return
-        self._closed = True
-        self._disable()
-        _open.discard(self)
-        if self._ticker is not None:
-            self._ticker.end()
-        if self._runner is not None:
-            self._runner.close()
-        try:
-            control.close(self._driver)
-            self._directory.downtime.update(self._driver)
-        finally:
-            self._directory.close()
-
-    def _forked(self) -> None:
-        self._closed = True
-        if self._runner is not None:
-            self._runner.runner.context.stopped = True
-        self._after_fork()
-
-    def __del__(self) -> None:
-        if getattr(self, "_closed", True) is False:
-            self.close()
-
-
-Store.register(SharedStore)
-copy_docstrings(Database, Store)
-copy_docstrings(Store, SharedStore)
+__all__ = ["Store", "open_store"]
 
 
 def open_store(
@@ -300,13 +83,12 @@ def open_store(
     if not shared:
         if health_port is not None:
             raise ConfigError("health_port requires shared=True, or an Engine")
-        return _open_unshared(path, settings, lock_timeout, machines)
+        return open_unshared(path, settings, lock_timeout, machines)
+    from dengine.store._shared import open_shared  # an unshared store needs none of its modules
+
     health = None if health_port is None else _health_address(settings, health_host, health_port)
-    options = options_of(settings, not is_member, machines, health)
-    needed = required(options, (STRATEGY,) if strategy else ())
-    root = settings.cluster.db_root_dir
-    attachment = Attachment(root, options, needed, lock_timeout, cache_bytes, "the store is closed")
-    return cast(Store, SharedStore(attachment))
+    chosen = (STRATEGY,) if strategy else ()
+    return open_shared(settings, not is_member, machines, health, chosen, lock_timeout, cache_bytes)
 
 
 def _health_address(settings: configuration.Config, host: str, number: int) -> list[Any]:
@@ -314,39 +96,3 @@ def _health_address(settings: configuration.Config, host: str, number: int) -> l
 
     port = engine_port(settings, host, number)
     return [port.host, port.number]
-
-
-def _open_unshared(
-    path: str,
-    settings: configuration.Config,
-    lock_timeout: float,
-    machines: Mapping[str, Any] | None,
-) -> Store:
-    lock_wait = LockTimeout(lock_timeout)
-    while True:
-        try:
-            opened = Directory(path)
-            break
-        except LockedError as error:
-            time.sleep(lock_wait.next_delay(error))
-    try:
-        return Store(opened, settings, machines)
-    except BaseException:
-        opened.close()
-        raise
-
-
-def _after_fork() -> None:
-    for store in list(_open):
-        store._forked()
-    _open.clear()
-
-
-def _at_exit() -> None:
-    for store in list(_open):
-        with contextlib.suppress(Error):  # acknowledged writes do not depend on a clean close
-            store.close()
-
-
-os.register_at_fork(after_in_child=_after_fork)
-after_exit_handlers(_at_exit)

@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
+from typing import Any, cast
 
-from dengine._api.backend import WatchedKeys
+from dengine._api.backend import WatchedKeys, copy_docstrings
 from dengine._core.shared import calls
 from dengine._recipes.interfaces import Watch
 from dengine._recipes.leases import Renewer
 from dengine._shared.attachment import Attachment
 from dengine._shared.calls import NodeCalls
+from dengine._shared.options import options_of, required
 from dengine._shared.streams import SharedWatch
+from dengine.config import Config
 from dengine.store._base import BaseStore
+from dengine.store._unshared import Store
 
 TIMEOUT_S = 60.0  # of a request without a configuration, as for an unshared store
 SNAPSHOT_S = 86_400.0
@@ -63,3 +68,23 @@ class SharedStore(NodeCalls, calls.StoreCalls, BaseStore):
 
     def close(self) -> None:
         self._attachment.close()
+
+
+Store.register(SharedStore)
+copy_docstrings(Store, SharedStore)
+
+
+def open_shared(
+    settings: Config,
+    from_directory: bool,
+    machines: Mapping[str, object] | None,
+    health: list[Any] | None,
+    chosen: tuple[str, ...],
+    lock_timeout: float,
+    cache_bytes: int | None,
+) -> Store:
+    """Attach to a node. `chosen` names settings that it must have even if they are defaults."""
+    options = options_of(settings, from_directory, machines, health)
+    root, needed = settings.cluster.db_root_dir, required(options, chosen)
+    attachment = Attachment(root, options, needed, lock_timeout, cache_bytes, "the store is closed")
+    return cast(Store, SharedStore(attachment))

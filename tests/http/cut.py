@@ -35,10 +35,10 @@ NODE = f"""
 import sys
 from msgspec.structs import replace
 from dengine import config
-from dengine._server import service as server
+from dengine._server import application, service as server
 from dengine._server.http.idempotency import Timeouts
 if sys.argv[2] == "bare":
-    server.safe_timeouts = lambda *_: Timeouts(75_000, 75_000)
+    application.safe_timeouts = lambda *_: Timeouts(75_000, 75_000)
     server.HANDSHAKES = 5
 c = config.load(sys.argv[1])
 server.run(replace(c, http=replace(c.http, idempotency_retention_ms={RETENTION_MS})), "info")

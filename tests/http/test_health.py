@@ -16,6 +16,7 @@ import uvloop
 from dengine import config
 from dengine._node import ports
 from dengine._server import service
+from dengine._server.application import host_names
 from dengine._server.http import health as health_module
 from dengine._server.http.health import Health
 from dengine._server.http.metrics import COUNTERS, CURRENT, LATENCY
@@ -369,7 +370,7 @@ def test_configured_host_names_are_allowed_for_browsers() -> None:
         [http]
         host = "kv.example.com"
         """
-    names = service.host_names(config.loads(text, "a file"))
+    names = host_names(config.loads(text, "a file"))
     assert {"kv1.example.com", "kv.example.com", socket.gethostname().lower()} <= names
 
 

@@ -1,8 +1,9 @@
-"""Lazy imports: a client does not load the engine, yet every public name is available."""
+"""Lazy imports: a program loads only what it needs, yet every public name is available."""
 
 import json
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -42,6 +43,53 @@ def test_client_does_not_load_the_engine(code: str) -> None:
     modules = loaded(code)
     assert not core(modules)
     assert not modules & HEAVY
+
+
+NOT_FOR_STORES = {"asyncio", "ssl", "uvloop", "email", "tomllib", "prometheus_client", "rich",
+                  "cryptography", "dengine._core.http", "dengine._machines"}  # fmt: skip
+NOT_FOR_NODES = {"rich", "cryptography", "opentelemetry", "dengine.client", "dengine._api",
+                 "dengine._machines", "dengine._server.etcd"}  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("code", "unwanted"),
+    [
+        (
+            "dengine.open(path).put('k', 'v')",
+            {*NOT_FOR_STORES, "difflib", "httptools", "dengine._shared", "dengine._core.shared"},
+        ),
+        (
+            "with dengine.connect(path) as store: store.put('k', 'v')",
+            {*NOT_FOR_STORES, "difflib", "httptools", "dengine.client"},
+        ),
+        (
+            "import dengine.cli as c; c.root(['get', 'k', '--dir', path], standalone_mode=False)",
+            {*NOT_FOR_STORES, "dengine._fsck"},
+        ),
+        ("import dengine._server.helper", {*NOT_FOR_NODES, "prometheus_client", "click"}),
+        ("import dengine.cli.serve, dengine._server.service", NOT_FOR_NODES),
+    ],
+    ids=["open", "connect", "get --dir", "helper", "serve"],
+)
+def test_program_loads_only_what_it_needs(tmp_path: Path, code: str, unwanted: set[str]) -> None:
+    with dengine.open(tmp_path) as store:
+        store["k"] = "\n"
+    assert not loaded(f"import dengine\npath = {str(tmp_path)!r}\n{code}") & unwanted
+
+
+@pytest.mark.parametrize("shared", [False, True])
+def test_open_store_needs_no_more_modules(tmp_path: Path, shared: bool) -> None:
+    """By then the process may have dropped its privileges, or lost its installation."""
+    modules = loaded(f"""import dengine, logging, sys
+store = dengine.open({str(tmp_path)!r}, shared={shared})
+finders, sys.meta_path = sys.meta_path, []
+with store, store.lock("lock"), store.watch("k", timeout=30) as watch:
+    store.put("k", "v", ttl=60)
+    store.transact(lambda txn: txn.put("other", txn.get("k")))
+    next(watch), dict(store.items()), store.snapshot(), store.mirror("k").close()
+    logging.getLogger("dengine").warning("through the queue")
+sys.meta_path = finders""")
+    assert "asyncio" not in modules
 
 
 def test_public_names_are_loaded_on_demand() -> None:

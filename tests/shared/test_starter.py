@@ -1,15 +1,18 @@
 """The helper and the process that starts it: limits, code, working directory and descriptors."""
 
 import json
+import os
 
 import pytest
 
 import dengine
 from dengine import errors
 from dengine._model.remote_errors import pack_error, unpack_error
+from dengine._shared.launch import claim
 from dengine._shared.options import flattened, options_of
 from dengine.config import single
 from tests.shared.ledger import Ledger
+from tests.shared.processes import helpers
 from tests.support.cluster import ROOT, Cluster, request
 from tests.support.processes import child, finish
 
@@ -85,6 +88,46 @@ def test_serving_needs_no_imports_and_no_working_directory(tmp_path, monkeypatch
     assert "import '" in starting
     assert "import '" not in serving
     assert "/admin/snapshot" in (tmp_path / "audit").read_text()
+
+
+def test_plain_helper_needs_no_imports_either(path, monkeypatch):
+    monkeypatch.setenv("PYTHONVERBOSE", "1")
+    with dengine.connect(path) as store, dengine.Client(f"unix:{path}/socket") as client:
+        for each in (store, client):
+            with each.lock("lock"), each.watch("n", timeout=30) as watch:
+                each.add("n")
+                assert next(watch).changes[0].value == dict(each.items("n"))[b"n"]
+        store.snapshot()
+    log = (path / "node.log").read_text()  # opened once it has dropped its privileges
+    assert "on the last close" in log
+    assert "import '" not in log
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "dengine.connect(sys.argv[1]).close()",
+        "from dengine.cli import root; root(['get', 'k', '--dir', sys.argv[1]])",
+    ],
+)
+def test_one_helper_is_spawned_before_the_slow_imports(path, code):
+    with dengine.open(path) as store:
+        store["k"] = ""
+    on_spawn = """slow = {"logging", "msgspec", "dengine._core.base", "dengine.client"}
+sys.addaudithook(lambda event, _: event == "os.posix_spawn" and print([*slow & {*sys.modules}]))
+"""
+    assert output_of(on_spawn + code, path) == "[]"
+
+
+def test_early_helper_ends_if_the_store_cannot_be_opened(path):
+    with dengine.open(path):
+        descriptors = os.listdir("/proc/self/fd")
+        with pytest.raises(errors.LockedError):
+            dengine.connect(path)
+        assert helpers(path) == []
+        assert len(os.listdir("/proc/self/fd")) <= len(descriptors)
+    with claim(str(path), 0) as claimed:
+        assert claimed
 
 
 def test_starter_that_adopts_orphans_gets_no_zombie(path):

@@ -24,7 +24,6 @@ from dengine._model.outcomes import conflict, failure, names_by_status
 from dengine._model.types import Entry
 from dengine.errors import ClosedError, Error
 
-from asyncio import get_running_loop
 from threading import Lock
 
 
@@ -32,6 +31,7 @@ cdef extern from "Python.h":
     PyObject *PyThreadState_GetDict() noexcept          # borrowed, as are its items
     PyObject *PyDict_GetItemWithError(PyObject *, object) except? NULL
 
+cdef object get_running_loop = None
 cdef dict OUTCOME_NAMES = names_by_status(Status.__members__)           # Status -> outcome name
 cdef enum:
     MAX_GROUP = 256               # tasks resumed per loop iteration, so that other work gets to run
@@ -52,6 +52,9 @@ cdef object running_loop_marker():
 
 
 cdef object running_loop():
+    global get_running_loop
+    if unlikely(get_running_loop is None):      # a Store loads this module, but not asyncio
+        from asyncio import get_running_loop
     try:
         return get_running_loop()
     except RuntimeError:

@@ -5,7 +5,6 @@ from cpython.object cimport PyObject, PyObject_GenericGetAttr
 from cpython.ref cimport Py_DECREF, Py_INCREF
 from libc.string cimport strcmp
 
-from asyncio import Future, InvalidStateError
 from reprlib import repr as shortened
 from sys import intern
 
@@ -19,6 +18,8 @@ cdef extern from "Python.h":
     bint PyCFunction_Check(object)
     object PyMethod_New(object function, object instance)
 
+cdef object asyncio_module = None
+
 
 @cython.final
 @cython.freelist(16)
@@ -30,7 +31,7 @@ cdef class DoneFuture:
 
     @property
     def __class__(self):
-        return Future
+        return asyncio().Future
 
     def __await__(self):
         return self                             # an exhausted iterator; see `done_send`
@@ -66,10 +67,10 @@ cdef class DoneFuture:
         return 0
 
     def set_result(self, result, /):
-        raise InvalidStateError("invalid state")
+        raise asyncio().InvalidStateError("invalid state")
 
     def set_exception(self, exception, /):
-        raise InvalidStateError("invalid state")
+        raise asyncio().InvalidStateError("invalid state")
 
     def __repr__(self):
         return f"<Future finished result={shortened(self.value)}>"
@@ -121,7 +122,7 @@ cdef class PendingFuture:
 
     @property
     def __class__(self):
-        return Future
+        return asyncio().Future
 
     def __await__(self):
         return iter(self.get_delegate())        # explicit calls only; `await` uses `pending_send`
@@ -226,6 +227,14 @@ def run_callbacks(list futures):
     except BaseException:                       # this stops the loop, which may be restarted
         futures[i].get_loop().call_soon(run_callbacks, futures[i + 1:])
         raise
+
+
+cdef object asyncio():
+    """Return the module, which the owner of a future has loaded and a Store does not need."""
+    global asyncio_module
+    if asyncio_module is None:
+        import asyncio as asyncio_module
+    return asyncio_module
 
 
 cdef inline bint is_task_wakeup(object callback) noexcept:

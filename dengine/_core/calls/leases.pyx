@@ -11,7 +11,6 @@ from dengine._core.calls.arguments cimport check_read, parse_policy
 from dengine._core.calls.engine cimport AsyncCall, EngineBase, Failure
 from dengine._core.calls.future cimport done_future
 from dengine._core.calls.store cimport Call, LocalStore
-from dengine._core.http.request cimport with_idempotency_key
 from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Driver
 from dengine._core.store.command cimport DELETE, GET, GRANT, encode_grant, encode_revoke, text
@@ -21,6 +20,7 @@ from dengine._core.store.scan cimport KEYS, Scan, scan_of
 from dengine._core.store.state cimport ReplicatedState
 from dengine._core.store.tree cimport Cursor, tree_next, tree_seek
 
+from dengine._core.store.txn_builder import with_idempotency_key
 from dengine.errors import ConflictError, RequestError
 
 cdef enum:
@@ -184,7 +184,7 @@ def grant(EngineBase engine not None, uint64_t ttl_ms, *, uint64_t lease=0, byte
     cdef bytes command = encode_grant(lease, ttl_ms)
     call.op = GRANT
     call.lease = lease
-    call.command = command if idempotency is None else with_idempotency_key(idempotency, command)
+    call.command = command if idempotency is None else with_idempotency_key(command, idempotency)
     return engine.begin(call, timeout)
 
 
@@ -196,7 +196,7 @@ def revoke(EngineBase engine not None, uint64_t lease, *, timeout=None):
 def revocation(uint64_t lease, bytes idempotency) -> bytes:
     """Return the command of `revoke`, for `submit_revocation`."""
     cdef bytes command = encode_revoke(lease)
-    return command if idempotency is None else with_idempotency_key(idempotency, command)
+    return command if idempotency is None else with_idempotency_key(command, idempotency)
 
 
 def submit_revocation(EngineBase engine not None, bytes command not None):

@@ -17,7 +17,7 @@ from dengine._core.store.command cimport (MACHINE_COMMAND, encode_in_session, en
                                           encode_machine_command)
 from dengine._core.store.machine_log cimport HEADER_SIZE, SETTLED, MachineLog
 
-from random import SystemRandom
+from os import urandom
 
 cdef uint64_t last_seed             # random seed of the most recent command
 
@@ -89,7 +89,7 @@ def build_command(bytes key not None, bytes args not None, bint keep_result=Fals
     if k > 255:
         raise ValueError("machine and command names must not exceed 255 bytes together")
     if number == 0 and last_seed == 0:
-        last_seed = SystemRandom().getrandbits(64) | 1
+        last_seed = int.from_bytes(urandom(8)) | 1
     last_seed ^= last_seed << 13    # xorshift suffices: it only seeds another generator
     last_seed ^= last_seed >> 7
     last_seed ^= last_seed << 17

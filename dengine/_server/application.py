@@ -1,0 +1,130 @@
+"""Builds the HTTP API and its access control from the settings, for a server or a helper."""
+
+import logging
+import socket
+from contextlib import suppress
+from ipaddress import ip_address
+from typing import TYPE_CHECKING, Any
+
+from dengine._core.http.access import Guard
+from dengine._core.http.server import HttpServer
+from dengine._core.node.driver import Driver
+from dengine._model.arguments import CONSISTENCIES
+from dengine._node.node import Node
+from dengine._security.tokens import create_operator_token
+from dengine._server.http.admission import Admission
+from dengine._server.http.idempotency import safe_timeouts
+from dengine._server.http.routes import Routes
+from dengine._server.response_memory import response_memory
+from dengine._server.route_table import client_routes
+from dengine.config import Config, split_address
+
+if TYPE_CHECKING:
+    from dengine._core.calls.engine import EngineBase
+    from dengine._machines.async_runner import AsyncRunner
+    from dengine._server.http.tracing import Spans
+
+logger = logging.getLogger("dengine.server")
+
+
+def application_server(
+    config: Config,
+    engine: "EngineBase",
+    runner: "AsyncRunner | None",
+    admission: "Admission | None",
+    limit: int,
+    max_watches: int,
+    spans: "Spans | None" = None,
+) -> HttpServer:
+    """Build the server of the HTTP API."""
+    router = Routes(client_routes(engine, config, max_watches, runner, admission), None, admission)
+    return http_server(
+        config,
+        limit,
+        router.find,
+        engine._driver,
+        None if admission is None else admission.guard,
+        spans,
+    )
+
+
+def http_server(
+    config: Config,
+    limit: int,
+    find: Any,
+    driver: Driver | None = None,
+    guard: Guard | None = None,
+    spans: "Spans | None" = None,
+) -> HttpServer:
+    """Build an HttpServer from the configuration. With a driver it also serves single keys."""
+    http, limits = config.http, config.limits
+    idle, late = safe_timeouts(http.idle_timeout_ms, http.idempotency_retention_ms)
+    if idle < http.idle_timeout_ms:
+        logger.info(
+            "closing idle connections after %d ms instead of http.idle_timeout_ms = %d: "
+            "with http.idempotency_retention_ms = %d, a longer timeout could let a "
+            "delayed write be applied twice",
+            idle,
+            http.idle_timeout_ms,
+            http.idempotency_retention_ms,
+        )
+    return HttpServer(
+        driver,
+        find=find,
+        memory=response_memory(),
+        default_policy=CONSISTENCIES.index(config.raft.read_consistency.default_consistency),
+        request_timeout_us=http.request_timeout_ms * 1000,
+        idle_timeout_ms=idle,
+        late_ms=late,
+        header_timeout_ms=http.header_timeout_ms,
+        max_connections=limit,
+        max_pipeline=http.max_pipeline,
+        max_line_bytes=http.max_line_bytes,
+        max_header_bytes=http.max_header_bytes,
+        max_headers=http.max_headers,
+        max_body_bytes=http.max_body_bytes,
+        max_key_bytes=limits.key_bytes,
+        max_value_bytes=limits.value_bytes,
+        waiting_bytes=limits.waiting_bytes,
+        names=host_names(config),
+        guard=guard,
+        trace=spans,
+    )
+
+
+def create_admission(
+    engine: "EngineBase", node: Node, config: Config, host: str = ""
+) -> Admission | None:
+    """Return the access control, or None if it is off. Warn if it is off on a non-local host."""
+    host = host or config.http.host
+    if config.access.required:
+        admission = Admission(
+            engine,
+            create_operator_token(node.files),
+            eventual=(config.raft.read_consistency.default_policy == "EventualRead"),
+        )
+        node.on_role.append(admission.guard.invalidate)
+        return admission
+    if not is_local(host):
+        logger.warning(
+            "anyone who can reach %s can read and change all data and remove nodes; set "
+            "access.required, or keep that network private",
+            host,
+        )
+    return None
+
+
+def is_local(host: str) -> bool:
+    """Return whether the host is a loopback address."""
+    with suppress(ValueError):
+        return ip_address(host).is_loopback
+    return host.lower() == "localhost"
+
+
+def host_names(config: Config, host: str = "") -> frozenset[str]:
+    """Return the names that browsers may use for this node: configured ones and the host name."""
+    members = (split_address(member.address)[0] for member in config.cluster.initial_cluster)
+    return frozenset(
+        name.lower()
+        for name in (host or config.http.host, socket.gethostname(), *members, *config.http.names)
+    )

@@ -1,0 +1,93 @@
+"""The streams of a shared Engine. See streams.py, which a Store uses without loading asyncio."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Self
+
+from dengine._core.shared.link import Link
+from dengine._model.types import Event
+from dengine._recipes.interfaces import AsyncWatch
+from dengine._shared.attachment import in_thread
+from dengine._shared.streams import BaseWatch, Stream
+from dengine._system.clock import monotonic
+
+if TYPE_CHECKING:
+    from dengine._core.shared.calls import SharedCalls
+
+
+class AsyncStream(Stream):
+    """The messages of a call, for a task."""
+
+    async def _connect(self, seconds: float) -> Link:
+        link: Link = await to_thread(lambda: self._calls._attachment.connect(seconds))
+        return link
+
+    async def _receive(self, link: Link, seconds: float) -> Any:
+        if (message := link.receive(0)) is not None:
+            return message
+        loop, readable = asyncio.get_running_loop(), asyncio.Event()
+        loop.add_reader(link.fd, readable.set)
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(seconds):
+                    await readable.wait()
+        finally:
+            loop.remove_reader(link.fd)
+        return link.receive(0)
+
+
+class AsyncSharedWatch(BaseWatch, AsyncWatch):
+    """The watch of a shared Engine. It starts as an EngineWatch does."""
+
+    def __init__(
+        self,
+        calls: SharedCalls,
+        keys: tuple[Any, ...],
+        since: int | None,
+        previous: bool,
+        timeout: float | None,
+    ) -> None:
+        attachment = calls._attachment
+        attachment.check()
+        self._fresh: list[bool] = []
+        if since is None:
+            since = attachment.cache.revision
+            since = calls._call("state", blocking=True)[0] if since is None else since
+            if (loop := asyncio._get_running_loop()) is not None:
+                self._fresh.append(True)
+                loop.call_soon(self._fresh.clear)
+        super().__init__(AsyncStream, calls, keys, since, previous, timeout)
+        self._lock = asyncio.Lock()
+
+    async def __aenter__(self) -> Self:
+        async with self._lock:
+            if self._fresh and not self._started:  # start after all acknowledged writes
+                self._received[0] = None
+            await self._begin()
+        return self
+
+    async def __anext__(self) -> Event:
+        end = monotonic() + self._timeout
+        async with self._lock:
+            event = await self._next(end)
+        if event is None:
+            raise StopAsyncIteration
+        return event
+
+    async def aclose(self) -> None:
+        self._stream.close()
+
+
+async def to_thread(work: Callable[[], Any]) -> Any:
+    """Await `work` in a new thread."""
+
+    def done(result: Any, error: Exception | None) -> None:
+        if not future.done():
+            future.set_result(result) if error is None else future.set_exception(error)
+
+    future = asyncio.get_running_loop().create_future()
+    in_thread(future.get_loop(), work, done)
+    return await future
