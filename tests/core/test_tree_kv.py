@@ -3,6 +3,7 @@
 import gc
 import random
 import threading
+from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
@@ -209,8 +210,8 @@ def test_ascending_inserts_leave_full_leaves() -> None:
     ascending, random_order = filled(list(range(n))), filled(shuffled(n))
     check(ascending)
     assert contents(ascending.pin()) == contents(random_order.pin())
-    leaf = 8 + 16 * FANOUT
-    items = n * 80  # 48 + 16 + 1, rounded up
+    leaf = 64 + 12 * FANOUT
+    items = n * 64  # 44 + 16 + 1, rounded up
     table = bytes_used(ascending) - items - 100 * leaf
     assert 0 < table < 16 * 6160 + 100 * 80 + 6 * 780 + 128
 
@@ -232,6 +233,43 @@ def test_random_churn_keeps_memory_bounded(seed: int) -> None:
         assert contents(kv.pin()) == sorted(oracle.items())
         # Per key: the item, its share of a node a third full, and of a table that never shrinks.
         assert bytes_used(kv) < target * (48 + 16 + 20 + 16 + 3 * 20) + 6_000 * 36 + 8_192
+
+
+@pytest.mark.parametrize("shared", [0, 3, 53, 56, 57, 300])
+def test_keys_that_share_their_beginnings(shared: int) -> None:
+    """Nodes keep up to 56 shared bytes. Keys end within them, branch off, and look like padding."""
+    rng = random.Random(shared)
+
+    def some(n: int) -> bytes:
+        return bytes(rng.choices(b"\0\0a\x80\xff", k=n))
+
+    start = some(shared)
+    stems = [start + some(n) for n in (0, 2, 5, 9)]
+
+    def any_key() -> bytes:
+        stem = rng.choice(stems)
+        return stem[: rng.randint(0, len(stem) * 20)] + some(rng.randrange(9))
+
+    kv = KV()
+    model: set[bytes] = set()
+    for target in (3_000, 100, 1_500, 3, 200, 0):
+        pin, pinned = kv.pin(), sorted(model)
+        for key in rng.sample(pinned, max(len(model) - target, 0)):
+            assert kv.remove(key)
+            model.remove(key)
+        while len(model) < target:
+            model.add(key := any_key())
+            if len(model) % 100 == 0:
+                failures_until_done(kv, partial(kv.store, key, b""))
+            kv.store(key, some(rng.randrange(30)))
+        check(kv)
+        for view, expected in ((pin, pinned), (kv.pin(), sorted(model))):
+            assert [key for key, _ in view.scan()] == expected
+            for key in filter(None, (any_key() for _ in range(300))):
+                at = bisect_left(expected, key)
+                assert [k for k, _ in view.scan(start=key, limit=1)] == expected[at : at + 1]
+                below = view.scan(end=key, reverse=True, limit=1)
+                assert [k for k, _ in below] == expected[:at][-1:]
 
 
 @pytest.mark.parametrize("order", ["ascending", "descending", "random"])

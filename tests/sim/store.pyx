@@ -82,8 +82,9 @@ cdef int check_node(const Node *node, bytes low, bytes high, int height) except 
         expect(node.item[i] != NULL and node.item[i].refs >= 1, "an item has no references")
         key = node.item[i].data[:node.item[i].key_size]
         keys[i] = key
-        expect(node.prefix[i] == <uint64_t>int.from_bytes(key[:8].ljust(8, b"\0"), "big"),
-               "wrong key prefix")
+        expect(key.startswith(node.common[:node.common_size]), "wrong common bytes")
+        prefix = key[node.common_size:][:4].ljust(4, b"\0")
+        expect(node.prefix[i] == int.from_bytes(prefix, "big"), "wrong key prefix")
         expect(before is None or before < key, "keys do not ascend")
         expect(low is None or low <= key, "a key below the bound of its node")
         expect(high is None or key < high, "a key above the bound of its node")

@@ -12,6 +12,12 @@ cdef extern from "native.h" nogil:
     bint likely(bint)
     bint unlikely(bint)
 
+cdef extern from *:
+    """
+    typedef uint64_t __attribute__((aligned(4))) packed_u64;
+    """
+    ctypedef uint64_t packed_u64        # needs no padding after a 32-bit field
+
 
 # ---------------------------------------------------------------- limits
 cdef enum:
@@ -33,11 +39,10 @@ ctypedef struct Item:
     int32_t refs
     uint32_t key_size           # bytes
     uint32_t value_size         # bytes
-    uint32_t _zero
-    uint64_t create_revision
-    uint64_t mod_revision
-    uint64_t version            # 1 at creation, +1 at each put
-    uint64_t lease              # 0: none
+    packed_u64 create_revision
+    packed_u64 mod_revision
+    packed_u64 version          # 1 at creation, +1 at each put
+    packed_u64 lease            # 0: none
     char data[0]                # the key, then the value
 
 

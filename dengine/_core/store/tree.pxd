@@ -9,7 +9,7 @@
 # is one higher than its children; the keys under child i are in [item[i], item[i + 1]).
 # After a removal, the changed node and an adjacent sibling never fit in MERGE entries together, so
 # the tree stays at least about a third full.
-from libc.stdint cimport int32_t, int64_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport Item
 
@@ -25,15 +25,20 @@ cdef extern from *:
     int32_t refs_of(const int32_t *at) noexcept nogil
 
 cdef enum:
-    FANOUT = 32                 # entries per node; the prefixes fill four cache lines
+    FANOUT = 32                 # entries per node; the prefixes fill two cache lines
+    MAX_COMMON = 56             # bytes; the rest of a node's first cache line
     MERGE = 24                  # siblings merge if they fit in this, leaving room for inserts
     DEPTH = 12                  # maximum levels; enough for 2^64 items
 
 cdef struct Node:
     int32_t refs                # parents, roots and pins that hold it; atomic
     uint16_t count              # entries in use
-    uint16_t height             # 0: leaf
-    uint64_t prefix[FANOUT]     # first 8 bytes of each item's key, big-endian, zero-padded
+    uint8_t height              # 0: leaf
+    # Every key in `item` starts with `common`, and `prefix` has its next 4 bytes (big-endian and
+    # zero-padded). A search reads an Item only if these do not decide.
+    uint8_t common_size
+    char common[MAX_COMMON]
+    uint32_t prefix[FANOUT]
     # One reference each. Leaf: the items. Inner node: each child's lower bound, as a key without a
     # value; NULL for child 0, which has no bound.
     Item *item[FANOUT]

@@ -30,10 +30,14 @@ cdef extern from * nogil:
 cdef extern from "native.h" nogil:
     int32_t add_relaxed(int32_t *at, int32_t x)
     int32_t add_acq_rel(int32_t *at, int32_t x)
+    void prefetch_all(const void *at, size_t n)
 
 cdef extern from "system.h":
     uint64_t be64toh(uint64_t x) noexcept nogil
     void __builtin_prefetch(const void *at) noexcept nogil
+
+cdef enum:
+    COLD_LEVELS = 2             # the lowest levels of a large tree do not stay in the CPU's cache
 
 ctypedef struct Path:
     # From the root to a leaf. The nodes may be shared until `own_path` has run.
@@ -48,13 +52,15 @@ allowance = INT64_MAX
 cdef int tree_insert(Node **root, Item *item) noexcept nogil:
     cdef Path path
     cdef Node *leaf
-    cdef bint found
+    cdef bint found = False, append
     cdef int slot
     if root[0] == NULL:
         root[0] = node_new(0)
         if root[0] == NULL:
             return -1
-    found = descend(root[0], item.data, item.key_size, &path)
+    append = descend_to_end(root[0], item.data, item.key_size, &path)
+    if not append:
+        found = descend(root[0], item.data, item.key_size, &path)
     if own_path(root, &path) < 0:
         return -1
     leaf, slot = path.node[path.depth - 1], path.slot[path.depth - 1]
@@ -63,7 +69,7 @@ cdef int tree_insert(Node **root, Item *item) noexcept nogil:
         leaf.item[slot] = item
         return 0
     if leaf.count == FANOUT:
-        if split_path(root, &path, item) < 0:
+        if split_path(root, &path, item, append) < 0:
             return -1
         leaf, slot = path.node[path.depth - 1], path.slot[path.depth - 1]
     put_entry(leaf, slot, item, NULL)
@@ -115,12 +121,12 @@ cdef void tree_drop(Node *root) noexcept nogil:
 # ---------------------------------------------------------------- reading
 cdef const Item *tree_seek(const Node *root, Cursor *at,
                            const char *key, uint32_t key_size) noexcept nogil:
-    cdef uint64_t prefix = prefix_of(key, key_size)
     cdef const Node *node = root
+    cdef bint found
     at.depth = 0
     while node != NULL:
         at.node[at.depth] = node
-        at.slot[at.depth] = search(node, prefix, key, key_size)
+        at.slot[at.depth] = search(node, key, key_size, &found)
         at.depth += 1
         node = node.child[at.slot[at.depth - 1]] if node.height > 0 else NULL
     if at.depth == 0:
@@ -153,14 +159,14 @@ cdef const Item *tree_next(Cursor *at) noexcept nogil:
 
 cdef const Item *tree_seek_below(const Node *root, Cursor *at,
                                  const char *key, uint32_t key_size) noexcept nogil:
-    cdef uint64_t prefix = prefix_of(key, key_size) if key != NULL else 0
     cdef const Node *node = root
+    cdef bint found
     cdef int slot
     at.depth = 0
     while node != NULL:
         slot = node.count - (node.height > 0)       # the last child, or past the last item
         if key != NULL:
-            slot = search(node, prefix, key, key_size)
+            slot = search(node, key, key_size, &found)
         at.node[at.depth] = node
         at.slot[at.depth] = slot
         at.depth += 1
@@ -192,18 +198,34 @@ cdef const Item *tree_previous(Cursor *at) noexcept nogil:
 # ---------------------------------------------------------------- helpers for changes
 cdef bint descend(Node *root, const char *key, uint32_t key_size, Path *path) noexcept nogil:
     """Fill `path` down to the key's position, and return whether the key exists."""
-    cdef uint64_t prefix = prefix_of(key, key_size)
     cdef Node *node = root
+    cdef bint found
     cdef int slot
     path.depth = 0
     while True:
-        slot = search(node, prefix, key, key_size)
+        slot = search(node, key, key_size, &found)
         path.node[path.depth] = node
         path.slot[path.depth] = slot
         path.depth += 1
         if node.height == 0:
-            return slot < node.count and compare(node, slot, prefix, key, key_size) == 0
+            return found
+        if node.height <= COLD_LEVELS:          # overlap the cache misses on the child
+            prefetch_all(node.child[slot], node_bytes(node.height - 1))
         node = node.child[slot]
+
+
+cdef bint descend_to_end(Node *root, const char *key, uint32_t key_size, Path *path) noexcept nogil:
+    """Fill `path` down to the end of the last leaf. Return whether the key belongs there."""
+    cdef Node *node = root
+    cdef int level
+    path.depth = root.height + 1
+    for level in range(root.height):
+        path.node[level] = node
+        path.slot[level] = node.count - 1
+        node = node.child[node.count - 1]
+    path.node[root.height] = node
+    path.slot[root.height] = node.count
+    return node.count == 0 or order(node.item[node.count - 1], key, key_size) < 0
 
 
 cdef int own_path(Node **root, Path *path) noexcept nogil:
@@ -225,9 +247,8 @@ cdef int own_path(Node **root, Path *path) noexcept nogil:
     return 0
 
 
-cdef int split_path(Node **root, Path *path, const Item *item) noexcept nogil:
+cdef int split_path(Node **root, Path *path, const Item *item, bint append) noexcept nogil:
     """Split the full leaf of a private path and its full ancestors, from the top down."""
-    cdef bint append = at_right_edge(path)
     cdef int level = path.depth - 1
     cdef Node *node
     while level >= 0 and path.node[level].count == FANOUT:
@@ -271,12 +292,16 @@ cdef int split(Path *path, int level, int at, const Item *item) noexcept nogil:
         if bound == NULL:
             node_free(right)
             return -1
-    memcpy(right.prefix, &node.prefix[at], n * sizeof(uint64_t))
+    memcpy(right.prefix, &node.prefix[at], n * sizeof(uint32_t))
     memcpy(right.item, &node.item[at], n * sizeof(Item *))
     if node.height > 0:
         right.item[0] = NULL
     right.count = n
     node.count = at
+    right.common_size = node.common_size
+    memcpy(right.common, node.common, MAX_COMMON)
+    extend_common(node)
+    extend_common(right)
     put_entry(path.node[level - 1], path.slot[level - 1] + 1, bound, right)
     if path.slot[level] >= at:
         path.node[level] = right
@@ -311,11 +336,9 @@ cdef void absorb(Node *parent, int slot, int other_slot) noexcept nogil:
     cdef int joint = n if other_slot < slot else node.count     # first entry from the right node
     cdef int to = 0 if other_slot < slot else node.count
     if to == 0:
-        memmove(&node.prefix[n], node.prefix, node.count * sizeof(uint64_t))
         memmove(&node.item[n], node.item, node.count * sizeof(Item *))
         if node.height > 0:
             memmove(&node.child[n], node.child, node.count * sizeof(Node *))
-    memcpy(&node.prefix[to], other.prefix, n * sizeof(uint64_t))
     memcpy(&node.item[to], other.item, n * sizeof(Item *))
     if node.height > 0:
         memcpy(&node.child[to], other.child, n * sizeof(Node *))
@@ -323,9 +346,9 @@ cdef void absorb(Node *parent, int slot, int other_slot) noexcept nogil:
     node.count += n
     if node.height > 0:         # the separating bound moves down from the parent
         node.item[joint] = parent.item[right_slot]
-        node.prefix[joint] = parent.prefix[right_slot]
     else:
         item_drop(parent.item[right_slot])
+    set_prefixes(node)
     # The left slot keeps its bound, and the right slot is removed.
     parent.child[right_slot - 1] = node
     parent.item[right_slot] = NULL
@@ -337,14 +360,21 @@ cdef void put_entry(Node *node, int slot, Item *item, Node *child) noexcept nogi
     """Insert an entry into a node that is not full."""
     cdef size_t n = node.count - slot
     if n:
-        memmove(&node.prefix[slot + 1], &node.prefix[slot], n * sizeof(uint64_t))
+        memmove(&node.prefix[slot + 1], &node.prefix[slot], n * sizeof(uint32_t))
         memmove(&node.item[slot + 1], &node.item[slot], n * sizeof(Item *))
-    node.prefix[slot] = prefix_of(item.data, item.key_size) if item != NULL else 0
     node.item[slot] = item
     if node.height > 0:
         memmove(&node.child[slot + 1], &node.child[slot], n * sizeof(Node *))
         node.child[slot] = child
     node.count += 1
+    if item == NULL:
+        return
+    # A key between two others starts like them.
+    if (n and slot > first_key(node)) or (node.count > first_key(node) + 1
+                                          and order_common(node, item.data, item.key_size) == 0):
+        node.prefix[slot] = prefix_of(item.data, item.key_size, node.common_size)
+    else:
+        set_prefixes(node)
 
 
 cdef void take_entry(Node *node, int slot) noexcept nogil:
@@ -352,7 +382,7 @@ cdef void take_entry(Node *node, int slot) noexcept nogil:
     cdef size_t n
     node.count -= 1
     n = node.count - slot
-    memmove(&node.prefix[slot], &node.prefix[slot + 1], n * sizeof(uint64_t))
+    memmove(&node.prefix[slot], &node.prefix[slot + 1], n * sizeof(uint32_t))
     memmove(&node.item[slot], &node.item[slot + 1], n * sizeof(Item *))
     if node.height > 0:
         memmove(&node.child[slot], &node.child[slot + 1], n * sizeof(Node *))
@@ -361,40 +391,68 @@ cdef void take_entry(Node *node, int slot) noexcept nogil:
             node.item[0] = NULL
 
 
-cdef bint at_right_edge(const Path *path) noexcept nogil:
-    cdef int level
-    for level in range(path.depth - 1):
-        if path.slot[level] + 1 < path.node[level].count:
-            return False
-    return path.slot[path.depth - 1] == path.node[path.depth - 1].count
+cdef void extend_common(Node *node) noexcept nogil:
+    """After a split, update the prefixes if they all start with the same byte."""
+    if node.count > first_key(node) and node.common_size < MAX_COMMON and (
+            node.prefix[first_key(node)] >> 24 == node.prefix[node.count - 1] >> 24):
+        set_prefixes(node)
+
+
+cdef void set_prefixes(Node *node) noexcept nogil:
+    """Derive `common` and `prefix` from the node's keys, of which it must have at least one."""
+    cdef const Item *last = node.item[node.count - 1]
+    cdef int i
+    for i in range(first_key(node), node.count):
+        __builtin_prefetch(node.item[i])
+    node.common_size = min(common_bytes(node.item[first_key(node)], last), <uint32_t>MAX_COMMON)
+    memcpy(node.common, last.data, node.common_size)
+    for i in range(first_key(node), node.count):
+        node.prefix[i] = prefix_of(node.item[i].data, node.item[i].key_size, node.common_size)
+
+
+cdef inline int first_key(const Node *node) noexcept nogil:
+    return node.height > 0      # the first child of an inner node has no bound
 
 
 # ---------------------------------------------------------------- comparing
-cdef int search(const Node *node, uint64_t prefix,
-                const char *key, uint32_t key_size) noexcept nogil:
-    """Return a leaf's first slot at or above the key, or an inner node's child that covers it."""
-    cdef int inner = node.height > 0
-    cdef int low = inner        # the first child of an inner node has no bound
-    cdef int high = node.count
-    cdef int middle
-    if low < high and node.prefix[high - 1] < prefix:       # ascending keys need no search
-        return high - inner
+cdef int search(const Node *node, const char *key, uint32_t key_size, bint *found) noexcept nogil:
+    """Return a leaf's first slot at or above the key, or an inner node's child that covers it.
+
+    Set `found` to whether that slot has this very key.
+    """
+    cdef int first = first_key(node)
+    cdef int low = first, n = node.count - first, high, middle
+    cdef int c = order_common(node, key, key_size)
+    cdef uint32_t prefix
+    found[0] = False
+    if c != 0 or n == 0:
+        return n if c < 0 else 0
+    prefix = prefix_of(key, key_size, node.common_size)
+    while n > 1:                # compiles to a conditional move, which cannot be mispredicted
+        middle = low + (n >> 1)
+        low = middle if node.prefix[middle] < prefix else low
+        n -= n >> 1
+    low += node.prefix[low] < prefix
+    high = low
+    while high < node.count and node.prefix[high] == prefix:
+        high += 1
     while low < high:
         middle = (low + high) >> 1
-        # On an equal bound descend into its child; on an equal item stop there.
-        if compare(node, middle, prefix, key, key_size) < inner:
+        c = order(node.item[middle], key, key_size)
+        if c == 0:
+            found[0] = True
+            return middle
+        if c < 0:
             low = middle + 1
         else:
             high = middle
-    return low - inner
+    return low - first
 
 
-cdef inline int compare(const Node *node, int slot, uint64_t prefix,
-                        const char *key, uint32_t key_size) noexcept nogil:
-    """Return -1, 0 or 1 as the item in `slot` is below, equal to or above the key."""
-    if node.prefix[slot] != prefix:
-        return 1 if node.prefix[slot] > prefix else -1
-    return order(node.item[slot], key, key_size)
+cdef inline int order_common(const Node *node, const char *key, uint32_t key_size) noexcept nogil:
+    """Return 0 if the key starts with `common`, or else how the node's keys compare with it."""
+    cdef int c = memcmp(node.common, key, min(<uint32_t>node.common_size, key_size))
+    return c if c != 0 else node.common_size > key_size
 
 
 cdef int order(const Item *item, const char *key, uint32_t key_size) noexcept nogil:
@@ -404,13 +462,26 @@ cdef int order(const Item *item, const char *key, uint32_t key_size) noexcept no
     return 1 if c > 0 else -1
 
 
-cdef inline uint64_t prefix_of(const char *key, uint32_t key_size) noexcept nogil:
-    cdef uint64_t prefix = 0
-    if key_size >= sizeof(prefix):              # a constant-size memcpy is inlined
-        memcpy(&prefix, key, sizeof(prefix))
+cdef inline uint32_t prefix_of(const char *key, uint32_t key_size, uint32_t start) noexcept nogil:
+    """Return the 4 bytes of the key from `start`, which may be its end."""
+    cdef uint64_t word = 0
+    cdef uint32_t at = 0, i
+    if key_size >= 4:                           # one load, which must end within the key
+        at = min(start, key_size - 4)
+        memcpy(&word, key + at, 4)
+        word = be64toh(word)
     else:
-        memcpy(&prefix, key, key_size)
-    return be64toh(prefix)
+        for i in range(key_size):
+            word |= <uint64_t><uint8_t>key[i] << (56 - 8 * i)
+    return word << 8 * (start - at) >> 32
+
+
+cdef uint32_t common_bytes(const Item *left, const Item *right) noexcept nogil:
+    """Return how many leading bytes two keys share. `left` must not be above `right`."""
+    cdef uint32_t n = 0
+    while n < left.key_size and left.data[n] == right.data[n]:
+        n += 1
+    return n
 
 
 # ---------------------------------------------------------------- nodes and items
@@ -424,6 +495,7 @@ cdef Node *node_new(int height) noexcept nogil:
         node.refs = 1
         node.count = 0
         node.height = height
+        node.common_size = 0
     return node
 
 
@@ -487,10 +559,7 @@ cdef Item *item_new(const char *key, uint32_t key_size,
 
 cdef Item *bound_new(const Item *left, const Item *right) noexcept nogil:
     """Return the shortest key in (left, right]. Short bounds can be compared by prefix alone."""
-    cdef uint32_t n = 0
-    while n < left.key_size and left.data[n] == right.data[n]:
-        n += 1
-    return item_new(right.data, n + 1, right.data, 0)
+    return item_new(right.data, common_bytes(left, right) + 1, right.data, 0)
 
 
 cdef void *allocate(size_t n) noexcept nogil:
