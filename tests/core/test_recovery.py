@@ -307,6 +307,18 @@ def test_zeroed_block_before_readable_data_is_a_torn_tail() -> None:
     assert disk.read(name(1))[end : end + 512] == bytes(512)
 
 
+@pytest.mark.parametrize("size", [1, 2, None], ids=["last byte", "last two", "all"])
+def test_tail_of_equal_bytes_is_not_appended_to(size: int | None) -> None:
+    files, records = small(1)
+    size = size or len(files[name(1)]) - DATA - sum(map(len, records))
+    disk = disk_with(files)
+    disk.write(name(1), len(files[name(1)]) - size, b"\xff" * size)
+    log = LogBench(disk, segment_bytes=SEGMENT)
+    log.append(3, COMMAND, b"new")
+    log.settle()
+    assert len(log.segments) == 2
+
+
 def test_clean_tail_is_appended_to_in_place() -> None:
     files, records = small(1)
     disk = disk_with(files)

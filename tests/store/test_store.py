@@ -329,3 +329,23 @@ def test_kill_at_any_moment_leaves_all_of_a_batch_or_nothing(tmp_path: Path, str
             seen = {int(store[f"{cycle}/{k}"].split()[0]) for k in range(300)}
             assert seen in ({acknowledged}, {acknowledged + 1})
             assert list(store.keys(f"{cycle}/newest/")) == [b"%d/newest/%d" % (cycle, *seen)]
+
+
+def test_replay_of_many_segments_restores_every_key_and_revision(tmp_path: Path) -> None:
+    """Old segments are read ahead a MiB at a time, and applied in runs of many entries."""
+    rng = random.Random(2)
+    model: dict[bytes, bytes] = {}
+    with dengine.open(tmp_path / "s", strategy="MemFirst") as store:
+        for n in range(30_000):
+            key = b"%d" % rng.randrange(5_000)
+            if n % 7 == 0 and model.pop(key, None) is not None:
+                del store[key]
+            else:
+                size = 1_100_000 if n == 15_001 else rng.randrange(200)
+                store[key] = model[key] = rng.randbytes(size)
+        for key in (b"a", b"b"):  # each fills a segment, so that all of the above are old
+            store[key] = model[key] = bytes(16 << 20)
+        digest = store._pin().digest()
+    with dengine.open(tmp_path / "s") as store:
+        assert dict(store.items()) == model
+        assert (store.revision, store._pin().digest()) == (30_002, digest)

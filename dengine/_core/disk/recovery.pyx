@@ -9,7 +9,7 @@ from os import fsdecode, fsencode
 cimport cython
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc
-from libc.string cimport memset
+from libc.string cimport memcmp, memset
 
 from dengine._core.base.fault cimport FAILPOINT, FORMAT
 from dengine._core.base.fields cimport padded
@@ -30,7 +30,7 @@ cdef extern from "<fcntl.h>" nogil:
     int O_RDWR, O_CLOEXEC, O_NOFOLLOW
 
 cdef enum:
-    WINDOW = 4 << 20            # bytes read at once, or one record that is larger
+    WINDOW = 1 << 20            # bytes read at once, or one record that is larger
 
 EPOCH_MAX = 1 << 48             # enough for one segment per millisecond for 8,000 years
 FAULTS = {2: "is truncated", 3: "has an invalid length", 4: "does not match its checksum",
@@ -569,16 +569,15 @@ cdef int read(Segments segments, int fd, char *to, size_t n, uint64_t offset) ex
 cdef bint is_blank(Segments segments, int fd, uint64_t at, uint64_t size) except -1:
     """Return whether the file contains only zeros from `at` to its end."""
     cdef char *window = <char *>malloc(WINDOW)
-    cdef size_t n, i
+    cdef size_t n
     if window == NULL:
         raise MemoryError
     try:
         while at < size:
             n = min(<uint64_t>WINDOW, size - at)
             read(segments, fd, window, n, at)
-            for i in range(n):
-                if window[i]:
-                    return False
+            if window[0] or memcmp(window, window + 1, n - 1):      # each byte equals the next
+                return False
             at += n
     finally:
         free(window)

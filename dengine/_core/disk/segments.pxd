@@ -132,6 +132,10 @@ cdef class Segments:
 
 cdef size_t measure(const Segment *s, uint64_t first, uint64_t last, size_t max_bytes,
                     uint64_t *count) noexcept
+# Return how many records lie back to back from `record`, up to entry `last` and about max_bytes.
+# That is 1 unless the latest call of `from_file` returned it.
+cdef uint64_t count_read_ahead(Segments segments, const char *record, uint64_t last,
+                               size_t max_bytes) noexcept
 
 # Encode or decode a segment header. header_decode returns 0 or a HeaderFault.
 cdef void header_encode(char *page, const Segment *s, uint64_t cluster,

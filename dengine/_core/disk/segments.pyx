@@ -404,6 +404,15 @@ cdef size_t measure(const Segment *s, uint64_t first, uint64_t last, size_t max_
     return record_end(s, low) - start
 
 
+cdef uint64_t count_read_ahead(Segments segments, const char *record, uint64_t last,
+                               size_t max_bytes) noexcept:
+    cdef uint64_t first = (<const Record *>record).index, count = 1
+    if <size_t>record - <size_t>segments.scratch < segments.scratch_capacity:
+        measure(segments.containing(first), first, min(last, segments.scratch_last), max_bytes,
+                &count)
+    return count
+
+
 cdef inline uint64_t record_end(const Segment *s, uint64_t i) noexcept:
     return <uint64_t>s.offsets[i + 1] * UNIT if i + 1 < s.count else s.end
 

@@ -18,6 +18,7 @@ from dengine._core.disk.jobs cimport fail, load_acquire
 from dengine._core.disk.preallocation cimport FULL_RETRY_US, is_shortage
 from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP, Record,
                                         records_check)
+from dengine._core.disk.segments cimport count_read_ahead
 from dengine._core.disk.worker cimport has_finished_job
 from dengine._core.node.queue cimport push
 from dengine._core.raft.members cimport encode_members
@@ -700,9 +701,10 @@ cdef class Driver:
         began = now = core.io.now_us(core.io.ctx)
         while state.applied < end and n < APPLY_ENTRIES:
             next = state.applied + 1
-            last = min(end, state.applied + APPLY_ENTRIES)
+            last = min(end, state.applied + APPLY_ENTRIES - n)
             if next == last or core.log.span(next, last, APPLY_RUN, &records, &count) == 0:
-                records, count = core.log.record(next), 1
+                records = core.log.record(next)
+                count = count_read_ahead(core.log.segments, records, last, APPLY_RUN)
             n += state.apply_all(records, count, APPLY_ENTRIES - n, core.results)
             now = core.io.now_us(core.io.ctx)
             if until == 0:

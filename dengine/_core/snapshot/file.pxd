@@ -139,7 +139,9 @@ cdef class SnapshotWriter(Work):
 cdef class SnapshotReader:
     cdef const Io *io
     cdef bytes path
-    cdef int fd                             # -1: closed
+    # The latest decompressed frame. If it were freed at once, malloc would return its pages to the
+    # kernel after every frame.
+    cdef bytes unpacked
     cdef SnapshotHeader header
     cdef bytes engine                       # complete after the last step of a load
     cdef Idempotency idempotency            # likewise
@@ -161,6 +163,7 @@ cdef class SnapshotReader:
     cdef SnapshotFooter counted             # so far
     cdef char *last_key                     # key of the last item read; a MAX_KEY buffer
     cdef uint32_t last_size
+    cdef int fd                             # -1: closed
 
     # Open a file and check its header. `into` is an empty store to load it into, or None; discard
     # that store after an error. May raise StorageError, CorruptionError or FormatError.

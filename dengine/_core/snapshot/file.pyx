@@ -23,6 +23,7 @@ from dengine._core.snapshot.items cimport (SNAPSHOT_FRAME, SNAPSHOT_FRAME_MAX, I
                                            encoded_size, item_take, items_check, items_encode)
 from dengine._core.snapshot.leases cimport leases_encode, leases_load
 from dengine._core.store.idempotency cimport IDEMPOTENCY_MAX, CachedResult
+from dengine._core.store.kv cimport Lookup
 from dengine._core.store.tree cimport tree_drop, tree_hold, tree_seek
 
 from dengine.errors import CorruptionError, FormatError, InvariantError, StorageError
@@ -35,6 +36,7 @@ cdef enum:
     FRAME_CRC_FROM = 4
     MODE = 0o600
     BUFFER = 2 * SNAPSHOT_FRAME     # initial size of a frame buffer, in bytes
+    LOAD_BATCH = 16                 # items whose hash slots are prefetched together
     UNNUMBERED = 48                 # size of a stored result in format 1, which lacks `number`
 
 cdef enum Stage:                # of a writer, in this order
@@ -364,13 +366,12 @@ cdef class SnapshotReader:
 
     cpdef bint step(self) except -1:
         cdef SnapshotFrame f
-        cdef bytes unpacked
         cdef const char *raw
         self.read_frame(&f)
         raw = self.stored
         if f.flags & LZ4:
-            unpacked = self.unpack(&f)
-            raw = PyBytes_AS_STRING(unpacked)
+            self.unpacked = self.unpack(&f)
+            raw = PyBytes_AS_STRING(self.unpacked)
         elif f.stored != f.raw:
             self.corrupt("an uncompressed frame has inconsistent lengths")
         if f.kind == FOOTER:
@@ -400,6 +401,7 @@ cdef class SnapshotReader:
     cpdef int close(self) except -1:
         cdef int fd = self.fd
         self.fd = -1
+        self.unpacked = None
         if fd >= 0:
             with nogil:
                 self.io.close(self.io.ctx, fd)
@@ -477,18 +479,27 @@ cdef class SnapshotReader:
     cdef int load(self, const char *raw, size_t n) except -1:
         """Append already validated items to the store."""
         cdef Reader r
-        cdef ItemFields x
+        cdef ItemFields fields[LOAD_BATCH]
+        cdef Lookup lookups[LOAD_BATCH]
+        cdef const ItemFields *x
         cdef Item *item
+        cdef int i, count
         read_from(&r, raw, n)
         while r.at != r.end:
-            item_take(&r, &x)
-            item = self.into.append(x.key, x.key_size, x.value, x.value_size)
-            item.create_revision = x.create_revision
-            item.mod_revision = x.mod_revision
-            item.version = x.version
-            item.lease = x.lease
-            if unlikely(x.lease != 0):
-                self.attach_lease(&x)
+            count = 0
+            while count < LOAD_BATCH and r.at != r.end:
+                item_take(&r, &fields[count])
+                self.into.seek(fields[count].key, fields[count].key_size, &lookups[count])
+                count += 1
+            for i in range(count):
+                x = &fields[i]
+                item = self.into.append(&lookups[i], x.key, x.key_size, x.value, x.value_size)
+                item.create_revision = x.create_revision
+                item.mod_revision = x.mod_revision
+                item.version = x.version
+                item.lease = x.lease
+                if unlikely(x.lease != 0):
+                    self.attach_lease(x)
         return 0
 
     cdef int attach_lease(self, const ItemFields *x) except -1:

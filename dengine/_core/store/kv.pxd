@@ -98,7 +98,7 @@ cdef class KV:
                       uint64_t lease) noexcept
     # Add a key above all others when loading a store. The caller sets the item's revisions, version
     # and lease, and finally `revision`. On MemoryError the store is unchanged.
-    cdef Item *append(self, const char *key, uint32_t key_size,
+    cdef Item *append(self, const Lookup *at, const char *key, uint32_t key_size,
                       const char *value, uint32_t value_size) except NULL
     cpdef Pin pin(self)
     # Move the contents to a malloc'ed struct for `free_detached_kv`. The store is then unusable.

@@ -108,6 +108,7 @@ cdef class KV:
         slot = <const char *>&at.bucket.slot[at.slot]
         prefetch(slot)
         prefetch(slot + 2 * sizeof(Slot) - 1)           # the key may be in the next slot
+        prefetch(&at.bucket.count)                      # or new
 
     cdef void prefetch_item(self, Lookup *at, size_t size) noexcept:
         cdef const Slot *slot = &at.bucket.slot[at.slot]
@@ -183,9 +184,9 @@ cdef class KV:
         self.revision += 1
         return 1
 
-    cdef Item *append(self, const char *key, uint32_t key_size,
+    cdef Item *append(self, const Lookup *at, const char *key, uint32_t key_size,
                       const char *value, uint32_t value_size) except NULL:
-        cdef uint32_t hash = hash_of(self.seed, key, key_size)
+        cdef uint32_t hash = at.hash
         cdef Item *item
         if bucket_of(self.directory, self.depth, hash).count == BUCKET_KEYS:
             self.split(hash)

@@ -445,7 +445,9 @@ cdef inline int set_item(ReplicatedState self, const Command *c, const Lookup *a
         before = self.kv.find(at, c.key, c.key_size)
         self.history.add(self.kv.revision + 1, before, c.key, c.key_size, c.value,
                          <int32_t>c.value_size, lease)
-        if before != NULL and self.kv.rewrite(<Item *>before, c.value, c.value_size, lease):
+        if before == NULL:                      # the allocator's lock waits for pending stores
+            prefetch_all(self.history.at, sizeof(Edit) + c.key_size + c.value_size)
+        elif self.kv.rewrite(<Item *>before, c.value, c.value_size, lease):
             return 0
     elif self.kv.overwrite(at, c.key, c.key_size, c.value, c.value_size, lease):
         return 0
