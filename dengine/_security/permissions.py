@@ -37,6 +37,8 @@ def authorize(
 ) -> None:
     """Raise AccessError unless the caller may run the operation on the key, or else on the whole
     range, which defaults to all keys."""
+    if caller.permissions & ADMIN:
+        return
     for permission in OPERATIONS.get(operation, (ADMIN,)):
         if key is None:
             low, high = max(prefix, start), prefix_end(prefix)

@@ -52,7 +52,7 @@ class ResponseMemory:
 
     def is_scarce(self) -> bool:
         """Return whether requests must wait, so that a stream that is not read holds them up."""
-        return self.used >= MAX_BYTES // 2
+        return self.held + self.buffered() >= MAX_BYTES // 2
 
     def share(self, address: int, size: int) -> Hold:
         """Return the one hold for an object that several responses may send."""
@@ -103,7 +103,7 @@ def response_memory() -> ResponseMemory:
 
 
 class NoRoom(Exception):
-    """Tells `Hold.run` to repeat its request once it has `args[0]` bytes."""
+    """The request must be repeated once it has `args[0]` bytes; see `Hold.run`."""
 
 
 class Hold:
@@ -111,11 +111,10 @@ class Hold:
     block, in which it is the task's `current_hold`."""
 
     size = 0
+    small = SMALL  # up to this size, nothing is counted
     is_final = False  # the request has had its effect, and cannot be repeated
+    deadline = 0.0  # in the loop's time; set by the first `wait`
     memory: ResponseMemory  # set while `size` is not 0
-
-    def __init__(self, small: int = SMALL) -> None:
-        self.small = small
 
     def __enter__(self) -> Self:
         current.set(self)
@@ -147,32 +146,40 @@ class Hold:
 
     async def run(self, request: Callable[[], Awaitable[T]], timeout_s: float) -> T:
         """Run a request that reserves memory. Raise OverloadedError if it waits too long."""
-        deadline = 0.0
         while True:
             try:
                 return await request()
             except NoRoom as error:
                 size = error.args[0]
-            self.release()
-            memory = response_memory()
-            deadline = deadline or asyncio.get_running_loop().time() + timeout_s
-            try:
-                async with asyncio.timeout_at(deadline):
-                    await memory.wait_in(memory.requests, (self, size))
-            except TimeoutError:
-                raise failure(
-                    "TOO_BUSY",
-                    what="this node has too many responses that their clients have not read yet",
-                ) from None
+            await self.wait(size, timeout_s)
+
+    async def wait(self, size: int, timeout_s: float) -> None:
+        """Wait for the memory that NoRoom asked for. The timeout is for all waits together."""
+        self.release()
+        memory = response_memory()
+        self.deadline = self.deadline or asyncio.get_running_loop().time() + timeout_s
+        try:
+            async with asyncio.timeout_at(self.deadline):
+                await memory.wait_in(memory.requests, (self, size))
+        except TimeoutError:
+            raise failure(
+                "TOO_BUSY",
+                what="this node has too many responses that their clients have not read yet",
+            ) from None
 
     def keep(self, results: list[Any] | None) -> list[Any] | None:
         """Count the results of a transaction that has just been applied. Drop them, as for a retry,
         if earlier writes made them outgrow their reservation and the bound is reached."""
         size, self.is_final = results_size(results), True
+        if size <= self.small:
+            return results
         if size > self.size + self.small and response_memory().is_full():
             return None
         self.reserve(size)
         return results
+
+    def keep_txn(self, found: TxnResult) -> TxnResult:
+        return found if self.keep(found.results) is not None else found._replace(results=None)
 
 
 current: ContextVar[Hold] = ContextVar("hold")
@@ -192,9 +199,7 @@ def reserve_results(engine: EngineBase, command: bytes) -> Callable[[TxnResult],
     """Reserve memory for a transaction's results, and return the `result` of its Write."""
     hold = current_hold()
     hold.reserve(estimate_results(engine._driver.core.kv, command))
-    return lambda found: (
-        found if hold.keep(found.results) is not None else found._replace(results=None)
-    )
+    return hold.keep_txn
 
 
 class Backlog:

@@ -53,8 +53,10 @@ async def lines(client: Client, path: bytes) -> list[dict[str, Any]]:
     client.send(get(path, LINES, b"Connection: close"))
     head, _, body = (await client.read_to_end()).partition(b"\r\n\r\n")
     assert b"Content-Type: application/x-ndjson" in head
-    assert body.endswith(b"0\r\n\r\n")
-    return [json.loads(line) for line in dechunk(body).splitlines()]
+    if b"\r\nContent-Length: %d\r\n" % len(body) not in head:
+        assert body.endswith(b"0\r\n\r\n")
+        body = dechunk(body)
+    return [json.loads(line) for line in body.splitlines()]
 
 
 def dechunk(body: bytes) -> bytes:

@@ -49,6 +49,8 @@ cdef object read_post(object body):
 
 def without_bom(bytes body not None) -> bytes:
     """Return the body in UTF-8. Raise ValueError if it does not match its byte-order mark."""
+    if body.startswith(b"{"):
+        return body
     for bom, name in BOMS.items():
         if body.startswith(bom):
             return body.decode(name).encode()

@@ -107,7 +107,7 @@ cdef class Stream:
                 raise OversizedError
             if available >= PREFIX_BYTES + size:
                 message = PyBytes_FromStringAndSize(<const char *>at + PREFIX_BYTES, size)
-                del self.inbox[:PREFIX_BYTES + size]
+                consume(self.inbox, PREFIX_BYTES + size)
                 self.session.usage.received -= PREFIX_BYTES + size
                 return message
         self.open_window()
@@ -265,7 +265,7 @@ cdef class Session:
             if size == 0:
                 break
             append(out, <const char *>data, size)
-        return bytes(out)
+        return PyBytes_FromStringAndSize(PyByteArray_AS_STRING(out), PyByteArray_GET_SIZE(out))
 
     def changes(self):
         cdef list changed = self.changed
@@ -371,7 +371,7 @@ cdef ssize_t on_writable(ng.nghttp2_session *raw, int32_t id, uint8_t *to, size_
     cdef size_t size = min(room, <size_t>PyByteArray_GET_SIZE(stream.outbox))
     cdef ng.nghttp2_nv pairs[MAX_FIELDS]
     memcpy(to, PyByteArray_AS_STRING(stream.outbox), size)
-    del stream.outbox[:size]
+    consume(stream.outbox, size)
     stream.session.usage.unsent -= size
     stream.sent += size
     if PyByteArray_GET_SIZE(stream.outbox):
@@ -426,6 +426,13 @@ cdef int append(bytearray buffer, const char *data, size_t size) except -1:
     cdef size_t before = PyByteArray_GET_SIZE(buffer)
     PyByteArray_Resize(buffer, before + size)
     memcpy(PyByteArray_AS_STRING(buffer) + before, data, size)
+    return 0
+
+
+cdef int consume(bytearray buffer, Py_ssize_t size) except -1:
+    if size == PyByteArray_GET_SIZE(buffer):
+        return PyByteArray_Resize(buffer, 0)    # faster
+    del buffer[:size]
     return 0
 
 

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.dict cimport PyDict_Update
 from cpython.long cimport PyLong_AsUnsignedLongLongMask
 from cpython.unicode cimport PyUnicode_DecodeUTF8
 from libc.stdint cimport SIZE_MAX, int64_t, uint8_t, uint64_t
@@ -97,13 +98,15 @@ cdef class Codec:
 
     # ------------------------------------------------------------------------------------ decoding
     cdef object read(self, Reader *r, int depth, size_t *elements):
-        cdef dict found = self.defaults.copy()
+        cdef object message = SimpleNamespace()
+        cdef dict found = message.__dict__
         cdef uint64_t tag
         cdef Field field
         cdef Reader packed
         if depth > MAX_DEPTH:
             raise DecodeError(f"messages are nested more than {MAX_DEPTH} levels deep")
         count_element(elements)
+        PyDict_Update(found, self.defaults)
         while r.at < r.end:
             tag = take_varint(r)
             field = self.by_number.get(tag >> 3)
@@ -117,8 +120,6 @@ cdef class Codec:
                     store(found, field, read_value(field, &packed, depth, elements), elements)
             else:
                 raise DecodeError(f"the field {field.name} has the wrong wire type {tag & 7}")
-        message = SimpleNamespace()
-        message.__dict__.update(found)
         return message
 
     # ------------------------------------------------------------------------------------ encoding

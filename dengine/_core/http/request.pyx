@@ -6,6 +6,7 @@ a single key are passed whole to a Python handler. Responses, their ordering and
 handled in server.pyx.
 """
 cimport cython
+import re
 from time import time_ns
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
@@ -323,7 +324,7 @@ cdef class RequestReader:
     cdef int apply_rare_headers(self) except -1:
         """Apply the rare headers to the request."""
         cdef Request *r = &self.request
-        if self.accept is not None:
+        if self.accept is not None and not r.handled:
             r.shape.raw = prefers_bytes(self.accept)
         if r.problem or r.kind == GET_KEY or r.handled:
             return 0
@@ -507,6 +508,44 @@ cdef object as_number(bytes name, bytes text):
         return float(text) if name == b"ttl" else int(text)
     except ValueError:
         return text.decode(errors="replace")
+
+
+# ------------------------------------------------------------------------------- for handlers
+def by_name(list fields not None) -> dict:
+    cdef dict headers = {}
+    cdef bytes name, value
+    for name, value in fields:
+        key, text = name.decode("latin-1").lower(), value.decode("latin-1").strip()
+        headers[key] = f"{headers[key]}, {text}" if key in headers else text
+    return headers
+
+
+def query_parameters(str query not None, tuple names not None) -> dict:
+    cdef dict found = {}
+    cdef list given = []
+    cdef bytes field, key, value
+    cdef const char *sign
+    cdef size_t n
+    for field in query.replace("+", " ").encode("latin-1").split(b"&"):
+        if not field:
+            continue
+        sign = <const char *>memchr(<const char *>field, c'=', len(field))
+        n = len(field) if sign == NULL else sign - <const char *>field
+        key = unescaped(field, n)
+        value = b"" if sign == NULL else unescaped(sign + 1, len(field) - n - 1)
+        if key is None or value is None:
+            escape = re.search("%(?![0-9A-Fa-f]{2}).{0,2}", query)[0]
+            raise RequestError(f"invalid escape {escape} in the query; write a literal % as %25")
+        given.append(name := key.decode("utf-8", "replace"))
+        found[name] = value
+    for name in found:
+        if name not in names:
+            raise RequestError(
+                f"unknown parameter {name}; this route accepts {', '.join(names) or 'none'}")
+        if len(given) > len(found) and given.count(name) > 1:
+            raise RequestError(
+                f"the parameter {name} is given {given.count(name)} times; give it only once")
+    return found
 
 
 # ------------------------------------------------------------------------------------ headers
@@ -736,7 +775,7 @@ cdef bytes unescaped(const char *p, size_t n):
             to[size] = <char>(high << 4 | low)
             i += 3
         size += 1
-    return PyBytes_FromStringAndSize(to, size)
+    return out if size == n else PyBytes_FromStringAndSize(to, size)
 
 
 cdef int hex_digit(char c) noexcept nogil:

@@ -10,6 +10,7 @@ from http import HTTPStatus
 from msgspec.json import encode
 
 cimport cython
+from cpython.unicode cimport PyUnicode_AsUTF8
 from libc.stdint cimport int64_t
 from libc.stdlib cimport free
 from libc.string cimport strlen
@@ -22,10 +23,15 @@ from dengine._core.store.tree cimport item_drop, item_hold
 from dengine._core.base.interfaces import Status
 from dengine._model.outcomes import OUTCOMES, Data, names_by_status, sentence
 
+cdef enum:
+    INITIAL_BYTES = 1024        # of a buffer; glibc allocates up to this size fastest
+
 SAFE = f"{sentence(Data.UNCHANGED.value)}."
 # Python before 3.13 has the pre-RFC 9110 phrases for these three.
 REASONS = {int(status): status.phrase for status in HTTPStatus} | {
     413: "Content Too Large", 414: "URI Too Long", 422: "Unprocessable Content"}
+cdef dict STATUS_LINES = {status: f"HTTP/1.1 {status} {reason}\r\nDate: ".encode()
+                          for status, reason in REASONS.items()}
 
 
 cdef dict number_outcomes():
@@ -223,11 +229,10 @@ cdef int put_detailed(Out *out, Shape shape, int problem, str detail) except -1:
 
 
 cdef int put_translated(Out *out, Shape shape, int problem, str detail, object translate) except -1:
-    cdef bytes line, headers = PROBLEM_BYTES[problem][1], body
+    cdef bytes headers = PROBLEM_BYTES[problem][1], body
     row = ROWS[problem]
     status, body = translate(row.http, detail or row.detail())
-    line = f"HTTP/1.1 {status} {REASONS[status]}\r\nDate: ".encode()
-    put_head(out, line, shape)
+    put_head(out, STATUS_LINES[status], shape)
     put(out, headers, len(headers))
     put_length(out, b"Content-Type: application/json", len(body))
     return 0 if shape.head_only else put(out, body, len(body))
@@ -237,6 +242,28 @@ cdef int put_explained(Out *out, Shape shape, int status, str what) except -1:
     cdef int problem = PROBLEM_OF[status]
     put_detailed(out, shape, problem, ROWS[problem].detail(what))
     return problem
+
+
+def head(writer, response, size) -> bytes:
+    cdef Out out = Out(NULL, 0, 0)
+    try:
+        put_head(&out, STATUS_LINES[response.status], Shape(OMITTED, False, False))
+        put_header(&out, "Content-Type", response.content_type)
+        put_c(&out, b"Cache-Control: no-store\r\n")
+        if size is not None:
+            put_c(&out, b"Content-Length: ")
+            put_number(&out, size)
+            put_c(&out, b"\r\n")
+        elif not writer.is_http10:
+            put_c(&out, b"Transfer-Encoding: chunked\r\n")
+        if writer.closes:
+            put_c(&out, b"Connection: close\r\n")
+        for name, value in response.headers.items():
+            put_header(&out, name, value)
+        put_c(&out, b"\r\n")
+        return pop_since(&out, 0)
+    finally:
+        free(out.data)
 
 
 cpdef int refresh_date() except -1:
@@ -259,6 +286,13 @@ cdef int put_head(Out *out, const char *line, Shape shape) except -1:
     if shape.persistence == CLOSE:
         return put_c(out, b"\r\nConnection: close\r\n")
     return put_c(out, b"\r\nConnection: keep-alive\r\n")
+
+
+cdef int put_header(Out *out, str name, str value) except -1:
+    put_c(out, PyUnicode_AsUTF8(name))
+    put_c(out, b": ")
+    put_c(out, PyUnicode_AsUTF8(value))
+    return put_c(out, b"\r\n")
 
 
 cdef int put_length(Out *out, const char *content_type, size_t n) except -1:
@@ -284,15 +318,15 @@ cdef int put_number(Out *out, uint64_t n) except -1:
 
 
 cdef int grow(Out *out, size_t n) except -1:
-    out.data = <char *>grown(out.data, out.size + n, &out.capacity, 1, 4096)
+    out.data = <char *>grown(out.data, out.size + n, &out.capacity, 1, INITIAL_BYTES)
     return 0
 
 
 # --------------------------------------------------------------------------------------- JSON
 cdef int64_t text_size(const uint8_t *p, size_t n) noexcept nogil:
     """Return the length of p as JSON string content, or -1 if it is not UTF-8."""
-    cdef int64_t size = 0
-    cdef size_t i = 0
+    cdef size_t i = plain_prefix(p, n)
+    cdef int64_t size = i
     cdef size_t k
     while i < n:
         if likely(p[i] < 0x80):
@@ -305,6 +339,20 @@ cdef int64_t text_size(const uint8_t *p, size_t n) noexcept nogil:
             size += k
             i += k
     return size
+
+
+cdef inline size_t plain_prefix(const uint8_t *p, size_t n) noexcept nogil:
+    """Skip ASCII that needs no escaping, eight bytes at a time. Return the number of bytes."""
+    cdef uint64_t word, ones = 0x0101010101010101
+    cdef size_t i = 0
+    while n - i >= sizeof(word):
+        memcpy(&word, p + i, sizeof(word))
+        # Each term sets a byte's top bit: for non-ASCII, a control character, " and \.
+        if (word | (word - ones * 0x20) | ((word ^ ones * 0x22) - ones)
+                | ((word ^ ones * 0x5C) - ones)) & ones * 0x80:
+            break
+        i += sizeof(word)
+    return i
 
 
 cdef size_t rune_size(const uint8_t *p, size_t n) noexcept nogil:
@@ -377,8 +425,7 @@ cdef int build_tables() except -1:
                 f'"detail":"{detail}.","code":"{row.code}"')
         headers = "Cache-Control: no-store\r\n" + row.headers + (
             f"Retry-After: {row.wait_s}\r\n" if row.wait_s else "")
-        PROBLEM_BYTES[i] = (f"HTTP/1.1 {row.http} {reason}\r\nDate: ".encode(), headers.encode(),
-                            body.encode())
+        PROBLEM_BYTES[i] = STATUS_LINES[row.http], headers.encode(), body.encode()
     for i, name in names_by_status(Status.__members__).items():
         PROBLEM_OF[i] = NUMBERS[name]
     refresh_date()

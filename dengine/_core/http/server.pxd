@@ -84,7 +84,7 @@ cdef class ResponseWriter:
     cdef readonly bint stopping     # the server is stopping, so an endless response must finish
     cdef bint endless           # the response continues until it is cancelled
 
-    cdef int begin(self, object loop) except -1
+    cdef int begin(self, object tasks) except -1
     cdef int resume(self) except -1
     cdef int stop(self) except -1
     cdef int cancel(self) except -1
@@ -121,7 +121,7 @@ cdef class Connection(RequestSink):
     cdef bint waits_for_probe   # in server.awaiting_probe
     cdef bint busy              # inside `process`
     cdef bint dirty             # in server.dirty
-    cdef tuple origin           # (address, is TLS) for tracing; None until first needed
+    cdef tuple origin           # (address, is TLS); None until first needed
 
     # main loop
     cdef int process(self) except -1
@@ -171,6 +171,7 @@ cdef class HttpServer:
     cdef Driver driver          # None if this port does not serve keys
     cdef Core core
     cdef object loop
+    cdef object tasks           # has `create_task`, for handlers
     cdef Out out                # output buffer of the connection being processed
     cdef dict open              # open connections as keys, oldest first
     cdef list dirty             # connections with new responses, for the next flush
@@ -197,7 +198,7 @@ cdef class HttpServer:
     cdef size_t pending_bytes   # bytes of writes not yet started, complete or partial
     cdef uint32_t max_pipeline
     cdef uint64_t counts[KINDS][PROBLEMS]       # responses sent
-    cdef object handled         # Counter of handler responses by (status, code)
+    cdef dict handled           # number of handler responses by (status, code)
     cdef object find            # see RequestReader
     cdef public object translate    # see put_translated; None for RFC 9457 problems
     cdef object memory          # the node's ResponseMemory, or None

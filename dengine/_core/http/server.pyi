@@ -53,6 +53,9 @@ class ResponseWriter:
     def writable(self) -> asyncio.Future[None] | None:
         """Return a future to await before the next `write`, or None if there is no need to wait."""
 
+    def finish(self, response: object) -> None:
+        """Write a complete Response."""
+
     def end(self, last: bytes, status: int, code: str) -> None:
         """Write the last bytes of the response, and count it under this status and code."""
 

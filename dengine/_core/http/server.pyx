@@ -30,13 +30,15 @@ from dengine._core.http.request cimport (BODY, CLOSING, DELETE_KEY, ENDED, GET_K
                                          Limits, Request)
 from dengine._core.http.response cimport (CLOSE, CONFLICTED, FORBIDDEN, HAS_STOPPED,
                                           HEADERS_TOO_LARGE, LARGE, NO_TOKEN, NONE, NOT_CHANGED,
-                                          TIMED_OUT, TOO_MANY_CONNECTIONS, large, pop_since, put,
-                                          put_detailed, put_explained, put_not_modified,
-                                          put_outcome, put_problem, put_translated, refresh_date)
+                                          OMITTED, TIMED_OUT, TOO_MANY_CONNECTIONS, large,
+                                          pop_since, put, put_detailed, put_explained,
+                                          put_not_modified, put_outcome, put_problem,
+                                          put_translated, refresh_date)
 from dengine._core.store.command cimport DELETE, GET, KEYED, PUT, TXN
 
 from dengine._core.http.access import UNRESTRICTED
-from dengine._core.http.response import title
+from dengine._core.http.response import head, title
+from dengine._core.http.tasks import Tasks
 from dengine._model.outcomes import OUTCOMES
 from dengine._system.backend import PORTABLE
 
@@ -137,8 +139,10 @@ cdef class ResponseWriter:
     @property
     def peer(self) -> str:
         """The client's address as seen by this node."""
-        peer = None if self.slot is None else self.slot.connection.transport.get_extra_info(
-            "peername")
+        if self.slot is None:
+            return ""
+        self.slot.connection.record_origin()
+        peer = self.slot.connection.origin[0]
         return str(peer[0]) if isinstance(peer, tuple) else ""
 
     def current_caller(self) -> Caller:
@@ -153,13 +157,18 @@ cdef class ResponseWriter:
         self.waiter = self.slot.connection.server.loop.create_future()
         return self.waiter
 
-    def end(self, bytes last not None, int status, str code not None):
+    def finish(self, response):
+        cdef bytes body = response.body, start = head(self, response, len(body))
+        self.end(start if self.head_only else start + body, response.status, response.code)
+
+    def end(self, bytes last not None, status, str code not None):
         cdef Slot slot = self.slot
         if slot is not None:
-            slot.connection.server.handled[status, code] += 1
+            what, counts = (status, code), slot.connection.server.handled
+            counts[what] = counts.get(what, 0) + 1
             slot.connection.handler_done(slot, last)
             if unlikely(slot.head is not None):
-                slot.connection.record_trace(slot.head, (status, code), 0)
+                slot.connection.record_trace(slot.head, what, 0)
 
     def send_problem(self, int problem):
         cdef Slot slot = self.slot
@@ -213,8 +222,8 @@ cdef class ResponseWriter:
                        SOL_SOCKET, SO_LINGER, &option, sizeof(option))
 
     # ------------------------------------------------------------------ called by the connection
-    cdef int begin(self, object loop) except -1:
-        self.task = loop.create_task(self.respond(self))
+    cdef int begin(self, object tasks) except -1:
+        self.task = tasks.create_task(self.respond(self))
         return 0
 
     cdef int resume(self) except -1:
@@ -525,7 +534,8 @@ cdef class Connection(RequestSink):
         cdef HttpServer server = self.server
         cdef ResponseWriter writer = ResponseWriter.__new__(ResponseWriter)
         cdef Slot slot
-        writer.is_http10 = self.reader.parser.get_http_version() == "1.0"
+        writer.is_http10 = (self.reader.request.shape.persistence != OMITTED
+                            and self.reader.parser.get_http_version() == "1.0")
         if writer.is_http10:
             self.reader.request.shape.persistence = CLOSE
             self.reader.phase = ENDED
@@ -623,7 +633,7 @@ cdef class Connection(RequestSink):
         if slot.op != GET:
             self.reader.pending_bytes[0] -= PyBytes_GET_SIZE(slot.command)
             if unlikely(slot.op == HANDLED):
-                return slot.writer.begin(server.loop)
+                return slot.writer.begin(server.tasks)
             if PyBytes_AS_STRING(slot.command)[0] & KEYED:
                 slot.deadline_us = self.deadline(slot)
                 if unlikely(slot.deadline_us <= now):
@@ -937,8 +947,10 @@ cdef class HttpServer:
         self.find = find
         self.memory = memory
         self.single_request = single_request
-        self.handled = Counter()
+        self.handled = {}
         self.loop = asyncio.get_running_loop()
+        # The health port may run in an application's loop, which expects ordinary tasks.
+        self.tasks = self.loop if single_request else Tasks(self.loop)
         self.open = {}
         self.dirty = []
         self.awaiting_probe = []

@@ -2,6 +2,7 @@
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport SIZE_MAX
+from libc.string cimport memcpy
 
 from dengine._core.store.tree cimport (tree_drop, tree_hold, tree_next, tree_previous, tree_seek,
                                        tree_seek_below)
@@ -41,9 +42,16 @@ cdef const Item *seek_below(const Node *root, Cursor *at, bytes key) noexcept:
 
 
 cdef bytes after(bytes prefix):
-    cdef bytes short = prefix.rstrip(b"\xff")
-    cdef Py_ssize_t n = len(short)
-    return short[:n - 1] + bytes([short[n - 1] + 1]) if n else None
+    cdef Py_ssize_t n = len(prefix)
+    cdef bytes found
+    while n and prefix[n - 1] == 0xFF:
+        n -= 1
+    if n == 0:
+        return None
+    found = PyBytes_FromStringAndSize(NULL, n)
+    memcpy(PyBytes_AS_STRING(found), PyBytes_AS_STRING(prefix), n)
+    (<uint8_t *>PyBytes_AS_STRING(found))[n - 1] += 1
+    return found
 
 
 cdef bytes lower_of(bytes end, bytes other):

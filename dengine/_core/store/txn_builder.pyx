@@ -248,7 +248,7 @@ def with_idempotency_key(bytes command not None, bytes idempotency not None) -> 
 
 
 # ------------------------------------------------------------------------ configured server limits
-def check_put(size_t key_size, size_t value_size, size_t key_bytes, size_t value_bytes):
+cpdef object check_put(size_t key_size, size_t value_size, size_t key_bytes, size_t value_bytes):
     if key_size > key_bytes:
         raise failure("KEY_TOO_LARGE",
                       what=f"the key has {key_size} bytes, and limits.key_bytes is {key_bytes}")

@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-from collections import Counter, deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Coroutine, Iterator
 from functools import partial
 from string import punctuation
@@ -28,9 +28,10 @@ from dengine._core.http.http2 import (
     Stream,
     Usage,
 )
+from dengine._core.http.tasks import Task, Tasks
 from dengine._server.etcd import errors
 from dengine._server.etcd.errors import EtcdError
-from dengine._server.etcd.pacing import is_late, pace
+from dengine._server.etcd.pacing import iteration_of, pace
 from dengine._server.etcd.protobuf_encoding import PIECE_BYTES, decode
 from dengine._server.response_memory import Hold, response_memory
 
@@ -78,7 +79,7 @@ class Call:
         self.connection = connection
         self.server = connection.server
         self.stream = stream
-        self.task: asyncio.Task[None] | None = None
+        self.task: Task | None = None
         self.timer: asyncio.TimerHandle | None = None  # for the client's deadline
         self.finished = False
         self.endless = False
@@ -121,7 +122,7 @@ class Call:
     async def receive(self, message: str, *, required: bool = False) -> Any:
         """Wait for the next request. Return None if the client has sent its last one."""
         while True:
-            if is_late(self.server.loop):
+            if self.server.iteration.is_late(self.server.loop):
                 await pace()
             request = self.poll(message, required=required)
             if request is not None or self.stream.ended:
@@ -240,7 +241,9 @@ class Connection(asyncio.Protocol):
         self.since = server.sweeps  # when it last had a call, or was last paused
 
     def data_received(self, data: bytes) -> None:
-        if len(data) <= SLICE and not (self.input or self.paused or is_late(self.server.loop)):
+        if len(data) <= SLICE and not (
+            self.input or self.paused or self.server.iteration.is_late(self.server.loop)
+        ):
             self.feed(data)
             if self.session.is_quiet:
                 return
@@ -266,7 +269,11 @@ class Connection(asyncio.Protocol):
         """Have `flush` called soon."""
         if not self.dirty:
             self.dirty = True
-            self.server.schedule(self)
+            server = self.server
+            server.dirty.append(self)
+            if not server.flushing:
+                server.flushing = True
+                server.loop.call_soon(server.flush)
 
     def flush(self) -> None:
         """Process postponed input, and write the frames that are ready."""
@@ -274,7 +281,7 @@ class Connection(asyncio.Protocol):
         while self.input and not self.paused:
             data, self.input = bytes(self.input[:SLICE]), self.input[SLICE:] or NO_INPUT
             self.feed(data)
-            if is_late(self.server.loop):
+            if self.server.iteration.is_late(self.server.loop):
                 break
         if self.transport.is_closing():
             return
@@ -321,7 +328,7 @@ class Connection(asyncio.Protocol):
                 elif server.calls + len(server.aborted) > server.max_calls:
                     call.finish(errors.too_many_requests())
                 else:
-                    call.task = server.loop.create_task(server.handler(call))
+                    call.task = server.tasks.create_task(server.handler(call))
             elif call is not None and stream.closed:
                 call.close()
                 self.calls.remove(call)
@@ -363,6 +370,8 @@ class Server:
     ) -> None:
         self.handler = handler
         self.loop = asyncio.get_running_loop()
+        self.iteration = iteration_of(self.loop)
+        self.tasks = Tasks(self.loop)
         http = config.http
         self.max_connections = max_connections
         self.max_calls = config.etcd.max_streams
@@ -378,12 +387,12 @@ class Server:
         self.timer: asyncio.TimerHandle | None = None
         self.usage = Usage()
         response_memory().buffered = partial(getattr, self.usage, "unsent")
-        self.aborted: deque[asyncio.Task[None]] = deque()  # handlers to be cancelled
+        self.aborted: deque[Task] = deque()  # handlers to be cancelled
         self.open: set[Connection] = set()
         self.dirty: deque[Connection] = deque()
         self.flushing = False  # a call of `flush` is scheduled
         self.calls = 0
-        self.counts: Counter[tuple[str, int]] = Counter()  # by method and status code
+        self.counts: dict[tuple[str, int], int] = defaultdict(int)  # by method and status code
         self.drained: asyncio.Future[None] | None = None
 
     def accept(self, transport: asyncio.BaseTransport) -> Connection | None:
@@ -402,12 +411,6 @@ class Server:
         if not self.open and self.drained is not None and not self.drained.done():
             self.drained.set_result(None)
 
-    def schedule(self, connection: Connection) -> None:
-        self.dirty.append(connection)
-        if not self.flushing:
-            self.flushing = True
-            self.loop.call_soon(self.flush)
-
     def flush(self) -> None:
         """Flush the connections in turn, until the loop has other work to do."""
         for turn in range(len(self.dirty)):
@@ -418,7 +421,7 @@ class Server:
                 if not isinstance(error, (ProtocolError, RuntimeError)):  # or a closed transport
                     logger.exception("internal error on a gRPC connection; closing it")
                 connection.abort()
-            if turn % 16 == 15 and is_late(self.loop):
+            if turn % 16 == 15 and self.iteration.is_late(self.loop):
                 break
         for _ in range(min(WAKES, len(self.aborted))):
             self.aborted.popleft().cancel()
@@ -446,6 +449,9 @@ class Server:
         self.drain()
         for connection in list(self.open):
             connection.abort()
+            connection.dispatch()
+        while self.aborted:  # all at once, since the loop is about to stop
+            self.aborted.popleft().cancel()
 
 
 def stopped() -> EtcdError:

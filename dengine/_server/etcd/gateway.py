@@ -137,9 +137,7 @@ class Gateway:
                 return await self.watch(request, caller)
             if method.kind is Kind.REPEATED:
                 return Response(await self.call_repeatedly(method, request, caller))
-            message = await offload(
-                len(request.body), read, f"{method.message}Request", request.body
-            )
+            message = await offload(len(request.body), read, method.request, request.body)
             if method.kind is Kind.OBSERVE:  # it has no message until there is a leader
                 return stream(
                     "LeaderResponse",
@@ -151,7 +149,7 @@ class Gateway:
                 message,
                 caller,
                 current_hold(),
-                partial(encoded, f"{method.message}Response"),
+                partial(encoded, method.response),
             )
         except Exception as error:
             return error_response(to_etcd_error(error))
@@ -161,14 +159,14 @@ class Gateway:
         requests: list[Any] = []
         for data in await parse_stream(partial(split_documents, limit=MAX_DOCUMENTS), request):
             try:
-                requests.append(decode_message(f"{method.message}Request", data))
+                requests.append(decode_message(method.request, data))
             except EtcdError as error:
                 if not requests:
                     raise EtcdError(errors.UNKNOWN, error.message) from None
                 break
         return b"".join(
             [
-                line(f"{method.message}Response", found)
+                line(method.response, found)
                 async for found in self.operations.call_each(method, requests, caller)
             ]
         )

@@ -23,7 +23,7 @@ from dengine._server.etcd.operations import (
     is_serializable,
 )
 from dengine._server.etcd.pacing import pace
-from dengine._server.etcd.protobuf_encoding import pieces
+from dengine._server.etcd.protobuf_encoding import CODECS, pieces
 from dengine._server.etcd.ranges import has_filters
 from dengine._server.etcd.relay import Relay
 from dengine._server.etcd.watch import Watches, WatchStream
@@ -40,6 +40,7 @@ TOKENS_S = 0.25  # between checks for changed tokens
 HEALTH_S = 1.0  # between checks for a client that watches the node's health
 CHECK_HEALTH, WATCH_HEALTH = b"/grpc.health.v1.Health/Check", b"/grpc.health.v1.Health/Watch"
 SERVING, NOT_SERVING, SERVICE_UNKNOWN = 1, 2, 3
+UNARY, BLOCKING = Kind.UNARY, Kind.BLOCKING  # looking up a member of an enum is slow
 # What to use instead of the methods that are not implemented, by the start of their path.
 ALTERNATIVES = {
     "/etcdserverpb.Auth/": "use `dengine token`",
@@ -82,7 +83,7 @@ class Grpc:
                 raise errors.over_limit("its metadata exceeds http.max_header_bytes")
             elif method := self.methods.get(stream.path):
                 call.method = method.grpc_path
-                is_unary = method.kind is Kind.UNARY or method.kind is Kind.BLOCKING
+                is_unary = method.kind is UNARY or method.kind is BLOCKING
                 await (self.unary(call, method) if is_unary else self.streaming(call, method))
             elif stream.path in (CHECK_HEALTH, WATCH_HEALTH):
                 await self.health(call, watch=stream.path == WATCH_HEALTH)
@@ -95,28 +96,29 @@ class Grpc:
 
     async def unary(self, call: Call, method: Method) -> None:
         name, caller = method.message, UNRESTRICTED
-        request = await call.receive(f"{name}Request", required=True)
+        request = await call.receive(method.request, required=True)
         if self.operations.admission is not None:
             caller = await self.admit(call, method, stale=is_serializable(name, request))
-        if method.kind is Kind.BLOCKING:
+        if method.kind is BLOCKING:
             call.mark_endless()
         if is_plain(name, request):  # the most frequent calls skip the reservation
             found = await self.operations.call(method, request, caller)
             if name == "Put" or not self.memory.is_scarce():
-                await call.send(pieces(f"{name}Response", found))
+                call.stream.write([CODECS[method.response].encode(found)])
                 return
             del found
-        with Hold(SMALL) as hold:
+        with Hold() as hold:
+            hold.small = SMALL
             await self.operations.serve(
                 method,
                 request,
                 caller,
                 hold,
-                lambda found: call.send(pieces(f"{name}Response", found), hold),
+                lambda found: call.send(pieces(method.response, found), hold),
             )
 
     async def streaming(self, call: Call, method: Method) -> None:
-        name, caller = method.message, UNRESTRICTED
+        caller = UNRESTRICTED
         call.mark_endless()
         call.stream.start()  # some clients wait for the headers
         if self.operations.admission is not None:
@@ -128,14 +130,14 @@ class Grpc:
             call.on_change = watches.wake
             responses = watches.responses()
         elif method.kind is Kind.OBSERVE:
-            request = await call.receive(f"{name}Request", required=True)
+            request = await call.receive(method.request, required=True)
             responses = await self.operations.observe(request, caller)
         else:
             responses = self.repeated(call, method, caller)
         try:
             async with aclosing(responses):
                 async for found in responses:
-                    await call.send(pieces(f"{name}Response", found))
+                    await call.send(pieces(method.response, found))
                     del found  # or it would stay in memory until the next one
                     if method.kind is not Kind.WATCH:
                         await call.room()
@@ -149,7 +151,7 @@ class Grpc:
         self, call: Call, method: Method, caller: Caller
     ) -> AsyncGenerator[Fields, None]:
         """Respond to a stream of requests. Those that have arrived run together."""
-        message = f"{method.message}Request"
+        message = method.request
         while (first := await call.receive(message)) is not None:
             requests = [first, *islice(iter(partial(call.poll, message), None), MAX_REPEATED - 1)]
             async for found in self.operations.call_each(method, requests, caller):

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
+from dataclasses import dataclass
 from enum import Enum, auto
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from dengine._core.calls import history
 from dengine._core.http.access import UNRESTRICTED, Caller
@@ -67,7 +68,8 @@ class Kind(Enum):
     WATCH = auto()  # a stream in each direction; see watch.py
 
 
-class Method(NamedTuple):
+@dataclass
+class Method:
     """One call of the API. `message` names its request and response, without those words."""
 
     grpc_path: str
@@ -75,6 +77,9 @@ class Method(NamedTuple):
     message: str
     handler: Callable[..., Any] | None = None  # REPEATED: takes a list, and yields the responses
     kind: Kind = Kind.UNARY
+
+    def __post_init__(self) -> None:
+        self.request, self.response = f"{self.message}Request", f"{self.message}Response"
 
 
 class Operations:

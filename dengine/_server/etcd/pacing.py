@@ -19,6 +19,13 @@ class Iteration:
         self.started = 0.0  # when `is_late` was first called in it; else 0
         self.postponed: deque[asyncio.Future[bool]] = deque()
 
+    def is_late(self, loop: asyncio.AbstractEventLoop) -> bool:
+        """Return whether this iteration has taken too long."""
+        if self.started:
+            return monotonic() - self.started > ITERATION_S
+        self.start(loop)
+        return False
+
     def start(self, loop: asyncio.AbstractEventLoop) -> None:
         self.started = monotonic()
         loop.call_soon(self.end, loop)
@@ -36,13 +43,12 @@ class Iteration:
 iterations: WeakKeyDictionary[asyncio.AbstractEventLoop, Iteration] = WeakKeyDictionary()
 
 
+def iteration_of(loop: asyncio.AbstractEventLoop) -> Iteration:
+    return iterations.get(loop) or iterations.setdefault(loop, Iteration())
+
+
 def is_late(loop: asyncio.AbstractEventLoop) -> bool:
-    """Return whether this iteration of the loop has taken too long."""
-    iteration = iterations.get(loop) or iterations.setdefault(loop, Iteration())
-    if iteration.started:
-        return monotonic() - iteration.started > ITERATION_S
-    iteration.start(loop)
-    return False
+    return iteration_of(loop).is_late(loop)
 
 
 async def pace() -> None:

@@ -22,26 +22,23 @@ time limit, so handlers must set their own deadlines.
 import asyncio
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping
-from dataclasses import dataclass, field
 from typing import Any, TypeVar
-from urllib.parse import parse_qs
 
 import msgspec
 
 from dengine._core.http.access import UNRESTRICTED, Caller
+from dengine._core.http.request import query_parameters
 from dengine._core.http.response import REASONS, Problem
 from dengine._model.outcomes import OUTCOMES, sentence
 from dengine.errors import Error, RequestError, TooLargeError
 
 KEY = re.compile(r"[!-~]{1,255}")
-BAD_ESCAPE = re.compile("%(?![0-9A-Fa-f]{2}).{0,2}")
 MAX_JSON_VALUES = 250_000  # per body: 25 for each operation of the largest transaction
 INLINE_BYTES = 64 << 10  # JSON up to this size is processed on the event loop, in a few ms
 T = TypeVar("T")
 
 
-@dataclass(frozen=True, slots=True)
-class Request:
+class Request(msgspec.Struct, frozen=True):
     method: str
     path: str  # as sent, still percent-encoded
     query: str  # as sent, without the question mark
@@ -60,34 +57,15 @@ class Request:
 
     def raw_parameters(self, *names: str) -> dict[str, bytes]:
         """Like `parameters`, but return bytes, since keys need not be text."""
-        if escape := BAD_ESCAPE.search(self.query):
-            raise RequestError(f"invalid escape {escape[0]} in the query; write a literal % as %25")
-        fields = parse_qs(self.query, keep_blank_values=True, errors="surrogateescape")
-        for name, values in fields.items():
-            if name not in names:
-                raise RequestError(
-                    f"unknown parameter {raw(name).decode(errors='replace')}; "
-                    f"this route accepts {', '.join(names) or 'none'}"
-                )
-            if len(values) > 1:
-                raise RequestError(
-                    f"the parameter {name} is given {len(values)} times; give it only once"
-                )
-        return {name: raw(values[0]) for name, values in fields.items()}
+        return query_parameters(self.query, names)
 
 
-def raw(text: str) -> bytes:
-    """Return the original bytes of text that was decoded with `surrogateescape`."""
-    return text.encode(errors="surrogateescape")
-
-
-@dataclass(frozen=True, slots=True)
-class Response:
+class Response(msgspec.Struct, frozen=True):
     body: bytes | AsyncGenerator[bytes, None] = b""
     content_type: str = "application/json"
     status: int = 200
     code: str = "ok"  # label in the request metrics; the problem code for errors
-    headers: Mapping[str, str] = field(default_factory=dict)
+    headers: Mapping[str, str] = {}  # besides those that `head` always writes
     size: int | None = None  # length of a stream in bytes, if known
     endless: bool = False  # a stream that runs until the client leaves or the server stops
     head_first: bool = False  # send a stream's headers at once, not with its first piece

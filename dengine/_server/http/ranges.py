@@ -6,15 +6,14 @@ The items themselves are encoded by compiled code.
 from __future__ import annotations
 
 import asyncio
-import re
 from collections.abc import AsyncGenerator
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, cast
 
 import msgspec
 
 from dengine._core.calls.engine import EngineBase
 from dengine._core.http.listing import listing
+from dengine._core.http.request import query_parameters
 from dengine._core.http.response import Problem
 from dengine._core.store.kv import Pin
 from dengine._core.store.scan import Part, Scan
@@ -23,7 +22,7 @@ from dengine._model.arguments import CONSISTENCIES
 from dengine._model.types import MAX_PAGE_ITEMS, PAGE_BYTES, PAGE_ITEMS
 from dengine._security.permissions import authorize
 from dengine._server.http.handler import Request, Response, error_response
-from dengine._server.response_memory import require_room
+from dengine._server.response_memory import SMALL, require_room
 from dengine.errors import Error, OverloadedError, RequestError, UnavailableError
 
 if TYPE_CHECKING:
@@ -35,11 +34,16 @@ PIECE = 64 << 10  # bytes of lines generated at once
 PIN_S = 60.0  # how long a read view stays pinned for a streaming client
 THREADED_COUNT = 1_000_000  # keys; in a larger store, counting runs in a thread
 PARAMETERS = ("prefix", "start", "end", "limit", "reverse", "keys", "count", "consistency")
+KEYS, PAIRS = Part.KEYS, Part.PAIRS  # looking up a member of an enum is slow
+POLICIES = {name.encode(): cast("Consistency", name) for name in CONSISTENCIES}
 
 
-@dataclass(frozen=True, slots=True)
-class RangeQuery:
-    range: Range
+class RangeQuery(msgspec.Struct, frozen=True):
+    prefix: bytes
+    start: bytes
+    end: bytes
+    limit: int | None
+    reverse: bool
     keys: bool  # omit the values
     count: bool
     lines: bool
@@ -56,7 +60,8 @@ class Ranges:
     async def __call__(self, request: Request) -> Response | Problem:
         try:
             query = parse_query(request)
-            authorize(request.caller, "items", None, *query.range[:3])
+            prefix, start, end = query.prefix, query.start, query.end
+            authorize(request.caller, "items", None, prefix, start, end)
             pin = await self.engine._pin(consistency=query.consistency)
         except RequestError as error:
             return error_response(error, "bad_query")
@@ -64,22 +69,30 @@ class Ranges:
             return problem_of(error)
         headers = {"Vary": "Accept", "Dengine-Revision": str(pin.revision)}
         if query.count:
-            return Response(await count_response(query.range, pin), headers=headers)
-        scan = query.range.scan(pin, Part.KEYS if query.keys else Part.PAIRS)
-        if query.lines:
-            require_room()
-            # A buffering proxy would hide how fast the client reads.
-            return Response(
-                self.stream(scan, pin.revision),
-                LINES,
-                headers={**headers, "X-Accel-Buffering": "no"},
-            )
-        return Response(page(scan, pin.revision), headers=headers)
+            body = await count_response(Range(prefix, start, end, query.limit), pin)
+            return Response(body, headers=headers)
+        part = KEYS if query.keys else PAIRS
+        scan = pin.scan(prefix, start, end, limit=query.limit, reverse=query.reverse, part=part)
+        if not query.lines:
+            items = listing(scan, MAX_PAGE_ITEMS, PAGE_BYTES)
+            body = b'{"items":[%b],%b' % (items, summary(scan, pin.revision)[1:])
+            return Response(body, headers=headers)
+        headers["X-Accel-Buffering"] = (
+            "no"  # a buffering proxy would hide how fast the client reads
+        )
+        first = listing(scan, MAX_PAGE_ITEMS, PIECE, lines=True)
+        if scan.ended and len(body := first + summary(scan, pin.revision) + b"\n") <= SMALL:
+            return Response(body, LINES, headers=headers)
+        require_room()
+        return Response(self.stream([first], scan, pin.revision), LINES, headers=headers)
 
-    async def stream(self, scan: Scan[object], revision: int) -> AsyncGenerator[bytes, None]:
+    async def stream(
+        self, first: list[bytes], scan: Scan[object], revision: int
+    ) -> AsyncGenerator[bytes, None]:
         """Yield one line per item, then a last line with the revision and the next key, if any."""
         pinned = PinnedScan(scan, self.pin_s)
         try:
+            yield first.pop()  # in a list, so that it is freed once it is written
             while not (scan.ended or pinned.released):
                 yield listing(scan, MAX_PAGE_ITEMS, PIECE, lines=True)
             pinned.end()
@@ -119,10 +132,10 @@ class PinnedScan:
             asyncio.get_running_loop().run_in_executor(None, self.scan.close)
 
 
-def page(scan: Scan[object], revision: int) -> bytes:
-    items = listing(scan, MAX_PAGE_ITEMS, PAGE_BYTES)
-    rest = msgspec.json.encode({"revision": revision, **text_of("next", scan.bound())})
-    return b'{"items":[%b],%b' % (items, rest[1:])
+def summary(scan: Scan[object], revision: int) -> bytes:
+    if (rest := scan.bound()) is None:
+        return b'{"revision":%d,"next":null}' % revision
+    return msgspec.json.encode({"revision": revision, **text_of("next", rest)})
 
 
 async def count_response(key_range: Range, pin: Pin) -> bytes:
@@ -155,20 +168,22 @@ def problem_of(error: Error) -> Problem:
 def parse_query(request: Request) -> RangeQuery:
     """Parse the query, or raise RequestError. Empty parameters are ignored, and a flag without a
     value, as in `?reverse`, means 1."""
-    fields = {name: value for name, value in request.raw_parameters(*PARAMETERS).items() if value}
-    fields |= dict.fromkeys({"reverse", "keys", "count"} & {*request.query.split("&")}, b"1")
-    keys, count, reverse = (flag(name, fields) for name in ("keys", "count", "reverse"))
+    fields = query_parameters(request.query, PARAMETERS)
+    if not all(fields.values()):
+        fields = {name: value for name, value in fields.items() if value}
+        fields |= dict.fromkeys({"reverse", "keys", "count"} & {*request.query.split("&")}, b"1")
+    keys = "keys" in fields and flag("keys", fields)
+    count = "count" in fields and flag("count", fields)
+    reverse = "reverse" in fields and flag("reverse", fields)
     lines = LINES in request.headers.get("accept", "").lower()
     if keys and count:
         raise RequestError("keys=1 and count=1 cannot be combined")
     limit = number("limit", fields, MAX_PAGE_ITEMS if not (lines or count) else 10**18)
     if limit is None and not (lines or count):
         limit = PAGE_ITEMS
-    prefix, start, end = (fields.get(name, b"") for name in ("prefix", "start", "end"))
+    prefix, start, end = fields.get("prefix", b""), fields.get("start", b""), fields.get("end", b"")
     check(prefix, start, end)
-    return RangeQuery(
-        Range(prefix, start, end, limit, reverse), keys, count, lines, consistency(fields)
-    )
+    return RangeQuery(prefix, start, end, limit, reverse, keys, count, lines, consistency(fields))
 
 
 def check(prefix: bytes, start: bytes, end: bytes) -> None:
@@ -196,7 +211,7 @@ def number(name: str, fields: dict[str, bytes], maximum: int) -> int | None:
     value = fields.get(name)
     if value is None:
         return None
-    if not re.fullmatch(b"[0-9]{1,19}", value) or int(value) > maximum:
+    if not value.isdigit() or len(value) > 19 or int(value) > maximum:
         longer = f"; read a longer range in pages, or as a stream with Accept: {LINES}"
         raise RequestError(
             f"the parameter {name}={abbreviated(value)} must be a number from 0 to "
@@ -206,13 +221,13 @@ def number(name: str, fields: dict[str, bytes], maximum: int) -> int | None:
 
 
 def consistency(fields: dict[str, bytes]) -> Consistency | None:
-    value = fields.get("consistency") or None
-    if value is not None and value.decode(errors="replace") not in CONSISTENCIES:
+    value = fields.get("consistency", b"")
+    if value and value not in POLICIES:
         raise RequestError(
             f"the parameter consistency={abbreviated(value)} must be "
             "linearizable, lease or eventual"
         )
-    return None if value is None else cast("Consistency", value.decode())
+    return POLICIES.get(value)
 
 
 def abbreviated(value: bytes) -> str:

@@ -4,11 +4,10 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from email.utils import formatdate
-from functools import partial
 from inspect import isawaitable
+from types import CoroutineType
 
-from dengine._core.http.response import REASONS, Problem
+from dengine._core.http.response import Problem, head
 from dengine._core.http.server import ResponseWriter
 from dengine._server.http.handler import (
     Handler,
@@ -17,7 +16,14 @@ from dengine._server.http.handler import (
     error_response,
     problem_response,
 )
-from dengine._server.response_memory import SMALL, Hold, current_hold, response_memory
+from dengine._server.response_memory import (
+    SMALL,
+    Hold,
+    NoRoom,
+    current,
+    current_hold,
+    response_memory,
+)
 from dengine.errors import OverloadedError
 
 INTERNAL_ERROR = problem_response(
@@ -34,44 +40,51 @@ logger = logging.getLogger("dengine.http")
 async def respond(handler: Handler, request: Request, writer: ResponseWriter) -> None:
     """Run the handler and send its response. If it raises, send a 500, or abort the connection if
     the response has already started."""
+    current.set(hold := Hold())
     try:
-        with Hold() as hold:
+        writes = request.method not in ("GET", "HEAD")
+        while True:  # as in `Hold.run`, which would add two coroutines to every request
+            if writes and "idempotency-key" in request.headers and writer.is_late:
+                return writer.send_problem(Problem.PROPOSED_NOTHING)  # see idempotency.py
             try:
-                response = await hold.run(partial(prepare, handler, request, writer, hold), WAIT_S)
-            except OverloadedError as error:
-                response = error_response(error, "overloaded")
-            if isinstance(response, Problem):
-                writer.send_problem(response)
-            elif not isinstance(response.body, bytes):
-                async with aclosing(response.body) as pieces:
-                    await stream(writer, response, pieces)
-            elif len(response.body) <= SMALL or writer.head_only:
-                finish(writer, response)
-            else:
-                writer.write(head(writer, response, len(response.body)))
-                await write_large(writer, response.body)
-                writer.end(b"", response.status, response.code)
-    except Exception:
+                response = handler(request)
+                if type(response) is CoroutineType or isawaitable(response):  # the first is faster
+                    response = await response
+                if not isinstance(response, Response):
+                    return writer.send_problem(response)
+                if isinstance(response.body, bytes):
+                    if len(response.body) <= SMALL:
+                        return writer.finish(response)
+                    hold.is_final = writes
+                    hold.reserve(len(response.body))
+                break
+            except NoRoom as error:
+                size, response = error.args[0], Problem.TOO_BUSY  # frees the body
+            await hold.wait(size, WAIT_S)
+        await send_long(writer, response)
+    except Exception as error:
+        if isinstance(error, OverloadedError) and not writer.started:
+            return writer.finish(error_response(error, "overloaded"))
         logger.exception("%s %s: the request handler failed", request.method, request.path)
         if writer.started:
             writer.abort()
         else:
-            finish(writer, INTERNAL_ERROR)
+            writer.finish(INTERNAL_ERROR)
+    finally:
+        if hold.size:
+            hold.release()
 
 
-async def prepare(
-    handler: Handler, request: Request, writer: ResponseWriter, hold: Hold
-) -> Response | Problem:
-    writes = request.method not in ("GET", "HEAD")
-    if writes and "idempotency-key" in request.headers and writer.is_late:
-        return Problem.PROPOSED_NOTHING  # see idempotency.py
-    response = handler(request)
-    if isawaitable(response):
-        response = await response
-    if isinstance(response, Response) and isinstance(response.body, bytes):
-        hold.is_final = writes
-        hold.reserve(len(response.body))
-    return response
+async def send_long(writer: ResponseWriter, response: Response) -> None:
+    if not isinstance(response.body, bytes):
+        async with aclosing(response.body) as pieces:
+            await stream(writer, response, pieces)
+    elif writer.head_only:
+        writer.finish(response)
+    else:
+        writer.write(head(writer, response, len(response.body)))
+        await write_large(writer, response.body)
+        writer.end(b"", response.status, response.code)
 
 
 async def write_large(writer: ResponseWriter, data: bytes) -> None:
@@ -80,13 +93,6 @@ async def write_large(writer: ResponseWriter, data: bytes) -> None:
         writer.write(data[at : at + WRITE_BYTES])
         if (writable := writer.writable()) is not None:
             await writable
-
-
-def finish(writer: ResponseWriter, response: Response) -> None:
-    """Write a complete response."""
-    assert isinstance(response.body, bytes)
-    body = b"" if writer.head_only else response.body
-    writer.end(head(writer, response, len(response.body)) + body, response.status, response.code)
 
 
 async def stream(
@@ -157,23 +163,3 @@ async def write_counted(writer: ResponseWriter, piece: bytes) -> None:
         raise
     finally:
         hold.release()
-
-
-def head(writer: ResponseWriter, response: Response, size: int | None) -> bytes:
-    """Return the status line and headers. `size` is the body length, or None if unknown."""
-    fields = {
-        "Date": formatdate(usegmt=True),
-        "Content-Type": response.content_type,
-        "Cache-Control": "no-store",
-    }
-    if size is not None:
-        fields["Content-Length"] = str(size)
-    elif not writer.is_http10:
-        fields["Transfer-Encoding"] = "chunked"
-    if writer.closes:
-        fields["Connection"] = "close"
-    lines = [
-        f"HTTP/1.1 {response.status} {REASONS[response.status]}",
-        *(f"{name}: {value}" for name, value in {**fields, **response.headers}.items()),
-    ]
-    return "\r\n".join([*lines, "", ""]).encode("latin-1")

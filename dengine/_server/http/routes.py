@@ -3,6 +3,7 @@
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
 
+from dengine._core.http.request import by_name
 from dengine._core.http.response import Problem
 from dengine._core.http.server import ResponseWriter
 from dengine._server.http.admission import ANY_TOKEN, Admission
@@ -38,12 +39,12 @@ class Routes:
     ) -> Respond | None:
         """Return the function that serves this request, or None to leave it to compiled code."""
         path, _, query = target.decode("latin-1").partition("?")
-        handler = self.handler(method.decode(), path)
+        handler = self.handler(name := method.decode(), path)
         if handler is None:
             return None
         if self.audited is not None:
-            handler = self.audited(method.decode(), path, handler)
-        return partial(run, handler, method.decode(), path, query, fields)
+            handler = self.audited(name, path, handler)
+        return partial(run, handler, name, path, query, fields)
 
     def handler(self, method: str, path: str) -> Handler | None:
         methods = self.table.get(path)
@@ -61,26 +62,22 @@ class Routes:
         return self.admission.protect(ANY_TOKEN, handler, True) if self.admission else handler
 
 
-async def run(
+def run(
     handler: Handler,
     method: str,
     path: str,
     query: str,
     fields: list[tuple[bytes, bytes]],
     writer: ResponseWriter,
-) -> None:
+) -> Coroutine[None, None, None]:
     """Build the Request, now that its body has arrived, and respond to it."""
-    headers: dict[str, str] = {}
-    for name, value in fields:
-        key, text = name.decode("latin-1").lower(), value.decode("latin-1").strip()
-        headers[key] = f"{headers[key]}, {text}" if key in headers else text
-    await respond(
+    return respond(
         handler,
         Request(
             method,
             path,
             query,
-            headers,
+            by_name(fields),
             writer.body,
             writer.caller,
             writer.current_caller,

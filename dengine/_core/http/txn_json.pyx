@@ -1,0 +1,128 @@
+"""Converts the JSON of POST /txn to and from Python values. store/txn_builder validates them."""
+from msgspec.json import decode
+
+from libc.stdint cimport int64_t, uint64_t
+from libc.stdlib cimport free
+from libc.string cimport strlen
+
+from dengine._core.http.response cimport Out, pop_since, put, put_number
+
+from dengine._core.http.body import from_base64
+from dengine.errors import RequestError
+
+cdef enum:
+    DEPTH = 7                   # JSON nesting down to a comparison in a nested transaction
+
+EXAMPLE = '{"compare": [{"key": "a", "revision": 5}], "then": [{"delete": {"key": "a"}}]}'
+cdef frozenset LISTS = frozenset(("compare", "then", "otherwise"))
+# The start of each result that has a single field.
+cdef dict FIELDS = {"put": b'{"revision":', "delete": b'{"deleted":', "count": b'{"count":',
+                    "delete_range": b'{"deleted":', "add": b'{"value":', "touch": b'{"touched":'}
+
+
+def read_txn(bytes body not None) -> tuple:
+    cdef object data = decode(body)
+    if type(data) is not dict or not LISTS.issuperset(data):
+        raise RequestError("the body must be an object with only compare, then and otherwise; "
+                           f"nothing was changed. Send an object such as {EXAMPLE}")
+    decode_base64_fields(data, 0)
+    cdef dict lists = data
+    return lists.get("compare") or (), lists.get("then") or (), lists.get("otherwise") or ()
+
+
+cdef int decode_base64_fields(object data, int depth) except -1:
+    """Replace NAME_base64 fields with decoded NAME fields. Excess nesting is rejected later."""
+    cdef dict decoded = None
+    cdef str name
+    if depth <= DEPTH and type(data) is list:
+        for value in <list>data:
+            decode_base64_fields(value, depth + 1)
+    elif depth <= DEPTH and type(data) is dict:
+        for name, value in (<dict>data).items():
+            if name.endswith("_base64"):
+                decoded = decoded or {}
+                decoded[name] = None if value is None else decode_field(data, name)
+            else:
+                decode_base64_fields(value, depth + 1)
+        if decoded is not None:
+            for name, value in decoded.items():
+                del data[name]
+                if value is not None:
+                    data[name.removesuffix("_base64")] = value
+    return 0
+
+
+cdef bytes decode_field(dict data, str name):
+    cdef str short = name.removesuffix("_base64")
+    if data.get(short) is not None:
+        raise RequestError(f"both {short[:60]} and {name[:60]} are given; nothing was changed. "
+                           "Send only one")
+    try:
+        return from_base64(data[name])
+    except (AttributeError, ValueError):
+        raise RequestError(f"{name[:60]} is not valid base64; nothing was changed. Encode it, or "
+                           f"send {short[:60]} as text") from None
+
+
+def response_parts(then, otherwise, bint succeeded, revision, uint64_t number,
+                   list results) -> list:
+    cdef Out out = Out(NULL, 0, 0)
+    cdef list parts = []
+    try:
+        put_scalar(&out, b'{"succeeded":', succeeded)
+        put_scalar(&out, b',"revision":', revision)
+        put_scalar(&out, b',"number":', <int64_t>number)
+        if results is None:
+            put_text(&out, b',"results":null}')
+        else:
+            put_results(&out, parts, then if succeeded else otherwise, results, revision)
+        parts.append(pop_since(&out, 0))
+        return parts
+    finally:
+        free(out.data)
+
+
+cdef int put_results(Out *out, list parts, operations, list results, revision) except -1:
+    """Write the last field of a transaction's object, and close it."""
+    cdef Py_ssize_t i
+    put_text(out, b',"results":[')
+    for i, result in enumerate(results):
+        if i:
+            put_text(out, b",")
+        for name, fields in (<dict?>operations[i]).items():         # exactly one
+            put_result(out, parts, name, fields, result, revision)
+    return put_text(out, b"]}")
+
+
+cdef int put_result(Out *out, list parts, str name, dict fields, result, revision) except -1:
+    cdef Py_ssize_t i
+    if name == "txn":
+        put_scalar(out, b'{"succeeded":', result[0])
+        return put_results(out, parts, fields.get("then" if result[0] else "otherwise"), result[1],
+                           revision)
+    if name == "items" or name == "keys":
+        put_text(out, b'{"items":[')
+        for i, row in enumerate(result):
+            parts += b"," if i else pop_since(out, 0), row
+        return put_text(out, b"]}")
+    if name == "get" or name == "entry":
+        if result is None:
+            return put_text(out, b"null")
+        parts += pop_since(out, 0), result
+        return 0
+    put_scalar(out, FIELDS[name], revision if name == "put" else result)
+    return put_text(out, b"}")
+
+
+cdef int put_scalar(Out *out, const char *before, value) except -1:
+    """Write a bool or an integer."""
+    put_text(out, before)
+    if type(value) is bool:
+        return put_text(out, b"true" if value else b"false")
+    if value < 0:
+        put_text(out, b"-")
+    return put_number(out, abs(value))
+
+
+cdef inline int put_text(Out *out, const char *text) except -1:
+    return put(out, text, strlen(text))
