@@ -40,11 +40,12 @@ class Error(Exception):
     """Base class of all dengine exceptions."""
 
     outcome = ""  # name of the row in dengine/_model/outcomes.py that produced it, if any
+    _is_generic = False  # the message says no more than that row
 
     def again(self) -> Self:
         """Return a copy to raise. Re-raising one instance would accumulate traceback frames."""
         copy = type(self)(*self.args)
-        copy.outcome = self.outcome
+        copy.outcome, copy._is_generic = self.outcome, self._is_generic
         copy.__cause__ = self.__cause__
         return copy
 

@@ -507,6 +507,7 @@ def failure(name: str, stopped: Error | None = None, what: str = "") -> Error:
         error = row.error(row.message(what, f"open it again, and {row.python_advice}"))
     else:
         error = row.error(row.message(what))
+        error._is_generic = not what
     error.outcome = name
     return error
 

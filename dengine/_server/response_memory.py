@@ -42,6 +42,7 @@ class ResponseMemory:
         self.streams: dict[asyncio.Future[None], int] = {}  # paused, with the bytes they hold
         self.objects: WeakValueDictionary[int, Hold] = WeakValueDictionary()
         self.scheduled = False
+        self.pins = Pins()
 
     @property
     def used(self) -> int:
@@ -91,6 +92,37 @@ class ResponseMemory:
             if not waiter.done():
                 waiter.set_result(None)
         self.schedule()
+
+
+class Pins:
+    """The responses that keep a pin for as long as their clients take to read.
+
+    Each pin can come to hold a whole old copy of the store. Only the newest one's share still
+    grows, so it is enough to limit their total whenever one is added.
+    """
+
+    def __init__(self) -> None:
+        self.status: Callable[[], dict[str, Any]] | None = None  # the node's, once it serves
+        # By the function that ends the response: the bytes replaced and stored when it began.
+        # Whatever was written to the log and is not stored counts as replaced.
+        self.open: dict[Callable[[], object], tuple[int, int]] = {}
+
+    def add(self, end: Callable[[], object]) -> None:
+        """End the oldest responses if they hold more than one copy of the store and MAX_BYTES."""
+        status = self.status and self.status()
+        size = status["data_bytes"] if status else 0
+        later = status["counters"]["log_bytes_written"] - size if status else 0
+        self.open[end] = later, size
+        room = MAX_BYTES + max(stored for _, stored in self.open.values())
+        for each, (replaced, stored) in [*reversed(self.open.items())]:
+            room -= min(max(later - replaced, 0), stored)
+            later = replaced
+            if room < 0:
+                self.discard(each)
+                each()
+
+    def discard(self, end: Callable[[], object]) -> None:
+        self.open.pop(end, None)
 
 
 accounts: WeakKeyDictionary[asyncio.AbstractEventLoop, ResponseMemory] = WeakKeyDictionary()
@@ -168,8 +200,8 @@ class Hold:
             ) from None
 
     def keep(self, results: list[Any] | None) -> list[Any] | None:
-        """Count the results of a transaction that has just been applied. Drop them, as for a retry,
-        if earlier writes made them outgrow their reservation and the bound is reached."""
+        """Count the results of a write that has just been applied. Drop them, as for a retry, if
+        they have outgrown their reservation and the bound is reached."""
         size, self.is_final = results_size(results), True
         if size <= self.small:
             return results

@@ -142,8 +142,15 @@ class Calls:
 
     def read_once(self, call: Call, read: Callable[[Pin], Any]) -> Any:
         """Read from the current revision. Use a task only if the read must wait."""
+
+        async def pin_later() -> Pin:
+            await self.backlog.memory.room()  # first, since a waiting pin keeps replaced values
+            return await self.engine._pin(consistency=call.consistency, timeout=call.timeout)
+
+        if self.backlog.memory.is_full():
+            return self.read_later(call, asyncio.create_task(pin_later()), read)
         pinned: Any = self.engine._pin(consistency=call.consistency, timeout=call.timeout)
-        if pinned.done() and not self.backlog.memory.is_full():
+        if pinned.done():
             return read(pinned.result())
         return self.read_later(call, pinned, read)
 

@@ -9,7 +9,14 @@ from typing import Any
 import pytest
 
 from dengine._core.http.response import Problem
-from dengine._server.http.handler import Request, Response, as_json, problem_response
+from dengine._model.outcomes import OUTCOMES, failure
+from dengine._server.http.handler import (
+    Request,
+    Response,
+    as_json,
+    error_response,
+    problem_response,
+)
 from dengine._system import logs
 from tests.http.harness import TIMEOUT_S, Client, Server, get, request, serving
 
@@ -112,6 +119,12 @@ def test_handler_receives_the_request_and_returns_a_response() -> None:
         assert counts["other", 503, "full"] == counts["other", 503, "unavailable"] == 1
 
     serving(test)
+
+
+def test_error_has_the_http_wording_unless_it_says_more() -> None:
+    detail = f'"{OUTCOMES["OUTCOME_UNKNOWN"].detail()}."'.encode()
+    assert detail in error_response(failure("OUTCOME_UNKNOWN").again(), "").body
+    assert b'"It broke: ' in error_response(failure("OUTCOME_UNKNOWN", what="it broke"), "").body
 
 
 def test_every_status_has_a_reason_phrase() -> None:

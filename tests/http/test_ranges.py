@@ -243,6 +243,17 @@ def test_stream_matches_the_model() -> None:
     serving(test)
 
 
+def test_every_byte_survives_at_every_position_of_a_word() -> None:
+    async def test(server: Server) -> None:
+        values = [b"x" * at + bytes([byte]) + b"x" * 16 for at in range(9) for byte in range(256)]
+        fill(server, {value: value for value in [b"a", *values]})
+        async with server.client() as client:
+            *found, _ = await lines(client, b"/kv")
+        assert dict(map(pair, found)) == {value: value for value in [b"a", *values]}
+
+    serving(test)
+
+
 def test_slow_reader_sees_a_single_revision() -> None:
     async def test(server: Server) -> None:
         for i in range(3000):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import http.client
 import json
+import signal
 import socket
 import struct
 import sys
@@ -26,9 +27,16 @@ MIB = 1 << 20
 BOUND = 8 * MIB
 READERS = 60
 VALUE = b"v" * 2 * MIB  # so that the readers ask for at least 15 times the bound
+TEXT = VALUE.decode() * 3  # more than a socket buffers
 GETS = [{"get": {"key": "big"}}] * 2
 SPAN = {"key": b"big", "range_end": b"bih"}
 WAIT_S = 60
+
+
+class Text(dengine.Machine):
+    @dengine.command
+    def large(self) -> str:
+        return TEXT
 
 
 class Node(Gateways):
@@ -72,9 +80,8 @@ class Node(Gateways):
 def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("MALLOC_MMAP_THRESHOLD_", "65536")  # freed memory leaves the process
-        with Node(
-            tmp_path_factory.mktemp("memory"), 1, settings={"limits.value_bytes": len(VALUE)}
-        ) as node:
+        settings = {"limits.value_bytes": len(VALUE), "machines": {"text": f"{__name__}:Text"}}
+        with Node(tmp_path_factory.mktemp("memory"), 1, settings=settings) as node:
             assert node.write("big") == 1
             node.write("big/leader")
             yield node
@@ -178,6 +185,49 @@ def test_results_that_outgrow_their_estimate_are_dropped_at_the_bound(node: Node
         links = [node.send(stack, "POST", "/txn", txn) for _ in range(READERS)]
         node.settle()
         assert {len(response(link)[1]["results"] or ()) for link in links} == {0, 102}
+
+
+def test_burst_of_commands_with_large_results(node: Node) -> None:
+    """The first burst loses the results beyond the bound. The next knows their size, and waits."""
+    process = node.nodes[1].process
+    assert process is not None
+    for refusal in (504, 503):
+        with ExitStack() as stack:
+            process.send_signal(signal.SIGSTOP)
+            stack.callback(process.send_signal, signal.SIGCONT)
+            links = [node.send(stack, "POST", "/machines/text/large") for _ in range(READERS)]
+            process.send_signal(signal.SIGCONT)
+            assert (
+                {200, refusal} <= {int(link.recv(12)[-3:]) for link in links} <= {200, 503, refusal}
+            )
+            assert node.metrics(1)["response_bytes"] <= BOUND + len(TEXT)
+        eventually("it is released", lambda: node.metrics(1)["response_bytes"] == 0, WAIT_S)
+
+
+@pytest.mark.parametrize("etcd", [False, True])
+def test_slow_readers_do_not_each_keep_a_copy_of_the_store(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, etcd: bool
+) -> None:
+    monkeypatch.setattr(Node, "prelude", f"{Node.prelude} * 4")  # enough for their buffers
+    keys, size, readers = 200, 50_000, 15
+    span = {"key": b"k", "range_end": b"l"}
+    read = ("POST", "/v3/kv/range", span) if etcd else ("GET", "/kv?prefix=k")
+    with Node(tmp_path, 1, settings={"watch.history_bytes": 0}) as node, ExitStack() as stack:
+        db = stack.enter_context(dengine.Client(f"http://127.0.0.1:{node.nodes[1].http}"))
+        responses, before = [], node.kilobytes("RssAnon")
+        for _ in range(readers):
+            for key in range(keys):
+                db.put(f"k{key}", VALUE[:size])
+            responses.append(stack.enter_context(http.client.HTTPResponse(node.send(stack, *read))))
+            responses[-1].begin()
+        assert (node.kilobytes("RssAnon") - before) << 10 < 0.75 * readers * keys * size
+        assert responses[-4].read().count(b'"key"') == keys
+        if etcd:
+            with pytest.raises((http.client.IncompleteRead, ConnectionResetError)):
+                responses[0].read()
+        else:
+            assert json.loads(responses[0].read().splitlines()[-1])["code"] == "too_slow"
+        assert "ERROR" not in node.nodes[1].log.read_text()
 
 
 def test_value_counts_once_until_it_is_replaced(node: Node) -> None:

@@ -28,9 +28,9 @@ from dengine._server.etcd.operations import Fields, Kind, Method, Operations
 from dengine._server.etcd.permissions import authorize_watch
 from dengine._server.etcd.ranges import BATCH_BYTES
 from dengine._server.etcd.watch import Watches, WatchStream
-from dengine._server.http.handler import Request, Response, body_of, offload
+from dengine._server.http.handler import AbortResponse, Request, Response, body_of, offload
 from dengine._server.http.routes import run
-from dengine._server.response_memory import current_hold
+from dengine._server.response_memory import current_hold, response_memory
 from dengine._server.route_table import ETCD, protected
 from dengine.errors import ClosedError, Error
 
@@ -235,10 +235,27 @@ async def parse_stream(parse: Callable[[bytes], Any], request: Request) -> Any:
 # -------------------------------------------------------------------------------------- responses
 async def encoded(message: str, fields: Fields) -> Response:
     """Return a unary response. A long one is encoded as the client reads, a batch at a time."""
-    body = body_of(pieces(message, fields))
-    if not isinstance(body, bytes):
-        current_hold().reserve(BATCH_BYTES)
-    return Response(body)
+    body = body_of(source := pieces(message, fields))
+    if isinstance(body, bytes):
+        return Response(body)
+    current_hold().reserve(BATCH_BYTES)
+    return Response(while_pinned(body, source.close) if message == "RangeResponse" else body)
+
+
+async def while_pinned(
+    body: AsyncGenerator[bytes, None], unpin: Callable[[], object]
+) -> AsyncGenerator[bytes, None]:
+    """Yield a body that is read from a pin. Abort it if the node needs that memory back."""
+    pins = response_memory().pins
+    pins.add(unpin)
+    try:
+        async with aclosing(body):
+            async for piece in body:
+                yield piece
+        if unpin not in pins.open:
+            raise AbortResponse
+    finally:
+        pins.discard(unpin)
 
 
 def line(message: str, fields: Fields) -> bytes:

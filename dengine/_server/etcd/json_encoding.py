@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 import re
 import reprlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Generator, Mapping
 from typing import Any
 
 import msgspec
@@ -129,7 +129,7 @@ def encode_message(message: str, data: Mapping[str, Any]) -> bytes:
     return msgspec.json.encode(plain(message, data))
 
 
-def pieces(message: str, data: Mapping[str, Any]) -> Iterator[bytes]:
+def pieces(message: str, data: Mapping[str, Any]) -> Generator[bytes, None, None]:
     """Encode a message as JSON in pieces, each with at most one key and value."""
     if message not in LONG:
         yield encode_message(message, data)

@@ -71,6 +71,10 @@ class Response(msgspec.Struct, frozen=True):
     head_first: bool = False  # send a stream's headers at once, not with its first piece
 
 
+class AbortResponse(Exception):
+    """Raised by a stream that cannot continue, to abort its connection without logging an error."""
+
+
 Handler = Callable[[Request], Response | Problem | Awaitable[Response | Problem]]
 
 
@@ -152,7 +156,7 @@ def error_response(error: Error, code: str) -> Response:
     if row is None and isinstance(error, RequestError):
         return problem_response(f"{sentence(str(error))}.", code, 400)
     row = row or OUTCOMES["HAS_STOPPED"]
-    why = row.detail() if str(error) == row.message() else sentence(str(error))
+    why = row.detail() if error._is_generic else sentence(str(error))
     return problem_response(
         f"{why}.", row.code, row.http, {"Retry-After": str(row.wait_s)} if row.wait_s else {}
     )

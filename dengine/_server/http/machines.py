@@ -42,6 +42,7 @@ class Machines:
     def __init__(self, engine: EngineBase, runner: AsyncRunner) -> None:
         self.engine = engine
         self.runner = runner
+        self.sizes: dict[tuple[str, str], int] = {}  # of each method's last result, as an estimate
 
     def all(self, _: Request) -> Response:
         """List the machines with their methods and parameters."""
@@ -67,6 +68,7 @@ class Machines:
             changes = self.changes(machine, name)
             authorize(request.caller, "command" if changes else "query")
             require_room()
+            current_hold().reserve(self.sizes.get((machine, name), 0))
             if self.engine._driver.core.unavailable:  # the runner would wait, as in an Engine
                 if changes:
                     raise failure("PROPOSED_NOTHING")
@@ -95,8 +97,12 @@ class Machines:
                 "no_json",
                 500,
             )
+        self.sizes[machine, name] = len(body)
         if not changes:
             current_hold().reserve(len(body))
+        elif current_hold().keep([body]) is None:  # a retry with its Idempotency-Key can get it
+            what = "this node has no memory for the command's result"
+            return error_response(failure("OUTCOME_UNKNOWN", what=what), "bad_call")
         return Response(
             body, MSGPACK if packed else "application/json", headers=revision(self.engine)
         )

@@ -22,7 +22,7 @@ from dengine._model.arguments import CONSISTENCIES
 from dengine._model.types import MAX_PAGE_ITEMS, PAGE_BYTES, PAGE_ITEMS
 from dengine._security.permissions import authorize
 from dengine._server.http.handler import Request, Response, error_response
-from dengine._server.response_memory import SMALL, require_room
+from dengine._server.response_memory import SMALL, require_room, response_memory
 from dengine.errors import Error, OverloadedError, RequestError, UnavailableError
 
 if TYPE_CHECKING:
@@ -101,9 +101,9 @@ class Ranges:
                 last |= {
                     "code": "too_slow",
                     "detail": (
-                        f"The read exceeded this node's time limit of {self.pin_s:g} s. The items "
-                        "so far are complete. Continue from `next`, which will read a newer "
-                        "revision."
+                        f"The read exceeded this node's time limit of {self.pin_s:g} s, or its "
+                        "memory for old revisions. The items so far are complete. Continue from "
+                        "`next`, which will read a newer revision."
                     ),
                 }
             yield msgspec.json.encode(last) + b"\n"
@@ -112,7 +112,7 @@ class Ranges:
 
 
 class PinnedScan:
-    """Keeps a scan's read view until the range is read or a timeout expires. The timer also runs
+    """Keeps a scan's read view until the range is read, a timeout expires or `Pins` ends it, also
     while the client is not reading."""
 
     def __init__(self, scan: Scan[object], seconds: float) -> None:
@@ -121,6 +121,7 @@ class PinnedScan:
         self.timed_out = False  # timed out before the end of the range
         self.rest: bytes | None = None  # first key not read
         self._timer = asyncio.get_running_loop().call_later(seconds, self.end)
+        response_memory().pins.add(self.end)
 
     def end(self) -> None:
         """Release the read view in a thread, since freeing old versions may be slow."""
@@ -129,6 +130,7 @@ class PinnedScan:
             self.timed_out = not self.scan.ended
             self.rest = self.scan.bound()
             self._timer.cancel()
+            response_memory().pins.discard(self.end)
             asyncio.get_running_loop().run_in_executor(None, self.scan.close)
 
 

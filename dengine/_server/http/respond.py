@@ -10,6 +10,7 @@ from types import CoroutineType
 from dengine._core.http.response import Problem, head
 from dengine._core.http.server import ResponseWriter
 from dengine._server.http.handler import (
+    AbortResponse,
     Handler,
     Request,
     Response,
@@ -62,6 +63,8 @@ async def respond(handler: Handler, request: Request, writer: ResponseWriter) ->
                 size, response = error.args[0], Problem.TOO_BUSY  # frees the body
             await hold.wait(size, WAIT_S)
         await send_long(writer, response)
+    except AbortResponse:
+        writer.abort()
     except Exception as error:
         if isinstance(error, OverloadedError) and not writer.started:
             return writer.finish(error_response(error, "overloaded"))
