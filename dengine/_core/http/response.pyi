@@ -32,7 +32,7 @@ def title(problem: int) -> tuple[int, str]:
 def problem(which: int, head_only: bool = False) -> bytes:
     """Return the complete response for a problem, with Connection: close."""
 
-def head(writer: object, response: object, size: int | None) -> bytes:
+def head_of(writer: object, response: object, size: int | None) -> bytes:
     """Return the status line and headers of a handler's Response, for its ResponseWriter. `size` is
     the length of the body, or None if it is unknown."""
 

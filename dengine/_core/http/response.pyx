@@ -244,7 +244,7 @@ cdef int put_explained(Out *out, Shape shape, int status, str what) except -1:
     return problem
 
 
-def head(writer, response, size) -> bytes:
+def head_of(writer, response, size) -> bytes:
     cdef Out out = Out(NULL, 0, 0)
     try:
         put_head(&out, STATUS_LINES[response.status], Shape(OMITTED, False, False))

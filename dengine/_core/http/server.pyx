@@ -37,7 +37,7 @@ from dengine._core.http.response cimport (CLOSE, CONFLICTED, FORBIDDEN, HAS_STOP
 from dengine._core.store.command cimport DELETE, GET, KEYED, PUT, TXN
 
 from dengine._core.http.access import UNRESTRICTED
-from dengine._core.http.response import head, title
+from dengine._core.http.response import head_of, title
 from dengine._core.http.tasks import Tasks
 from dengine._model.outcomes import OUTCOMES
 from dengine._system.backend import PORTABLE
@@ -158,7 +158,7 @@ cdef class ResponseWriter:
         return self.waiter
 
     def finish(self, response):
-        cdef bytes body = response.body, start = head(self, response, len(body))
+        cdef bytes body = response.body, start = head_of(self, response, len(body))
         self.end(start if self.head_only else start + body, response.status, response.code)
 
     def end(self, bytes last not None, status, str code not None):

@@ -1,4 +1,4 @@
-"""A lightweight replacement for asyncio.Task, which costs a third as much as a whole put.
+"""A lightweight replacement for asyncio.Task, for request handlers.
 
 A handler cannot tell the difference: it has its own context, can be cancelled, and can use
 `asyncio.timeout`. But this task is not a future and is missing from `asyncio.all_tasks`, so its
@@ -77,7 +77,9 @@ cdef class Task:
             self.advance()
         except (StopIteration, asyncio.CancelledError):
             pass
-        except Exception as error:
+        except (SystemExit, KeyboardInterrupt):
+            raise
+        except BaseException as error:
             self.loop.call_exception_handler({"message": "a handler failed", "exception": error})
         finally:
             leave_task(self.loop, self)

@@ -7,7 +7,7 @@ from contextlib import aclosing
 from inspect import isawaitable
 from types import CoroutineType
 
-from dengine._core.http.response import Problem, head
+from dengine._core.http.response import Problem, head_of
 from dengine._core.http.server import ResponseWriter
 from dengine._server.http.handler import (
     AbortResponse,
@@ -85,7 +85,7 @@ async def send_long(writer: ResponseWriter, response: Response) -> None:
     elif writer.head_only:
         writer.finish(response)
     else:
-        writer.write(head(writer, response, len(response.body)))
+        writer.write(head_of(writer, response, len(response.body)))
         await write_large(writer, response.body)
         writer.end(b"", response.status, response.code)
 
@@ -103,12 +103,12 @@ async def stream(
 ) -> None:
     """Write a streamed response until it ends or the server stops it."""
     if writer.head_only:
-        writer.end(head(writer, response, response.size), response.status, response.code)
+        writer.end(head_of(writer, response, response.size), response.status, response.code)
         return
     if response.endless and not writer.mark_endless():
         writer.send_problem(Problem.HAS_STOPPED)
         return
-    start = head(writer, response, response.size)
+    start = head_of(writer, response, response.size)
     chunked = response.size is None and not writer.is_http10
     ends_by_close = response.size is None and writer.is_http10
     if ends_by_close:
