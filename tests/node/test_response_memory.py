@@ -193,14 +193,16 @@ def test_burst_of_commands_with_large_results(node: Node) -> None:
     assert process is not None
     for refusal in (504, 503):
         with ExitStack() as stack:
-            process.send_signal(signal.SIGSTOP)
+            links = [node.send(stack, "GET", "/limits") for _ in range(READERS)]
+            assert {response(link)[0] for link in links} == {200}
+            process.send_signal(signal.SIGSTOP)  # so that the commands arrive together
             stack.callback(process.send_signal, signal.SIGCONT)
-            links = [node.send(stack, "POST", "/machines/text/large") for _ in range(READERS)]
+            for link in links:
+                link.sendall(b"POST /machines/text/large HTTP/1.1\r\nHost: a\r\n\r\n")
             process.send_signal(signal.SIGCONT)
-            assert (
-                {200, refusal} <= {int(link.recv(12)[-3:]) for link in links} <= {200, 503, refusal}
-            )
+            statuses = {int(link.recv(12)[-3:]) for link in links}
             assert node.metrics(1)["response_bytes"] <= BOUND + len(TEXT)
+            assert {200, refusal} <= statuses <= {200, 503, refusal}
         eventually("it is released", lambda: node.metrics(1)["response_bytes"] == 0, WAIT_S)
 
 

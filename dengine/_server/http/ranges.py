@@ -77,9 +77,8 @@ class Ranges:
             items = listing(scan, MAX_PAGE_ITEMS, PAGE_BYTES)
             body = b'{"items":[%b],%b' % (items, summary(scan, pin.revision)[1:])
             return Response(body, headers=headers)
-        headers["X-Accel-Buffering"] = (
-            "no"  # a buffering proxy would hide how fast the client reads
-        )
+        # A buffering proxy would hide how fast the client reads.
+        headers["X-Accel-Buffering"] = "no"
         first = listing(scan, MAX_PAGE_ITEMS, PIECE, lines=True)
         if scan.ended and len(body := first + summary(scan, pin.revision) + b"\n") <= SMALL:
             return Response(body, LINES, headers=headers)
