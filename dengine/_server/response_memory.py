@@ -42,6 +42,7 @@ class ResponseMemory:
         self.streams: dict[asyncio.Future[None], int] = {}  # paused, with the bytes they hold
         self.objects: WeakValueDictionary[int, Hold] = WeakValueDictionary()
         self.scheduled = False
+        self.pins = Pins()
 
     @property
     def used(self) -> int:
@@ -52,7 +53,7 @@ class ResponseMemory:
 
     def is_scarce(self) -> bool:
         """Return whether requests must wait, so that a stream that is not read holds them up."""
-        return self.used >= MAX_BYTES // 2
+        return self.held + self.buffered() >= MAX_BYTES // 2
 
     def share(self, address: int, size: int) -> Hold:
         """Return the one hold for an object that several responses may send."""
@@ -93,6 +94,37 @@ class ResponseMemory:
         self.schedule()
 
 
+class Pins:
+    """The responses that keep a pin for as long as their clients take to read.
+
+    Each pin can come to hold a whole old copy of the store. Only the newest one's share still
+    grows, so it is enough to limit their total whenever one is added.
+    """
+
+    def __init__(self) -> None:
+        self.status: Callable[[], dict[str, Any]] | None = None  # the node's, once it serves
+        # By the function that ends the response: the bytes replaced and stored when it began.
+        # Whatever was written to the log and is not stored counts as replaced.
+        self.open: dict[Callable[[], object], tuple[int, int]] = {}
+
+    def add(self, end: Callable[[], object]) -> None:
+        """End the oldest responses if they hold more than one copy of the store and MAX_BYTES."""
+        status = self.status and self.status()
+        size = status["data_bytes"] if status else 0
+        later = status["counters"]["log_bytes_written"] - size if status else 0
+        self.open[end] = later, size
+        room = MAX_BYTES + max(stored for _, stored in self.open.values())
+        for each, (replaced, stored) in [*reversed(self.open.items())]:
+            room -= min(max(later - replaced, 0), stored)
+            later = replaced
+            if room < 0:
+                self.discard(each)
+                each()
+
+    def discard(self, end: Callable[[], object]) -> None:
+        self.open.pop(end, None)
+
+
 accounts: WeakKeyDictionary[asyncio.AbstractEventLoop, ResponseMemory] = WeakKeyDictionary()
 
 
@@ -103,7 +135,7 @@ def response_memory() -> ResponseMemory:
 
 
 class NoRoom(Exception):
-    """Tells `Hold.run` to repeat its request once it has `args[0]` bytes."""
+    """The request must be repeated once it has `args[0]` bytes; see `Hold.run`."""
 
 
 class Hold:
@@ -111,11 +143,10 @@ class Hold:
     block, in which it is the task's `current_hold`."""
 
     size = 0
+    small = SMALL  # up to this size, nothing is counted
     is_final = False  # the request has had its effect, and cannot be repeated
+    deadline = 0.0  # in the loop's time; set by the first `wait`
     memory: ResponseMemory  # set while `size` is not 0
-
-    def __init__(self, small: int = SMALL) -> None:
-        self.small = small
 
     def __enter__(self) -> Self:
         current.set(self)
@@ -147,32 +178,40 @@ class Hold:
 
     async def run(self, request: Callable[[], Awaitable[T]], timeout_s: float) -> T:
         """Run a request that reserves memory. Raise OverloadedError if it waits too long."""
-        deadline = 0.0
         while True:
             try:
                 return await request()
             except NoRoom as error:
                 size = error.args[0]
-            self.release()
-            memory = response_memory()
-            deadline = deadline or asyncio.get_running_loop().time() + timeout_s
-            try:
-                async with asyncio.timeout_at(deadline):
-                    await memory.wait_in(memory.requests, (self, size))
-            except TimeoutError:
-                raise failure(
-                    "TOO_BUSY",
-                    what="this node has too many responses that their clients have not read yet",
-                ) from None
+            await self.wait(size, timeout_s)
+
+    async def wait(self, size: int, timeout_s: float) -> None:
+        """Wait for the memory that NoRoom asked for. The timeout is for all waits together."""
+        self.release()
+        memory = response_memory()
+        self.deadline = self.deadline or asyncio.get_running_loop().time() + timeout_s
+        try:
+            async with asyncio.timeout_at(self.deadline):
+                await memory.wait_in(memory.requests, (self, size))
+        except TimeoutError:
+            raise failure(
+                "TOO_BUSY",
+                what="this node has too many responses that their clients have not read yet",
+            ) from None
 
     def keep(self, results: list[Any] | None) -> list[Any] | None:
-        """Count the results of a transaction that has just been applied. Drop them, as for a retry,
-        if earlier writes made them outgrow their reservation and the bound is reached."""
+        """Count the results of a write that has just been applied. Drop them, as for a retry, if
+        they have outgrown their reservation and the bound is reached."""
         size, self.is_final = results_size(results), True
+        if size <= self.small:
+            return results
         if size > self.size + self.small and response_memory().is_full():
             return None
         self.reserve(size)
         return results
+
+    def keep_txn(self, found: TxnResult) -> TxnResult:
+        return found if self.keep(found.results) is not None else found._replace(results=None)
 
 
 current: ContextVar[Hold] = ContextVar("hold")
@@ -192,9 +231,7 @@ def reserve_results(engine: EngineBase, command: bytes) -> Callable[[TxnResult],
     """Reserve memory for a transaction's results, and return the `result` of its Write."""
     hold = current_hold()
     hold.reserve(estimate_results(engine._driver.core.kv, command))
-    return lambda found: (
-        found if hold.keep(found.results) is not None else found._replace(results=None)
-    )
+    return hold.keep_txn
 
 
 class Backlog:

@@ -53,8 +53,10 @@ async def lines(client: Client, path: bytes) -> list[dict[str, Any]]:
     client.send(get(path, LINES, b"Connection: close"))
     head, _, body = (await client.read_to_end()).partition(b"\r\n\r\n")
     assert b"Content-Type: application/x-ndjson" in head
-    assert body.endswith(b"0\r\n\r\n")
-    return [json.loads(line) for line in dechunk(body).splitlines()]
+    if b"\r\nContent-Length: %d\r\n" % len(body) not in head:
+        assert body.endswith(b"0\r\n\r\n")
+        body = dechunk(body)
+    return [json.loads(line) for line in body.splitlines()]
 
 
 def dechunk(body: bytes) -> bytes:
@@ -237,6 +239,17 @@ def test_stream_matches_the_model() -> None:
             rest = select(model, **{**query, "limit": None})[len(expected) :]
             assert last.pop("revision") == server.driver.revision
             assert (field(last, "next") is None) == (not rest)
+
+    serving(test)
+
+
+def test_every_byte_survives_at_every_position_of_a_word() -> None:
+    async def test(server: Server) -> None:
+        values = [b"x" * at + bytes([byte]) + b"x" * 16 for at in range(9) for byte in range(256)]
+        fill(server, {value: value for value in [b"a", *values]})
+        async with server.client() as client:
+            *found, _ = await lines(client, b"/kv")
+        assert dict(map(pair, found)) == {value: value for value in [b"a", *values]}
 
     serving(test)
 

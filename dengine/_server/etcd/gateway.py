@@ -28,9 +28,9 @@ from dengine._server.etcd.operations import Fields, Kind, Method, Operations
 from dengine._server.etcd.permissions import authorize_watch
 from dengine._server.etcd.ranges import BATCH_BYTES
 from dengine._server.etcd.watch import Watches, WatchStream
-from dengine._server.http.handler import Request, Response, body_of, offload
+from dengine._server.http.handler import AbortResponse, Request, Response, body_of, offload
 from dengine._server.http.routes import run
-from dengine._server.response_memory import current_hold
+from dengine._server.response_memory import current_hold, response_memory
 from dengine._server.route_table import ETCD, protected
 from dengine.errors import ClosedError, Error
 
@@ -137,9 +137,7 @@ class Gateway:
                 return await self.watch(request, caller)
             if method.kind is Kind.REPEATED:
                 return Response(await self.call_repeatedly(method, request, caller))
-            message = await offload(
-                len(request.body), read, f"{method.message}Request", request.body
-            )
+            message = await offload(len(request.body), read, method.request, request.body)
             if method.kind is Kind.OBSERVE:  # it has no message until there is a leader
                 return stream(
                     "LeaderResponse",
@@ -151,7 +149,7 @@ class Gateway:
                 message,
                 caller,
                 current_hold(),
-                partial(encoded, f"{method.message}Response"),
+                partial(encoded, method.response),
             )
         except Exception as error:
             return error_response(to_etcd_error(error))
@@ -161,14 +159,14 @@ class Gateway:
         requests: list[Any] = []
         for data in await parse_stream(partial(split_documents, limit=MAX_DOCUMENTS), request):
             try:
-                requests.append(decode_message(f"{method.message}Request", data))
+                requests.append(decode_message(method.request, data))
             except EtcdError as error:
                 if not requests:
                     raise EtcdError(errors.UNKNOWN, error.message) from None
                 break
         return b"".join(
             [
-                line(f"{method.message}Response", found)
+                line(method.response, found)
                 async for found in self.operations.call_each(method, requests, caller)
             ]
         )
@@ -237,10 +235,27 @@ async def parse_stream(parse: Callable[[bytes], Any], request: Request) -> Any:
 # -------------------------------------------------------------------------------------- responses
 async def encoded(message: str, fields: Fields) -> Response:
     """Return a unary response. A long one is encoded as the client reads, a batch at a time."""
-    body = body_of(pieces(message, fields))
-    if not isinstance(body, bytes):
-        current_hold().reserve(BATCH_BYTES)
-    return Response(body)
+    body = body_of(source := pieces(message, fields))
+    if isinstance(body, bytes):
+        return Response(body)
+    current_hold().reserve(BATCH_BYTES)
+    return Response(while_pinned(body, source.close) if message == "RangeResponse" else body)
+
+
+async def while_pinned(
+    body: AsyncGenerator[bytes, None], unpin: Callable[[], object]
+) -> AsyncGenerator[bytes, None]:
+    """Yield a body that is read from a pin. Abort it if the node needs that memory back."""
+    pins = response_memory().pins
+    pins.add(unpin)
+    try:
+        async with aclosing(body):
+            async for piece in body:
+                yield piece
+        if unpin not in pins.open:
+            raise AbortResponse
+    finally:
+        pins.discard(unpin)
 
 
 def line(message: str, fields: Fields) -> bytes:
