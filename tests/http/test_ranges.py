@@ -13,6 +13,7 @@ import pytest
 from dengine._core.base.interfaces import Status
 from dengine._model.types import Page
 from dengine._server.http import ranges
+from dengine._server.response_memory import SMALL
 from tests.http.harness import Client, Response, Server, get, request, serving
 from tests.support.range_model import Pairs, after, arguments, content, select
 
@@ -53,7 +54,9 @@ async def lines(client: Client, path: bytes) -> list[dict[str, Any]]:
     client.send(get(path, LINES, b"Connection: close"))
     head, _, body = (await client.read_to_end()).partition(b"\r\n\r\n")
     assert b"Content-Type: application/x-ndjson" in head
-    if b"\r\nContent-Length: %d\r\n" % len(body) not in head:
+    if len(body) <= SMALL:
+        assert b"\r\nContent-Length: %d\r\n" % len(body) in head
+    else:
         assert body.endswith(b"0\r\n\r\n")
         body = dechunk(body)
     return [json.loads(line) for line in body.splitlines()]
