@@ -51,7 +51,8 @@ PROBE_S = 300.0
 # These run in new interpreters, so that nothing has been imported or allocated before.
 ATTACH = """
 import sys, time
-from dengine import open        # loads the engine, which `import dengine` alone does not
+import dengine.store._shared    # imports are not timed here, but in benchmarks.startup
+from dengine import open
 started = time.perf_counter()
 with open(sys.argv[1], strategy="MemFirst", shared=True) as store:
     store[b"0"]
