@@ -110,8 +110,7 @@ cdef extern from "<time.h>" nogil:
 
 cdef enum:
     FREE_BYTES = 4 << 20        # bytes truncated at a time: about 0.5 ms of CPU
-    MIN_PAUSE_US = 500          # between truncations, to let the node and its syncs run
-    MAX_PAUSE_US = 6000         # slower ones pause for longer, but deletion must outpace the log
+    FREE_PAUSE_US = 500         # pause between truncations, to let the node and its syncs run
     FREE_BUSY_US = 50000        # a truncation this slow means a busy disk: free the rest at once
     AHEAD = 256 << 10           # bytes ahead of a store whose residency is checked at once
     CACHED_US = 10000           # how long resident pages are assumed to stay resident
@@ -168,7 +167,7 @@ cdef int do_allocate(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogi
 
 cdef int do_discard(void *ctx, const char *path, int fd) noexcept nogil:
     cdef int64_t whole, size
-    cdef uint64_t start, took
+    cdef uint64_t start
     cdef int result = 0
     if path != NULL:
         if fd < 0:
@@ -180,12 +179,9 @@ cdef int do_discard(void *ctx, const char *path, int fd) noexcept nogil:
     while size > FREE_BYTES:
         size -= FREE_BYTES
         start = do_now_us(ctx)
-        if ftruncate(fd, size):
+        if ftruncate(fd, size) or do_now_us(ctx) - start > FREE_BUSY_US:
             break
-        took = do_now_us(ctx) - start
-        if took > FREE_BUSY_US:
-            break
-        usleep(min(max(2 * took, <uint64_t>MIN_PAUSE_US), <uint64_t>MAX_PAUSE_US))
+        usleep(FREE_PAUSE_US)
     btrfs_reclaim(fd, whole)
     return POSIX.close(ctx, fd) or result
 
