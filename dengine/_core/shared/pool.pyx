@@ -13,11 +13,24 @@ import time
 from dengine._core.shared.link import Disconnected
 from dengine.errors import Error, UnavailableError
 
+cdef extern from "<pthread.h>" nogil:
+    int pthread_atfork(void *prepare, void *parent, void (*child)() noexcept nogil)
+
 cdef enum:
     MAX_IDLE = 64               # connections
     RETRY_US = 5000000          # the least time for a retry, as this process may have been paused
 
 cdef double OVERLOADED_S = 0.005
+cdef int own_pid = getpid()     # saves a system call per request
+
+
+cdef void update_pid() noexcept nogil:
+    global own_pid
+    own_pid = getpid()
+
+
+if pthread_atfork(NULL, NULL, update_pid):
+    raise MemoryError
 
 
 cdef class Pool:
@@ -28,14 +41,14 @@ cdef class Pool:
         self.idle = []
         self.sessions = []
         self.notices = []
-        self.pid = getpid()
+        self.pid = own_pid
 
     def check(self):
         """Raise ClosedError unless the handle is open."""
         self.check_usable()
 
     cdef int check_usable(self) except -1:
-        if unlikely(self.pid != getpid()):      # uWSGI forks without telling Python
+        if unlikely(self.pid != own_pid):       # uWSGI forks without telling Python
             self.after_fork()
         if unlikely(not self.usable):
             raise self.closed_error()
@@ -119,7 +132,7 @@ cdef class Pool:
 
     def notify(self, bytes body not None):
         """Make a call that needs no response. Never waits, and is safe in a finalizer."""
-        if self.usable and self.pid == getpid():
+        if self.usable and self.pid == own_pid:
             self.notices.append(body)
             if self.idle and (<Link>self.idle[len(self.idle) - 1]).is_open():
                 self.release(self.idle.pop())
