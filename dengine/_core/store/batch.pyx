@@ -52,6 +52,7 @@ cdef class Changes:
         cdef const char *k
         cdef const char *v
         cdef size_t n
+        cdef bint large
         cdef Writer w
         key = normalize(key)
         value = normalize(value)
@@ -62,7 +63,10 @@ cdef class Changes:
             raise RuntimeError("a batch accepts changes only inside its `with` block")
         n = sizeof(Change) + key_size + value_size
         # Below cluster version 3 the limit is 1 MiB, unless a value needs that version anyway.
-        self.reserve(n, self.large or value_size > V2_MAX_VALUE)
+        large = self.large or value_size > V2_MAX_VALUE
+        if unlikely(self.count == 0 or self.count == MAX_CHANGES or large != self.large
+                    or self.used + n > <size_t>PyBytes_GET_SIZE(self.command)):
+            self.reserve(n, large)
         w.at = <uint8_t *>PyBytes_AS_STRING(self.command) + self.used
         w.end = w.at + n
         put_change(&w, op, k, key_size, v, value_size)
@@ -71,13 +75,10 @@ cdef class Changes:
         return 0
 
     cdef int reserve(self, size_t n, bint large) except -1:
-        """Ensure capacity for `n` more bytes. Raise BatchFullError at the limits."""
+        """Grow the buffer for `n` more bytes. Raise BatchFullError at the limits."""
         cdef size_t needed = n + (self.used if self.count else COUNT_OFFSET + sizeof(self.count))
         cdef size_t size, limit = MAX_BATCH if large else V2_MAX_COMMAND
         cdef bytes grown
-        if likely(self.count and needed <= <size_t>PyBytes_GET_SIZE(self.command)
-                  and self.count < MAX_CHANGES and large == self.large):
-            return 0
         if needed > limit or self.count == MAX_CHANGES:
             raise BatchFullError(
                 f"the batch is full with {self.count} changes in {self.used} bytes (limits: "
