@@ -403,8 +403,17 @@ def query(function: Callable[Concatenate[Any, P], T]) -> Query[P, T]:
 def methods_of(kind: type) -> dict[str, Method[Any, Any]]:
     """Return a class's commands and queries by current and former name. May raise ConfigError."""
     found = {each: value for each in dir(kind) if isinstance(value := getattr(kind, each), Method)}
+    logged: dict[str, Method[Any, Any]] = {}  # the log identifies a command by its function's name
     for method in [*found.values()]:
         method.prepare()
+        if (
+            method.changes
+            and logged.setdefault(method.name, method).function is not method.function
+        ):
+            raise ConfigError(
+                f"{kind.__name__} has two commands whose functions are named {method.name}; "
+                "give each its own __name__, for example with functools.wraps"
+            )
         for name in method.formerly:
             if found.setdefault(name, method) is not method:
                 raise ConfigError(

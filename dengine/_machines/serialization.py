@@ -11,6 +11,8 @@ import io
 import pickle
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
+from contextlib import suppress
+from copy import deepcopy
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
@@ -69,7 +71,9 @@ def is_plain(kind: object) -> bool:
 @cache
 def field_names(kind: type) -> tuple[str, ...] | None:
     """Return the field names of a dataclass, struct, pydantic model or named tuple, or None."""
-    if dataclasses.is_dataclass(kind) and not issubclass(kind, (dict, list, set, Enum)):
+    if issubclass(kind, Enum):
+        return None
+    if dataclasses.is_dataclass(kind) and not issubclass(kind, (dict, list, set)):
         return tuple(each.name for each in dataclasses.fields(kind))
     if is_model(kind):
         return tuple(kind.model_fields)  # type: ignore[attr-defined]
@@ -79,18 +83,18 @@ def field_names(kind: type) -> tuple[str, ...] | None:
 
 
 def record(kind: Any, values: dict[str, Any]) -> Any:
-    """Build an object from its fields, using defaults for new ones. Pickles refer to this name."""
+    """Build an object from its fields, using defaults for new ones. Pickles refer to this name.
+
+    The application's initializers could alter or reject the values. They run only if the class has
+    gained fields, which they may derive.
+    """
     names = field_names(kind)
     if names is None:
         raise TypeError(f"{kind} has no fields")
     if is_model(kind):
-        given, extra, private = values.pop("")
-        model = kind.model_construct(given, **values, **extra or {})
-        for name in (private or {}).keys() & kind.__private_attributes__:
-            setattr(model, name, private[name])
-        return model
+        return model_from(kind, names, values)
     if not dataclasses.is_dataclass(kind):
-        return kind(**{name: values[name] for name in names if name in values})
+        return struct_or_tuple_from(kind, names, values)
     instance: Any = object.__new__(kind)  # type: ignore[arg-type]
     for each in dataclasses.fields(kind):
         if each.name not in values and callable(each.default_factory):
@@ -101,6 +105,54 @@ def record(kind: Any, values: dict[str, Any]) -> Any:
         if name in names or hasattr(instance, "__dict__"):
             object.__setattr__(instance, name, value)
     return instance
+
+
+def model_from(kind: Any, names: tuple[str, ...], values: dict[str, Any]) -> Any:
+    given, extra, private = values.pop("")
+    fields = {name: values[name] for name in names if name in values}
+    if len(fields) == len(names) and {*(private or ())} == {*kind.__private_attributes__}:
+        model = kind.__new__(kind)
+        object.__setattr__(model, "__pydantic_fields_set__", given)
+        if not kind.__pydantic_root_model__:
+            allowed = kind.model_config.get("extra") == "allow"
+            object.__setattr__(model, "__pydantic_extra__", (extra or {}) if allowed else None)
+        if private is not None or not kind.__pydantic_root_model__:
+            object.__setattr__(model, "__pydantic_private__", private)
+    else:
+        model = kind.model_construct(_fields_set=given, **values, **extra or {})
+        for name in (private or {}).keys() & kind.__private_attributes__:
+            setattr(model, name, private[name])
+    vars(model).update(fields)
+    return model
+
+
+def struct_or_tuple_from(kind: Any, names: tuple[str, ...], values: dict[str, Any]) -> Any:
+    fields = {name: values.pop(name) for name in names if name in values}
+    is_complete = len(fields) == len(names)
+    instance: Any
+    if issubclass(kind, tuple):
+        instance = tuple.__new__(kind, fields.values()) if is_complete else kind(**fields)
+    elif not hasattr(kind, "__post_init__"):
+        instance = kind(**fields)
+    else:
+        instance = None
+        if not is_complete:
+            with suppress(TypeError, ValueError, AssertionError):  # else new fields get defaults
+                instance = kind(**deepcopy(fields))
+        if instance is None:
+            instance = without_post_init(kind)(**fields)
+            vars(object)["__class__"].__set__(instance, kind)  # also if it is frozen
+        for name, value in fields.items():
+            msgspec.structs.force_setattr(instance, name, value)
+    if values and hasattr(instance, "__dict__"):
+        vars(instance).update(values)
+    return instance
+
+
+@cache
+def without_post_init(kind: Any) -> Any:
+    """Return a subclass of a struct, since msgspec has no other way to skip `__post_init__`."""
+    return type(kind)(kind.__name__, (kind,), {"__post_init__": lambda _: None})
 
 
 class ByName(pickle.Pickler):

@@ -7,9 +7,11 @@ from collections import Counter, defaultdict, namedtuple
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
+from enum import Enum
 from functools import partial
 
 import msgspec
+import pydantic
 import pytest
 
 import dengine
@@ -267,6 +269,76 @@ def test_new_field_of_a_saved_object_gets_its_default(define, monkeypatch):
     saved = serialization.dumps({"row": defined("a", "c")(1, 7)})
     kind = defined("a", "b", "c")
     assert serialization.loads(saved) == {"row": kind(1, 5, 7)}
+
+
+class Order(msgspec.Struct):
+    left: int
+
+    def __post_init__(self):
+        if self.left <= 0:
+            raise ValueError("an order needs a quantity")
+
+
+class StructPrice(msgspec.Struct, frozen=True, dict=True):
+    cents: int
+
+    def __post_init__(self):
+        self.__dict__["given"] = self.cents
+        msgspec.structs.force_setattr(self, "cents", self.cents * 100)
+
+
+class TuplePrice(namedtuple("TuplePrice", "cents")):
+    def __new__(cls, euros):
+        return super().__new__(cls, euros * 100)
+
+
+class ModelPrice(pydantic.BaseModel):
+    cents: int
+
+    def model_post_init(self, _):
+        self.cents *= 100
+
+
+class Prices(pydantic.RootModel[list[int]]):
+    pass
+
+
+Step = namedtuple("Step", "x y")
+
+
+class Direction(Step, Enum):
+    UP = 0, 1
+
+
+@pytest.mark.parametrize(
+    "value", [StructPrice(1), TuplePrice(1), ModelPrice(cents=1), Prices([1]), Direction.UP]
+)
+def test_loading_repeats_no_constructor(value):
+    loaded = serialization.loads(serialization.dumps({"a": value}))["a"]
+    assert (type(loaded), loaded, loaded.__dict__) == (type(value), value, value.__dict__)
+
+
+def test_state_that_its_constructor_would_reject_is_loaded(tmp_path):
+    class Book(dengine.Machine):
+        @dengine.command
+        def fill(self) -> None:
+            self.order = Order(1)
+            self.order.left -= 1
+
+    with dengine.open(tmp_path, machines={"book": Book()}) as db:
+        db.machine("book").fill()
+        db.snapshot()
+    with dengine.open(tmp_path, machines={"book": (book := Book())}):
+        assert book.order.left == 0
+
+
+def test_commands_with_one_function_name_are_refused(tmp_path):
+    def by(n):
+        return dengine.command(lambda self: self.paid.append(n))
+
+    kind = type("Steps", (Till,), {"up": by(1), "down": by(-1)})
+    with pytest.raises(errors.ConfigError, match="two commands"):
+        dengine.open(tmp_path, machines={"m": kind()}).close()
 
 
 def test_state_in_a_class_attribute_is_refused(tmp_path):
