@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from dengine._core.calls.machine_loop import release
+from dengine._core.calls.machine_loop import CommandContext, release
 from dengine._core.calls.machines import (
     attach_runner,
     build_command,
@@ -315,8 +315,13 @@ class AsyncRunner:
             return await propose(self.engine, self.results, payload)
         if in_session and idempotency.endswith(FIRST_ATTEMPT):  # it need not rely on the cache
             return await propose(self.engine, self.results, payload, timeout, idempotency)
-        number = await propose_once(self.engine, payload, idempotency, timeout, in_session)
-        return await self.wait_settled(number, own=True)
+        (context := CommandContext()).enter(payload)
+        self.runner.cache.awaited[context.seed] = {}
+        try:
+            number = await propose_once(self.engine, payload, idempotency, timeout, in_session)
+            return await self.wait_settled(number, own=True)
+        finally:
+            del self.runner.cache.awaited[context.seed]
 
     async def read(
         self,

@@ -37,12 +37,15 @@ class ResultCache:
         self.entries: OrderedDict[int, tuple[int, bytes]] = OrderedDict()
         self.size = 0  # of the encoded results, in bytes
         self.details: dict[int, str] = {}  # full error messages; not replicated
+        # The results that this node's callers wait for, by the command's seed and number. They
+        # outlast eviction, and are not replicated. Other threads add and remove seeds.
+        self.awaited: dict[int, dict[int, tuple[int, bytes]]] = {}
 
     def load(self, entries: Iterable[tuple[int, Any]]) -> None:
         self.entries = OrderedDict((number, tuple(rest)) for number, rest in entries)
         self.size = sum(len(result) for _, result in self.entries.values())
 
-    def add(self, number: int, at_ms: int, value: Any, ok: bool) -> None:
+    def add(self, number: int, at_ms: int, value: Any, ok: bool, seed: int = 0) -> None:
         """Store a command's result, or its exception if not `ok`, and evict old entries."""
         value, ok = for_caller(value, ok)
         kind = "" if ok else "refused" if isinstance(value, Refused) else "failed"
@@ -52,6 +55,8 @@ class ResultCache:
             result = ENCODER.encode(("failed", message_of(unencodable_result(error))))
         self.size -= len(self.entries.pop(number, (0, b""))[1])
         self.entries[number] = at_ms, result
+        if (awaited := self.awaited.get(seed)) is not None:
+            awaited[number] = at_ms, result
         self.size += len(result)
         while self.entries and (
             len(self.entries) > MAX_RESULTS
@@ -64,9 +69,11 @@ class ResultCache:
 
     def get(self, number: int) -> tuple[Any, bool]:
         """Return (a command's result, True) or (its error, False)."""
-        entry = self.entries.get(number)
+        entry = self.entries.get(number) or next(
+            (each[number] for each in self.awaited.copy().values() if number in each), None
+        )
         if entry is None:
-            return outcome_unknown("was applied, but its result has expired"), False
+            return outcome_unknown("has run, but its result has expired"), False
         try:
             kind, value = DECODER.decode(entry[1])
         except (TypeError, ValueError, RecursionError) as error:  # e.g. keys that are dataclasses

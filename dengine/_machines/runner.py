@@ -100,6 +100,8 @@ class Runner(MachineSet):
         self.context.number = self.settled = machine_log.state_number
         self.failed, self.undecided, self.errors, self.held, self.saves = {}, {}, {}, deque(), []
         self.missing = 0, b""
+        for results in self.cache.awaited.copy().values():
+            results.clear()  # the log may record other outcomes
         self.resets += 1
         self.on_command = None
         self.verdicts = Verdicts(machine_log.state_number)

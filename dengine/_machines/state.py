@@ -212,7 +212,7 @@ class MachineSet:
 
     def remember(self, value: Any, ok: bool) -> None:
         """Cache the current command's result for retries."""
-        self.cache.add(self.number, self.context.at_ms, value, ok)
+        self.cache.add(self.number, self.context.at_ms, value, ok, self.context.seed)
 
 
 def label(command: bytes) -> str:

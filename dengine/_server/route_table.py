@@ -429,6 +429,8 @@ def client_routes(
 ) -> Table:
     """Return the routing table of the client port. `runner` enables /machines."""
     node = Node(engine, config, max_watches, None if runner is None else Machines(engine, runner))
+    if admission is not None and node.machines is not None:
+        admission.is_query = node.machines.is_query
     table: dict[str, dict[str, Handler]] = {}
     for route in ROUTES:
         if route.handler and (handler := route.handler(node)):

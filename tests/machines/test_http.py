@@ -5,12 +5,15 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from dengine import Client, Refused, errors
-from tests.support.cluster import Answer, Cluster, request
+from dengine import Client, Machine, Refused, command, errors
+from dengine._machines.results import MAX_RESULT_BYTES
+from tests.security.harness import create_token
+from tests.support.cluster import Answer, Cluster, eventually, request
 
 MACHINES = {"machines": {"ledger": "tests.machines.ledger:Ledger"}}
 
@@ -93,3 +96,35 @@ def test_calls_through_the_client(port: int) -> None:
             ledger.pay_in("c")
         with pytest.raises(errors.RequestError, match="cannot be encoded as JSON"):
             ledger.pay_in("c", object())
+
+
+class Printer(Machine):
+    @command
+    def page(self, size: int) -> str:
+        return "x" * size
+
+
+def test_first_attempt_gets_a_result_that_is_not_kept_for_retries(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1, settings={"machines": {"p": f"{__name__}:Printer"}}) as one:
+        first, retry = (
+            call(one.nodes[1].http, "p/page", [MAX_RESULT_BYTES], Idempotency_Key="k")
+            for _ in range(2)
+        )
+    assert (first.status, retry.status) == (200, 504)
+    assert len(first.json["result"]) == MAX_RESULT_BYTES
+
+
+def test_eventual_query_with_a_token_needs_no_leader(tmp_path: Path) -> None:
+    with Cluster(tmp_path, settings={**MACHINES, "access": {"required": True}}) as cluster:
+        node = cluster.nodes[1]
+        admin = (node.data / "admin.token").read_text().strip()
+        token = create_token(node.health, admin, "web", {"rights": ["read", "write"]})
+        cluster.kill(2, 3)
+        eventually("node 1 has no leader", lambda: cluster.check(1, "/ready") == 503, 10)
+        for name, arguments, status in (
+            ("balance?consistency=eventual", ["a"], 200),
+            ("balance?consistency=linearizable", ["a"], 503),
+            ("pay_in?consistency=eventual", ["a", 1], 503),
+        ):
+            response = call(node.http, f"ledger/{name}", arguments, Authorization=f"Bearer {token}")
+            assert response.status == status

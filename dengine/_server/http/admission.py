@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import hmac
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from inspect import isawaitable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -66,6 +66,7 @@ class Admission:
         self.engine = engine
         self.operator_hash = operator_hash
         self.eventual = eventual
+        self.is_query: Callable[[Request], bool] = lambda _: False  # of a state machine
         self.guard = Guard(engine._driver, self.find_caller, names_of, self.on_unknown)
 
     def find_caller(
@@ -111,7 +112,7 @@ class Admission:
 
     def is_stale_read(self, request: Request) -> bool:
         """Return whether the request is a read with eventual consistency."""
-        if request.method not in ("GET", "HEAD"):
+        if request.method not in ("GET", "HEAD") and not self.is_query(request):
             return False
         given = [part for part in request.query.split("&") if part.startswith("consistency=")]
         return given == ["consistency=eventual"] if given else self.eventual

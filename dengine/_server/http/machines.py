@@ -61,8 +61,11 @@ class Machines:
         method = self.runner.runner.methods.get(machine, {}).get(name)
         return method is None or method.changes
 
+    def is_query(self, request: Request) -> bool:
+        return request.path.startswith(PREFIX) and not self.changes(*method_of(request))
+
     async def call(self, request: Request) -> Response:
-        machine, _, name = unquote(request.path.removeprefix(PREFIX)).partition("/")
+        machine, name = method_of(request)
         try:
             policy = consistency(request.raw_parameters("consistency"))
             changes = self.changes(machine, name)
@@ -106,6 +109,11 @@ class Machines:
         return Response(
             body, MSGPACK if packed else "application/json", headers=revision(self.engine)
         )
+
+
+def method_of(request: Request) -> tuple[str, str]:
+    machine, _, name = unquote(request.path.removeprefix(PREFIX)).partition("/")
+    return machine, name
 
 
 def arguments(body: bytes, is_msgpack: bool) -> tuple[list[Any], dict[str, Any]]:
