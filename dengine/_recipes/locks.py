@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 import socket
 import threading
 import time
@@ -47,6 +48,7 @@ log = logging.getLogger("dengine.locks")
 T = TypeVar("T")
 
 MAX_NAME_BYTES = 4096 - len(WAITERS) - 16  # the lease id takes 16 hex digits
+LEASE_ID = re.compile(b"[0-9a-f]{16}")
 RETRY_DELAY_S = 0.5  # delay after a transient failure
 RECHECK_S = 60.0  # a waiter rechecks its position this often, in case it missed an event
 # The requests of a lock with a short timeout get what is left of it, but at least the minimum.
@@ -249,7 +251,10 @@ class BaseLock(ABC):
         with queued((id(self._backend), self._name.raw, loop), self.token, event):
             await self._wait_for_event(event, end)
             while (position := await self._retry(self._position, end)).ahead:
-                if position.orphan:
+                is_waiter = LEASE_ID.fullmatch(position.ahead, len(self._name.waiters))
+                if not is_waiter:
+                    log.warning("the key %r blocks the lock %s", position.ahead, self._name)
+                if is_waiter and position.orphan:
                     log.warning(
                         "deleting %r, which blocks a lock and has no lease (it may be a "
                         "copied key)",
@@ -455,6 +460,8 @@ def fenced(
         if outcome.succeeded:
             return outcome
         if outcome.results is None:  # a deduplicated retry does not say which comparison failed
+            if not compare:
+                raise fence_error(name, token)
             if otherwise:
                 raise OutcomeUnknownError(
                     OUTCOMES["OUTCOME_UNKNOWN"].message(

@@ -388,7 +388,7 @@ class AsyncMirror(BaseMirror):
         events = self._watch(self.revision)
         ended: errors.Error = errors.ClosedError("the mirror's watch was closed")
         try:
-            while (found := await self._next(events)) is not None:
+            while self._error is None and (found := await self._next(events)) is not None:
                 result = self._process(found)
                 if isinstance(found, State):
                     await events.aclose()

@@ -54,7 +54,10 @@ class AsyncReader(Protocol):
 
 
 class Record:
-    """The read set and the write set of one run of the function."""
+    """The read set and the write set of one run of the function.
+
+    A read is never replaced by one that overlapped it, as the function may have used its value.
+    """
 
     def __init__(self) -> None:
         self.reads: dict[bytes, KeyValue | None] = {}
@@ -154,7 +157,7 @@ class Transaction(BaseTransaction):
         """Return the key's value as bytes, or `default` if the key does not exist."""
         name = as_bytes(key)
         if not self._record.has_key(name):
-            self._record.reads[name] = self._reader.entry(name)
+            self._record.reads.setdefault(name, self._reader.entry(name))
         return self._record.value(name, default)
 
     def __getitem__(self, key: Bytes) -> bytes:
@@ -172,7 +175,7 @@ class Transaction(BaseTransaction):
         """Return the (key, value) pairs of a range in key order. See `Database.items`."""
         bounds = as_bytes(prefix), as_bytes(start), as_bytes(end or b"")
         if self._record.needs_range(bounds):
-            self._record.ranges[bounds] = list(self._reader.range(*bounds))
+            self._record.ranges.setdefault(bounds, list(self._reader.range(*bounds)))
         return iter(self._record.items(bounds))
 
 
@@ -192,7 +195,7 @@ class AsyncTransaction(BaseTransaction):
         """Return the key's value as bytes, or `default` if the key does not exist."""
         name = as_bytes(key)
         if not self._record.has_key(name):
-            self._record.reads[name] = await self._reader.entry(name)
+            self._record.reads.setdefault(name, await self._reader.entry(name))
         return self._record.value(name, default)
 
     async def items(
@@ -201,7 +204,7 @@ class AsyncTransaction(BaseTransaction):
         """Return the (key, value) pairs of a range in key order. See `Database.items`."""
         bounds = as_bytes(prefix), as_bytes(start), as_bytes(end or b"")
         if self._record.needs_range(bounds):
-            self._record.ranges[bounds] = list(await self._reader.range(*bounds))
+            self._record.ranges.setdefault(bounds, list(await self._reader.range(*bounds)))
         return self._record.items(bounds)
 
 

@@ -6,7 +6,7 @@ import pytest
 
 import dengine
 from dengine import Client, errors
-from tests.support.cluster import Cluster, free_ports, request
+from tests.support.cluster import Cluster, eventually, free_ports, request
 from tests.support.processes import in_fork
 
 
@@ -69,3 +69,11 @@ def test_etcd_range_delete_lists_only_what_it_deleted(tmp_path):
             b'{"key": "AA==", "range_end": "AA==", "prev_kv": true}',
         ).json
         assert (response["deleted"], [kv["key"] for kv in response["prev_kvs"]]) == ("1", ["YS9r"])
+
+
+def test_waiter_keeps_an_ordinary_key_that_resembles_a_lock_key(store, caplog):
+    store["users/lock@mail.example.com"] = "v"
+    with pytest.raises(TimeoutError), store.lock("users", timeout=0.1):
+        pass
+    assert list(store) == [b"users/lock@mail.example.com"]
+    eventually("the key is logged", lambda: "users/lock@mail.example.com" in caplog.text, 10)

@@ -143,3 +143,19 @@ def test_callbacks_of_a_blocking_mirror(store):
     store["k"] = "v"
     eventually("both callbacks run", lambda: len(seen) == 2, 20)
     assert "wait() inside on_change would never return" in max(seen)
+
+
+def test_async_mirror_stops_when_its_callback_closes_it(tmp_path: Path) -> None:
+    async def main() -> None:
+        seen = []
+
+        async def on_change(event: Event) -> None:
+            seen.append(event.revision)
+            await mirror.aclose()
+
+        async with Engine.open(tmp_path) as db, db.mirror(on_change=on_change) as mirror:
+            await asyncio.gather(db.put("a", "1"), db.put("a", "2"))
+            await asyncio.wait([mirror._task], timeout=10)
+            assert seen == [1]
+
+    run(main())

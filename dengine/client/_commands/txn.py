@@ -192,6 +192,8 @@ def check(outcome: Outcome, if_revisions: Mapping[Bytes, int] | None, fence: Any
     if outcome.succeeded:
         return
     found = outcome.results
+    if fence is not None and not if_revisions:  # known even if a retry has lost the results
+        raise fence_error(*check_fence(fence))
     if found is None:
         raise ConflictError(
             "a condition of the batch failed: nothing was changed; read its keys "

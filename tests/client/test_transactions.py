@@ -1,0 +1,55 @@
+"""Transactions over HTTP, where reads overlap and responses get lost."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from dengine import AsyncClient, Client, errors
+from tests.support.engines import run
+
+
+@pytest.mark.parametrize("method", ["get", "items"])
+def test_overlapping_reads_of_one_key_hide_no_conflict(url, method):
+    key = f"overlap/{method}"
+
+    async def main():
+        async with AsyncClient(url, max_calls=1) as db:  # so that requests run in order
+            await db.put(key, "0")
+            others = [db.add(key, 10)]
+
+            async def increment(t):
+                read = getattr(t, method)
+                first, *_ = await asyncio.gather(read(key), *others, read(key))
+                others.clear()
+                t[key] = str(int(first if method == "get" else first[0][1]) + 1)
+
+            await db.transact(increment)
+            assert await db.get(key) == b"11"
+
+    run(main())
+
+
+class Repeating(Client):
+    """Sends each request twice, as after a lost response."""
+
+    def _request(self, request, timeout):
+        with suppress(errors.Error):
+            super()._request(request, timeout)
+        return super()._request(request, timeout)
+
+    _commit = _request
+
+
+def test_retried_transaction_reports_its_lost_lock(url):
+    with Repeating(url) as db, pytest.raises(errors.LeaseLostError):
+        db.txn(then=[{"put": {"key": "fenced", "value": "v"}}], fence=("gone", 1))
+
+
+def test_retried_batch_reports_its_lost_lock(url):
+    with (
+        Repeating(url) as db,
+        pytest.raises(errors.LeaseLostError),
+        db.batch(fence=("gone", 1)) as batch,
+    ):
+        batch["fenced"] = "v"
