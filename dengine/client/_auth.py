@@ -38,25 +38,27 @@ class Credentials(NamedTuple):
         """The Authorization header, including its CRLF, or an empty string."""
         token = self.token
         if self.token_file:
-            with suppress(ConfigError):  # probably being rewritten; keep the initial token
-                token = read_token(self.token_file, mtime(self.token_file))
+            latest = latest_token(self)
+            with suppress(ConfigError):  # it is missing or empty while it is rewritten
+                latest[0] = read_token(self.token_file, stamp(self.token_file)) or latest[0]
+            token = latest[0]
         return f"Authorization: Bearer {token}\r\n" if token else ""
 
     def secure(self, host: str) -> Callable[[socket], TlsSocket]:
         """Return a function that wraps a socket to `host` in TLS. Raises ConfigError."""
         from dengine.client._tls import TlsSocket
 
-        current = [context_of(self, *self.mtimes())]
+        current = [context_of(self, *self.stamps())]
 
         def secured(sock: socket) -> TlsSocket:
             with suppress(ConfigError):  # the files may be being rewritten; keep the last context
-                current[0] = context_of(self, *self.mtimes())
+                current[0] = context_of(self, *self.stamps())
             return TlsSocket(sock, current[0], host)
 
         return secured
 
-    def mtimes(self) -> Iterator[int]:
-        return (mtime(file) for file in (self.ca, self.certificate, self.key))
+    def stamps(self) -> Iterator[int]:
+        return (stamp(file) for file in (self.ca, self.certificate, self.key))
 
     def context(self) -> ssl.SSLContext:
         """Build an SSL context. Raise ConfigError for an unreadable or invalid file."""
@@ -115,10 +117,17 @@ def context_of(credentials: Credentials, *_: int) -> ssl.SSLContext:
     return credentials.context()
 
 
-def mtime(file: str) -> int:
-    """Return a file's modification time, or 0 if it does not exist."""
+@lru_cache(1024)
+def latest_token(credentials: Credentials) -> list[str]:
+    """Return a list that holds the last token that was read from the file."""
+    return [credentials.token]
+
+
+def stamp(file: str) -> int:
+    """Return a number that changes with the file, or 0 if it does not exist."""
     with suppress(OSError):
-        return os.stat(file).st_mtime_ns
+        found = os.stat(file)
+        return found.st_mtime_ns + found.st_size  # it may be emptied and filled in one clock tick
     return 0
 
 
@@ -136,10 +145,10 @@ def load_credentials(
     if certificate is None:
         own, key = os.environ.get(CERTIFICATE, ""), os.environ.get(KEY, "")
     file = os.fspath(token) if isinstance(token, os.PathLike) else ""
-    text = read_token(file, mtime(file)) if file else clean_token(str(token or ""))
+    text = read_token(file, stamp(file)) if file else clean_token(str(token or ""))
     return Credentials(
         text,
-        file,
+        file and str(Path(file).absolute()),
         os.fspath(os.environ.get(CA, "") if ca is None else ca),
         os.fspath(own or ""),
         os.fspath(key or ""),
@@ -148,7 +157,7 @@ def load_credentials(
 
 @lru_cache(32)
 def read_token(file: str, _: int) -> str:
-    """Read a token file, or raise ConfigError. The modification time is part of the cache key."""
+    """Read a token file, or raise ConfigError. Its `stamp` is part of the cache key."""
     try:
         return clean_token(Path(file).read_text(encoding="utf-8-sig"))
     except (OSError, ValueError) as error:

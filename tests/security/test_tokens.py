@@ -273,3 +273,25 @@ def test_range_must_be_within_a_permitted_prefix() -> None:
     assert not holder.may_all(Permission.READ, b"", b"b")
     assert not holder.may_all(Permission.WRITE, b"b", b"c")
     assert (prefix_end(b"a\xff"), prefix_end(b"\xff\xff"), prefix_end(b"")) == (b"b", None, None)
+
+
+def test_client_keeps_its_latest_token_while_the_file_is_rewritten(
+    secured: SecuredCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = tmp_path / "token"
+    file.write_text(secured.create("first"))
+    monkeypatch.chdir(tmp_path)
+    with Client(secured.urls(), token=Path("token")) as client:
+        monkeypatch.undo()
+        file.write_text(secured.create("second", "read"))
+        assert client.get("missing") is None
+        file.write_text("")  # as during `dengine token new ... > token`
+        assert client.get("missing") is None
+        file.unlink()
+        assert client.get("missing") is None
+
+
+def test_change_does_not_pretend_to_replace_the_secret(secured: SecuredCluster) -> None:
+    own = hashlib.sha256(secured.create("leaked").encode()).hexdigest()
+    assert secured.change("POST", "leaked", {"hash": "00" * 32}).status == 400
+    assert secured.change("POST", "leaked", {"hash": own}).status == 200

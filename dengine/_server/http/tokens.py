@@ -116,6 +116,8 @@ class Tokens:
             if before is None:
                 return missing(name)
             old = decode_record(before)
+            if body.hash and body.hash.lower() != old.hash.hex():
+                raise RequestError("a token's secret cannot change; revoke it and create a new one")
             if body.certificate != old.certificate and (
                 conflict := self.other_owner(name, body.certificate)
             ):
