@@ -132,30 +132,38 @@ def key_ahead(waiting: Iterable[KeyValue], key: bytes, token: int) -> bytes | No
     return found.get(max(found, default=0), b"") if found.pop(token, None) == key else None
 
 
-Queue = list[tuple[int, int, Any]]  # (token, id(event), event) of each waiter, sorted
+Queue = list[tuple[int, int, Any, Any]]  # (token, id(event), event, lease) of each waiter, sorted
 _queues: dict[object, Queue] = {}
 call_after_fork(_queues.clear)
 
 
 @contextmanager
-def queued(name: object, token: int, event: Any) -> Iterator[None]:
+def queued(name: object, token: int, event: Any, lease: Any) -> Iterator[Queue]:
     """Join this process's queue for a lock, and set `event` on reaching the front.
 
     The local queue only saves requests. The cluster alone decides who holds the lock.
     """
-    waiters, entry = _queues.setdefault(name, []), (token, id(event), event)
+    waiters, entry = _queues.setdefault(name, []), (token, id(event), event, lease)
     try:
         insort(waiters, entry)
-        if waiters[0] is entry:
-            event.set()
-        yield
+        wake_first(waiters)
+        yield waiters
     finally:
         with suppress(ValueError):
             waiters.remove(entry)
-        for _, _, first in waiters[:1]:
-            first.set()
+        wake_first(waiters)
         if not waiters and _queues.get(name) is waiters:
             _queues.pop(name, None)
+
+
+def wake_first(waiters: Queue) -> None:
+    """Set the event of the first waiter, after dropping any that Ctrl-C has left in the queue."""
+    while (first := waiters[:1]) and first[0][3]._exiting:
+        with suppress(ValueError):
+            waiters.remove(first[0])
+    for _, _, event, _ in first:
+        if not event.is_set():  # `set` takes a lock, which Ctrl-C may have left held
+            event.set()
 
 
 class BaseLock(ABC):
@@ -166,6 +174,7 @@ class BaseLock(ABC):
         self._lease = backend.lease(ttl)
         self._retry_unavailable = False  # keep waiting while the cluster is unavailable
         self._abandoned = 0  # an earlier lease of this contender that may still be in the queue
+        self._queue: Queue = []  # this process's waiters
         self.token: int = 0
         """The fencing token, which grows with each holder. It is 0 until the lock is acquired."""
 
@@ -246,7 +255,8 @@ class BaseLock(ABC):
         key = self._name.key(self._lease.id)
         self._lease._timeout = REVOKE_TIMEOUT_S if self._timeout else None  # in case we give up
         self.token = await self._retry(partial(self._enqueue, key), end)
-        with queued((id(self._backend), self._name.raw, loop), self.token, event):
+        name = id(self._backend), self._name.raw, loop
+        with queued(name, self.token, event, self._lease) as self._queue:
             await self._wait_for_event(event, end)
             while (position := await self._retry(self._position, end)).ahead:
                 if position.orphan:
@@ -367,8 +377,12 @@ class Lock(BaseLock):
             raise RuntimeError(IN_USE)
         try:
             run_blocking(self._acquire())
-        except BaseException:
-            self._in_use.release()
+        except BaseException as error:
+            try:
+                if not self._lease._exiting:  # Ctrl-C came just after it was acquired
+                    self._lease.__exit__(type(error), error, None)
+            finally:
+                self._in_use.release()
             raise
         return self
 
@@ -408,6 +422,7 @@ class Lock(BaseLock):
 
     async def _wait_for_event(self, event: threading.Event, end: float) -> None:
         while not event.wait(max(0.0, min(end - monotonic(), self._lease.remaining, MAX_WAIT_S))):
+            wake_first(self._queue)
             self._lease.check()
             if monotonic() >= end:
                 raise self._name.timeout_error()

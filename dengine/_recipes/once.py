@@ -7,15 +7,15 @@ coroutine, which would turn its StopIteration into RuntimeError.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable, Coroutine
+from contextlib import ExitStack, suppress
 from contextvars import ContextVar
 from inspect import iscoroutine
 from typing import Any
 
 from dengine._model.codecs import Codec
 from dengine._recipes.blocking import resolve, run_blocking
-from dengine.errors import ConflictError, LeaseLostError, RequestError
+from dengine.errors import ConflictError, Error, LeaseLostError, RequestError
 
 _held: ContextVar[tuple[list[object], ...]] = ContextVar("held", default=())
 
@@ -29,9 +29,14 @@ def once(store: Any, name: str, function: Callable[[], Any], codec: Codec, ttl: 
     """Return the value at the key `name`, after storing the result of `function` if it has none."""
     lock = _lock_name(name)
     if (data := store.get(name)) is None:
-        with holding(store, lock, ttl):
+        turn = Turn(store, lock, ttl)
+        try:
+            turn.take()
             if (data := store.get(name)) is None:
                 data = run_blocking(_keep(store, name, codec.encode(name, not_async(function()))))
+            turn.end()
+        finally:
+            turn.end()
     return codec.decode(name, data)
 
 
@@ -73,16 +78,33 @@ def not_async(result: Any) -> Any:
     return result
 
 
-@contextmanager
-def holding(store: Any, name: str, ttl: Any) -> Iterator[Any]:
-    """Hold the lock `name` of a blocking store, and ignore its loss."""
-    with _not_nested(store, name):
-        lock = store.lock(name, ttl).__enter__()
+class Turn:
+    """Holds the lock `name` of a blocking store, and ignores its loss.
+
+    Ctrl-C can make a `with` block skip its exit, and the lock would be renewed forever. So callers
+    `end` a turn both in their `try` and in its `finally`, of which only one is interrupted.
+    """
+
+    def __init__(self, store: Any, name: str, ttl: Any) -> None:
+        self.store, self.name, self.ttl = store, name, ttl
+        self.lock: Any = None
+        self.held: list[object] = [id(store), name]
+
+    def take(self) -> Any:
+        _note_held(self.held)
+        self.lock = self.store.lock(self.name, self.ttl)
         try:
-            yield lock
-        finally:
+            return self.lock.__enter__()
+        except Error:  # it has tried to release its lease, and another attempt would wait again
+            self.lock = None
+            raise
+
+    def end(self) -> None:
+        self.held.clear()
+        if self.lock is not None:
             with suppress(LeaseLostError):
-                lock.__exit__(None, None, None)
+                self.lock._lease.__exit__(None, None, None)
+            self.lock = None
 
 
 async def exclusively(
@@ -91,7 +113,9 @@ async def exclusively(
     """Await `run(lock)` in another task, as losing an async lock cancels the one that holds it."""
     import asyncio  # imported here so that a blocking client never loads it
 
-    with _not_nested(store, name), ExitStack() as stack:
+    with ExitStack() as stack:
+        _note_held(held := [id(store), name])
+        stack.callback(held.clear)
         with suppress(LeaseLostError):
             async with store.lock(name, ttl) as lock:
                 task = asyncio.create_task(run(lock))
@@ -100,14 +124,8 @@ async def exclusively(
         return await task
 
 
-@contextmanager
-def _not_nested(store: Any, name: str) -> Iterator[None]:
-    held: list[object] = [id(store), name]
+def _note_held(held: list[object]) -> None:
+    """Note a lock until the list is cleared, which also reaches tasks that copied the context."""
     if held in _held.get():
         raise RequestError("the function asks for its own result, so it would wait forever")
-    token = _held.set((*_held.get(), held))
-    try:
-        yield
-    finally:
-        held.clear()  # tasks that the function started have a copy of the context
-        _held.reset(token)
+    _held.set((*filter(None, _held.get()), held))

@@ -11,18 +11,18 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from copy import copy
 from functools import partial, wraps
 from inspect import iscoroutinefunction, unwrap
 from time import monotonic
-from typing import Any, ParamSpec, Self, TypeVar, get_type_hints
+from typing import Any, ParamSpec, TypeVar, get_type_hints
 from zlib import crc32
 
 from dengine._model.arguments import Duration
 from dengine._model.codecs import Codec, codec_of
 from dengine._recipes.blocking import resolve, run_blocking
-from dengine._recipes.once import exclusively, holding, is_async, not_async
+from dengine._recipes.once import Turn, exclusively, is_async, not_async
 from dengine.cache._entries import LONG_KEY, Entries, deadline_after, digest
 from dengine.cache._keys import Keys, examine_code, name_of
 from dengine.cache._layout import HEADER_BYTES, ID_BYTES
@@ -86,9 +86,17 @@ class MemoizeMethod:
                 if owner:
                     value = results.if_own(name, entry, value)
                 if value is results:
-                    with Miss(results, name) as miss:  # so that a recursion adds no other frame
+                    miss = Miss(results, name)
+                    try:  # here, so that a recursion adds no other frame
+                        miss.begin()
                         if not miss.has_value:
                             run_blocking(miss.save(not_async(function(*args, **named))))
+                        miss.end()
+                    except Exception:
+                        miss.end()
+                        raise
+                    finally:
+                        miss.turn.end()
                     value = miss.value
                 return value
 
@@ -210,11 +218,12 @@ class Results:
 
 
 class Miss:
-    """A call that found no result. A blocking one uses `with`, and an async one `compute`."""
+    """A call that found no result. It uses `begin` and `end`, or `compute` if it is async."""
 
     def __init__(self, results: Results, key: str) -> None:
         self.results, self.key, self.store = results, key, results.cache._store
         self.lock_name = f"{results.cache._entries.prefix}l/{digest(key)}"
+        self.turn = Turn(self.store, self.lock_name, LOCK_TTL_S)
         self.value: Any = results
         self.is_awaited = False  # it holds the lock, and has yet to store a result
 
@@ -222,23 +231,18 @@ class Miss:
     def has_value(self) -> bool:
         return self.value is not self.results
 
-    def __enter__(self) -> Self:
-        self.held = ExitStack()
+    def begin(self) -> None:
         try:
-            with ExitStack() as stack:
-                if not self.results.is_paused():
-                    lock = stack.enter_context(holding(self.store, self.lock_name, LOCK_TTL_S))
-                    run_blocking(self.look_again(lock))
-                if self.is_awaited:
-                    self.held = stack.pop_all()
+            if not self.results.is_paused():
+                run_blocking(self.look_again(self.turn.take()))
         except STORE_ERRORS as error:
             self.results.note(self.key, error)
-        return self
+        if not self.is_awaited:
+            self.turn.end()
 
-    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        with self.held:
-            if error is None or isinstance(error, Exception):
-                run_blocking(self.dismiss_waiters())
+    def end(self) -> None:
+        run_blocking(self.dismiss_waiters())
+        self.turn.end()
 
     async def compute(self, function: Callable[[], Any]) -> Any:
         async def run(lock: Any) -> None:

@@ -1,0 +1,73 @@
+"""Ctrl-C at any point of `once` or a memoized call leaves nothing that blocks the next call."""
+
+import gc
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from itertools import count
+
+import pytest
+
+import dengine
+from dengine._recipes import locks
+from tests.support.cluster import eventually
+
+FILES = "locks.py", "leases.py", "once.py", "blocking.py", "_memoize.py", "contextlib.py"
+
+
+def interrupt(call, step):
+    """Raise KeyboardInterrupt at one of the points where Python handles signals, and return it."""
+    steps = count()
+
+    def profile(frame, event, _):
+        is_point = event in ("call", "c_return") and frame.f_code.co_filename.endswith(FILES)
+        if is_point and next(steps) == step:
+            raise KeyboardInterrupt
+
+    gc.disable()  # a finalizer would swallow it
+    try:
+        sys.setprofile(profile)
+        call()
+    except KeyboardInterrupt as error:
+        return error
+    finally:
+        sys.setprofile(None)
+        gc.enable()
+    return None
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize("method", ["memoize", "once"])
+def test_an_interrupted_call_can_be_repeated(store, monkeypatch, method):
+    lock = store.lock
+    monkeypatch.setattr(store, "lock", lambda name, ttl: lock(name, 60, timeout=5))
+    call = {
+        "memoize": dengine.Cache(store).memoize(key=str)(abs),
+        "once": lambda n: store.once(str(n), lambda: n),
+    }[method]
+    call(-1)
+    for step in count():
+        error = interrupt(partial(call, step), step)  # a notebook keeps the traceback too
+        assert call(step) == step
+        assert not [key for key in store if locks.WAITERS in key]
+        if error is None:
+            break
+    assert step > 50
+    gc.collect()  # while the warning is ignored
+
+
+def test_a_thread_does_not_wait_behind_an_interrupted_one(store):
+    def take():
+        with store.lock("job", timeout=20):
+            pass
+
+    with (
+        ThreadPoolExecutor(1) as pool,
+        store.lease() as lease,
+        locks.queued((id(store), b"job", None), 0, threading.Event(), lease) as queue,
+    ):
+        waiter = pool.submit(take)
+        eventually("the thread waits", lambda: len(queue) == 2, 20)
+        lease.__exit__(None, None, None)
+        waiter.result()
