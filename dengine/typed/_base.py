@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, MutableMapping
+from collections.abc import Callable, Iterable, Iterator, KeysView, MutableMapping
+from contextlib import closing
+from functools import partial
 from itertools import chain, filterfalse, islice
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
@@ -15,6 +17,7 @@ from dengine._recipes.locks import WAITERS
 
 T = TypeVar("T")
 R = TypeVar("R")
+Reader = Callable[[], Any]  # returns a new iterator over one range of the store
 NO_DEFAULT: Any = object()
 is_lock = re.compile(WAITERS + rb"[0-9a-f]{16}\Z").search
 
@@ -66,6 +69,9 @@ class View(Generic[T]):
             "start": self._key(start) if start else b"",
             "end": self._key(end) if end else None,
         }
+
+    def _reader(self, part: str, of: dict[str, Any], limit: int | None, reverse: bool) -> Reader:
+        return partial(getattr(self._store, part), **of, limit=limit, reverse=reverse)
 
     def _watched(self, key: str | None, prefix: str | None) -> dict[str, Any]:
         if key is None:
@@ -125,23 +131,42 @@ class TypedBase(View[T], MutableMapping[str, T]):
     def __len__(self) -> int:
         return int(self.count())
 
-    def _convert_keys(self, keys: RangeIterator[bytes]) -> RangeIterator[str]:
-        return Converted(self._name, keys, filterfalse(is_lock, keys))
+    def _convert_keys(self, read: Reader) -> RangeIterator[str]:
+        def has(name: object) -> bool:
+            if not isinstance(name, str) or is_lock(key := self._key(name).encode()):
+                return False
+            if isinstance(keys, KeysView):  # of a Store, which needs no scan
+                return key in keys
+            with closing(read()) as again:
+                return key in again
 
-    def _convert_pairs(
-        self, convert: Callable[[Any], R], pairs: RangeIterator[Any]
-    ) -> RangeIterator[R]:
-        return Converted(convert, pairs, (pair for pair in pairs if not is_lock(pair[0])))
+        keys = read()
+        return Converted(self._name, keys, filterfalse(is_lock, keys), has)
+
+    def _convert_pairs(self, convert: Callable[[Any], R], read: Reader) -> RangeIterator[R]:
+        def has(item: object) -> bool:
+            with closing(self._convert_pairs(convert, read)) as again:
+                return any(each == item for each in again)
+
+        pairs = read()
+        return Converted(convert, pairs, (pair for pair in pairs if not is_lock(pair[0])), has)
 
 
 class Converted(RangeIterator[T]):
-    """The converted `rows`, which are those of `source` without the keys of locks."""
+    """The converted `rows`, which are those of `source` without the keys of locks.
+
+    `has` answers `in` without consuming them, as callers expect of a mapping's views.
+    """
 
     def __init__(
-        self, convert: Callable[[Any], T], source: RangeIterator[Any], rows: Iterator[Any]
+        self,
+        convert: Callable[[Any], T],
+        source: RangeIterator[Any],
+        rows: Iterator[Any],
+        has: Callable[[object], bool],
     ) -> None:
         self._source, self._first = source, list(islice(rows, 1))
-        self._is_empty = not self._first
+        self._is_empty, self._has = not self._first, has
         self._iterator = map(convert, chain(self._first, rows))
 
     def __iter__(self) -> Iterator[T]:
@@ -149,6 +174,9 @@ class Converted(RangeIterator[T]):
 
     def __next__(self) -> T:
         return next(self._iterator)
+
+    def __contains__(self, item: object) -> bool:
+        return self._has(item)
 
     def __bool__(self) -> bool:
         return not self._is_empty
@@ -161,13 +189,11 @@ class Converted(RangeIterator[T]):
 class AsyncTypedBase(View[T]):
     """The iterators of AsyncTyped."""
 
-    def _convert_keys(self, keys: AsyncRangeIterator[bytes]) -> AsyncRangeIterator[str]:
-        return AsyncConverted(self._name, keys)
+    def _convert_keys(self, read: Reader) -> AsyncRangeIterator[str]:
+        return AsyncConverted(self._name, read())
 
-    def _convert_pairs(
-        self, convert: Callable[[Any], R], pairs: AsyncRangeIterator[Any]
-    ) -> AsyncRangeIterator[R]:
-        return AsyncConverted(convert, pairs)
+    def _convert_pairs(self, convert: Callable[[Any], R], read: Reader) -> AsyncRangeIterator[R]:
+        return AsyncConverted(convert, read())
 
 
 class AsyncConverted(AsyncRangeIterator[T]):

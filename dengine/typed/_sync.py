@@ -130,8 +130,8 @@ class Typed(TypedBase[T]):
 
         After a DecodeError, the iterator continues with the next key.
         """
-        found = self._store.items(**self._range(prefix, start, end), limit=limit, reverse=reverse)
-        return self._convert_pairs(self._item, found)
+        read = self._reader("items", self._range(prefix, start, end), limit, reverse)
+        return self._convert_pairs(self._item, read)
 
     def keys(  # type: ignore[override,unused-ignore]
         self,
@@ -143,8 +143,8 @@ class Typed(TypedBase[T]):
         reverse: bool = False,
     ) -> RangeIterator[str]:
         """Return the keys of a range, in order."""
-        found = self._store.keys(**self._range(prefix, start, end), limit=limit, reverse=reverse)
-        return self._convert_keys(found)
+        read = self._reader("keys", self._range(prefix, start, end), limit, reverse)
+        return self._convert_keys(read)
 
     def values(  # type: ignore[override,unused-ignore]
         self,
@@ -156,8 +156,8 @@ class Typed(TypedBase[T]):
         reverse: bool = False,
     ) -> RangeIterator[T]:
         """Return the values of a range, in key order."""
-        found = self._store.items(**self._range(prefix, start, end), limit=limit, reverse=reverse)
-        return self._convert_pairs(lambda item: self._item(item)[1], found)
+        read = self._reader("items", self._range(prefix, start, end), limit, reverse)
+        return self._convert_pairs(lambda item: self._item(item)[1], read)
 
     def count(self, prefix: str = "", start: str = "", *, end: str | None = None) -> int:
         """Return the number of keys in a range, including any keys of locks."""
