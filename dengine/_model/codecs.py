@@ -10,6 +10,8 @@ from typing import Any, Literal, NamedTuple
 from dengine.errors import ArgumentError, DecodeError
 
 CodecName = Literal["json", "msgpack", "pickle"]
+# The byte "7" is 7 in JSON and 55 in msgpack. After one of these, only its own codec can read it.
+DIGIT_PREFIXES = {"json": b" ", "msgpack": b"\xcc"}
 
 
 class Codec(NamedTuple):
@@ -39,7 +41,7 @@ def decode_error(key: str, error: Exception) -> DecodeError:
     return DecodeError(f"cannot decode the value of {key!r:.200}: {error}")
 
 
-def codec_of(name: CodecName, kind: Any = Any) -> Codec:
+def codec_of(name: CodecName, kind: Any = Any, *, for_cache: bool = True) -> Codec:
     """Return the named codec for values of the type `kind`, which pickle does not check.
 
     The others refuse a value that would not be read as it was written; see round_trip.py.
@@ -57,16 +59,19 @@ def codec_of(name: CodecName, kind: Any = Any) -> Codec:
 
     def dumps(value: Any) -> bytes:
         try:
-            return encode(value)
+            data = encode(value)
         except Exception as error:
             raise ValueError(f"{error}; {advice(name, kind, value)}") from error
+        if len(data) == 1 and for_cache and data.isdigit():
+            return DIGIT_PREFIXES[name] + data
+        return data
 
     return Codec(dumps, decode)
 
 
 def checked_codec(name: CodecName, kind: Any) -> Codec:
     """Return `codec_of`, but refuse a pickle that cannot be loaded. To a cache that is a miss."""
-    codec = codec_of(name, kind)
+    codec = codec_of(name, kind, for_cache=False)
 
     def dumps(value: Any) -> bytes:
         codec.loads(data := codec.dumps(value))

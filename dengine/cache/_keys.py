@@ -11,6 +11,8 @@ import copyreg
 import dis
 import logging
 import os
+import re
+import sys
 import threading
 import weakref
 from collections.abc import Callable, Iterator, Mapping
@@ -153,7 +155,7 @@ class Describer:
         return text
 
     def _contents(self, value: Any) -> str:
-        kind = type(value)
+        kind: Any = type(value)
         if kind in (list, tuple):
             parts = [*map(self.describe, value)]
         elif kind in (set, frozenset):
@@ -163,7 +165,12 @@ class Describer:
                 f"{self.describe(key)}:{self.describe(each)}" for key, each in value.items()
             )
         else:
-            return f"{class_name(kind)}({','.join(self._parts(value))})"
+            parts = self._parts(value)
+            if issubclass(kind, tuple):
+                parts.append(shape_of(kind))
+            if "<locals>" in kind.__qualname__:
+                parts.append(self.captured(body_of(kind)))
+            return f"{class_name(kind)}({','.join(parts)})"
         return f"{kind.__name__}({','.join(parts)})"
 
     def captured(self, value: Any) -> str:
@@ -189,7 +196,7 @@ class Describer:
         if isinstance(value, ModuleType):
             return [value.__name__]
         if isinstance(value, type) and "<locals>" not in value.__qualname__:
-            return [class_name(value)]
+            return [class_name(value), shape_of(value)]
         if kind is FunctionType:
             return self._function(value)
         if kind is CodeType:
@@ -248,7 +255,10 @@ class Describer:
                 function.__code__.co_freevars, function.__closure__ or (), strict=True
             )
         ]
-        if (title := name_of(function)).startswith("__main__."):  # all notebooks have this name
+        # All notebooks have one name, and a script's lambda may read the variable of a loop.
+        if (title := name_of(function)).startswith("__main__.") or (
+            title.endswith("<lambda>") and not self.is_captured
+        ):
             readers += [
                 (name, partial(function.__globals__.get, name))
                 for name in sorted(used)
@@ -256,6 +266,8 @@ class Describer:
             ]
         variables = [(name, (read, read())) for name, read in readers]
         self.variables += variables
+        if "IPython" in sys.modules:  # its autoreload replaces the code of functions
+            self.variables.append(("", (partial(getattr, function, "__code__"), function.__code__)))
         values = [
             *(function.__defaults__ or ()),
             *(function.__kwdefaults__ or {}).values(),
@@ -307,6 +319,31 @@ def name_of(function: Any) -> str:
 
 def class_name(kind: type) -> str:
     return f"{'' if kind.__module__ in SCRIPTS else kind.__module__}.{kind.__qualname__}"
+
+
+@lru_cache(FUNCTIONS)
+def shape_of(kind: Any) -> str:
+    """Hash the fields or members of a class. Generated classes, as for rows, share their names."""
+    from dengine._model.records import field_names, field_types, types_in
+
+    parts: list[object] = []
+    with suppress(AttributeError, NameError, SyntaxError):  # from evaluating an annotation
+        parts += field_names(kind) or getattr(kind, "_fields", ())
+        for each in types_in(kind):
+            if isinstance(each, type):
+                parts.append(field_types(each))
+                parts += (getattr(each, name, None) for name in ("__members__", "model_fields"))
+    return digest(re.sub(r" at 0x\w+|__(mp_)?main__", "", repr(parts)))[:16]
+
+
+def body_of(kind: type) -> dict[str, Any]:
+    """Return the methods and constants of a class, in which those of one factory may differ."""
+    return {
+        name: each
+        for name, each in vars(kind).items()
+        if (type(each) in PLAIN and name[:2] != "__")
+        or (type(each) is FunctionType and each.__code__.co_qualname.startswith(kind.__qualname__))
+    }
 
 
 def contents(cell: CellType) -> Any:

@@ -6,12 +6,13 @@ import shutil
 import subprocess
 import sys
 import threading
-from collections import OrderedDict, defaultdict
+from collections import OrderedDict, defaultdict, namedtuple
 from concurrent.futures import ThreadPoolExecutor
 from copy import deepcopy
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from datetime import datetime
 from decimal import Decimal
+from enum import Enum
 from functools import partial, wraps
 from zoneinfo import ZoneInfo
 
@@ -433,3 +434,61 @@ with dengine.open(sys.argv[1]) as store:
             subprocess.check_output([sys.executable, script, tmp_path / "data", file], text=True)
             == f"{file}\n"
         )
+
+
+def test_generated_classes_with_one_name_are_told_apart():
+    def scaler(factor, start):
+        @dataclass
+        class Scaler:
+            offset = start
+
+            def __call__(self, n):
+                return n * factor + self.offset
+
+        return Scaler()
+
+    def values():
+        rows = [namedtuple("Row", name) for name in ("net", "gross")]
+        return [
+            *map(scaler, (1, 2, 2), (0, 0, 1)),
+            *rows,
+            *(row(1) for row in rows),
+            *(Enum("Label", names) for names in ("yes no", "spam ham")),
+            *(
+                make_dataclass("Form", [each])
+                for each in (("a", int), ("b", int), ("a", str | None))
+            ),
+        ]
+
+    keys = [Keys(nest, None).key((each,), {}) for each in values() + values()]
+    assert (keys[:12], len(set(keys))) == (keys[12:], 12)
+
+
+def test_a_lambda_argument_counts_with_the_variables_of_its_script(store):
+    @dengine.Cache(store).memoize()
+    def select(condition):
+        return [*filter(condition, range(3))]
+
+    script = {"__name__": "__main__", "__file__": "report.py", "select": select, "found": []}
+    exec("for limit in (1, 2): found.append(select(lambda n: n < limit))", script)
+    assert script["found"] == [[0], [0, 1]]
+
+
+def test_code_that_autoreload_replaces_gets_new_keys(store, monkeypatch):
+    def price():
+        return 1
+
+    monkeypatch.setitem(sys.modules, "IPython", None)
+    memoized = dengine.Cache(store).memoize()(price)
+    assert memoized() == 1
+    price.__code__ = (lambda: 2).__code__
+    assert memoized() == 2
+
+
+@pytest.mark.parametrize("codecs", [("json", "msgpack"), ("msgpack", "json")])
+def test_a_number_from_another_codec_is_a_miss(store, codecs):
+    old, new = (dengine.Cache(store, codec=codec) for codec in codecs)
+    for n in (7, ord("7")):
+        old.set("n", n)
+        assert (old.get("n"), new.get("n")) == (n, None)
+        assert [cache.memoize(key=str)(abs)(n) for cache in (old, new)] == [n, n]
