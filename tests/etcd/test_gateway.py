@@ -278,6 +278,17 @@ def test_key_put_and_deleted_in_one_revision(cluster: Gateways) -> None:
     watch.close()
 
 
+@pytest.mark.parametrize(
+    "fields", [{}, {"range_end": b64("past0")}, {"range_end": b64("past0"), "sort_order": 2}]
+)
+def test_past_revision_of_a_range_that_is_now_empty(cluster: Gateways, fields: Any) -> None:
+    port, key = cluster.ports[1], b64("past/k")
+    revision = call(port, "kv/put", key=key, value=b64("v")).json["header"]["revision"]
+    expected = call(port, "kv/range", key=key).json["kvs"]
+    call(port, "kv/deleterange", key=key)
+    assert call(port, "kv/range", key=key, revision=revision, **fields).json["kvs"] == expected
+
+
 def test_gateway_and_http_api_share_keys(cluster: Gateways) -> None:
     with Client(f"http://127.0.0.1:{cluster.nodes[1].http}") as client:
         revision = client.put("both", "1")

@@ -43,6 +43,7 @@ def test_only_watches_that_missed_nothing_survive_restarts(tmp_path: Path) -> No
         seen = change("deleterange", "quiet/old")
         for path, key in (
             ("put", "written/k"),
+            ("put", "emptied/k"),
             ("put", "transient/k"),
             ("deleterange", "transient/k"),
             ("deleterange", "deleted/k"),
@@ -50,6 +51,7 @@ def test_only_watches_that_missed_nothing_survive_restarts(tmp_path: Path) -> No
             change(path, key)
         assert request(cluster.nodes[1].health, "POST", "/admin/snapshot").status == 200
         expected = [change("deleterange", "quiet/k"), change("put", "empty/k"), None, None, None]
+        change("deleterange", "emptied/k")
         for prefix in PREFIXES:
             change("put", f"{prefix}/k")
         eventually(
@@ -60,6 +62,7 @@ def test_only_watches_that_missed_nothing_survive_restarts(tmp_path: Path) -> No
             start()
             assert [first_event(prefix, seen) for prefix in PREFIXES] == expected
             assert first_event("quiet", seen - 1) is None
+            assert first_event("emptied", seen) is None
         assert call(port, "kv/compaction", revision=seen + 2).status == 200
         assert [first_event("quiet", since) for since in (seen, seen + 1)] == [None, expected[0]]
         cluster.terminate(1)

@@ -208,7 +208,7 @@ class View:
         scan = self.pin.scan(b"", *self.span, part=ROWS)
         replaced = heapq.merge(*self.replaced)
         old = next(replaced, None)
-        while not scan.ended:
+        while old or not scan.ended:  # all keys of the range may have been deleted since
             rows = (
                 scan.take(at_once, BATCH_BYTES)
                 if self.past is None
