@@ -7,6 +7,7 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import partial
 from itertools import chain, count, islice
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any
@@ -53,29 +54,55 @@ class Locks:
         lease = request.lease or await leases.grant(self.engine, TTL_S * 1000)
         key = b"%b/%x" % (request.name, lease)
         check_put(len(key), len(value), self.limits.key_bytes, self.limits.value_bytes)
-        # An earlier request with the same lease may have created the key and hold the lock with it.
-        remove = not request.lease
-        try:
-            put = {"put": {"key": key, "value": value, "lease": lease}}
-            update = {"txn": {"compare": [{"key": key, "value": {"!=": value}}], "then": [put]}}
-            write = writes.txn([{"key": key, "version": 0}], [put], [update] if value else [])
-            created_key = await self.engine._commit(
-                write._replace(command=await restricted(self.engine, caller, write.command))
-            )
-            remove |= created_key.succeeded
-            created = await self.wait_until_oldest(request.name + b"/", key)
-            remove = False
-        except LeaseLostError:
-            raise await attach_error(self.engine, [lease]) from None
-        except UnavailableError:
-            # The client will retry on another node with the same lease. A delayed delete could then
-            # take the lock away from it.
-            remove = not request.lease
-            raise
-        finally:
-            if remove and self.engine.is_open:  # the client left, or the wait failed
-                self.engine.delete(key).add_done_callback(lambda done: done.exception())
-        return key, created, lease
+        prefix = request.name + b"/"
+        put = {"put": {"key": key, "value": value, "lease": lease}}
+        # A retry finds the key of an earlier request. It writes it again, so that `leave` can tell.
+        join = writes.txn([{"key": key, "version": 0}], [put], [put, {"entry": {"key": key}}])
+        write = writes.Write(await restricted(self.engine, caller, join.command), lambda raw: raw)
+        while True:
+            commit = asyncio.ensure_future(self.engine._commit(write))
+            joined, remove = None, True
+            try:
+                joined = await asyncio.shield(commit)
+                if created := await self.wait_until_oldest(prefix, key):
+                    remove = False
+                    return key, created, lease
+                if joined.succeeded:
+                    raise no_lease()
+                remove = False  # the earlier request may have deleted the key, so queue again
+            except LeaseLostError:
+                raise await attach_error(self.engine, [lease]) from None
+            except UnavailableError:
+                remove = not request.lease  # otherwise it keeps its place for a retry
+                raise
+            finally:
+                if remove and request.lease:  # the client left, or the wait failed
+                    commit.add_done_callback(partial(self.leave, prefix, key, joined is not None))
+                elif remove and self.engine.is_open:
+                    self.engine.delete(key).add_done_callback(lambda done: done.exception())
+
+    def leave(
+        self, prefix: bytes, key: bytes, has_waited: bool, commit: asyncio.Future[writes.TxnResult]
+    ) -> None:
+        """Delete a request's key, unless another request with its lease may hold the lock. A node
+        that was frozen can get here long after the client has retried on another one."""
+        if commit.cancelled() or commit.exception() or not self.engine.is_open:
+            return
+        joined = commit.result()
+        if joined.succeeded:
+            created = joined.revision
+        elif has_waited and joined.results:
+            created = joined.results[1][3]
+        else:
+            return
+        is_shared = {"key": key, "version": {">": 1}}
+        is_oldest = {"prefix": prefix, "created": {">": created - 1}}
+        # Comparisons stop at the first that fails, so only a shared key costs a scan of the queue.
+        write = writes.txn(
+            [{"key": key, "created": created}],
+            [{"txn": {"compare": [is_shared, is_oldest], "otherwise": [{"delete": {"key": key}}]}}],
+        )
+        self.engine._commit(write).add_done_callback(lambda done: done.exception())
 
     async def unlock(self, request: Any) -> dict[str, Any]:
         if not request.key:
@@ -84,8 +111,8 @@ class Locks:
         return {}
 
     async def wait_until_oldest(self, prefix: bytes, key: bytes) -> int:
-        """Wait until no older key exists, and return the key's create revision. Raise EtcdError if
-        the key is deleted with its lease."""
+        """Wait until no older key exists, and return the key's create revision, or 0 if the key
+        is deleted."""
         queue = self.queues.get(prefix)
         if queue is None or queue.task.done():
             queue = self.queues[prefix] = Queue(self.engine, prefix)
@@ -101,9 +128,7 @@ class Locks:
                     del self.queues[prefix]
         pin = await self.engine._pin(consistency="linearizable")  # the queue may lag behind
         row = next(pin.scan(b"", key, key + b"\0", part=Part.ROWS), None)
-        if row is None or row[3] != created:
-            raise no_lease()
-        return created
+        return created if row is not None and row[3] == created else 0
 
 
 class Queue:
