@@ -56,7 +56,7 @@ from dengine._system.files import FILE_MODE, Files
 from dengine._system.logs import LogRateLimiter, with_count
 from dengine._system.ownership import SUBDIRECTORIES, chown_tree, owner_of
 from dengine.config._schema import FOLLOWER
-from dengine.errors import ConfigError, Error, LockedError, StorageError, out_of_memory
+from dengine.errors import ConfigError, Error, FormatError, LockedError, StorageError, out_of_memory
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -83,8 +83,13 @@ _instances: weakref.WeakSet[Directory] = weakref.WeakSet()
 
 
 def random_id() -> int:
-    """Return a random non-zero 63-bit id."""
+    """Return a random odd 63-bit id."""
     return int.from_bytes(os.urandom(8)) >> 1 | 1
+
+
+def new_incarnation(*, has_peers: bool) -> int:
+    """Return a random non-zero id for a new directory. It is even if the node has peers."""
+    return (random_id() | 2) - has_peers
 
 
 class Setup(Struct, kw_only=True):
@@ -178,6 +183,7 @@ def setup_of(config: Config, *, from_directory: bool = False, to_join: int = 0) 
         boot_id=kernel_boot_id(),
         from_directory=from_directory,
         joins=joins,
+        incarnation=new_incarnation(has_peers=joins or len(ids) > 1),
     )
 
 
@@ -349,6 +355,8 @@ class Directory:
             driver = open_driver(self.files, setup)
         except MemoryError as error:
             raise out_of_memory() from error
+        if setup.from_directory and not status.report(driver)["formed"]:
+            self._refuse_empty_member(driver, setup)
         self.downtime = Downtime(
             driver, self.files, setup.boot_id, setup.count_downtime, default=setup.from_directory
         )
@@ -361,6 +369,21 @@ class Directory:
                 setup.memory_bytes, cgroups.memory_files(), os.fsencode(f"{cgroups.PROC}/meminfo")
             )
         return driver
+
+    def _refuse_empty_member(self, driver: Driver, setup: Setup) -> None:
+        """Close the driver and raise FormatError if this node is still waiting for its cluster.
+
+        Its log lists no members yet, so it would elect itself and serve next to the real leader.
+        Up to 0.3 all incarnations were odd, which leaves only the node's id to tell by.
+        """
+        meta = read_meta(self.files.current_path())
+        if meta and (meta["incarnation"] % 2 == 0 or meta["node"] != setup.node):
+            control.close(driver)
+            raise FormatError(
+                f"{self._name} belongs to node {meta['node']}, which has not joined its cluster "
+                "yet and has no data; open it with Engine or dengine serve, using that node's "
+                "configuration"
+            )
 
     def last_intact_index(self, setup: Setup) -> int:
         """Return the last index that a repair would keep."""

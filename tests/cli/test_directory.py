@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -101,3 +102,23 @@ def test_unshared_store_is_refused_with_advice(closed):
 def test_directory_excludes_an_address(closed, words):
     done = dengine(*words, "--dir", closed)
     assert (done.exit_code, "--dir cannot be combined" in done.stderr) == (2, True)
+
+
+def test_member_without_data_does_not_become_a_cluster_of_its_own(tmp_path):
+    with Cluster(tmp_path, 3) as cluster:
+        assert cluster.put(1, "k", "v").status == 200
+        empty = cluster.nodes[1].data
+        cluster.terminate(1)
+        shutil.rmtree(empty)
+        cluster.start(1)
+        cluster.terminate(1)
+        for command in (["get", "k"], ["backup", tmp_path / "f"]):
+            assert "has not joined" in dengine(*command, "--dir", empty, status=1).stderr
+        with pytest.raises(library.errors.FormatError, match="has not joined"):
+            library.open(empty)
+        cluster.start(1)
+        assert cluster.health(1)["last"] == 0
+        health = ",".join(f"127.0.0.1:{node.health}" for node in cluster.nodes.values())
+        dengine("member", "replace", 1, "--health", health, status=0)
+        cluster.wait_caught_up(1)
+        assert cluster.get(1, "k", "eventual").json == {"value": "v"}
