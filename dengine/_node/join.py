@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from dengine._core.node.peer import decode_discovery, encode_discovery
@@ -17,10 +18,11 @@ from dengine._node.transport import dial
 from dengine._security.tls import identity_of
 from dengine._system.logs import LogRateLimiter, with_count
 from dengine.config._schema import LEARNER, split_address
+from dengine.errors import FormatError
 
 if TYPE_CHECKING:
     from dengine._security.tls import Identity
-    from dengine.config import Config
+    from dengine.config import Config, Member
 
 log = logging.getLogger("dengine.join")
 
@@ -60,6 +62,34 @@ async def cluster_to_join(config: Config) -> int:
             )
         await asyncio.sleep(RETRY_S)
     return 0
+
+
+async def refuse_second_cluster(config: Config, identity: Identity | None, own: int) -> None:
+    """Raise FormatError if a configured peer is running in another cluster than `own`.
+
+    For a joining node that is the only member in its directory, as after a restore. It needs no
+    votes, so clients of the same addresses would reach two leaders with different data.
+    """
+    cluster = config.cluster
+    if cluster.me.role != LEARNER:  # the directory was checked against the cluster's name
+        return
+
+    async def cluster_of(member: Member) -> int:
+        with suppress(OSError, ValueError):
+            async with asyncio.timeout(QUERY_S):
+                return await _query(identity, cluster.node_id, member.id, member.address)
+        return 0
+
+    found = await asyncio.gather(*map(cluster_of, cluster.peers))
+    for member, other in zip(cluster.peers, found, strict=True):
+        if other not in (0, own):
+            raise FormatError(
+                f"{cluster.db_root_dir} holds a single-node cluster, but node {member.id} at "
+                f"{member.address} is running in another cluster; to join that one, start with an "
+                f"empty directory and run `dengine member replace {cluster.node_id}`; to use this "
+                "data instead, first stop the other nodes and move their directories away, or "
+                "remove them from cluster.initial_cluster"
+            )
 
 
 async def _query(identity: Identity | None, own: int, node: int, address: str) -> int:

@@ -18,6 +18,7 @@ from dengine._core.node.peer import Peer
 from dengine._node import ports, resolver
 from dengine._node.datadir import Directory, SnapshotRequest, setup_of, upgrade_warning
 from dengine._node.diagnostics import Diagnostics, opening
+from dengine._node.join import refuse_second_cluster
 from dengine._node.transport import dial, listen
 from dengine._security.tls import hosts_in, identity_of, is_for, is_of_node
 from dengine._system import logs
@@ -137,6 +138,9 @@ class Node:
         self.driver.core.warnings.clear()
         if len(self.members) > 1:
             await self._listen()
+        elif self.config.cluster.peers:
+            own = int(status.report(self.driver)["cluster_id"], 16)
+            await refuse_second_cluster(self.config, self.identity, own)
         self.driver.membership.on_members = lambda: self.loop.call_soon(self._follow_members)
         self._wakeup = Wakeup()
         self.driver.on_fatal = self._on_fatal

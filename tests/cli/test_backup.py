@@ -20,7 +20,7 @@ from dengine.cli import backup
 from dengine.errors import CorruptionError, StorageError
 from examples.ledger import Ledger
 from tests.cli.invoke import dengine as run
-from tests.support.cluster import ROOT, Cluster
+from tests.support.cluster import ROOT, START_S, Cluster
 from tests.support.fake_node import Handler, Peer, drop
 from tests.support.volumes import needs_mounts, run_on_volume
 
@@ -461,3 +461,22 @@ def test_node_run_by_root_leaves_its_files_to_the_owner(tmp_path: Path) -> None:
         assert run("backup", data, tmp_path / "file").exit_code == 0
     assert {path.lstat().st_uid for path in data.rglob("*")} == {10001}
     assert "chown -R 10001:10002" in cluster.nodes[1].log.read_text()
+
+
+def test_restored_node_does_not_serve_next_to_its_old_cluster(tmp_path: Path) -> None:
+    with Cluster(tmp_path) as cluster:
+        node = cluster.nodes[1]
+        assert cluster.put(1, "k", "old").status == 200
+        run("backup", f"127.0.0.1:{node.health}", tmp_path / "f", status=0)
+        cluster.kill(1, 2)
+        node.data.rename(tmp_path / "lost")
+        run("restore", tmp_path / "f", node.data, status=0)
+        node.config.write_text(
+            node.config.read_text().replace("cluster = { ", "cluster = { join = true, ", 1)
+        )
+        node.process = cluster.spawn(1)
+        assert node.process.wait(START_S) == 1
+        assert "is running in another cluster" in node.log.read_text()
+        cluster.kill(3)
+        cluster.start(1)
+        assert cluster.get(1, "k").json == {"value": "old"}
