@@ -1,8 +1,12 @@
 """Watches through the shipped proxies: events are not buffered and streams do not time out."""
 
+import os
+import resource
+import signal
 import threading
 import time
-from http.client import HTTPConnection
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection, IncompleteRead
 from pathlib import Path
 
 import pytest
@@ -67,3 +71,26 @@ def test_client_watches_through_a_proxy(name: str, tmp_path: Path) -> None:
             assert time.monotonic() - began < 3, "the proxy delays each event by 200 ms"
             with pytest.raises(TimeoutError):
                 next(client.watch("b", timeout=0))
+
+
+def test_nginx_holds_more_watches_than_the_shell_allows_files(tmp_path: Path) -> None:
+    """And its old workers end them after a reload, instead of staying for ever."""
+    with Cluster(tmp_path / "nodes", 1) as cluster, ExitStack() as stack:
+        ports = [cluster.nodes[1].http] * 6
+        limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+        few = len(os.listdir("/proc/self/fd")) + 40
+        resource.setrlimit(resource.RLIMIT_NOFILE, (few, limits[1]))
+        try:
+            front, nginx = stack.enter_context(
+                proxy_process("nginx", ports, tmp_path, {"auto": "1", "30s": "100ms"})
+            )
+        finally:
+            resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+        for _ in range(few):
+            client = stack.enter_context(closing(HTTPConnection("127.0.0.1", front, timeout=10)))
+            client.request("GET", "/watch")
+            response = stack.enter_context(client.getresponse())
+            assert response.status == 200
+        nginx.send_signal(signal.SIGHUP)
+        with pytest.raises(IncompleteRead):
+            response.read(50)  # about 20 s of keep-alives
