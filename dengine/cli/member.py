@@ -41,7 +41,7 @@ def member() -> None:
 
 @member.command("list")
 @click.option("--json", "as_json", is_flag=True, help="Print the members as JSON.")
-@common_options
+@health_options(30.0, "Time to wait for the leader's response.")
 def list_members(health: str, timeout: float, *, as_json: bool) -> None:
     """List the members, as seen by the leader."""
     rows = members(health, timeout)

@@ -186,6 +186,7 @@ def advice(nodes: list[dict[str, Any]]) -> Iterator[str]:
             f"{node['url']} is in {node.get('cluster_id')}" for node in up
         )
     formed = [node for node in up if node.get("formed")]
+    clusters = {node.get("cluster_id") for node in formed} - {None}
     members = {each["id"]: each for node in formed for each in node.get("members", ())}
     for node in up:
         if node.get("formed") is not False:
@@ -194,6 +195,11 @@ def advice(nodes: list[dict[str, Any]]) -> Iterator[str]:
             yield (
                 f"{name(node)} is not in a cluster yet; start all nodes of initial_cluster to "
                 "form one, or use `dengine member` to join an existing one"
+            )
+        elif clusters and node.get("cluster_id") not in {None, *clusters}:
+            yield (
+                f"{name(node)} has no data, and its directory was created for another cluster; to "
+                "join this one, stop it, delete the directory, and start it with `join = true`"
             )
         elif members and node["node"] not in members:
             yield (

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from dengine.cli.status import COLUMNS, WATCHED, History, table
+from dengine.cli.status import COLUMNS, WATCHED, History, advice, table
 
 HOST = "kv-node-2.storage.internal.example-company.com"
 NODES: list[dict[str, Any]] = [
@@ -55,3 +55,12 @@ def test_events_are_shown_below_the_table() -> None:
     console = Console(width=80, record=True, file=io.StringIO())
     console.print(History().render([{**NODES[1], "events": [{"at": 1.0, "what": "it began"}]}]))
     assert console.export_text().rstrip().endswith("node 14: it began")
+
+
+def test_empty_node_of_another_cluster_is_not_told_to_wait() -> None:
+    """A node that was first started without `join` keeps the cluster ID that it chose then."""
+    leader = {"url": "a", "node": 1, "term": 1, "formed": True, "members": [{"id": 1}]}
+    empty = {"url": "b", "node": 2, "term": 0, "formed": False}
+    for cluster, remedy in (("01", "member add 2"), ("02", "delete the directory")):
+        *_, last = advice([leader | {"cluster_id": "01"}, empty | {"cluster_id": cluster}])
+        assert remedy in last
