@@ -248,7 +248,7 @@ def _from_environment(environ: Mapping[str, str]) -> Iterator[tuple[str, Setting
     """Yield the settings in `environ`. Empty variables count as unset, as in Compose and shells."""
     for name in sorted(n for n in environ if n.startswith("DENGINE_") and environ[n].strip()):
         if not name.startswith(ENVIRONMENT):
-            if (path := MISSPELLED.get(name)) is not None:
+            if (path := MISSPELLED.get(name.replace("__", "_"))) is not None:
                 log.warning("$%s is ignored; to set %s, use %s", name, path, variable(path))
             continue
         path = normalize_key(name.removeprefix(ENVIRONMENT).replace("__", "."))

@@ -53,6 +53,7 @@ def _interpretations(value: object) -> Iterator[object]:
     yield _normalize_case(value)
     if isinstance(value, str):
         yield value.strip()
+        yield {"true": True, "false": False}.get(value.strip().lower(), value)
         from dengine.config._toml import toml_value
 
         for read in (toml_value, json.loads):

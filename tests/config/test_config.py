@@ -166,6 +166,17 @@ def test_variations_in_environment_values_are_accepted(caplog):
     assert "DENGINE__HTTP__PORT" in warning
 
 
+def test_boolean_in_the_environment_may_be_capitalized():
+    for text, value in (("True", True), ("FALSE", False)):
+        c = config.loads(FILE, "n1.toml", {}, {"DENGINE__ACCESS__REQUIRED": text})
+        assert c.access.required is value
+
+
+def test_variable_with_one_underscore_missing_is_reported(caplog):
+    config.loads(FILE, "n1.toml", {}, {"DENGINE_ACCESS__REQUIRED": "true"})
+    assert "use DENGINE__ACCESS__REQUIRED" in caplog.text
+
+
 def test_tilde_expands_to_the_home_directory(monkeypatch):
     monkeypatch.setenv("HOME", "/home/me")
     c = config.loads(FILE.replace("./db/n1", "~/db"), "n1.toml")
