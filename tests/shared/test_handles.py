@@ -1,6 +1,7 @@
 """A handle in use: forks, threads, signals and cancellation, and restarts of its node."""
 
 import asyncio
+import gc
 import os
 import pickle
 import signal
@@ -164,6 +165,17 @@ def test_ctrl_c_during_a_call(path, size):
         with paused(node_pid(path)), pytest.raises(KeyboardInterrupt), signalled(interrupt):
             len(store)
     assert helpers(path) == []
+
+
+def test_a_connection_in_a_reference_cycle_is_closed(store):
+    """The traceback of a cancelled start forms such a cycle."""
+    cycle = [store._attachment.connect(WAIT_S)]
+    cycle.append(cycle)
+    fd = cycle[0].fd
+    del cycle
+    gc.collect()
+    with pytest.raises(OSError, match="Bad file descriptor"):
+        os.fstat(fd)
 
 
 def test_cancelled_and_overdue_calls(path):

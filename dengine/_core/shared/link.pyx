@@ -62,6 +62,7 @@ cdef uint64_t socket_inode(int fd) noexcept:
 
 
 @cython.final
+@cython.no_gc_clear             # __dealloc__ needs `cache`
 cdef class Link:
     def __cinit__(self, int fd, ReadCache cache not None):
         """Take over a connected socket."""
