@@ -14,13 +14,16 @@ meanwhile, only the changed fields are applied to the stored job.
 
 from __future__ import annotations
 
+import os
 import pickle
+import sys
+import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from apscheduler.job import Job
 from apscheduler.jobstores.base import BaseJobStore, ConflictingIdError, JobLookupError
@@ -35,6 +38,7 @@ from dengine.errors import ClosedError, CompactedError, Error, StorageError, Una
 
 PAUSED = b"~" * 16  # in place of a run time, and after all of them
 CHECK_S = 0.2  # how often the leader checks its lock and its scheduler
+LEAVE_S = 5.0  # how long a shutdown waits for `lead` to leave the election
 RETRY = timedelta(seconds=1)
 
 
@@ -50,7 +54,8 @@ class DengineJobStore(Backend, BaseJobStore):
             f"apscheduler/{segment(name)}{part}".encode() for part in ("jobs/", "due/", "leader")
         )
         self._lock: Lock | None = None  # of the latest term as leader
-        self._is_candidate = False
+        self._candidate: Candidate | None = None  # while `lead` runs
+        self._uses_gevent = False
         self._starting: dict[str, StoredJob] = {}  # due jobs, until the scheduler has started them
         self._conflicting: Job | None = None  # `replace_existing` passes it to `update_job` next
         # By their keys under due/: the jobs that cannot be loaded, and the next run times of those
@@ -58,12 +63,17 @@ class DengineJobStore(Backend, BaseJobStore):
         self._unreadable: set[bytes] = set()
         self._unrecorded: dict[bytes, datetime | None] = {}
 
+    def start(self, scheduler: Any, alias: str) -> None:
+        super().start(scheduler, alias)
+        monkey = sys.modules.get("gevent.monkey")
+        self._uses_gevent = monkey is not None and monkey.is_module_patched("threading")
+
     def lead(self, *, ttl: Duration = 10) -> None:
         """Win the election among this store's schedulers, and run jobs until ours shuts down.
 
         Start the scheduler with `paused=True` first. This call blocks; it resumes the scheduler
         while it leads, and wakes it when another process changes a job. If the leader dies, another
-        takes over after about `ttl` seconds.
+        takes over after about `ttl` seconds. Raises RuntimeError if the scheduler's thread is gone.
         """
         scheduler = self._scheduler
         if scheduler is None:
@@ -78,7 +88,11 @@ class DengineJobStore(Backend, BaseJobStore):
                 finally:
                     scheduler.pause()
 
-        self._is_candidate = True
+        self._check_thread(scheduler)
+        with suppress(SchedulerNotRunningError):
+            scheduler.pause()
+        candidate = Candidate(os.getpid(), threading.get_ident(), threading.Event())
+        self._candidate = candidate
         try:
             while scheduler.running:
                 new_lock = partial(Candidacy, self.store, self._election, ttl, scheduler)
@@ -89,13 +103,28 @@ class DengineJobStore(Backend, BaseJobStore):
                     self._logger.warning("campaigning again: %s", error)
                     time.sleep(RETRY.total_seconds())
         finally:
-            self._is_candidate = False
+            self._candidate = None
             if not scheduler.running:
                 self.shutdown()
+            candidate.has_left.set()
 
     def shutdown(self) -> None:
-        if not self._is_candidate:  # which must release its lock first
+        """Wait for `lead` to release its lock, as the exit of a process ends a daemon thread."""
+        candidate = self._candidate
+        if candidate is None or candidate.process != os.getpid():
             self.disconnect()
+        elif not self._scheduler.running and candidate.thread != threading.get_ident():
+            candidate.has_left.wait(LEAVE_S)
+
+    def _check_thread(self, scheduler: Any) -> None:
+        """A leader without its thread would run no job, and let no other scheduler run any."""
+        # A greenlet may survive a fork, although it is then reported as dead.
+        thread = None if self._uses_gevent else getattr(scheduler, "_thread", None)
+        if thread and thread.ident and not thread.is_alive() and scheduler.running:
+            raise RuntimeError(
+                "the scheduler's thread has ended or belongs to the parent process; "
+                "in a worker, start the scheduler after the fork"
+            )
 
     def _follow_changes(self, scheduler: Any, lock: Lock) -> None:
         try:
@@ -103,6 +132,7 @@ class DengineJobStore(Backend, BaseJobStore):
                 scheduler.resume()
                 scheduler.wakeup()
                 while scheduler.running and not lock.lost:
+                    self._check_thread(scheduler)
                     with suppress(TimeoutError):
                         next(watch)
                         scheduler.wakeup()
@@ -113,7 +143,7 @@ class DengineJobStore(Backend, BaseJobStore):
         return self._lock is not None and self._lock.lost
 
     def lookup_job(self, job_id: str) -> Job | None:
-        data = self.store.get(self._jobs + job_id.encode())
+        data = self.store.get(self._jobs + str(job_id).encode())
         return None if data is None else self._restore(data)
 
     def get_due_jobs(self, now: datetime) -> list[Job]:
@@ -226,7 +256,7 @@ class DengineJobStore(Backend, BaseJobStore):
         self, job_id: str, new: Callable[[Any], Job | None], *, exists: bool | None = True
     ) -> bool:
         """Atomically replace a job with `new(its bytes)`. Return False unless `exists` holds."""
-        id = job_id.encode()
+        id = str(job_id).encode()
 
         def change(t: Transaction) -> bool:
             old = t.get(self._jobs + id)
@@ -277,6 +307,14 @@ class StoredJob(Job):
     def _modify(self, **changes: Any) -> None:
         super()._modify(**changes)
         self.changes = (self.changes or {}) | changes
+
+
+class Candidate(NamedTuple):
+    """A call of `lead`."""
+
+    process: int
+    thread: int
+    has_left: threading.Event
 
 
 class Candidacy(Lock):

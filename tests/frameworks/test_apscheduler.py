@@ -8,11 +8,13 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 from apscheduler.executors.debug import DebugExecutor
+from apscheduler.jobstores.base import JobLookupError
 from apscheduler.schedulers.background import BackgroundScheduler
-from apscheduler.schedulers.base import BaseScheduler
+from apscheduler.schedulers.base import STATE_PAUSED, BaseScheduler
 
 from dengine.contrib.apscheduler import DengineJobStore
 from tests.support.cluster import ROOT, eventually
+from tests.support.processes import in_fork
 from tests.support.volumes import needs_mounts, run_on_volume
 
 WAIT_S = 60
@@ -102,9 +104,43 @@ def test_a_standby_leaves_the_election_when_it_shuts_down(url):
     with other.store.lock(election):
         thread.start()
         eventually("it waits", lambda: other.store.count(election) == 2, WAIT_S)
+        assert standby.state == STATE_PAUSED  # although it was not started so
         standby.shutdown()
+        assert other.store.count(election) == 1
         thread.join(WAIT_S)
         assert (thread.is_alive(), other.store.count(election)) == (False, 1)
+
+
+def test_shutdown_releases_the_lock_before_the_process_can_exit(url):
+    leader, store = Scheduler(url), DengineJobStore(url).store
+    thread = threading.Thread(target=leader.jobs.lead, daemon=True)
+    thread.start()
+    eventually("it leads", lambda: leader.jobs._lock, WAIT_S)
+    leader.shutdown()
+    assert store.count("apscheduler/default/leader") == 0
+    thread.join(WAIT_S)
+
+
+def test_a_scheduler_that_was_started_before_a_fork_does_not_lead(url):
+    def worker():
+        threading.Timer(5, os._exit, [1]).start()
+        with pytest.raises(RuntimeError, match="after the fork"):
+            jobs.lead()
+
+    jobs = DengineJobStore(url)
+    scheduler = BackgroundScheduler(jobstores={"default": jobs}, timezone="UTC")
+    scheduler.start(paused=True)
+    try:
+        in_fork(worker)
+    finally:
+        scheduler.shutdown()
+
+
+def test_an_id_that_is_no_string_is_not_found(url):
+    scheduler = Scheduler(url)
+    assert scheduler.get_job(None) is None
+    with pytest.raises(JobLookupError):
+        scheduler.remove_job(5)
 
 
 @pytest.mark.long
