@@ -24,7 +24,6 @@ import os
 import struct
 import threading
 import time
-from asyncio import CancelledError
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from contextvars import ContextVar
@@ -244,9 +243,13 @@ class DengineStorage(Backend, BaseStorage):
 
     def _recover(self) -> None:
         """Move the tasks of dead consumers back to their place in the queue."""
-        for key in list(self.store.keys(self._claimed)):
-            consumer = self._consumers + key[len(self._claimed) : -ID_BYTES - 1]
-            if self.store.get(consumer) is None:
+        start = b""
+        while first := self.store.scan(self._claimed, start, limit=1).items:
+            claims = first[0][0][:-ID_BYTES]
+            consumer, start = self._consumers + claims[len(self._claimed) : -1], claims + b"\xff"
+            if self.store.get(consumer) is not None:
+                continue
+            for key in list(self.store.keys(claims)):
                 self.store.txn(
                     [{"key": key, "exists": True}, {"key": consumer, "exists": False}],
                     [
@@ -518,7 +521,11 @@ def without_exit(execute: Callable[[], Any]) -> Any:
     """Make a task fail that would otherwise end each worker that claims it."""
     try:
         return execute()
-    except (SystemExit, CancelledError) as error:
+    except (Exception, KeyboardInterrupt):  # huey handles these
+        raise
+    except BaseException as error:  # such as SystemExit, CancelledError or gevent.Timeout
+        if type(error).__name__ == "GreenletExit":  # the worker is being killed
+            raise
         raise RuntimeError(f"the task raised {error!r}") from error
 
 

@@ -3,6 +3,7 @@
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 from huey import chord
@@ -82,6 +83,35 @@ def test_a_task_that_exits_fails_like_any_other(huey):
     with pytest.raises(TaskException, match=r"SystemExit\(3\)"):
         result.get()
     assert huey.storage.store.count("huey/huey/tasks/") == 0
+
+
+def test_a_base_exception_fails_a_task(huey):
+    class Timeout(BaseException):
+        """Like that of gevent."""
+
+    @huey.task()
+    def fetch():
+        raise Timeout
+
+    result = fetch()
+    assert drain(huey) == 1
+    with pytest.raises(TaskException, match="Timeout"):
+        result.get()
+
+
+def test_recovery_does_not_visit_each_claim_of_a_live_consumer(huey, url, monkeypatch):
+    """Tasks that cannot be loaded stay claimed, so there may be thousands."""
+    dead = [DengineHuey(url=url).storage for _ in range(2)]
+    for storage in [dead[0], *[huey.storage] * 30, dead[1], dead[1]]:
+        storage.enqueue(b"task")
+        storage.reserve()
+    for storage in dead:
+        storage.close()
+    store = Mock(wraps=huey.storage.store)
+    monkeypatch.setattr(type(huey.storage), "store", store)
+    huey.storage._recover()
+    assert len(store.method_calls) < 15
+    assert huey.pending_count() == 3
 
 
 def test_a_scheduled_task_waits_for_a_consumer_that_knows_it(huey, url, caplog):
