@@ -269,8 +269,12 @@ class Retries:
                 f"{self.conflicts} attempts over {self.seconds:g} s: nothing was "
                 "changed; read fewer keys, retry later, or use a lock"
             )
-        longest = (now - self.ran_at) * 2 ** min(self.conflicts, 20)
-        return _random.uniform(0, min(longest, MAX_BACKOFF_S))
+        return backoff(now - self.ran_at, self.conflicts)
+
+
+def backoff(attempt_s: float, conflicts: int) -> float:
+    """Return a random pause. Without one, n contending callers make about n * n / 2 attempts."""
+    return _random.uniform(0, min(attempt_s * 2 ** min(conflicts, 20), MAX_BACKOFF_S))
 
 
 class KeyLock:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from time import monotonic
 from typing import Any
 
 from dengine._model.arguments import MAX_KEYS, Duration, check_key_list
@@ -77,8 +78,9 @@ class AsyncCache(AsyncCacheBase):
 
         A missing key starts at `default`, with `ttl`. If `default` is None, KeyError is raised.
         """
-        name = self._entries.key(key)
+        name, conflicts = self._entries.key(key), 0
         while True:
+            started = monotonic()
             old = await self._entries.read(name)
             value = self._entries.value_of(key, old, self._codec, MISSING)
             if old is not None and value is not MISSING:
@@ -91,6 +93,8 @@ class AsyncCache(AsyncCacheBase):
             if await self._entries.replace(name, old, self._codec.encode(key, total), deadline):
                 await self._entries.record_if_due()  # async only
                 return total
+            if (conflicts := conflicts + 1) > 1:  # the first attempt may just have made room
+                await self._entries.back_off(monotonic() - started, conflicts)
 
     async def delete(self, key: str) -> bool:
         """Delete a key and return whether it was present."""

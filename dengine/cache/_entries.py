@@ -14,7 +14,7 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from time import monotonic, time
+from time import monotonic, sleep, time
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -23,6 +23,7 @@ from dengine._model.arguments import Duration, seconds
 from dengine._model.codecs import Codec
 from dengine._recipes.blocking import run_blocking
 from dengine._recipes.once import is_async
+from dengine._recipes.transact import backoff
 from dengine.cache._index import SAMPLE, SPARE_SHARE, Index
 from dengine.cache._layout import (
     HEADER,
@@ -246,6 +247,14 @@ class Entries:
         if growth > 0 and not is_full:
             await self.make_room(growth)
         return False
+
+    async def back_off(self, attempt_s: float, conflicts: int) -> None:
+        if self.is_async:
+            import asyncio  # imported here so that a blocking cache never loads it
+
+            await asyncio.sleep(backoff(attempt_s, conflicts))
+        else:
+            sleep(backoff(attempt_s, conflicts))  # noqa: ASYNC251 - runs in run_blocking
 
     def add_puts(self, then: list[Operation], key: str, payload: bytes, deadline: float) -> int:
         """Append the operations that write an entry, and return its size."""

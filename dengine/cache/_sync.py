@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from time import monotonic
 from typing import Any
 
 from dengine._model.arguments import MAX_KEYS, Duration, check_key_list
@@ -77,8 +78,9 @@ class Cache(CacheBase):
 
         A missing key starts at `default`, with `ttl`. If `default` is None, KeyError is raised.
         """
-        name = self._entries.key(key)
+        name, conflicts = self._entries.key(key), 0
         while True:
+            started = monotonic()
             old = run_blocking(self._entries.read(name))
             value = self._entries.value_of(key, old, self._codec, MISSING)
             if old is not None and value is not MISSING:
@@ -92,6 +94,8 @@ class Cache(CacheBase):
                 self._entries.replace(name, old, self._codec.encode(key, total), deadline)
             ):
                 return total
+            if (conflicts := conflicts + 1) > 1:  # the first attempt may just have made room
+                run_blocking(self._entries.back_off(monotonic() - started, conflicts))
 
     def delete(self, key: str) -> bool:
         """Delete a key and return whether it was present."""

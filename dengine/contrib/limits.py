@@ -15,7 +15,7 @@ Windows follow the wall clock. TTLs only remove keys that no longer matter.
 from __future__ import annotations
 
 from math import floor
-from time import time
+from time import monotonic, sleep, time
 from typing import Any
 
 from limits.errors import ConfigurationError
@@ -23,8 +23,9 @@ from limits.storage import MovingWindowSupport, SlidingWindowCounterSupport, Sto
 from limits.storage.base import TimestampedSlidingWindow
 
 from dengine._digest import blake2b
+from dengine._recipes.transact import backoff
 from dengine.contrib._backend import Backend, segment, unchanged, warn_once
-from dengine.errors import ConfigError, Error
+from dengine.errors import ArgumentError, ConfigError, Error
 
 SCHEMES = ["dengine+file", "dengine+http", "dengine+https", "dengine+unix"]
 SPARE_S = 1  # keys outlive their window by this much
@@ -82,7 +83,7 @@ class DengineStorage(
     # ------------------------------------------------------------------------------ fixed window
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
         count, until, now = self._key("fixed", key), self._key("until", key), time()
-        ttl = expiry + SPARE_S
+        ttl, amount = expiry + SPARE_S, whole(amount)
         outcome = self.store.txn(
             [{"key": until, "value": {">": stamp(now)}}],
             [{"add": {"key": count, "n": amount, "ttl": ttl}}],
@@ -115,7 +116,9 @@ class DengineStorage(
 
     def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
         name, ttl = self._key("moving", key), expiry + SPARE_S
+        amount, conflicts = whole(amount), 0
         while True:
+            started = monotonic()
             head, _, used = self._moving(key, expiry)
             if used + amount > limit:
                 return False
@@ -130,6 +133,7 @@ class DengineStorage(
                 ],
             ).succeeded:
                 return True
+            sleep(backoff(monotonic() - started, conflicts := conflicts + 1))
 
     def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
         return self._moving(key, expiry)[1:]
@@ -145,7 +149,9 @@ class DengineStorage(
     def acquire_sliding_window_entry(
         self, key: str, limit: int, expiry: int, amount: int = 1
     ) -> bool:
+        amount, conflicts = whole(amount), 0
         while True:
+            started = monotonic()
             name, value, previous, left = self._sliding(key, expiry)
             count = int(value or 0) + amount
             if floor(previous * left / expiry) + count > limit:
@@ -153,6 +159,7 @@ class DengineStorage(
             put = {"key": name, "value": str(count), "ttl": left + expiry + SPARE_S}
             if self.store.txn([unchanged(name, value)], [{"put": put}]).succeeded:
                 return True
+            sleep(backoff(monotonic() - started, conflicts := conflicts + 1))
 
     def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
         _, value, previous, left = self._sliding(key, expiry)
@@ -160,6 +167,12 @@ class DengineStorage(
 
     def clear_sliding_window(self, key: str, expiry: int) -> None:
         self.store.delete_range(self._key("sliding", key))
+
+
+def whole(cost: float) -> int:
+    if cost % 1:
+        raise ArgumentError(f"the cost must be a whole number, not {cost!r}")
+    return int(cost)
 
 
 def stamp(seconds: float) -> str:

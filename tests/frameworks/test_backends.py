@@ -17,9 +17,10 @@ from flask_caching import Cache as FlaskCache
 from huey.exceptions import ConfigurationError as HueyConfigurationError
 from limits import parse
 from limits.errors import ConfigurationError, StorageError
-from limits.strategies import MovingWindowRateLimiter
+from limits.strategies import STRATEGIES, MovingWindowRateLimiter
 
 import dengine
+from dengine._recipes import transact
 from dengine.contrib import cachelib, django
 from dengine.contrib._backend import store_at
 from dengine.contrib.apscheduler import DengineJobStore
@@ -219,6 +220,39 @@ def test_a_claim_whose_response_was_lost_is_found(url, monkeypatch):
         storage.enqueue(task)
     assert [storage.reserve()[0], storage.reserve()[0]] == [b"a", b"b"]
     storage.close()
+
+
+@pytest.mark.parametrize("strategy", STRATEGIES)
+def test_a_float_as_cost_does_not_break_a_limit(url, strategy):
+    limiter, limit = STRATEGIES[strategy](DengineStorage(f"dengine+{url}")), parse("3/year")
+    with pytest.raises(ValueError, match="whole number"):
+        limiter.hit(limit, cost=0.5)
+    assert [limiter.hit(limit, cost=cost) for cost in (2.0, 1, 1)] == [True, True, False]
+
+
+@pytest.mark.parametrize("kind", ["moving-window", "sliding-window-counter", "incr"])
+def test_a_caller_that_keeps_conflicting_backs_off(url, kind, monkeypatch):
+    class ContendedStore:
+        def __getattr__(self, name):
+            return getattr(store, name)
+
+        def txn(self, *arguments):
+            if next(rivals, False):
+                count(store)
+            return store.txn(*arguments)
+
+    def count(through):
+        if kind == "incr":
+            return dengine.Cache(through, "cache/").incr("n")
+        with monkeypatch.context() as patch:
+            patch.setattr(DengineStorage, "store", through)
+            return STRATEGIES[kind](DengineStorage(f"dengine+{url}")).hit(parse("40/year"))
+
+    store, rivals, pauses = store_at(url), iter([True] * 6), []
+    monkeypatch.setattr(transact._random, "uniform", lambda _, most: pauses.append(most) or 0)
+    assert count(ContendedStore())
+    assert len(pauses) >= 3
+    assert min(pauses) > 0
 
 
 def record_run(number):
