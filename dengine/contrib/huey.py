@@ -64,6 +64,7 @@ MAX_UNRECORDED = 16  # such claims of one process; a task whose result does not 
 CHORD_TTL_S = 86400  # how long a finished chord ignores repeated runs of its tasks
 MAX_CHORD = MAX_KEYS // 2  # results that the transaction which ends a chord deletes
 SCHEDULE_BATCH = 1000
+RECOVERY_BATCH = 100
 ID_BYTES = 48
 NO_PRIORITY = sortable(0).encode()
 MIN_CANDIDATES, MAX_CANDIDATES = 4, 64
@@ -243,10 +244,13 @@ class DengineStorage(Backend, BaseStorage):
 
     def _recover(self) -> None:
         """Move the tasks of dead consumers back to their place in the queue."""
+        prefixes: set[bytes] = set()  # one for each consumer, which may have thousands of claims
         start = b""
-        while first := self.store.scan(self._claimed, start, limit=1).items:
-            claims = first[0][0][:-ID_BYTES]
-            consumer, start = self._consumers + claims[len(self._claimed) : -1], claims + b"\xff"
+        while items := self.store.scan(self._claimed, start, limit=RECOVERY_BATCH).items:
+            prefixes.update(key[:-ID_BYTES] for key, _ in items)
+            start = max(prefixes) + b"\xff"
+        for claims in prefixes:
+            consumer = self._consumers + claims[len(self._claimed) : -1]
             if self.store.get(consumer) is not None:
                 continue
             for key in list(self.store.keys(claims)):
