@@ -11,7 +11,7 @@ import logging
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from dengine._core.node.peer import decode_discovery, encode_discovery
+from dengine._core.node.peer import Peer, decode_discovery, encode_discovery
 from dengine._node.datadir import has_node
 from dengine._node.resolver import reason
 from dengine._node.transport import dial
@@ -28,6 +28,7 @@ log = logging.getLogger("dengine.join")
 
 QUERY_S = 2.0  # timeout for querying one peer
 RETRY_S = 0.5  # delay before querying all peers again
+NO_NODE = 0  # both ids in a query that does not come from an empty node
 
 
 async def cluster_to_join(config: Config) -> int:
@@ -71,13 +72,11 @@ async def refuse_second_cluster(config: Config, identity: Identity | None, own: 
     votes, so clients of the same addresses would reach two leaders with different data.
     """
     cluster = config.cluster
-    if cluster.me.role != LEARNER:  # the directory was checked against the cluster's name
-        return
 
     async def cluster_of(member: Member) -> int:
         with suppress(OSError, ValueError):
             async with asyncio.timeout(QUERY_S):
-                return await _query(identity, cluster.node_id, member.id, member.address)
+                return await _query(identity, NO_NODE, NO_NODE, member.address)
         return 0
 
     found = await asyncio.gather(*map(cluster_of, cluster.peers))
@@ -90,6 +89,19 @@ async def refuse_second_cluster(config: Config, identity: Identity | None, own: 
                 "data instead, first stop the other nodes and move their directories away, or "
                 "remove them from cluster.initial_cluster"
             )
+
+
+class QueryOnlyPeer(Peer):
+    """An accepted connection that responds only to `refuse_second_cluster`.
+
+    Empty nodes get no cluster id until a member is added, so that a restore can be repeated.
+    """
+
+    def data_received(self, data: bytes) -> None:
+        if data == encode_discovery(NO_NODE, NO_NODE):
+            super().data_received(data)
+        else:
+            self.abort()
 
 
 async def _query(identity: Identity | None, own: int, node: int, address: str) -> int:

@@ -18,13 +18,13 @@ from dengine._core.node.peer import Peer
 from dengine._node import ports, resolver
 from dengine._node.datadir import Directory, SnapshotRequest, setup_of, upgrade_warning
 from dengine._node.diagnostics import Diagnostics, opening
-from dengine._node.join import refuse_second_cluster
+from dengine._node.join import QueryOnlyPeer, refuse_second_cluster
 from dengine._node.transport import dial, listen
 from dengine._security.tls import hosts_in, identity_of, is_for, is_of_node
 from dengine._system import logs
 from dengine._system.files import Files
 from dengine._system.wakeup import Wakeup
-from dengine.config._schema import is_address, split_address
+from dengine.config._schema import LEARNER, is_address, split_address
 from dengine.errors import (
     ConfigError,
     OutcomeUnknownError,
@@ -95,6 +95,7 @@ class Node:
         self._tried: dict[tuple[int, bool], str] = {}  # the address dialled last; same keys
         self._reached: dict[int, str] = {}  # the address at which a node last responded
         self._raft_port = list(raft_port)
+        self._accept_as = Peer
         self._servers: list[Listener | asyncio.Server] = []
         self._listening: asyncio.Task[None] | None = None
         self._reloading: asyncio.Task[None] | None = None
@@ -138,7 +139,10 @@ class Node:
         self.driver.core.warnings.clear()
         if len(self.members) > 1:
             await self._listen()
-        elif self.config.cluster.peers:
+        elif self.config.cluster.peers and self.config.cluster.me.role == LEARNER:
+            self._accept_as = QueryOnlyPeer
+            with contextlib.suppress(ConfigError):  # an Engine that is alone can do without a port
+                await self._listen()  # first, so that two such nodes cannot miss each other
             own = int(status.report(self.driver)["cluster_id"], 16)
             await refuse_second_cluster(self.config, self.identity, own)
         self.driver.membership.on_members = lambda: self.loop.call_soon(self._follow_members)
@@ -318,6 +322,8 @@ class Node:
         if self._closed or self.failed.done():
             return
         others = set(self.members) - {self.id}
+        if others:
+            self._accept_as = Peer
         for node in others:
             for bulk in (False, True):
                 if (node, bulk) not in self._dialling:
@@ -362,7 +368,7 @@ class Node:
 
     # ----------------------------------------------------------------------------- connections
     def _accept(self) -> Peer:
-        peer = Peer(self.driver, 0, self._on_event, self._on_up, self._on_lost)
+        peer = self._accept_as(self.driver, 0, self._on_event, self._on_up, self._on_lost)
         if self.identity is not None:
             peer.authenticate = self._authenticate
         self._pending.add(peer)
