@@ -9,6 +9,7 @@ import contextlib
 import json
 import time
 import urllib.request
+from collections.abc import Iterator
 from typing import Any
 from urllib.parse import urlencode
 
@@ -119,6 +120,17 @@ def replace(node: int, health: str, timeout: float) -> None:
     wait_for_voter(node, health, timeout)
 
 
+@contextlib.contextmanager
+def changing() -> Iterator[None]:
+    """Report Ctrl-C as an unknown outcome, since it does not cancel a change that was sent."""
+    try:
+        yield
+    except KeyboardInterrupt:
+        raise errors.OutcomeUnknownError(
+            "interrupted: the change may still take effect; check `dengine member list`"
+        ) from None
+
+
 def change(what: str, health: str, timeout: float, **fields: object) -> None:
     """Send a change to the leader, retrying during an election or another membership change."""
     until = time.monotonic() + timeout
@@ -128,7 +140,7 @@ def change(what: str, health: str, timeout: float, **fields: object) -> None:
             request = urllib.request.Request(
                 f"{url}/admin/member/{what}?{urlencode(fields)}", method="POST"
             )
-            with open_response(request, timeout) as response:
+            with changing(), open_response(request, timeout) as response:
                 response.read()
             return
         except errors.OutcomeUnknownError:
@@ -145,6 +157,7 @@ def members(health: str, timeout: float) -> list[dict[str, Any]]:
         return list(json.load(response))
 
 
+@changing()
 def wait_for_voter(node: int, health: str, timeout: float) -> None:
     """Wait until the node is a voter, or is a learner that is not going to be promoted."""
     until = time.monotonic() + timeout

@@ -15,7 +15,7 @@ from dengine._core.node.restore import rejoin as write_meta
 from dengine._fsck.findings import Severity
 from dengine._fsck.verify import Verification
 from dengine._node.datadir import Setup, setup_of
-from dengine.cli.admin import open_response, url_of
+from dengine.cli.admin import open_response, urls_of
 from dengine.cli.directory import require_stopped, verify, writable
 from dengine.cli.paths import diagnose_path
 
@@ -53,7 +53,9 @@ def rejoin(directory: str, config_path: str, health: str) -> None:
             f"{directory}/meta is unreadable or has a newer format; run `dengine check` for details"
         )
     identify(directory, found, setup)
-    info = [query_peer(url, setup) for url in health.split(",") if url.strip()]
+    info = [query_peer(url, setup) for url in urls_of(health)]
+    if not info:
+        raise click.UsageError("--health must list the health endpoints of all other nodes.")
     terms = {node: term for node, term, *_ in info}
     voters = set.union(*(voters for *_, voters in info)) - {setup.node}
     if not voters <= set(terms):
@@ -83,12 +85,17 @@ def identify(directory: str, found: Verification, setup: Setup) -> None:
 
 def query_peer(url: str, setup: Setup) -> tuple[int, int, int, set[int]]:
     """Return a peer's ID, its term, the latest start of our node known to it, and the voters."""
-    with open_response(f"{url_of(url)}/admin/status", HEALTH_S) as response:
+    with open_response(f"{url}/admin/status", HEALTH_S) as response:
         info = json.load(response)
     if info.get("cluster_id") != f"{setup.cluster:016x}":
         raise errors.FormatError(
             f"{url} belongs to cluster {info.get('cluster_id')}, not "
             f"{setup.cluster:016x}; specify the nodes of this cluster"
+        )
+    if info["node_id"] == setup.node:
+        raise errors.ConfigError(
+            f"--config-path is for node {setup.node}, which is running at {url}; specify the "
+            "configuration of the stopped node"
         )
     if not info["formed"]:  # its directory is empty, so it has lost its term too
         raise errors.UnavailableError(

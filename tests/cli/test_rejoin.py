@@ -194,3 +194,13 @@ def test_rejoin_refuses_nodes_of_another_cluster(cluster: Cluster, tmp_path: Pat
     assert refused.exit_code == 1
     assert "belongs to cluster" in refused.output
     assert not meta.exists()
+
+
+def test_rejoin_needs_peers_and_the_configuration_of_the_stopped_node(cluster: Cluster) -> None:
+    put(cluster, 3, "a")
+    cluster.kill(3)
+    (cluster.nodes[3].data / "meta").unlink()
+    assert rejoin(cluster, 3).exit_code == 2
+    shutil.copy(cluster.nodes[1].config, cluster.nodes[3].config)
+    refused = rejoin(cluster, 3, 1, 2)
+    assert (refused.exit_code, "is for node 1" in refused.output) == (2, True)
