@@ -5,7 +5,7 @@ import gc
 import io
 import sys
 
-from dengine._system.stdio import occupy
+from dengine._system.stdio import buffer_output, occupy
 
 GC_THRESHOLD = 100_000  # more objects than importing all modules allocates, so startup skips GC
 
@@ -16,6 +16,7 @@ def main() -> None:
     from dengine.cli import root
 
     occupy()  # before any long-lived file can take over a closed standard descriptor
+    buffer_output()
     if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.encoding != "utf-8":
         sys.stdout.reconfigure(errors="backslashreplace")  # such as a pipe on Windows
     root(prog_name="dengine", windows_expand_args=False)  # * and ~ are ordinary in keys and values

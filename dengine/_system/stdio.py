@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import io
 import os
 import select
 import sys
+from contextlib import suppress
+from typing import BinaryIO
 
 STANDARD = 3  # descriptors below this are the standard streams
 
@@ -25,6 +28,22 @@ def occupy() -> None:
             os.set_inheritable(os.open(os.devnull, os.O_RDWR), True)  # gets the lowest free: fd
         if getattr(sys, name) is None:
             setattr(sys, name, open(fd, mode, closefd=False))  # noqa: SIM115 - stays open
+
+
+def buffer_output() -> None:
+    """Make stdout line-buffered under PYTHONUNBUFFERED, where a partial write raises no error."""
+    out = sys.stdout
+    if isinstance(getattr(out, "buffer", None), io.FileIO):
+        sys.stdout = open(  # noqa: SIM115 - stays open
+            out.fileno(), "w", buffering=1, encoding=out.encoding, errors=out.errors, closefd=False
+        )
+
+
+def blocking_input() -> BinaryIO:
+    """Return binary stdin. If it stayed non-blocking, a pause would look like its end."""
+    with suppress(OSError, AttributeError):  # Windows before Python 3.12 has no set_blocking
+        os.set_blocking(sys.stdin.fileno(), True)
+    return sys.stdin.buffer
 
 
 def hold() -> None:

@@ -38,13 +38,14 @@ from dengine.cli.admin import open_response, refuse_password, urls_of
 from dengine.cli.arguments import SECONDS
 from dengine.cli.attach import attached, directory_option
 from dengine.cli.directory import signals_raise, writable
-from dengine.cli.output import print_error
+from dengine.cli.output import discard_output, print_error
 from dengine.cli.paths import require_data_directory
 from dengine.cli.progress import Bar
 from dengine.cli.snapshot import request_snapshot
 from dengine.cli.transfer import PROBE_S
 
 CHUNK_BYTES = 1 << 20
+INDEX = slice(32, 40)  # the bytes of SnapshotHeader.index, see _core/snapshot/file.pxd
 SNAPSHOT_POLL_S = 0.005  # poll interval while a snapshot is being written
 COPY = "restore.new"  # temporary copy of a backup read from standard input, in the new directory
 DECOMPRESSORS = {
@@ -126,6 +127,7 @@ def to_output(source: str, timeout: float) -> None:
             out.write(chunk)
             out.flush()
         except OSError as error:
+            discard_output()
             raise errors.StorageError(
                 "the backup is incomplete and must be discarded: cannot "
                 f"write to standard output: {error.strerror}"
@@ -259,11 +261,17 @@ def chunks_of(source: str, timeout: float) -> Iterator[bytes]:
 
 def download(source: str, timeout: float) -> Iterator[bytes]:
     """Make one of the nodes take a snapshot, then yield the file in chunks."""
-    url = take_snapshot(urls_of(source), timeout)
+    url, index = take_snapshot(urls_of(source), timeout)
     with open_response(f"{url}/admin/snapshot", timeout) as response:
         left = size = int(response.headers.get("Content-Length", 0))
         with Bar("backup", size) as bar:
             while chunk := response.read(CHUNK_BYTES):
+                if left == size and 0 < int.from_bytes(chunk[INDEX], "little") < index:
+                    raise errors.UnavailableError(
+                        f"{url} sent an older snapshot than it has just taken, so that address "
+                        "leads to several nodes; the backup failed; list each node's own health "
+                        "port, separated by commas"
+                    )
                 left -= len(chunk)
                 yield chunk
                 bar(len(chunk))
@@ -274,12 +282,12 @@ def download(source: str, timeout: float) -> Iterator[bytes]:
         )
 
 
-def take_snapshot(urls: list[str], timeout: float) -> str:
-    """Ask the nodes for a snapshot until one has all acknowledged writes, and return its URL.
+def take_snapshot(urls: list[str], timeout: float) -> tuple[str, int]:
+    """Ask for snapshots until one has all acknowledged writes, and return its URL and last index.
 
     Otherwise return the newest one. That is no failure, as the quorum may be lost for good.
     """
-    stale: dict[str, int] = {}  # revision by URL
+    stale: dict[tuple[str, int], int] = {}  # the revision of each
     for url in urls:
         try:
             if len(urls) > 1:  # so that a frozen node does not cost the whole timeout
@@ -291,11 +299,12 @@ def take_snapshot(urls: list[str], timeout: float) -> str:
                 raise
             print_error(f"warning: skipping {url}: {str(error).partition(';')[0]}")
             continue
+        taken = url, info.get("snapshot", 0)
         if info.get("up_to_date", info.get("leader") != 0):  # 0.3 does not check
-            return url
-        stale[url] = info.get("revision", 0)
+            return taken
+        stale[taken] = info.get("revision", 0)
     newest = max(stale, key=stale.__getitem__)
-    warn_stale(newest)
+    warn_stale(newest[0])
     return newest
 
 
@@ -377,7 +386,7 @@ def standard_input(files: Files) -> Iterator[str]:
         try:
             files.remove(COPY)
             with open(COPY, "xb", opener=files.open) as out:
-                shutil.copyfileobj(sys.stdin.buffer, out, CHUNK_BYTES)
+                shutil.copyfileobj(stdio.blocking_input(), out, CHUNK_BYTES)
         except OSError as error:
             raise errors.StorageError(
                 f"cannot copy the backup to {files.path}: {error.strerror}; "

@@ -162,7 +162,7 @@ def standard_input() -> bytes:
             "redirect a file with < FILE"
         )
     try:
-        return sys.stdin.buffer.read()
+        return stdio.blocking_input().read()
     except OSError as error:  # e.g. it is a directory
         raise click.UsageError(f"-: cannot read standard input: {error.strerror}") from None
 

@@ -57,10 +57,15 @@ def status_of(error: OSError) -> int:
         where = f"{os.fsdecode(error.filename)}: " if error.filename is not None else ""
         print_error(f"{where}{error.strerror or error}; check the path and its permissions")
         return 1
-    with suppress(OSError, ValueError, AttributeError):  # or Python flushes again at exit
-        devnull = os.open(os.devnull, os.O_WRONLY)
-        os.dup2(devnull, sys.stdout.fileno())
-        os.close(devnull)
+    discard_output()
     if error.errno not in BROKEN_PIPE:
         print_error(f"the command succeeded, but its output could not be written: {error.strerror}")
     return LOST
+
+
+def discard_output() -> None:
+    """Drop what stdout has buffered, or Python would fail to flush it again at exit."""
+    with suppress(OSError, ValueError, AttributeError):
+        devnull = os.open(os.devnull, os.O_WRONLY)
+        os.dup2(devnull, sys.stdout.fileno())
+        os.close(devnull)

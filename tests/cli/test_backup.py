@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
+import resource
 import signal
 import subprocess
 import sys
@@ -199,12 +200,12 @@ def test_store_opens_while_its_backup_is_being_copied(directory: Path) -> None:
     assert "499 keys" in run("restore", directory.parent / "saved", directory.parent / "new").output
 
 
-def serve_snapshot(peer: Peer, snapshot: bytes, size: int) -> str:
+def serve_snapshot(peer: Peer, snapshot: bytes, size: int, index: int = 2) -> str:
     """Make `peer` serve `snapshot` with a Content-Length of `size`, and return its URL."""
 
     def respond(handler: Handler) -> bool:
         if handler.command == "POST":
-            handler.answer(200, b'{"node_id": 1, "snapshot": 2, "revision": 3}')
+            handler.answer(200, b'{"node_id": 1, "snapshot": %d, "revision": 3}' % index)
             return True
         handler.send_response(200)
         handler.send_header("Content-Length", str(size))
@@ -222,6 +223,36 @@ def test_backup_of_a_node_to_stdout_detects_truncation(peer: Peer) -> None:
     cut = run_process("backup", serve_snapshot(peer, b"all of it", 10), "-")
     assert cut.returncode == 3
     assert b"1 of 10 bytes missing; the backup failed" in cut.stderr
+
+
+def test_older_snapshot_from_behind_a_load_balancer_is_refused(
+    peer: Peer, directory: Path, tmp_path: Path
+) -> None:
+    with dengine.open(directory) as store:
+        file = Path(store.snapshot())
+    data, index = file.read_bytes(), int(file.stem, 16)
+    url = serve_snapshot(peer, data, len(data), index + 1)
+    for target in (tmp_path / "file", "-"):
+        refused = run("backup", url, target, status=3)
+        assert (refused.stdout, "several nodes" in refused.stderr) == ("", True)
+    run("backup", serve_snapshot(peer, data, len(data), index), tmp_path / "file", status=0)
+
+
+@pytest.mark.parametrize("unbuffered", ["", "1"])
+def test_backup_to_stdout_fails_if_its_end_does_not_fit(
+    peer: Peer, tmp_path: Path, unbuffered: str
+) -> None:
+    with open(tmp_path / "file", "wb") as file:
+        file.seek((1 << 24) - 5)
+        cut = run_process(
+            "backup",
+            serve_snapshot(peer, b"all of it", 9),
+            "-",
+            stdout=file,
+            env=os.environ | {"PYTHONUNBUFFERED": unbuffered},
+            preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 24, 1 << 24)),
+        )
+    assert (cut.returncode, b"is incomplete" in cut.stderr) == (1, True), cut.stderr
 
 
 def test_mistyped_paths_are_explained(directory: Path, tmp_path: Path) -> None:
@@ -480,3 +511,25 @@ def test_restored_node_does_not_serve_next_to_its_old_cluster(tmp_path: Path) ->
         cluster.kill(3)
         cluster.start(1)
         assert cluster.get(1, "k").json == {"value": "old"}
+
+
+@pytest.mark.long
+def test_only_one_of_two_recovered_nodes_serves(tmp_path: Path) -> None:
+    with Cluster(tmp_path) as cluster:
+        for n in (1, 2):
+            assert cluster.put(n, "k", "v").status == 200
+        cluster.kill(1, 2, 3)
+        for n in (1, 2):
+            node = cluster.nodes[n]
+            run("recover", node.data.rename(tmp_path / f"old{n}"), node.data, "--yes", status=0)
+            node.config.write_text(
+                node.config.read_text().replace("cluster = { ", "cluster = { join = true, ", 1)
+            )
+        cluster.start(1)
+        node.process = cluster.spawn(2)
+        assert node.process.wait(START_S) == 1
+        assert "is running in another cluster" in node.log.read_text()
+        node.data.rename(tmp_path / "unused")
+        node.process = cluster.spawn(2)
+        health = f"127.0.0.1:{cluster.nodes[1].health}"
+        run("member", "add", 2, f"127.0.0.1:{node.raft}", "--promote", "--health", health, status=0)

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import io
 import os
+import select
 import shutil
 import signal
 import socket
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -15,10 +18,11 @@ import pytest
 
 import dengine
 from dengine import config
+from dengine.cli import kv, member
 from dengine.client import Client
 from dengine.errors import ConfigError, CorruptionError
 from tests.cli.invoke import dengine as run
-from tests.support.cluster import free_ports
+from tests.support.cluster import eventually, free_ports
 from tests.support.data_directory import overwrite, populate
 from tests.support.processes import WAIT_S
 
@@ -192,3 +196,31 @@ def test_check_with_unwritable_output_exits_with_status_5(directory: Path) -> No
         )
     assert (done.returncode, os.strerror(28) in done.stderr) == (5, True), done.stderr
     assert "Traceback" not in done.stderr
+
+
+def test_value_from_a_non_blocking_pipe_is_read_whole(monkeypatch: pytest.MonkeyPatch) -> None:
+    def produce() -> None:
+        with open(writer, "wb", buffering=0) as pipe:
+            pipe.write(b"first ")
+            eventually("a read", lambda: not select.select([reader], [], [], 0)[0], WAIT_S)
+            pipe.write(b"second")
+
+    reader, writer = os.pipe()
+    os.set_blocking(reader, False)
+    with open(reader) as stdin, ThreadPoolExecutor() as pool:
+        monkeypatch.setattr(sys, "stdin", stdin)
+        pool.submit(produce)
+        assert kv.standard_input() == b"first second"
+
+
+@pytest.mark.parametrize("step", ["open_response", "members"])
+def test_interrupted_membership_change_has_an_unknown_outcome(
+    monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    def interrupt(*_: object) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(member, "leader", lambda *_: "http://127.0.0.1")
+    monkeypatch.setattr(member, "open_response", lambda *_: io.BytesIO())
+    monkeypatch.setattr(member, step, interrupt)
+    assert "may still take effect" in run("member", "promote", 2, status=4).output
