@@ -20,6 +20,7 @@ import weakref
 from collections import namedtuple
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
+from copy import deepcopy
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from random import Random
@@ -40,8 +41,16 @@ from typing import (
 import msgspec
 
 from dengine._machines import serialization
-from dengine._model.records import decode_model, decoder_of, encode_model, is_model, types_in
-from dengine._model.round_trip import RoundTrip
+from dengine._model.records import (
+    decode_model,
+    decoder_of,
+    encode_model,
+    field_names,
+    field_types,
+    is_model,
+    types_in,
+)
+from dengine._model.round_trip import RoundTrip, is_generic
 from dengine.errors import ConfigError, RequestError
 
 if TYPE_CHECKING:
@@ -222,11 +231,16 @@ class Method(Generic[P, T]):
         self.decoder = decoder_of(
             msgspec.msgpack, self.with_defaults(kinds) if self.defaults else self.kinds
         )
+        is_mutable = not {*map(type, self.defaults.values())} <= ATOMS
+        self.decode = self.decode_unshared if is_mutable else self.decoder.decode
         self.returns = hints.get("return", Any)
         self.result_decoder = None
         if not any(self.returns is kind for kind in (Any, *ATOMS)):
             with suppress(TypeError):  # msgspec does not support the annotation
                 self.result_decoder = decoder_of(msgspec.msgpack, self.returns)
+        self.reinitializes = self.result_decoder and any(
+            map(has_initializer, types_in(self.returns))
+        )
         self.takes = ", ".join(
             f"{name}: {getattr(kind, '__name__', kind)}"
             for name, kind in zip(self.names, kinds, strict=True)
@@ -244,6 +258,13 @@ class Method(Generic[P, T]):
         )
         kind.__annotations__ = dict(zip(fields, kinds, strict=True))
         return kind
+
+    def decode_unshared(self, data: bytes) -> tuple[Any, ...]:
+        """Decode a logged call, copying the defaults that it uses, as the state may keep them."""
+        return tuple(
+            deepcopy(value) if value is self.defaults.get(name) else value
+            for name, value in zip(self.names, self.decoder.decode(data), strict=True)
+        )
 
     @property
     def shape(self) -> list[str]:
@@ -263,14 +284,25 @@ class Method(Generic[P, T]):
         try:
             data = ENCODER.encode(args)
             if unknown or tuple(map(type, args)) != self.exact:
-                decoded = self.decoder.decode(data)
-                for each, given, read in zip(self.round_trips, args, decoded, strict=True):
-                    each.check(given, read)
+                decoded = self.decode_checked(data, args)
                 if unknown:
                     data = self.without(unknown, decoded)
+                elif self.fields:
+                    # Log the fields that a dict omits, as a default such as uuid4 varies.
+                    with suppress(TypeError, OverflowError, ValueError):
+                        if (complete := ENCODER.encode(decoded)) != data:
+                            self.decode_checked(complete, decoded)
+                            data = complete
         except (TypeError, OverflowError, ValueError, RecursionError) as error:
             raise self.argument_error(f": {error}") from None
         return data
+
+    def decode_checked(self, data: bytes, args: Sequence[Any]) -> Any:
+        """Decode the arguments. Raise ValueError unless they stand for `args`."""
+        decoded = self.decoder.decode(data)
+        for each, given, read in zip(self.round_trips, args, decoded, strict=True):
+            each.check(given, read)
+        return decoded
 
     def check_fields(self, given: Sequence[Any], decoded: Sequence[Any]) -> None:
         """Raise ValueError if decoding dropped a field, such as one added by a subclass."""
@@ -306,7 +338,10 @@ class Method(Generic[P, T]):
         """Copy a result, converting it to the annotated type if possible. May raise TypeError."""
         if self.result_decoder is not None:
             with suppress(msgspec.ValidationError):
-                return self.result_decoder.decode(ENCODER.encode(value))
+                copy = self.result_decoder.decode(data := ENCODER.encode(value))
+                if self.reinitializes and ENCODER.encode(copy) != data:
+                    undo_initializers(copy, builtins(value))
+                return copy
         return plain(value)
 
     def argument_error(self, why: str) -> RequestError:
@@ -468,6 +503,48 @@ def builtins(value: Any) -> Any:
         return DECODER.decode(ENCODER.encode(value))
     except TypeError:
         return value
+
+
+def has_initializer(kind: Any) -> bool:
+    return hasattr(kind, "__post_init__") or hasattr(kind, "__attrs_post_init__") or is_model(kind)
+
+
+def undo_initializers(value: Any, data: Any) -> None:
+    """Restore the fields that initializers changed while `value` was decoded from plain `data`."""
+    kind: Any = type(value)
+    if (names := field_names(kind)) is None:
+        if isinstance(value, dict) and isinstance(data, dict):
+            parts = [*map(data.get, value)] if value.keys() <= data.keys() else [*data.values()]
+            value, data = [*value.values()], parts
+        if isinstance(value, (list, tuple)) and isinstance(data, list):
+            for pair in zip(value, data, strict=False):
+                undo_initializers(*pair)
+        return
+    now = by_field(kind, names, builtins(value))
+    force = (
+        msgspec.structs.force_setattr if issubclass(kind, msgspec.Struct) else object.__setattr__
+    )
+    for name, part in by_field(kind, names, data).items():
+        if name in now and now[name] == part:
+            continue
+        hint = field_types(kind).get(name, T)
+        is_known = not (isinstance(hint, TypeVar) or is_generic(hint))
+        if has_initializer(kind) and (is_known or type(part) in ATOMS):
+            with suppress(TypeError, ValueError, AttributeError):
+                force(
+                    value, name, msgspec.convert(part, hint, str_keys=True, dec_hook=decode_model)
+                )
+        undo_initializers(getattr(value, name, None), part)
+
+
+def by_field(kind: Any, names: tuple[str, ...], data: Any) -> dict[str, Any]:
+    """Return the parts of a record's plain form by field name."""
+    if getattr(kind, "__pydantic_root_model__", False):
+        return {"root": data}
+    if isinstance(data, list) and (config := getattr(kind, "__struct_config__", None)):
+        return dict(zip(names, data[config.tag is not None :], strict=False))
+    keys = zip(names, getattr(kind, "__struct_encode_fields__", names), strict=True)
+    return {name: data[key] for name, key in keys if isinstance(data, dict) and key in data}
 
 
 def dropped(given: Any, kept: Any) -> Iterator[str]:

@@ -12,12 +12,12 @@ import pickle
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from contextlib import suppress
-from copy import deepcopy
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from fractions import Fraction
-from functools import cache
+from functools import cache, cached_property
+from inspect import getattr_static, isdatadescriptor, ismemberdescriptor
 from typing import Any
 from uuid import UUID
 
@@ -83,67 +83,127 @@ def field_names(kind: type) -> tuple[str, ...] | None:
 
 
 def record(kind: Any, values: dict[str, Any]) -> Any:
-    """Build an object from its fields, using defaults for new ones. Pickles refer to this name.
+    """Build an object from its saved fields and any new ones. Pickles refer to this name.
 
-    The application's initializers could alter or reject the values. They run only if the class has
-    gained fields, which they may derive.
+    An initializer may derive new fields, but it could also alter or reject the saved ones. So it is
+    tried on a copy first. If it raises, the new fields get their defaults.
     """
+    names, private = field_names(kind) or (), getattr(kind, "__private_attributes__", {})
+    known = values | (values[""][2] or {}) if private else values
+    new = [name for name in (*names, *private) if name not in known]
+    if not new or dataclasses.is_dataclass(kind):
+        return restore(kind, values)
+    Copier(out := io.BytesIO(), PROTOCOL).dump(values)
+    copy = pickle.loads(out.getvalue())
+    source = initialized(kind, copy)
+    found = [name for name in new if hasattr(source, name)]
+    with suppress(TypeError, ValueError, RecursionError):  # the copy is no longer plain data
+        if found and canonical(copy) == canonical(values):
+            source = initialized(kind, values)  # so that new fields refer to the loaded objects
+    derived = {name: getattr(source, name) for name in found}
+    instance = restore(kind, values | {name: derived[name] for name in found if name in names})
+    for name in filter(private.__contains__, found):
+        instance.__pydantic_private__[name] = derived[name]
+    return instance
+
+
+def initialized(kind: Any, values: dict[str, Any]) -> Any:
+    """Run the class's initializer on the fields. If it raises, return what exists by then."""
+    instance = None
+    with suppress(Exception):
+        if not is_model(kind):
+            return kind(
+                **{name: values[name] for name in field_names(kind) or () if name in values}
+            )
+        instance = restore(kind, values)
+        if kind.__private_attributes__:  # makes pydantic set their defaults
+            object.__setattr__(instance, "__pydantic_private__", None)
+        instance.model_post_init(None)
+    return instance
+
+
+def restore(kind: Any, values: dict[str, Any]) -> Any:
+    """Build an object without running its initializer. Missing fields get their defaults."""
     names = field_names(kind)
     if names is None:
         raise TypeError(f"{kind} has no fields")
     if is_model(kind):
-        return model_from(kind, names, values)
-    if not dataclasses.is_dataclass(kind):
-        return struct_or_tuple_from(kind, names, values)
-    instance: Any = object.__new__(kind)  # type: ignore[arg-type]
+        return model_from(kind, values)
+    build = dataclass_from if dataclasses.is_dataclass(kind) else struct_or_tuple_from
+    return build(kind, names, dict(values))
+
+
+def dataclass_from(kind: Any, names: tuple[str, ...], values: dict[str, Any]) -> Any:
+    instance = object.__new__(kind)
     for each in dataclasses.fields(kind):
         if each.name not in values and callable(each.default_factory):
             values[each.name] = each.default_factory()
         elif each.name not in values and each.default is not dataclasses.MISSING:
             values[each.name] = each.default
+    managed = {name: values.pop(name) for name in with_setters(kind) if name in values}
     for name, value in values.items():
         if name in names or hasattr(instance, "__dict__"):
             object.__setattr__(instance, name, value)
+    for name, value in managed.items():
+        with suppress(AttributeError, KeyError):
+            if getattr(instance, name) == value:  # another attribute holds it
+                continue
+        object.__setattr__(instance, name, value)
+        if name in getattr(instance, "__dict__", ()):  # the setter may have converted it again
+            vars(instance)[name] = value
     return instance
 
 
-def model_from(kind: Any, names: tuple[str, ...], values: dict[str, Any]) -> Any:
-    given, extra, private = values.pop("")
-    fields = {name: values[name] for name in names if name in values}
-    if len(fields) == len(names) and {*(private or ())} == {*kind.__private_attributes__}:
-        model = kind.__new__(kind)
-        object.__setattr__(model, "__pydantic_fields_set__", given)
-        if not kind.__pydantic_root_model__:
-            allowed = kind.model_config.get("extra") == "allow"
-            object.__setattr__(model, "__pydantic_extra__", (extra or {}) if allowed else None)
-        if private is not None or not kind.__pydantic_root_model__:
-            object.__setattr__(model, "__pydantic_private__", private)
-    else:
-        model = kind.model_construct(_fields_set=given, **values, **extra or {})
-        for name in (private or {}).keys() & kind.__private_attributes__:
-            setattr(model, name, private[name])
-    vars(model).update(fields)
+@cache
+def with_setters(kind: Any) -> list[str]:
+    """Return the fields that are properties or similar descriptors."""
+    return [
+        name
+        for name in field_names(kind) or ()
+        if isdatadescriptor(each := getattr_static(kind, name, None))
+        and not ismemberdescriptor(each)
+    ]
+
+
+def model_from(kind: Any, values: dict[str, Any]) -> Any:
+    given, extra, private = values[""]
+    model = kind.__new__(kind)
+    fields = vars(model)
+    for name, field in kind.model_fields.items():
+        if name in values or name in (extra or ()):
+            fields[name] = values[name] if name in values else extra[name]
+        elif not field.is_required():
+            fields[name] = field.get_default(call_default_factory=True, validated_data=fields)
+    for name, value in values.items():
+        if (
+            name
+            and name not in fields
+            and (name[0] == "_" or isinstance(getattr(kind, name, None), cached_property))
+        ):
+            fields[name] = value
+    object.__setattr__(model, "__pydantic_fields_set__", set(given))
+    if not kind.__pydantic_root_model__:
+        extra = {name: each for name, each in (extra or {}).items() if name not in fields}
+        allowed = kind.model_config.get("extra") == "allow"
+        object.__setattr__(model, "__pydantic_extra__", extra if allowed else None)
+    if declared := kind.__private_attributes__:
+        private = {name: each for name, each in (private or {}).items() if name in declared}
+    if declared or not kind.__pydantic_root_model__:
+        object.__setattr__(model, "__pydantic_private__", private if declared else None)
     return model
 
 
 def struct_or_tuple_from(kind: Any, names: tuple[str, ...], values: dict[str, Any]) -> Any:
     fields = {name: values.pop(name) for name in names if name in values}
-    is_complete = len(fields) == len(names)
     instance: Any
     if issubclass(kind, tuple):
-        instance = tuple.__new__(kind, fields.values()) if is_complete else kind(**fields)
+        fields = getattr(kind, "_field_defaults", {}) | fields
+        instance = tuple.__new__(kind, [fields[name] for name in names])
     elif not hasattr(kind, "__post_init__"):
         instance = kind(**fields)
     else:
-        instance = None
-        if not is_complete:
-            with suppress(TypeError, ValueError, AssertionError):  # else new fields get defaults
-                instance = kind(**deepcopy(fields))
-        if instance is None:
-            instance = without_post_init(kind)(**fields)
-            vars(object)["__class__"].__set__(instance, kind)  # also if it is frozen
-        for name, value in fields.items():
-            msgspec.structs.force_setattr(instance, name, value)
+        instance = without_post_init(kind)(**fields)
+        vars(object)["__class__"].__set__(instance, kind)  # also if it is frozen
     if values and hasattr(instance, "__dict__"):
         vars(instance).update(values)
     return instance
@@ -158,6 +218,8 @@ def without_post_init(kind: Any) -> Any:
 class ByName(pickle.Pickler):
     """Pickles fields by name, so that a later version of the program can add fields."""
 
+    build = staticmethod(record)
+
     def reducer_override(self, value: Any) -> Any:
         names = field_names(type(value))  # type: ignore[arg-type]
         if names is None:
@@ -165,7 +227,15 @@ class ByName(pickle.Pickler):
         values = {name: getattr(value, name) for name in names if hasattr(value, name)}
         if is_model(type(value)):
             values[""] = value.model_fields_set, value.model_extra, value.__pydantic_private__
-        return record, (type(value), values | getattr(value, "__dict__", {}))
+        values |= getattr(value, "__dict__", {})
+        values.pop("__orig_class__", None)  # left by a call such as Box[int](1)
+        return self.build, (type(value), values)
+
+
+class Copier(ByName):
+    """Pickles for a copy that, unlike `deepcopy`, runs no initializer."""
+
+    build = staticmethod(restore)
 
 
 class Canonical(ByName):

@@ -59,7 +59,7 @@ class MachineSet:
                     for alias in (method.name, *method.formerly):
                         self.handlers[key_of(name, alias, each.version)] = (
                             handler_of(machine, each),
-                            each.decoder.decode,
+                            each.decode,
                         )
         self.cache = ResultCache()
         self.versions = Versions(self.methods)

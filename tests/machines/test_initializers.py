@@ -1,0 +1,209 @@
+"""The initializers and defaults of an application's classes change no state, argument or result."""
+
+from collections import namedtuple
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import Generic, TypeVar
+from uuid import UUID, uuid4
+
+import msgspec
+import pydantic
+import pytest
+
+import dengine
+from dengine._machines.base import builtins, methods_of
+from dengine._machines.serialization import dumps, loads
+
+T = TypeVar("T")
+
+
+def reloaded(value):
+    return loads(dumps({"a": value}))["a"]
+
+
+def upgraded(monkeypatch, value, kind):
+    """Save the value, and load it in a program that has `kind` in place of its class."""
+    saved = dumps({"a": value})
+    monkeypatch.setitem(globals(), type(value).__name__, kind)
+    return loads(saved)["a"]
+
+
+class StructCart(msgspec.Struct):
+    items: list
+
+
+class ModelCart(pydantic.BaseModel):
+    items: list
+
+
+TupleCart = namedtuple("TupleCart", "items")
+
+
+def with_new_field(kind, derive):
+    if kind is TupleCart:
+
+        class Tuple(namedtuple("Tuple", "items first", defaults=[None])):
+            def __new__(cls, items):
+                return super().__new__(cls, items, derive(items))
+
+        return Tuple
+
+    class Cart(kind):
+        first: object = None
+
+        def model_post_init(self, _=None):
+            self.first = derive(self.items)
+
+        __post_init__ = model_post_init
+
+    return Cart
+
+
+@pytest.mark.parametrize("kind", [StructCart, ModelCart, TupleCart])
+class TestNewField:
+    def test_is_derived_from_the_loaded_objects(self, kind, monkeypatch):
+        cart = upgraded(monkeypatch, kind(items=[[1]]), with_new_field(kind, min))
+        assert cart.first is cart.items[0]
+
+    def test_changes_no_saved_field(self, kind, monkeypatch):
+        cart = upgraded(monkeypatch, kind(items=[1]), with_new_field(kind, list.pop))
+        assert (cart.items, cart.first) == ([1], 1)
+
+    def test_gets_its_default_if_the_initializer_raises(self, kind, monkeypatch):
+        cart = upgraded(monkeypatch, kind(items=[]), with_new_field(kind, list.pop))
+        assert (cart.items, cart.first) == ([], None)
+
+
+class Ticket(pydantic.BaseModel):
+    events: list[str]
+    _owner: str
+
+    def model_post_init(self, _):
+        self.events.append("opened")
+
+    @cached_property
+    def notes(self):
+        return []
+
+
+def test_model_with_an_unset_private_attribute_is_loaded_unchanged():
+    ticket = Ticket(events=[])
+    ticket.notes.append("urgent")
+    assert vars(reloaded(ticket)) == {"events": ["opened"], "notes": ["urgent"]}
+
+
+def test_new_private_attribute_is_derived(monkeypatch):
+    class Cart(ModelCart):
+        _size: int
+
+        def model_post_init(self, _):
+            self._size = len(self.items)
+
+    assert upgraded(monkeypatch, ModelCart(items=[1]), Cart)._size == 1
+
+
+class Cents:
+    def __set__(self, instance, euros):
+        vars(instance)["cents"] = euros * 100
+
+
+@dataclass
+class Stock(Generic[T]):
+    left: int
+    cents: Cents = Cents()
+
+    @property
+    def left(self):
+        return self._left
+
+    @left.setter
+    def left(self, value):
+        assert value > 0
+        self._left = value
+
+
+@pytest.mark.parametrize(("kind", "left"), [(Stock, 1), (Stock, 0), (Stock[int], 1)])
+def test_dataclass_with_setters_is_loaded_unchanged(kind, left):
+    stock = kind(1, 2)
+    stock._left = left
+    assert vars(reloaded(stock)) == {"_left": left, "cents": 200}
+
+
+@dataclass
+class Order:
+    size: int
+    left: int = 0
+    id: UUID = field(default_factory=uuid4)
+
+    def __post_init__(self):
+        self.left = self.size
+
+
+class StructOrder(msgspec.Struct, rename="upper"):
+    size: int
+    left: int = 0
+
+    __post_init__ = Order.__post_init__
+
+
+class ArrayOrder(StructOrder, array_like=True, tag=True):
+    pass
+
+
+class ModelOrder(pydantic.BaseModel):
+    size: int
+    left: int = 0
+
+    def model_post_init(self, _):
+        self.left = self.size
+
+
+@pytest.mark.parametrize("kind", [Order, StructOrder, ArrayOrder, ModelOrder])
+def test_result_has_the_fields_that_were_returned(kind, tmp_path):
+    order = kind(size=5)
+    order.left = 2
+
+    class Book(dengine.Machine):
+        @dengine.query
+        def orders(self) -> dict[str, list[kind]]:
+            return {"ann": [order]}
+
+    with dengine.open(tmp_path, machines={"book": Book()}) as db:
+        assert (found := db.machine("book").orders()) == {"ann": [order]}
+    assert methods_of(Book)["orders"].result(builtins(found)) == found  # as in a client
+
+
+class Orders(dengine.Machine):
+    def __init__(self):
+        self.all = []
+
+    @dengine.command
+    def place(self, order: Order) -> None:
+        self.all.append(order)
+
+    @dengine.command
+    def fail(self) -> None:
+        raise ValueError
+
+
+def test_default_of_an_omitted_field_is_chosen_once(tmp_path):
+    with dengine.open(tmp_path, machines={"m": (orders := Orders())}) as db:
+        db.machine("m").place({"size": 1})
+        first = orders.all[0].id
+        with pytest.raises(dengine.errors.RequestError):
+            db.machine("m").fail()  # replays the earlier command
+        assert orders.all[0].id == first
+
+
+def test_replayed_calls_do_not_share_the_default_of_a_new_argument(tmp_path):
+    class Tagged(Orders):
+        @dengine.command
+        def place(self, order: Order, tags: list[int] = []) -> None:  # noqa: B006
+            tags.append(order.size)
+            self.all.append(tags)
+
+    with dengine.open(tmp_path, machines={"m": Orders()}) as db:
+        db.machine("m").place(Order(1))
+        db.machine("m").place(Order(2))
+    with dengine.open(tmp_path, machines={"m": (orders := Tagged())}):
+        assert orders.all == [[1], [2]]
