@@ -104,10 +104,10 @@ class AsyncLease(BaseLease):
         if self._cancelled and self._task.uncancel() > self._cancelling:
             lost = False  # the task was also cancelled from outside
         if self._why != ENDED:
+            self._lose(ENDED)  # first, as this task may be cancelled during the release
             await _shielded(self._release(lost))
         if lost and (kind is None or (self._cancelled and kind is asyncio.CancelledError)):
             raise self._lost_error() from error
-        self._lose(ENDED)
 
     async def _release(self, lost: bool) -> None:
         await self._renewer.drop(self._id)

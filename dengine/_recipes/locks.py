@@ -10,6 +10,7 @@ BaseLock has the protocol. Lock adds waiting for threads, and async_locks.py for
 
 from __future__ import annotations
 
+import json
 import logging
 import os
 import re
@@ -27,7 +28,7 @@ from typing import Any, NamedTuple, Protocol, Self, TypeVar, cast
 
 from dengine._model.arguments import Duration, as_bytes, check_fence
 from dengine._model.names import WAITERS as WAITERS
-from dengine._model.outcomes import OUTCOMES, Operations, Outcome, fence_error
+from dengine._model.outcomes import Operations, Outcome, fence_error
 from dengine._model.types import Bytes, public
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.interfaces import Watch
@@ -39,7 +40,6 @@ from dengine.errors import (
     ConflictError,
     Error,
     LeaseLostError,
-    OutcomeUnknownError,
     RequestError,
     UnavailableError,
 )
@@ -464,32 +464,30 @@ def fenced(
 
     `build` returns a request with a `result` function, which is wrapped to raise LeaseLostError.
     """
-    if fence is None or not isinstance(compare, (list, tuple)):  # `build` rejects other types
+    if fence is None or not isinstance(compare, list | tuple | None):  # `build` rejects the rest
         return build(compare, then, otherwise)
     name, token = check_fence(fence)
     held = {"prefix": name + WAITERS, "oldest": token}
-    request: Any = build([held, *compare], then, [{"txn": {"compare": [held], "then": otherwise}}])
+    # A full node accepts deletes, but no nested transaction.
+    nested = [{"txn": {"compare": [held], "then": otherwise}}] if otherwise else []
+    request: Any = build([held, *(compare or ())], then, nested)
 
     def result(response: Any) -> Outcome:
         outcome: Outcome = request.result(response)
         if outcome.succeeded:
             return outcome
-        if outcome.results is None:  # a deduplicated retry does not say which comparison failed
-            if not compare:
-                raise fence_error(name, token)
-            if otherwise:
-                raise OutcomeUnknownError(
-                    OUTCOMES["OUTCOME_UNKNOWN"].message(
-                        "an earlier attempt ran this transaction, but its response was lost, so it "
-                        "is unknown whether the lock was still held"
-                    )
-                )
-            return outcome
-        if not outcome.results[0].succeeded:
+        if failed_comparison(response) == 0:
             raise fence_error(name, token)
-        return Outcome(False, outcome.revision, outcome.results[0].results)
+        return Outcome(False, outcome.revision, outcome.results and outcome.results[0].results)
 
     return cast("T", request._replace(result=result))
+
+
+def failed_comparison(response: Any) -> int:
+    """Return its index from the core's result or an HTTP response. A deduplicated retry has it."""
+    return int(
+        json.loads(response.body)["number"] if hasattr(response, "body") else response.number
+    )
 
 
 def lead(new_lock: Callable[[], Lock], main: Callable[..., T]) -> T:

@@ -53,3 +53,28 @@ def test_retried_batch_reports_its_lost_lock(url):
         db.batch(fence=("gone", 1)) as batch,
     ):
         batch["fenced"] = "v"
+
+
+@pytest.mark.parametrize("otherwise", [[], [{"get": {"key": "absent"}}]])
+def test_retried_transaction_tells_a_lost_lock_from_a_failed_comparison(url, otherwise):
+    compare = [{"key": "absent", "exists": True}]
+    with Client(url) as holder, Repeating(url) as db:
+        with holder.lock("retried") as lock:
+            fence = lock.fence
+            assert not db.txn(compare, [], otherwise, fence=fence).succeeded
+        with pytest.raises(errors.LeaseLostError):
+            db.txn(compare, [], otherwise, fence=fence)
+
+
+def test_retried_batch_tells_a_lost_lock_from_a_conflict(url):
+    def write(revision):
+        with db.batch(if_revisions={"absent": revision}, fence=fence) as batch:
+            batch["fenced"] = "v"
+
+    with Client(url) as holder, Repeating(url) as db:
+        with holder.lock("retried") as lock:
+            fence = lock.fence
+            with pytest.raises(errors.ConflictError):
+                write(1)
+        with pytest.raises(errors.LeaseLostError):
+            write(0)

@@ -122,3 +122,18 @@ def test_engine_never_reads_a_gap_while_it_loads_a_snapshot_in_place(
                     request(cluster.nodes[leader].health, "POST", "/admin/snapshot").status == 200
                 )
         run(follow(cluster, follower))
+
+
+def test_full_cluster_accepts_fenced_deletes(tmp_path: Path) -> None:
+    with (
+        Cluster(tmp_path, 1) as cluster,
+        dengine.Client(f"http://127.0.0.1:{cluster.nodes[1].http}") as db,
+    ):
+        db.put("a", "v")
+        db.put("b", "v")
+        with db.lock("cleaner", ttl=600) as lock:
+            restart_full(cluster, 1)
+            db.txn(then=[{"delete": {"key": "a"}}], fence=lock)
+            with db.batch(fence=lock) as batch:
+                del batch["b"]
+        assert list(db.keys()) == []

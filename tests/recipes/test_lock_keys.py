@@ -1,5 +1,6 @@
 """No write can remove the key of a lock, or slip past its fence."""
 
+import asyncio
 import os
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 import dengine
 from dengine import Client, errors
 from tests.support.cluster import Cluster, eventually, free_ports, request
+from tests.support.engines import run
 from tests.support.processes import in_fork
 
 
@@ -77,3 +79,25 @@ def test_waiter_keeps_an_ordinary_key_that_resembles_a_lock_key(store, caplog):
         pass
     assert list(store) == [b"users/lock@mail.example.com"]
     eventually("the key is logged", lambda: "users/lock@mail.example.com" in caplog.text, 10)
+
+
+def test_fence_guards_a_transaction_whose_comparisons_are_none(store):
+    with pytest.raises(errors.LeaseLostError):
+        store.txn(None, [{"put": {"key": "k", "value": "v"}}], fence=("gone", 1))
+    assert "k" not in store
+
+
+def test_lock_counts_as_lost_after_a_cancelled_release(tmp_path):
+    async def main():
+        async with dengine.Engine.open(tmp_path) as db:
+            lock = db.lock("job", ttl=600)
+
+            async def hold():
+                async with lock:
+                    asyncio.current_task().cancel()
+
+            await asyncio.wait([asyncio.create_task(hold())])
+            async with db.lock("job"):
+                assert lock.lost
+
+    run(main())

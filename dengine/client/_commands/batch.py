@@ -119,11 +119,10 @@ class Changes(BaseBatch):
         self._open = False
         if failed or not self._operations:
             return None
-        compare, otherwise = txn.batch_conditions(self._if_revisions, self._fence)
-        return txn.request(compare, self._operations, otherwise, encoded=True)
+        return txn.batch(self._operations, self._if_revisions, self._fence)
 
     def _finish(self, outcome: Outcome) -> None:
-        txn.check(outcome, self._if_revisions, self._fence)
+        txn.check(outcome, self._if_revisions)
         self._revision = outcome.revision
 
 

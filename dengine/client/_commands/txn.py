@@ -16,7 +16,7 @@ from urllib.parse import quote
 from dengine._model.arguments import Duration, as_bytes, check_delete_limit, check_fence, seconds
 from dengine._model.outcomes import Operations, Outcome, conflict, fence_error
 from dengine._model.types import Bytes, Entry
-from dengine._recipes.locks import WAITERS
+from dengine._recipes.locks import WAITERS, failed_comparison
 from dengine.client._commands.kv import Request, idempotency_header
 from dengine.client._commands.ranges import bytes_in
 from dengine.client._connection import Response
@@ -167,10 +167,10 @@ def operation_result(name: str, fields: Any, data: Any, revision: int) -> Any:
 
 
 # ----------------------------------------------------------------------------------------- batches
-def batch_conditions(
-    if_revisions: Mapping[Bytes, int] | None, fence: Any
-) -> tuple[Operations, Operations]:
-    """Return the comparisons of a batch, and the `otherwise` reads that show which one failed."""
+def batch(
+    operations: Sequence[str], if_revisions: Mapping[Bytes, int] | None, fence: Any
+) -> Request[Outcome]:
+    """Build the transaction of a batch. Its `otherwise` reads the revisions for a ConflictError."""
     compare: list[Mapping[str, Any]] = []
     otherwise: list[Mapping[str, Any]] = []
     if if_revisions is not None and not isinstance(if_revisions, Mapping):
@@ -180,27 +180,30 @@ def batch_conditions(
     if fence is not None:
         name, token = check_fence(fence)
         compare.append({"prefix": name + WAITERS, "oldest": token})
-        otherwise.append({"txn": {"compare": compare[:1]}})
     for key, revision in (if_revisions or {}).items():
         compare.append({"key": key, "revision": revision})
         otherwise.append({"entry": {"key": key}})
-    return compare, otherwise
+    inner = request(compare, operations, otherwise, encoded=True)
+
+    def result(response: Response) -> Outcome:
+        found = inner.result(response)
+        if not found.succeeded and fence is not None and failed_comparison(response) == 0:
+            raise fence_error(name, token)
+        return found
+
+    return inner._replace(result=result)
 
 
-def check(outcome: Outcome, if_revisions: Mapping[Bytes, int] | None, fence: Any) -> None:
-    """Raise the error for the comparison of `batch_conditions` that failed, if any did."""
+def check(outcome: Outcome, if_revisions: Mapping[Bytes, int] | None) -> None:
+    """Raise ConflictError if a batch has failed."""
     if outcome.succeeded:
         return
     found = outcome.results
-    if fence is not None and not if_revisions:  # known even if a retry has lost the results
-        raise fence_error(*check_fence(fence))
     if found is None:
         raise ConflictError(
             "a condition of the batch failed: nothing was changed; read its keys "
             "again before retrying"
         )
-    if fence is not None and not found.pop(0).succeeded:
-        raise fence_error(*check_fence(fence))
     for (key, expected), entry in zip((if_revisions or {}).items(), found, strict=True):
         revision = 0 if entry is None else entry.mod_revision
         if revision != expected:
