@@ -52,7 +52,7 @@ class Lease:
 
     def __init__(self, store: Store, id: int, expires_after: int) -> None:
         self.store, self.id, self.expires_after = store, id, expires_after
-        self._id = id
+        self._id, self._exiting = id, False
         self.ttl, self.why, self.remaining = 10.0, "", 5.0
 
     @property
