@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import io
+import logging
 import pickle
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
@@ -25,6 +26,8 @@ import msgspec
 
 from dengine._digest import blake2b
 from dengine._model.records import is_model
+
+log = logging.getLogger("dengine.machines")
 
 PROTOCOL = 5
 DIGEST = 8  # size of the leading hash, which is equal for equal data even if the pickles differ
@@ -110,7 +113,7 @@ def record(kind: Any, values: dict[str, Any]) -> Any:
 def initialized(kind: Any, values: dict[str, Any]) -> Any:
     """Run the class's initializer on the fields. If it raises, return what exists by then."""
     instance = None
-    with suppress(Exception):
+    try:
         if not is_model(kind):
             return kind(
                 **{name: values[name] for name in field_names(kind) or () if name in values}
@@ -119,7 +122,14 @@ def initialized(kind: Any, values: dict[str, Any]) -> Any:
         if kind.__private_attributes__:  # makes pydantic set their defaults
             object.__setattr__(instance, "__pydantic_private__", None)
         instance.model_post_init(None)
+    except Exception as error:  # the application's code may raise anything
+        warn_once(kind, type(error).__name__)
     return instance
+
+
+@cache
+def warn_once(kind: Any, error: str) -> None:
+    log.warning("%s raised %s for saved fields; new ones get their defaults", kind.__name__, error)
 
 
 def restore(kind: Any, values: dict[str, Any]) -> Any:
