@@ -234,7 +234,7 @@ class Generator:
         self.assigned: deque[int] = deque(maxlen=3)  # request numbers; see Lease
 
     def sequence(self, count: int) -> list[Request]:
-        """Return at least `count` requests; some come in pairs."""
+        """Return at least `count` requests; some come in groups."""
         requests: list[Request] = []
         while len(requests) < count:
             requests += self.next()
@@ -246,6 +246,8 @@ class Generator:
             return [self.invalid(self.random.choice(INVALID))]
         if self.chance(0.01):
             return self.short_lease()
+        if self.chance(0.03):
+            return self.delete_and_read_past()
         if self.chance(0.12):
             return [self.request(*self.lease())]
         kinds = {
@@ -336,6 +338,16 @@ class Generator:
 
     def delete(self) -> Message:
         return {**self.span(0.2), **self.flag("prev_kv", 0.4)}
+
+    def delete_and_read_past(self) -> list[Request]:
+        """Read a range as it was before its deletion, which independent requests rarely do."""
+        span = self.span(0.5)
+        read = {**self.range(), "range_end": b"", **span, "revision": Revision(-1)}
+        return [
+            self.request("kv/deleterange", span),
+            self.request("kv/range", read),
+            self.request("kv/txn", {"success": [{"request_range": read}]}),
+        ]
 
     def compaction(self) -> Message:
         return {

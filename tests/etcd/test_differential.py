@@ -3,6 +3,7 @@
 import os
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from itertools import product
 from typing import Any
 
 import pytest
@@ -12,7 +13,7 @@ from tests.etcd.compare import Comparison, Side, comparing, shrink
 from tests.etcd.grpc_client import needs_grpc
 from tests.etcd.grpc_side import GrpcSide
 from tests.etcd.oracle import etcd, missing
-from tests.etcd.requests import INVALID, Generator, Request
+from tests.etcd.requests import INVALID, Generator, Request, Revision, SortOrder
 from tests.etcd.tested import gateway
 
 OPERATIONS = 2000
@@ -40,6 +41,28 @@ def generator(comparison: Comparison) -> Generator:
 @pytest.mark.long
 def test_requests(comparison: Comparison, generator: Generator) -> None:
     assert not (found := comparison.run(generator.sequence(OPERATIONS))), found
+
+
+def test_past_reads_after_every_kind_of_change(
+    comparison: Comparison, generator: Generator
+) -> None:
+    """Each of two keys is absent, created, unchanged, updated or deleted since the revision."""
+    keys, span = (b"past/1", b"past/2"), {"key": b"past/", "range_end": b"past0"}
+    put, delete, keep = "request_put", "request_delete_range", "request_range"
+    histories = (delete, keep), (delete, put), (put, keep), (put, put), (put, delete)
+    descend = {"sort_order": SortOrder.DESCEND}
+    options = {}, {"limit": 1}, {"count_only": True}, descend, {"key": keys[0], "range_end": b""}
+    reads = [{"request_range": {**span, "revision": Revision(-1), **each}} for each in options]
+    tick = {put: {"key": b"tick"}}  # so that each step takes one revision
+    for one, other in product(histories, repeat=2):
+        steps = [
+            [{first: {"key": keys[0]}}, {second: {"key": keys[1]}}, tick]
+            for first, second in zip(one, other, strict=True)
+        ]
+        requests = [generator.request("kv/txn", {"success": each}) for each in (*steps, reads)]
+        requests.append(generator.request("kv/range", reads[0]["request_range"]))
+        assert not (found := comparison.run(requests)), found
+    assert not comparison.step(generator.request("kv/deleterange", {"key": b"tick"}))
 
 
 def test_invalid_requests(comparison: Comparison, generator: Generator) -> None:
