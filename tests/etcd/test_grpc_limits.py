@@ -332,3 +332,26 @@ def test_tokens_and_prefixes(tmp_path: Path) -> None:
             assert token_request(node.nodes[1].health, operator, "DELETE", "web").status < 300
             assert stream.error()[0] == renewals.error()[0] == 16
             assert channel.start("Range", key=b"app/a").error()[0] == 16
+
+
+def test_clients_with_tokens_can_retry_at_a_node_without_a_leader(tmp_path: Path) -> None:
+    """Go's client logs in before it resumes a watch, and gives up after any other error."""
+    unreachable = 14, "etcdserver: the leader is unreachable"
+    with Gateways(tmp_path, 2, "DiskFirst", {"access.required": True}) as cluster:
+        node, port = cluster.nodes[1], cluster.ports[1]
+        operator = (node.data / "admin.token").read_text().strip()
+        token = create_token(node.health, operator, "web", {"rights": ["watch"]})
+        cluster.kill(1, 2)
+        cluster.start(1)
+        eventually("it listens", lambda: request(port, "GET", "/version").status == 200, WITHIN_S)
+        with (
+            Channel(port, token=token) as plain,
+            Channel(port, token=token, hasleader="true") as strict,
+        ):
+            calls = [
+                plain.start("Authenticate", name="web", password=token),
+                plain.start("Watch"),
+                strict.start("Watch"),
+            ]
+            errors = [each.error() for each in calls]
+        assert errors == [unreachable, unreachable, (14, "etcdserver: no leader")]

@@ -59,6 +59,11 @@ def no_leader() -> EtcdError:
     return EtcdError(UNAVAILABLE, "etcdserver: no leader")
 
 
+def leader_unreachable() -> EtcdError:
+    """Go's client gives up a watch after `no_leader`. With any other text, it tries again."""
+    return EtcdError(UNAVAILABLE, "etcdserver: the leader is unreachable")
+
+
 def too_large(detail: str) -> EtcdError:
     return EtcdError(INVALID, "etcdserver: request is too large", detail)
 

@@ -30,7 +30,7 @@ from dengine._server.etcd.watch import Watches, WatchStream
 from dengine._server.http.admission import names_of
 from dengine._server.http.handler import Request
 from dengine._server.response_memory import Hold, response_memory
-from dengine.errors import NotProposedError, UnavailableError
+from dengine.errors import UnavailableError
 
 if TYPE_CHECKING:
     from dengine.config import Config
@@ -83,8 +83,15 @@ class Grpc:
                 raise errors.over_limit("its metadata exceeds http.max_header_bytes")
             elif method := self.methods.get(stream.path):
                 call.method = method.grpc_path
-                is_unary = method.kind is UNARY or method.kind is BLOCKING
-                await (self.unary(call, method) if is_unary else self.streaming(call, method))
+                if method.kind is UNARY or method.kind is BLOCKING:
+                    await self.unary(call, method)
+                else:
+                    try:
+                        await self.streaming(call, method)
+                    except UnavailableError:
+                        if stream.requires_leader:
+                            raise
+                        raise errors.leader_unreachable() from None
             elif stream.path in (CHECK_HEALTH, WATCH_HEALTH):
                 await self.health(call, watch=stream.path == WATCH_HEALTH)
             else:
@@ -134,18 +141,12 @@ class Grpc:
             responses = await self.operations.observe(request, caller)
         else:
             responses = self.repeated(call, method, caller)
-        try:
-            async with aclosing(responses):
-                async for found in responses:
-                    await call.send(pieces(method.response, found))
-                    del found  # or it would stay in memory until the next one
-                    if method.kind is not Kind.WATCH:
-                        await call.room()
-        except (NotProposedError, UnavailableError):
-            if call.stream.requires_leader:
-                raise
-            # Go's client gives up on "no leader". With any other text, it resumes on another node.
-            raise EtcdError(errors.UNAVAILABLE, "etcdserver: the leader is unreachable") from None
+        async with aclosing(responses):
+            async for found in responses:
+                await call.send(pieces(method.response, found))
+                del found  # or it would stay in memory until the next one
+                if method.kind is not Kind.WATCH:
+                    await call.room()
 
     async def repeated(
         self, call: Call, method: Method, caller: Caller

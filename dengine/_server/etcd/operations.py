@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from dengine._core.calls import history
 from dengine._core.http.access import UNRESTRICTED, Caller
+from dengine._model.outcomes import failure
+from dengine._security.tokens import token_error
 from dengine._server.etcd.cluster import Members, Quorum
 from dengine._server.etcd.deletions import Deletions
 from dengine._server.etcd.election import Elections
@@ -22,7 +24,7 @@ from dengine._server.etcd.errors import (
     PRECONDITION,
     UNAUTHENTICATED,
     EtcdError,
-    no_leader,
+    leader_unreachable,
 )
 from dengine._server.etcd.kv import Keys, read_policy
 from dengine._server.etcd.leases import Leases
@@ -219,14 +221,14 @@ class Operations:
 
     # ---------------------------------------------------------------------------- authentication
     async def admit(self, method: Method, request: Request, *, stale: bool) -> Caller:
-        """Return the caller if it meets the method's rule, or raise EtcdError or AccessError. For
-        `stale`, see `Admission.identify`."""
+        """Return the caller if it meets the method's rule, or raise EtcdError, AccessError or
+        UnavailableError. For `stale`, see `Admission.identify`."""
         rule = self.rules[method.json_path]
         if self.admission is None or rule.public:
             return UNRESTRICTED
         caller = await self.admission.identify(request, stale=stale)
         if caller is None:
-            raise no_leader()
+            raise failure("NO_LEADER")
         if caller.name:
             rule.check(caller)
             return caller
@@ -241,8 +243,10 @@ class Operations:
         password = request.password
         token = password if "." in password else f"{request.name}.{password}"
         data = token.encode(errors="replace")
-        if not self.admission.guard.authenticate(data, ()).name:
-            await self.admission.confirm()  # the token may not have replicated here yet
+        # This node may not have applied the token yet, if the token is new or after a restart.
+        is_known = self.admission.guard.authenticate(data, ()).name
+        if not (is_known or token_error(token.strip()) or await self.admission.confirm()):
+            raise leader_unreachable()
         if not self.admission.guard.authenticate(data, ()).name:
             raise EtcdError(
                 INVALID, "etcdserver: authentication failed, invalid user ID or password"
