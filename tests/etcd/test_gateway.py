@@ -19,6 +19,9 @@ from dengine import Client, Engine, config
 from dengine._core.calls import leases
 from dengine._core.http.access import UNRESTRICTED
 from dengine._server.etcd.cluster import configured_urls
+from dengine._server.etcd.kv import Keys
+from dengine._server.etcd.messages import new
+from dengine.config._schema import Limits
 from dengine.errors import UnavailableError
 from tests.cli.invoke import dengine as cli
 from tests.etcd.clients.gateways import Gateways
@@ -327,3 +330,28 @@ def test_node_without_a_leader_fails_fast(tmp_path: Path) -> None:
             WITHIN_S,
         )
         assert call(port, "kv/compaction", revision=1).json["code"] == 11
+
+
+# ---------------------------------------------------------------------------------------- limits
+def test_requests_beyond_the_limit_of_a_body_are_not_ignored(cluster: Gateways) -> None:
+    port, one = cluster.ports[1], b'{"ID":777}'
+    assert request(port, "POST", "/v3/lease/keepalive", one * 1000).body.count(b"\n") == 1000
+    for path in ("/v3/lease/keepalive", "/v3/watch"):
+        response = request(port, "POST", path, one * 1001)
+        assert (response.status, b"1,000 requests" in response.body) == (400, True)
+
+
+def test_txn_reads_either_end_of_a_range_above_its_read_limit(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with Engine.open(tmp_path / "e") as engine:
+            await engine.wait_leader(timeout=WITHIN_S)
+            for number in range(35):
+                await engine.put(f"k{number}", bytes(1 << 20))
+            keys = Keys(engine, Limits(value_bytes=1 << 20), 128)
+            for order, key in ((1, b"k0"), (2, b"k9")):
+                read = new("RangeRequest", key=b"k", range_end=b"l", limit=1, sort_order=order)
+                found = await keys.run_single("range", read, UNRESTRICTED)
+                assert [kv["key"] for kv in found["kvs"]] == [key]
+                assert (found["count"], found["more"]) == (35, True)
+
+    run(main())

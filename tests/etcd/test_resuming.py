@@ -63,6 +63,9 @@ def test_only_watches_that_missed_nothing_survive_restarts(tmp_path: Path) -> No
             assert [first_event(prefix, seen) for prefix in PREFIXES] == expected
             assert first_event("quiet", seen - 1) is None
             assert first_event("emptied", seen) is None
+        lost = [{"request_range": {"key": b64("quiet/k"), "revision": seen}}]
+        assert call(port, "kv/txn", success=lost).json["code"] == 11
+        assert call(port, "kv/txn", failure=lost).status == 200  # the branch is not taken
         assert call(port, "kv/compaction", revision=seen + 2).status == 200
         assert [first_event("quiet", since) for since in (seen, seen + 1)] == [None, expected[0]]
         cluster.terminate(1)

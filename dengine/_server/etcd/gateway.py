@@ -157,7 +157,7 @@ class Gateway:
     async def call_repeatedly(self, method: Method, request: Request, caller: Caller) -> bytes:
         """Return one response line per document in the body, stopping at the first invalid one."""
         requests: list[Any] = []
-        for data in await parse_stream(partial(split_documents, limit=MAX_DOCUMENTS), request):
+        for data in await parse_stream(lambda data: data, request):
             try:
                 requests.append(decode_message(method.request, data))
             except EtcdError as error:
@@ -172,13 +172,7 @@ class Gateway:
         )
 
     async def watch(self, request: Request, caller: Caller) -> Response | Problem:
-        requests = await parse_stream(
-            lambda body: [
-                decode_message("WatchRequest", each)
-                for each in split_documents(body, MAX_DOCUMENTS)
-            ],
-            request,
-        )
+        requests = await parse_stream(partial(decode_message, "WatchRequest"), request)
         creates = [each.create_request for each in requests if each.create_request is not None]
         for create in creates:
             authorize_watch(caller, create)
@@ -224,12 +218,18 @@ async def is_serializable(request: Request) -> bool:
     return False
 
 
-async def parse_stream(parse: Callable[[bytes], Any], request: Request) -> Any:
+async def parse_stream(decode: Callable[[Any], Any], request: Request) -> list[Any]:
     """Parse the body of a streaming call, for which etcd reports parse errors as UNKNOWN."""
     try:
-        return await offload(len(request.body), parse, request.body)
+        found: list[Any] = await offload(
+            len(request.body),
+            lambda: [decode(each) for each in split_documents(request.body, MAX_DOCUMENTS + 1)],
+        )
     except EtcdError as error:
         raise EtcdError(errors.UNKNOWN, error.message) from None
+    if len(found) > MAX_DOCUMENTS:
+        raise errors.over_limit(f"a body can have at most {MAX_DOCUMENTS:,} requests")
+    return found
 
 
 # -------------------------------------------------------------------------------------- responses

@@ -37,6 +37,7 @@ from dengine._server.etcd.messages import new
 from dengine._server.etcd.pacing import pace
 from dengine._server.etcd.ranges import (
     BATCH,
+    DESCEND,
     VALUE,
     Bounds,
     bounds,
@@ -49,7 +50,7 @@ from dengine._server.etcd.ranges import (
 )
 from dengine._server.http.handler import offload
 from dengine._server.response_memory import current_hold, reserve_results
-from dengine.errors import LeaseLostError, RequestError
+from dengine.errors import CompactedError, LeaseLostError, RequestError
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Consistency, EngineBase
@@ -282,8 +283,8 @@ class Plan:
         for request in ranges:
             try:
                 self.historical[id(request)] = await self.read_historical(pin, request)
-            except EtcdError as error:  # raised only if this branch is taken
-                self.historical[id(request)] = error
+            except (EtcdError, CompactedError) as error:  # raised only if this branch is taken
+                self.historical[id(request)] = to_etcd_error(error)
 
     async def read_historical(self, pin: Pin, request: Any) -> dict[str, Any]:
         """Read a range at an earlier revision, within a transaction's read limits."""
@@ -425,7 +426,7 @@ class Plan:
             if isinstance(found, EtcdError):
                 raise found
             return [], lambda results: results.add("range", found)
-        limit = rows_needed(request)
+        limit = rows_needed(request, can_reverse=True)
         if request.count_only:
             return [{"count": span.fields()}], lambda results: results.add(
                 "range", {"count": next(results.values)}
@@ -436,7 +437,8 @@ class Plan:
                 rows_response(request, [row] if (row := next(results.values)) else [], None),
             )
         name = "keys" if request.keys_only and request.sort_target != VALUE else "items"
-        native: list[Any] = [{name: {**span.fields(), "limit": limit}}]
+        reverse = limit is not None and request.sort_order == DESCEND
+        native: list[Any] = [{name: {**span.fields(), "limit": limit, "reverse": reverse}}]
         if limit is not None:
             native.append({"count": span.fields()})
 

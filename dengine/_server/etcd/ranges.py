@@ -234,9 +234,11 @@ def has_filters(request: Any) -> bool:
     )
 
 
-def rows_needed(request: Any) -> int | None:
-    """Return how many leading rows the response needs, apart from the count; None means all."""
-    if request.limit <= 0 or request.sort_order or has_filters(request):
+def rows_needed(request: Any, *, can_reverse: bool = False) -> int | None:
+    """Return how many leading rows the response needs, apart from the count; None means all. With
+    `can_reverse`, the caller reads from the end of the range for a descending order."""
+    in_order = request.sort_target == KEY and (can_reverse or request.sort_order != DESCEND)
+    if request.limit <= 0 or (request.sort_order and not in_order) or has_filters(request):
         return None
     return min(int(request.limit) + 1, sys.maxsize)
 
