@@ -31,7 +31,7 @@ cdef class WriteCalls:
     def put(self, key, value, *, if_revision=None, ttl=None, lease=None, fence=None, timeout=None):
         cdef bytes k = text(key)
         if ttl is not None or lease is not None or fence is not None:
-            return self._commit(put(key, value, if_revision, ttl, lease, fence), timeout)
+            return self._commit(put(k, value, if_revision, ttl, lease, fence), timeout)
         if if_revision is None:
             return self.send_put(k, text(value), timeout)
         command = encode_put_if(k, text(value), IS_REVISION, revision_of(if_revision))
@@ -40,7 +40,7 @@ cdef class WriteCalls:
     def delete(self, key, *, if_revision=None, fence=None, timeout=None):
         cdef bytes k = text(key)
         if fence is not None:
-            return self._commit(delete(key, if_revision, fence), timeout)
+            return self._commit(delete(k, if_revision, fence), timeout)
         if if_revision is None:
             return self.send(DELETE, encode_delete(k), None, None, timeout)
         command = encode_delete_if(k, IS_REVISION, revision_of(if_revision))
@@ -170,10 +170,11 @@ def batch(command, if_revisions, fence):
 
     def result(raw):
         if not raw[0]:
-            raise_failed_compare(raw, fence, list(if_revisions.items()))
+            raise_failed_compare(raw, fence, list(expected.items()))
         return raw[1]
 
-    return Write(txn_builder.build_batch(command, dict(if_revisions), fence_of(fence)), result)
+    expected = dict(if_revisions)               # the caller may change its own meanwhile
+    return Write(txn_builder.build_batch(command, expected, fence_of(fence)), result)
 
 
 def clear(prefix, start, end, limit):
@@ -218,7 +219,25 @@ def txn(compare=(), then=(), otherwise=()):
         cdef tuple t = <tuple>raw               # indexing a NamedTuple is slow
         return outcome(t[0], t[1], t[3], then, otherwise)
 
-    return make_named_tuple(Write, (build_txn(compare, then, otherwise), result))
+    command = build_txn(compare, then, otherwise)
+    then, otherwise = names_of(then), names_of(otherwise)
+    return make_named_tuple(Write, (command, result))
+
+
+cdef object names_of(object operations):
+    """Return the name of each operation, or for a nested transaction those of its two branches.
+
+    The caller may have reused its lists and dicts by the time that the results arrive.
+    """
+    cdef dict operation
+    if not operations:
+        return ()
+    cdef list names = []
+    for operation in operations:
+        for name, fields in operation.items():      # exactly one item
+            names.append((names_of(fields.get("then")), names_of(fields.get("otherwise")))
+                         if name == "txn" else name)
+    return names
 
 
 cdef object outcome(bint succeeded, object revision, list results, object then, object otherwise):
@@ -226,28 +245,24 @@ cdef object outcome(bint succeeded, object revision, list results, object then, 
     cdef Py_ssize_t i = 0
     if results is not None:
         found = []
-        for operation in (then if succeeded else otherwise):
-            found.append(convert_result(operation, results[i], revision))
+        for name in (then if succeeded else otherwise):
+            found.append(convert_result(name, results[i], revision))
             i += 1
     return make_named_tuple(Outcome, (succeeded, revision, found))
 
 
-cdef object convert_result(dict operation, object raw, object revision):
+cdef object convert_result(object name, object raw, object revision):
     """Convert an operation's raw result to what the method of the same name returns."""
-    cdef str name
-    cdef object fields
-    for name, fields in operation.items():          # exactly one item
-        if name == "put":
-            return revision
-        if name == "get":
-            return None if raw is None else raw[1]
-        if name == "entry":
-            return None if raw is None else Entry(raw[1], raw[2], revision)
-        if name == "items":
-            return [(item[0], item[1]) for item in raw]
-        if name == "keys":
-            return [item[0] for item in raw]
-        if name == "txn":
-            return outcome(raw[0], revision, raw[1], fields.get("then") or (),
-                           fields.get("otherwise") or ())
+    if type(name) is tuple:
+        return outcome(raw[0], revision, raw[1], name[0], name[1])
+    if name == "put":
+        return revision
+    if name == "get":
+        return None if raw is None else raw[1]
+    if name == "entry":
+        return None if raw is None else Entry(raw[1], raw[2], revision)
+    if name == "items":
+        return [(item[0], item[1]) for item in raw]
+    if name == "keys":
+        return [item[0] for item in raw]
     return raw

@@ -120,6 +120,7 @@ class Changes(BaseBatch):
         if failed or not self._operations:
             return None
         compare, otherwise = txn.batch_conditions(self._if_revisions, self._fence)
+        self._if_revisions = dict(self._if_revisions or {})  # the caller may change its own
         return txn.request(compare, self._operations, otherwise, encoded=True)
 
     def _finish(self, outcome: Outcome) -> None:

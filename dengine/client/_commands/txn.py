@@ -37,7 +37,7 @@ def request(
         data = json.loads(response.body)
         if encoded and data["succeeded"]:
             return Outcome(True, int(data["revision"]), None)
-        return outcome(data, int(data["revision"]), cast("Operations", then), otherwise)
+        return outcome(data, int(data["revision"]), sent.get("then", ()), sent.get("otherwise", ()))
 
     parts = {"compare": compare, "then": then, "otherwise": otherwise}
     for name, operations in parts.items():
@@ -46,11 +46,12 @@ def request(
                 f"{name} must be a list of dicts, not {shortened(operations)}; nothing was changed"
             )
     try:
+        sent: dict[str, Any] = {}  # copies, as the caller may reuse its lists before the response
         fields = ", ".join(
             [
                 f'"{name}": [{", ".join(cast("Sequence[str]", part))}]'
                 if part is then and encoded
-                else f'"{name}": {json.dumps(to_json(part))}'
+                else f'"{name}": {json.dumps(sent.setdefault(name, to_json(part)))}'
                 for name, part in parts.items()
                 if part
             ]
