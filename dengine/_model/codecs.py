@@ -95,7 +95,7 @@ def new_codec(name: str, kind: Any) -> Codec:
 
     module = getattr(msgspec, name)
     encode, decode = module.Encoder(enc_hook=encode_model).encode, decoder_of(module, kind).decode
-    check = RoundTrip(kind).check
+    check = RoundTrip(kind, keeps_nan=name == "msgpack").check  # pydantic drops it even then
 
     def dumps(value: Any) -> bytes:
         data: bytes = encode(value)
@@ -107,8 +107,11 @@ def new_codec(name: str, kind: Any) -> Codec:
 
 def advice(failed: str, kind: Any, value: Any) -> str:
     """Name a codec that can store the value, after trying it."""
-    with suppress(ArgumentError, TypeError):
-        msgspec_codec(other := "json" if failed == "msgpack" else "msgpack", kind).encode("", value)
+    from dengine._model.round_trip import Changed, RoundTrip
+
+    with suppress(ArgumentError, TypeError, Changed):
+        codec = msgspec_codec(other := "json" if failed == "msgpack" else "msgpack", kind)
+        RoundTrip(kind, keeps_nan=True).check(value, codec.loads(codec.encode("", value)))
         return f"codec={other!r} can store it"
     with suppress(ArgumentError):
         checked_codec("pickle", kind).encode("", value)

@@ -48,7 +48,10 @@ class Changed(ValueError):
 class RoundTrip:
     """The check for the values of one declared type."""
 
-    def __init__(self, kind: Any, has_untyped_variables: bool = True) -> None:
+    def __init__(
+        self, kind: Any, has_untyped_variables: bool = True, keeps_nan: bool = False
+    ) -> None:
+        self.keeps_nan = keeps_nan
         parts = types_in(kind, in_records=False)
         classes = {each for each in parts if isinstance(each, type)}
         has_variables = isinstance(kind, TypeVar) or is_generic(kind)
@@ -102,7 +105,7 @@ class RoundTrip:
                 kept = dict(zip(written, read.values(), strict=True))
         elif fields is written:
             kept = as_encoded(read, kept, written)
-        checks = field_checks(read.__class__, self.is_untyped)
+        checks = field_checks(read.__class__, self.is_untyped, self.keeps_nan)
         for name, value in fields.items():
             if name not in kept:
                 raise Changed(f"the annotated type has no field {name}")
@@ -147,14 +150,17 @@ class RoundTrip:
         if self.is_untyped and isinstance(written, (date, time)) and isinstance(read, str):
             return True
         if self.is_untyped and isinstance(written, float) and read is None:
-            return not isfinite(written)
+            return not (self.keeps_nan or isfinite(written))
         return bool(written == read)
 
 
 @lru_cache(CLASSES)
-def field_checks(kind: Any, is_untyped: bool) -> dict[str, RoundTrip]:
+def field_checks(kind: Any, is_untyped: bool, keeps_nan: bool) -> dict[str, RoundTrip]:
     types = field_types(kind)
-    return {name: RoundTrip(types.get(name, Any), is_untyped) for name in field_names(kind) or ()}
+    return {
+        name: RoundTrip(types.get(name, Any), is_untyped, keeps_nan)
+        for name in field_names(kind) or ()
+    }
 
 
 def is_generic(kind: Any) -> bool:

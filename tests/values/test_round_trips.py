@@ -165,6 +165,16 @@ def test_only_untyped_json_turns_nan_into_none(store):
         stored(store, dict[str, list[float | None]], {"a": [nan]}, "json")
 
 
+class Measurement(pydantic.BaseModel):
+    value: Any
+
+
+@pytest.mark.parametrize("kind", [Measurement, Any])
+def test_msgpack_refuses_a_model_that_would_lose_nan(store, kind):
+    with pytest.raises(errors.ArgumentError, match=r"`\$\.value`; .*use codec='pickle'"):
+        stored(store, kind, Measurement(value=nan), "msgpack")
+
+
 def test_a_pickle_that_cannot_be_loaded_is_refused(store):
     with pytest.raises(errors.ArgumentError, match="second"):
         stored(store, Any, TwoArguments(1, 2), "pickle")
