@@ -3,11 +3,13 @@
 import logging
 import socket
 from contextlib import suppress
+from functools import partial
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.http.access import Guard
 from dengine._core.http.server import HttpServer
+from dengine._core.node import status
 from dengine._core.node.driver import Driver
 from dengine._model.arguments import CONSISTENCIES
 from dengine._node.node import Node
@@ -37,6 +39,7 @@ def application_server(
     spans: "Spans | None" = None,
 ) -> HttpServer:
     """Build the server of the HTTP API."""
+    response_memory().pins.status = partial(status.report, engine._driver)
     router = Routes(client_routes(engine, config, max_watches, runner, admission), None, admission)
     return http_server(
         config,

@@ -36,7 +36,6 @@ from dengine._node.datadir import raise_file_limit
 from dengine._node.join import cluster_to_join
 from dengine._node.node import Node
 from dengine._server.application import application_server, create_admission
-from dengine._server.response_memory import response_memory
 from dengine._server.shared import SharedServer
 from dengine._shared.launch import PID, REPORT, helper_user, is_reserved
 from dengine._shared.options import Options
@@ -172,7 +171,6 @@ class Helper:
     @cached_property
     def http(self) -> HttpServer:
         """The HTTP API, which is set up when a client first uses it."""
-        response_memory().pins.status = self.node.status
         return application_server(
             self.config,
             self.engine,

@@ -236,7 +236,6 @@ class Service:
         servers: list[HttpServer | EtcdPort] = [http]
         health_port = HealthPort(self.node, self.config, http, engine, admission)
         export_response_memory(health_port)
-        response_memory().pins.status = self.node.status
         set_client_timeouts(application, self.config.http.idle_timeout_ms)
         for each in etcd:  # a timeout would also end the watch of a client that is only slow
             set_client_timeouts(each, 0)
