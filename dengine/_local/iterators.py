@@ -31,7 +31,7 @@ class EngineRangeIterator(AsyncRangeIterator[T]):
 
     async def __anext__(self) -> T:
         while not self._buffer:
-            if not await self._fill():
+            if not await self._fill() and not self._buffer:
                 raise StopAsyncIteration
         return self._buffer.popleft()
 
@@ -53,7 +53,7 @@ class EngineRangeIterator(AsyncRangeIterator[T]):
     async def _fill(self) -> bool:
         """Buffer the next page, and return whether it had any items."""
         if self._pinned is not None:
-            pin = await self._pinned
+            pin = await asyncio.shield(self._pinned)  # it outlives a cancelled wait
             if self._pinned is not None:  # another task may have started or closed it meanwhile
                 self._scan = self._range.scan(pin, self._part)
             self._pinned = None

@@ -20,8 +20,9 @@ class RangeIterator(Iterator[T]):
     """A single-use iterator over a range, as returned by `items`, `keys` and `values`.
 
     All items come from one revision, regardless of concurrent writes. It is false if the range is
-    empty. A Store's iterators also support `len()` and `in`. A Client's hold a connection until
-    they are exhausted, closed or garbage collected.
+    empty. `in` consumes nothing, and a Store's iterators also support `len()`. A Client's hold a
+    connection until they are exhausted, closed or garbage collected. With a Client or a typed view,
+    `in` may load the whole range: at a newer revision, if iteration has begun.
     """
 
     __slots__ = ()

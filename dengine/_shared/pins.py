@@ -5,7 +5,8 @@ The classes stand in for the core's Pin and Scan. For an Engine, their reads ret
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections import deque
+from collections.abc import Awaitable, Iterator
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
@@ -40,6 +41,9 @@ class RemotePin:
             "pin", self._id, convert=pinned, consistency=consistency, timeout=self._timeout
         )
 
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        vars(self).update(state, _id=next(_ids))  # IDs are unique only within a process
+
     def __del__(self) -> None:
         if self._calls._attachment.usable:  # see NodeCalls.__del__
             self._calls._attachment.notify(msgpack.encode(("unpin", (self._id,))))
@@ -47,10 +51,8 @@ class RemotePin:
     def __len__(self) -> int:
         return self._count
 
-    def read(self, name: str, *args: Any, convert: Any = None) -> Any:
-        return self._calls._call(
-            name, self._id, self.revision, *args, convert=convert, timeout=self._timeout
-        )
+    def read(self, name: str, *args: Any) -> Any:
+        return self._calls._call(name, self._id, self.revision, *args, timeout=self._timeout)
 
     def entry(self, key: bytes) -> Any:
         return self.read("pinned_entry", key)
@@ -75,7 +77,7 @@ class RemoteScan(Iterator[Any]):
         self._pin: RemotePin | None = pin  # None once the scan has ended
         self._range, self._part = of, part
         self._bound: bytes | None = None
-        self._buffer: list[Any] = []  # for `next`, in reverse order
+        self._buffer: deque[Any] = deque()  # for `next`
         self._page_items = FIRST_PAGE_ITEMS
 
     @property
@@ -83,31 +85,42 @@ class RemoteScan(Iterator[Any]):
         return self._pin is None
 
     def take(self, limit: int, max_bytes: int) -> Any:
-        if self._pin is None:
-            return []
-        return self._pin.read(
-            "page", self._range, self._part, limit, max_bytes, convert=self._advance
-        )
+        return self._read(limit, max_bytes, [])
 
-    def _advance(self, page: list[Any]) -> list[Any]:
-        items, self._bound, ended = page
-        rest = self._range
-        if ended or self._bound is None:
-            self.close()
-        else:
-            start, end = (rest.start, self._bound) if rest.reverse else (self._bound, rest.end)
-            self._range = rest._replace(
-                start=start, end=end, limit=rest.limit and rest.limit - len(items)
-            )
-        return items if self._part in (Part.KEYS, Part.VALUES) else [*map(tuple, items)]
+    def _read(self, limit: int, max_bytes: int, into: Any) -> Any:
+        """Append the next page to `into`, and return that."""
+        pin, rest = self._pin, self._range
+        if pin is None:
+            return into
+        page = pin.read("page", rest, self._part, limit, max_bytes)
+        advance = self._advance if isinstance(page, list) else self._advance_later
+        return advance(rest, page, into)
+
+    async def _advance_later(self, read: Range, page: Awaitable[Any], into: Any) -> Any:
+        return self._advance(read, await page, into)  # a cancelled task leaves the page unread
+
+    def _advance(self, read: Range, page: Any, into: Any) -> Any:
+        items, bound, ended = page
+        if self._part not in (Part.KEYS, Part.VALUES):
+            items = [*map(tuple, items)]
+        start, end = (read.start, bound) if read.reverse else (bound, read.end)
+        rest = Range(read.prefix, start, end, read.limit and read.limit - len(items), read.reverse)
+        # Another thread may have been faster. Without a call, nothing can interrupt this block.
+        if self._range is read and self._pin is not None:
+            self._range, self._bound = rest, bound
+            into += items
+            if ended or bound is None:
+                self._pin = None
+        return into
 
     def __next__(self) -> Any:
-        if not self._buffer:
-            self._buffer = self.take(self._page_items, PAGE_BYTES)[::-1]
+        while True:
+            if self._buffer:
+                return self._buffer.popleft()
+            if self._pin is None:
+                raise StopIteration
+            self._read(self._page_items, PAGE_BYTES, self._buffer)
             self._page_items = PAGE_ITEMS
-        if not self._buffer:
-            raise StopIteration
-        return self._buffer.pop()
 
     def count(self) -> Any:
         assert self._pin is not None
@@ -117,4 +130,5 @@ class RemoteScan(Iterator[Any]):
         return self._bound
 
     def close(self) -> None:
-        self._pin, self._buffer = None, []
+        self._pin = None
+        self._buffer.clear()

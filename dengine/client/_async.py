@@ -199,13 +199,17 @@ class AsyncItems(AsyncRangeIterator[T]):
     def __init__(self, send: Callable[[], Awaitable[Rows[T]]], timeout: float) -> None:
         self._request, self._timeout = send, timeout
         self._rows: Rows[T] | None = None
+        self._lock = asyncio.Lock()
 
     async def __anext__(self) -> T:
-        if self._rows is None:
-            self._rows = await self._request()
-        while not self._rows.ready():
-            if not await readable(self._rows.fileno(), self._timeout):
-                raise self._rows.fail(f"no response for {self._timeout:g} s")
+        for item in self._rows or ():
+            return item
+        async with self._lock:
+            if self._rows is None:
+                self._rows = await self._request()
+            while not self._rows.ready():
+                if not await readable(self._rows.fileno(), self._timeout):
+                    raise self._rows.fail(f"no response for {self._timeout:g} s")
         for item in self._rows:
             return item
         raise StopAsyncIteration

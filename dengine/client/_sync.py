@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from dengine._api._sync import Database
 from dengine._api.backend import copy_docstrings
 from dengine._model import compat
-from dengine._model.arguments import Duration, Fence, LeaseOrId
+from dengine._model.arguments import Duration, Fence, LeaseOrId, as_bytes
 from dengine._model.types import (
     Bytes,
     Consistency,
@@ -151,7 +151,7 @@ class Client(BaseClient, Database):
         return ClientWatch(state, send, timeout)
 
     def _stream(self, request: Request[Rows[T]], timeout: float | None) -> Items[T]:
-        return Items(self._request(request, timeout), self._seconds(timeout))
+        return Items(lambda: self._request(request, timeout), self._seconds(timeout))
 
     async def _read_all(
         self, request: Request[Rows[T]], timeout: float | None
@@ -198,18 +198,42 @@ def _retry(steps: Steps[T]) -> T:
 class Items(RangeIterator[T]):
     """A streamed range."""
 
-    def __init__(self, found: Rows[T], timeout: float) -> None:
-        self._rows, self._timeout = found, timeout
+    def __init__(self, send: Callable[[], Rows[T]], timeout: float) -> None:
+        self._rows, self._send, self._timeout = send(), send, timeout
+        self._lock = threading.RLock()  # for reading from the connection
+        self._begun = False
+        self._members: set[T] | None = None  # the whole range, once `in` has read it
 
     def __next__(self) -> T:
-        while not self._rows.ready():
-            self._wait()
-        return next(self._rows)
+        self._begun = True
+        while True:
+            for item in self._rows:
+                return item
+            with self._lock:
+                while not self._rows.ready():
+                    self._wait()
+                if self._rows.is_exhausted():
+                    raise StopIteration
 
     def __bool__(self) -> bool:
-        while not self._rows.has_items and not self._rows.ready():
-            self._wait()
+        with self._lock:
+            while not self._rows.has_items and not self._rows.ready():
+                self._wait()
         return self._rows.has_items
+
+    def __contains__(self, item: Any) -> bool:
+        if not self._rows.has_pairs:
+            item = as_bytes(item)
+        elif isinstance(item, tuple) and len(item) == 2:
+            item = as_bytes(item[0]), as_bytes(item[1])
+        else:
+            return False
+        with self._lock:
+            if self._members is None:
+                whole = Items(self._send, self._timeout) if self._begun else self
+                whole._rows.put_back(items := list(whole))
+                self._members = set(items)
+        return item in self._members
 
     def _wait(self) -> None:
         if not is_readable(self._rows.fileno(), self._timeout):
@@ -218,6 +242,7 @@ class Items(RangeIterator[T]):
     def close(self) -> None:
         """End the iteration and release the connection."""
         self._rows.close()
+        self._members = set()
 
 
 class ClientWatch(BaseClientWatch, Watch):

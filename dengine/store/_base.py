@@ -12,7 +12,7 @@ from collections.abc import (
     MutableMapping,
     Sequence,
 )
-from itertools import chain, islice
+from itertools import chain, filterfalse, islice
 from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 
 from dengine._api._sync import Database
@@ -169,8 +169,8 @@ class BaseStore(Database, CoreBackend, MutableMapping[Any, bytes]):
 
     def popitem(self) -> tuple[bytes, bytes]:
         """Delete the first key and return it with its value. Raise KeyError if there is none."""
-        for key in self:
-            if not self._is_lock(key) and (value := self.pop(key, None)) is not None:
+        while key := next(filterfalse(self._is_lock, self), None):
+            if (value := self.pop(key, None)) is not None:
                 return key, value
         raise KeyError("the store is empty" + (" except for the keys of locks" if self else ""))
 

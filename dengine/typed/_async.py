@@ -133,8 +133,8 @@ class AsyncTyped(AsyncTypedBase[T]):
 
         After a DecodeError, the iterator continues with the next key.
         """
-        read = self._reader("items", self._range(prefix, start, end), limit, reverse)
-        return self._convert_pairs(self._item, read)
+        read = self._reader("items", self._range(prefix, start, end), reverse)
+        return self._convert_pairs(self._item, read, limit)
 
     def keys(  # type: ignore[override,unused-ignore]
         self,
@@ -146,8 +146,8 @@ class AsyncTyped(AsyncTypedBase[T]):
         reverse: bool = False,
     ) -> AsyncRangeIterator[str]:
         """Return the keys of a range, in order."""
-        read = self._reader("keys", self._range(prefix, start, end), limit, reverse)
-        return self._convert_keys(read)
+        read = self._reader("keys", self._range(prefix, start, end), reverse)
+        return self._convert_keys(read, limit)
 
     def values(  # type: ignore[override,unused-ignore]
         self,
@@ -159,8 +159,8 @@ class AsyncTyped(AsyncTypedBase[T]):
         reverse: bool = False,
     ) -> AsyncRangeIterator[T]:
         """Return the values of a range, in key order."""
-        read = self._reader("items", self._range(prefix, start, end), limit, reverse)
-        return self._convert_pairs(lambda item: self._item(item)[1], read)
+        read = self._reader("items", self._range(prefix, start, end), reverse)
+        return self._convert_pairs(lambda item: self._item(item)[1], read, limit)
 
     async def count(self, prefix: str = "", start: str = "", *, end: str | None = None) -> int:
         """Return the number of keys in a range, including any keys of locks."""
@@ -201,11 +201,16 @@ class AsyncTyped(AsyncTypedBase[T]):
     async def popitem(self) -> tuple[str, T]:
         """Delete the first key and return it with its value. Raise KeyError if there is none."""
         missing = object()
-        async for key in self.keys():
-            value: Any = await self.pop(key, missing)
-            if value is not missing:
-                return key, value
-        raise KeyError("the view is empty")
+        tried: list[str] = []
+        while True:
+            before, tried = tried, []
+            async for key in self.keys():
+                value: Any = await self.pop(key, missing)
+                if value is not missing:
+                    return key, value
+                tried.append(key)
+            if tried == before:  # otherwise others took those keys, and may have added more
+                raise KeyError("the view is empty")
 
     async def setdefault(self, key: str, default: T) -> T:
         """Return the key's value, after atomically setting it to `default` if it has none."""

@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 import re
+import sys
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, KeysView, MutableMapping
-from contextlib import closing
 from functools import partial
-from itertools import chain, filterfalse, islice
+from itertools import chain, compress, filterfalse, islice, repeat
+from operator import length_hint
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from dengine._model.arguments import check_key_list
 from dengine._model.codecs import CodecName, checked_codec
-from dengine._model.types import Event, public
+from dengine._model.types import PAGE_ITEMS, Event, public
+from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.interfaces import AsyncRangeIterator, RangeIterator
 from dengine._recipes.locks import WAITERS
 
 T = TypeVar("T")
 R = TypeVar("R")
-Reader = Callable[[], Any]  # returns a new iterator over one range of the store
+Reader = Callable[..., Any]  # takes `limit=`, and returns a new iterator over a range of the store
 NO_DEFAULT: Any = object()
 is_lock = re.compile(WAITERS + rb"[0-9a-f]{16}\Z").search
 
@@ -70,8 +73,8 @@ class View(Generic[T]):
             "end": self._key(end) if end else None,
         }
 
-    def _reader(self, part: str, of: dict[str, Any], limit: int | None, reverse: bool) -> Reader:
-        return partial(getattr(self._store, part), **of, limit=limit, reverse=reverse)
+    def _reader(self, part: str, of: dict[str, Any], reverse: bool) -> Reader:
+        return partial(getattr(self._store, part), **of, reverse=reverse)
 
     def _watched(self, key: str | None, prefix: str | None) -> dict[str, Any]:
         if key is None:
@@ -131,43 +134,36 @@ class TypedBase(View[T], MutableMapping[str, T]):
     def __len__(self) -> int:
         return int(self.count())
 
-    def _convert_keys(self, read: Reader) -> RangeIterator[str]:
-        def has(name: object) -> bool:
-            if not isinstance(name, str) or is_lock(key := self._key(name).encode()):
-                return False
-            if isinstance(keys, KeysView):  # of a Store, which needs no scan
-                return key in keys
-            with closing(read()) as again:
-                return key in again
+    def _convert_keys(self, read: Reader, limit: int | None) -> RangeIterator[str]:
+        return ConvertedKeys(self, read, limit)
 
-        keys = read()
-        return Converted(self._name, keys, filterfalse(is_lock, keys), has)
-
-    def _convert_pairs(self, convert: Callable[[Any], R], read: Reader) -> RangeIterator[R]:
-        def has(item: object) -> bool:
-            with closing(self._convert_pairs(convert, read)) as again:
-                return any(each == item for each in again)
-
-        pairs = read()
-        return Converted(convert, pairs, (pair for pair in pairs if not is_lock(pair[0])), has)
+    def _convert_pairs(
+        self, convert: Callable[[Any], R], read: Reader, limit: int | None
+    ) -> RangeIterator[R]:
+        return Converted(convert, read, limit, is_lock_row)
 
 
 class Converted(RangeIterator[T]):
-    """The converted `rows`, which are those of `source` without the keys of locks.
-
-    `has` answers `in` without consuming them, as callers expect of a mapping's views.
-    """
+    """A range of keys or pairs, converted and without the rows that `skip` accepts."""
 
     def __init__(
         self,
         convert: Callable[[Any], T],
-        source: RangeIterator[Any],
-        rows: Iterator[Any],
-        has: Callable[[object], bool],
+        read: Reader,
+        limit: int | None,
+        skip: Callable[[Any], Any],
     ) -> None:
-        self._source, self._first = source, list(islice(rows, 1))
-        self._is_empty, self._has = not self._first, has
-        self._iterator = map(convert, chain(self._first, rows))
+        self._convert, self._arguments = convert, (read, limit, skip)
+        rows = self._source = read(limit=(short := short_limit(limit)))
+        if short is not None:
+            rows = run_blocking(fill_up(rows, read, short))
+        self._rest: Iterator[Any] = filterfalse(skip, rows)
+        if limit is not None:
+            self._rest = compress(self._rest, repeat(True, min(limit, sys.maxsize)))
+        self._ahead = list(islice(self._rest, 1))
+        self._is_empty, self._unread = not self._ahead, iter(self._ahead)
+        self._iterator = map(convert, chain(self._unread, self._rest))
+        self._whole: list[Any] | None = None  # all rows, once `in` has read them
 
     def __iter__(self) -> Iterator[T]:
         return self._iterator
@@ -176,40 +172,99 @@ class Converted(RangeIterator[T]):
         return next(self._iterator)
 
     def __contains__(self, item: object) -> bool:
-        return self._has(item)
+        return any(self._convert(row) == item for row in self._all_rows())
+
+    def _all_rows(self) -> list[Any]:
+        if self._whole is None:
+            has_begun = length_hint(self._unread) != 1 and not self._is_empty
+            of = Converted(self._convert, *self._arguments) if has_begun else self
+            of._ahead += of._rest
+            self._whole = of._ahead
+        return self._whole
 
     def __bool__(self) -> bool:
         return not self._is_empty
 
     def close(self) -> None:
-        self._first.clear()
         self._source.close()
+        self._ahead.clear()
+        self._whole = []
+        deque(self._rest, 0)  # discards the rows of `fill_up`
+
+
+class ConvertedKeys(Converted[str]):
+    """The keys of a range. Those of a Store need no scan for `in`."""
+
+    def __init__(self, view: View[Any], read: Reader, limit: int | None) -> None:
+        super().__init__(view._name, read, limit, is_lock)
+        self._view, self._can_look_up = view, limit is None and isinstance(self._source, KeysView)
+
+    def __contains__(self, name: object) -> bool:
+        if not isinstance(name, str) or is_lock(key := self._view._key(name).encode()):
+            return False
+        return key in (self._source if self._can_look_up else self._all_rows())
 
 
 class AsyncTypedBase(View[T]):
     """The iterators of AsyncTyped."""
 
-    def _convert_keys(self, read: Reader) -> AsyncRangeIterator[str]:
-        return AsyncConverted(self._name, read())
+    def _convert_keys(self, read: Reader, limit: int | None) -> AsyncRangeIterator[str]:
+        return AsyncConverted(self._name, read, limit)
 
-    def _convert_pairs(self, convert: Callable[[Any], R], read: Reader) -> AsyncRangeIterator[R]:
-        return AsyncConverted(convert, read())
+    def _convert_pairs(
+        self, convert: Callable[[Any], R], read: Reader, limit: int | None
+    ) -> AsyncRangeIterator[R]:
+        return AsyncConverted(convert, read, limit)
 
 
 class AsyncConverted(AsyncRangeIterator[T]):
     """A range of keys or pairs, converted and without the keys of locks."""
 
-    def __init__(self, convert: Callable[[Any], T], rows: AsyncRangeIterator[Any]) -> None:
-        self._convert, self._rows = convert, rows
+    def __init__(self, convert: Callable[[Any], T], read: Reader, limit: int | None) -> None:
+        self._convert, self._read, self._short = convert, read, short_limit(limit)
+        self._rows, self._left = read(limit=self._short), sys.maxsize if limit is None else limit
+        self._filled: Iterator[Any] | None = None
+        self._is_filling = False
 
     async def __anext__(self) -> T:
-        while True:
-            row = await anext(self._rows)
-            if not is_lock(row if isinstance(row, bytes) else row[0]):
+        while self._left:
+            row = await (anext(self._rows) if self._short is None else self._next_of(self._short))
+            if self._left and not is_lock_row(row):
+                self._left -= 1
                 return self._convert(row)
+        await self.aclose()
+        raise StopAsyncIteration
+
+    async def _next_of(self, limit: int) -> Any:
+        if self._filled is None:
+            rows = self._read(limit=limit) if self._is_filling else self._rows
+            self._is_filling = True  # another task, or a retry, needs rows of its own
+            filled = iter(await fill_up(rows, self._read, limit))
+            self._filled = self._filled or filled
+        for row in self._filled:
+            return row
+        raise StopAsyncIteration
 
     async def aclose(self) -> None:
+        self._left = 0
         await self._rows.aclose()
+
+
+def is_lock_row(row: bytes | tuple[bytes, bytes]) -> object:
+    return is_lock(row[0] if isinstance(row, tuple) else row)
+
+
+def short_limit(limit: int | None) -> int | None:
+    """Return the limit for the store, which counts locks. A long range is cut off here instead."""
+    return None if isinstance(limit, int) and limit > PAGE_ITEMS else limit
+
+
+async def fill_up(first: Any, read: Reader, limit: int) -> list[Any]:
+    """Return the rows of `first`, or of a longer read if locks took up a part of its limit."""
+    rows, asked = list(await resolve(first)), limit
+    while len(rows) == asked and asked - (locks := len([*filter(is_lock_row, rows)])) < limit:
+        rows = list(await resolve(read(limit=(asked := limit + 2 * locks))))
+    return rows
 
 
 class TransactionView(Generic[T]):

@@ -130,8 +130,8 @@ class Typed(TypedBase[T]):
 
         After a DecodeError, the iterator continues with the next key.
         """
-        read = self._reader("items", self._range(prefix, start, end), limit, reverse)
-        return self._convert_pairs(self._item, read)
+        read = self._reader("items", self._range(prefix, start, end), reverse)
+        return self._convert_pairs(self._item, read, limit)
 
     def keys(  # type: ignore[override,unused-ignore]
         self,
@@ -143,8 +143,8 @@ class Typed(TypedBase[T]):
         reverse: bool = False,
     ) -> RangeIterator[str]:
         """Return the keys of a range, in order."""
-        read = self._reader("keys", self._range(prefix, start, end), limit, reverse)
-        return self._convert_keys(read)
+        read = self._reader("keys", self._range(prefix, start, end), reverse)
+        return self._convert_keys(read, limit)
 
     def values(  # type: ignore[override,unused-ignore]
         self,
@@ -156,8 +156,8 @@ class Typed(TypedBase[T]):
         reverse: bool = False,
     ) -> RangeIterator[T]:
         """Return the values of a range, in key order."""
-        read = self._reader("items", self._range(prefix, start, end), limit, reverse)
-        return self._convert_pairs(lambda item: self._item(item)[1], read)
+        read = self._reader("items", self._range(prefix, start, end), reverse)
+        return self._convert_pairs(lambda item: self._item(item)[1], read, limit)
 
     def count(self, prefix: str = "", start: str = "", *, end: str | None = None) -> int:
         """Return the number of keys in a range, including any keys of locks."""
@@ -198,11 +198,16 @@ class Typed(TypedBase[T]):
     def popitem(self) -> tuple[str, T]:
         """Delete the first key and return it with its value. Raise KeyError if there is none."""
         missing = object()
-        for key in self.keys():
-            value: Any = self.pop(key, missing)
-            if value is not missing:
-                return key, value
-        raise KeyError("the view is empty")
+        tried: list[str] = []
+        while True:
+            before, tried = tried, []
+            for key in self.keys():
+                value: Any = self.pop(key, missing)
+                if value is not missing:
+                    return key, value
+                tried.append(key)
+            if tried == before:  # otherwise others took those keys, and may have added more
+                raise KeyError("the view is empty")
 
     def setdefault(self, key: str, default: T) -> T:
         """Return the key's value, after atomically setting it to `default` if it has none."""

@@ -149,7 +149,8 @@ class Rows(Generic[T]):
         self.has_items = False  # known once `ready` is true
         self.revision = 0  # known once the stream is complete
         self._aborted = ""  # why the node ended the stream early
-        self.fileno = stream.fileno
+        self.fileno, self.put_back = stream.fileno, self._items.extend
+        self.has_pairs = decode is _pair
 
     def ready(self) -> bool:
         """Return whether `next` can be called. If not, wait until `fileno` is readable."""
@@ -176,18 +177,21 @@ class Rows(Generic[T]):
             self._stream.close()
         return True
 
+    def is_exhausted(self) -> bool:
+        return self._complete and not self._items
+
     def _parse(self, part: bytes) -> None:
         first, *lines = part.split(b"\n")
         self._partial.append(first)
         for line in lines:
             self._parse_line(b"".join(self._partial))
             self._partial = [line]
-        self.has_items |= bool(self._items)
 
     def _parse_line(self, line: bytes) -> None:
         data = json.loads(line)
         if "key" in data or "key_base64" in data:
             self._items.append(self._decode(data))
+            self.has_items = True
         elif "code" in data:  # the node no longer keeps this revision
             self._aborted = str(data.get("detail", data["code"])).partition(". ")[0]
         else:
