@@ -119,7 +119,9 @@ class Changes(BaseBatch):
         self._open = False
         if failed or not self._operations:
             return None
-        return txn.batch(self._operations, self._if_revisions, self._fence)
+        request = txn.batch(self._operations, self._if_revisions, self._fence)
+        self._if_revisions = dict(self._if_revisions or {})  # the caller may change its own
+        return request
 
     def _finish(self, outcome: Outcome) -> None:
         txn.check(outcome, self._if_revisions)
