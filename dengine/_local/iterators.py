@@ -31,7 +31,7 @@ class EngineRangeIterator(AsyncRangeIterator[T]):
 
     async def __anext__(self) -> T:
         while not self._buffer:
-            if not await self._fill():
+            if not await self._fill() and not self._buffer:  # another task may have filled it
                 raise StopAsyncIteration
         return self._buffer.popleft()
 

@@ -85,9 +85,12 @@ class RemoteScan(Iterator[Any]):
     def take(self, limit: int, max_bytes: int) -> Any:
         if self._pin is None:
             return []
-        return self._pin.read(
-            "page", self._range, self._part, limit, max_bytes, convert=self._advance
-        )
+        page = self._pin.read("page", self._range, self._part, limit, max_bytes)
+        return self._advance(page) if isinstance(page, list) else self._await_page(page)
+
+    async def _await_page(self, page: Any) -> list[Any]:
+        """Advance in the caller's task, so that cancelling it skips no page."""
+        return self._advance(await page)
 
     def _advance(self, page: list[Any]) -> list[Any]:
         items, self._bound, ended = page

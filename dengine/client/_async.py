@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
@@ -30,7 +29,7 @@ from dengine.client._coroutines import Coroutines
 from dengine.client._retry import MAX_TIMEOUT_S, Steps, decode
 from dengine.client._short_path import FirstAttempt
 from dengine.client._wait import wait
-from dengine.errors import Error, OverloadedError
+from dengine.errors import Error, OverloadedError, RequestError
 
 if TYPE_CHECKING:
     pass
@@ -99,8 +98,12 @@ class AsyncClient(BaseClient, Coroutines):
     async def _limits(self, timeout: float | None) -> Limits:
         """Return the nodes' cached size limits. Errors are left for the write to report."""
         if monotonic() >= self._limits_expire:
-            with contextlib.suppress(Error):
+            try:
                 self._known_limits = await self._request(LIMITS, min(self._seconds(timeout), 1.0))
+            except RequestError:  # an older node without /limits
+                pass
+            except Error:  # the next batch asks again
+                return self._known_limits
             self._limits_expire = monotonic() + LIMITS_CACHE_S
         return self._known_limits
 
@@ -199,13 +202,16 @@ class AsyncItems(AsyncRangeIterator[T]):
     def __init__(self, send: Callable[[], Awaitable[Rows[T]]], timeout: float) -> None:
         self._request, self._timeout = send, timeout
         self._rows: Rows[T] | None = None
+        self._lock = asyncio.Lock()  # tasks may share the iterator, but only one can wait for data
 
     async def __anext__(self) -> T:
-        if self._rows is None:
-            self._rows = await self._request()
-        while not self._rows.ready():
-            if not await readable(self._rows.fileno(), self._timeout):
-                raise self._rows.fail(f"no response for {self._timeout:g} s")
+        if self._rows is None or self._lock.locked() or not self._rows.ready():
+            async with self._lock:
+                if self._rows is None:
+                    self._rows = await self._request()
+                while not self._rows.ready():
+                    if not await readable(self._rows.fileno(), self._timeout):
+                        raise self._rows.fail(f"no response for {self._timeout:g} s")
         for item in self._rows:
             return item
         raise StopAsyncIteration
@@ -217,8 +223,9 @@ class AsyncItems(AsyncRangeIterator[T]):
 
     async def aclose(self) -> None:
         """End the iteration and release the connection."""
-        if self._rows is not None:
-            self._rows.close()
+        async with self._lock:
+            if self._rows is not None:
+                self._rows.close()
 
 
 class AsyncClientWatch(BaseClientWatch, AsyncWatch):

@@ -234,3 +234,34 @@ def test_invalid_arguments() -> None:
         AsyncClient("a:1", max_calls=0)
     with pytest.raises(ValueError, match="must be a number"):
         run(AsyncClient("a:1").get("k", timeout=float("nan")))
+
+
+def test_tasks_that_share_a_range_get_each_key_once(peer: Peer) -> None:
+    peer.store = {b"%d" % n: (b"", 1) for n in range(9)}
+
+    async def main() -> None:
+        async with AsyncClient(peer.url) as client:
+            keys = client.keys()
+            found = await asyncio.gather(*(anext(keys) for _ in range(4)))
+            assert sorted(found + await keys) == [*peer.store]
+            assert len(peer.requests) == 1
+
+    run(main())
+
+
+def test_an_outage_does_not_limit_later_batches(peer: Peer) -> None:
+    def limits(handler: Handler) -> bool:
+        handler.answer(200, b'{"value_bytes":9e6,"body_bytes":9e6,"level":4}', Dengine_Revision="1")
+        return True
+
+    async def main() -> None:
+        async with AsyncClient(peer.url) as client:
+            peer.fail = drop
+            async with client.batch(timeout=0.05):
+                pass
+            peer.fail = limits
+            batch = await client.batch().__aenter__()
+            batch["large"] = bytes(2 << 20)
+            assert len(batch) == 1
+
+    run(main())

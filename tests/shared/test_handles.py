@@ -354,3 +354,28 @@ def test_command_returns_a_result_that_is_too_large_to_keep_for_retries(path):
         assert len(store.machine("ledger").statement(20 << 20)) == 20 << 20
         with pytest.raises(TooLong):
             store.machine("ledger").statement(1 << 40)
+
+
+def test_an_async_range_continues_after_a_cancelled_wait(tmp_path):
+    names = [b"%04d" % n for n in range(2500)]
+
+    async def main() -> None:
+        async with dengine.connect_async(tmp_path) as db:
+            async with db.batch() as batch:
+                for name in names:
+                    batch[name] = ""
+            for turns in range(1, 8):
+                keys = db.keys()
+                found = [await anext(keys) for _ in range(1000)]
+                waiting = asyncio.ensure_future(anext(keys))
+                for _ in range(turns):
+                    await asyncio.sleep(0)
+                    db.status()  # blocks until the node has responded
+                if not waiting.cancel():
+                    found.append(waiting.result())
+                await asyncio.wait([waiting])
+                assert len(found + await keys) == len(names)
+            keys = db.keys(limit=2)
+            assert sorted(await asyncio.gather(anext(keys), anext(keys))) == names[:2]
+
+    asyncio.run(main())
