@@ -7,6 +7,7 @@ keys again and reports the difference as one event. Its owner supplies the read 
 from __future__ import annotations
 
 import logging
+import os
 import threading
 import weakref
 from abc import abstractmethod
@@ -222,6 +223,7 @@ class Mirror(BaseMirror):
             raise errors.RequestError(NOT_AWAITED)
         super().__init__(on_change)
         self._change = threading.Condition()
+        self._pid = os.getpid()  # after a fork by uWSGI, the thread still seems to be alive
         self._begin(read())
         self._watch = watch(self.revision)
         reference = weakref.ref(self) if on_change is None else lambda: self
@@ -255,11 +257,13 @@ class Mirror(BaseMirror):
             self._change.notify_all()
 
     def _is_running(self) -> bool:
-        return self._thread.is_alive() or self._error is not None
+        return self._pid == os.getpid()
 
     def close(self) -> None:
         """Stop updating the mirror. Later reads raise ClosedError."""
         self._end(errors.ClosedError(CLOSED))
+        if not self._is_running():
+            return
         self._watch.close()
         if self._thread.is_alive() and self._thread is not threading.current_thread():
             self._thread.join()

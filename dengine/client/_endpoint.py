@@ -67,7 +67,11 @@ class Address:
                 return None
             try:
                 self.busy.add(connection)
-                if monotonic() - connection.used <= MAX_IDLE_S and not is_readable(connection.fd):
+                if (
+                    connection.process == os.getpid()  # uWSGI forks without telling Python
+                    and monotonic() - connection.used <= MAX_IDLE_S
+                    and not is_readable(connection.fd)
+                ):
                     return connection
             except BaseException:  # with gevent, even this check can be interrupted
                 self.abort(connection)

@@ -65,6 +65,7 @@ class DengineJobStore(Backend, BaseJobStore):
 
     def start(self, scheduler: Any, alias: str) -> None:
         super().start(scheduler, alias)
+        self._process = os.getpid()  # after a fork by uWSGI, threads still seem to be alive
         monkey = sys.modules.get("gevent.monkey")
         self._uses_gevent = monkey is not None and monkey.is_module_patched("threading")
 
@@ -120,7 +121,9 @@ class DengineJobStore(Backend, BaseJobStore):
         """A leader without its thread would run no job, and let no other scheduler run any."""
         # A greenlet may survive a fork, although it is then reported as dead.
         thread = None if self._uses_gevent else getattr(scheduler, "_thread", None)
-        if thread and thread.ident and not thread.is_alive() and scheduler.running:
+        if not (thread and thread.ident):
+            return
+        if (not thread.is_alive() or self._process != os.getpid()) and scheduler.running:
             raise RuntimeError(
                 "the scheduler's thread has ended or belongs to the parent process; "
                 "in a worker, start the scheduler after the fork"

@@ -7,6 +7,7 @@ CACHES = {"default": {"BACKEND": "dengine.contrib.django.DengineCache", "LOCATIO
 from __future__ import annotations
 
 import logging
+import os
 import pickle
 import threading
 import time
@@ -40,7 +41,8 @@ PICKLE = Codec(partial(pickle.dumps, protocol=5), pickle.loads)
 TIMEOUT_S = 1  # of a cluster's client with IGNORE_EXCEPTIONS; enough for a normal election
 PROBE_S = 0.1
 T = TypeVar("T")
-_probes: dict[Url, threading.Thread] = {}  # each runs for as long as its store is unavailable
+# Process IDs and threads. Each runs for as long as its store is unavailable.
+_probes: dict[Url, tuple[int, threading.Thread]] = {}
 
 
 class DengineCache(CacheBackend, BaseCache):
@@ -81,9 +83,10 @@ class DengineCache(CacheBackend, BaseCache):
         except (UnavailableError, FatalError) as error:
             if not is_down(self.url):
                 log.warning("bypassing the cache until its store is available: %s", error)
-                _probes[self.url] = probe = threading.Thread(
+                probe = threading.Thread(
                     target=self._wait_for_store, name="dengine-cache-probe", daemon=True
                 )
+                _probes[self.url] = os.getpid(), probe
                 probe.start()
         return result
 
@@ -183,4 +186,7 @@ class DengineCache(CacheBackend, BaseCache):
 
 def is_down(url: Url) -> bool:
     """A forked child has no probe, and finds out for itself."""
-    return url in _probes and _probes[url].is_alive()
+    if url not in _probes:
+        return False
+    process, probe = _probes[url]
+    return probe.is_alive() and process == os.getpid()

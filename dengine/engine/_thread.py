@@ -23,6 +23,7 @@ from dengine._node.join import cluster_to_join
 from dengine._node.node import Machines, Node
 from dengine._system import logs
 from dengine._system.exit_hooks import after_exit_handlers
+from dengine._system.fork_hooks import call_to_leave_parent
 from dengine._system.stdio import hold
 from dengine.errors import CLOSED, ClosedError, ConfigError, LockedError
 
@@ -89,7 +90,7 @@ class EngineThread:
                 "use dengine.open or a Client"
             )
         hold()
-        self._started = True
+        self._started, self._process = True, os.getpid()
         _running.add(self)
         if own_thread:
             thread = threading.Thread(
@@ -110,7 +111,10 @@ class EngineThread:
     def _run(self) -> None:
         """The body of the node's own thread."""
         try:
-            uvloop.run(self._run_node(own=True))
+            with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+                runner.run(self._run_node(own=True))
+        except Exception as error:  # such as too many open files for a new loop
+            _resolve(self._ended if self._ready.done() else self._ready, error)
         finally:
             self._mark_ended()
 
@@ -201,6 +205,7 @@ class EngineThread:
     # ----------------------------------------------------------------------------------- shutdown
     async def close(self) -> None:
         """Stop the node and wait for it to end. Idempotent."""
+        self.leave_parent()
         if self.forked:
             return
         self.request_stop()
@@ -222,6 +227,7 @@ class EngineThread:
 
     def forget(self) -> None:
         """Stop the node because its Engine was garbage collected."""
+        self.leave_parent()
         if self in _running and not self.closed:
             self.request_stop()
             if self._is_loop_stopped():
@@ -253,11 +259,15 @@ class EngineThread:
         if not self._ended.done():
             self._abandon()
 
-    def after_fork(self) -> None:
-        """Detach from the node in a forked child."""
+    def leave_parent(self) -> None:
+        """Detach from the node if this is a forked child."""
+        if self not in _running or self._process == os.getpid():
+            return
         self.closed = self.forked = True
         self._on_ended()
+        _running.discard(self)
         if self.node is not None:
+            self.node.directory.forked()
             self.node.detach()
         if self._health_server is not None:
             self._health_server.detach()
@@ -291,14 +301,14 @@ def _resolve(promise: Promise, error: BaseException | None) -> None:
 
 def _after_fork() -> None:
     for thread in list(_running):
-        thread.after_fork()
-    _running.clear()
+        thread.leave_parent()
 
 
 def _at_exit() -> None:
+    _after_fork()
     for thread in list(_running):
         thread.close_at_exit()
 
 
-os.register_at_fork(after_in_child=_after_fork)
+call_to_leave_parent(_after_fork)
 after_exit_handlers(_at_exit)

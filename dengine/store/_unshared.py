@@ -28,6 +28,7 @@ from dengine._recipes.leases import Renewer
 from dengine._recipes.locks import QueuePosition
 from dengine._system.dirlock import LockTimeout
 from dengine._system.exit_hooks import after_exit_handlers
+from dengine._system.fork_hooks import call_to_leave_parent
 from dengine.errors import (
     Error,
     LockedError,
@@ -63,6 +64,7 @@ class Store(LocalStore, BaseStore):
 
     _directory: Directory
     _closed: bool
+    _process: int
     _warned = False
     _waits_for_nodes = False  # so a lock's timeout need not limit its requests
     _ticker: Ticker | None  # the most recently started ticker
@@ -105,7 +107,7 @@ class Store(LocalStore, BaseStore):
                 runner.close()
             control.close(driver)
             raise
-        self._closed = False
+        self._process, self._closed = os.getpid(), False
         self._renewer = Renewer()
         self._runner = runner
         _open.add(self)
@@ -198,6 +200,7 @@ class Store(LocalStore, BaseStore):
 
     def close(self) -> None:
         """Sync pending writes and close the store. Idempotent."""
+        self._leave_parent()
         if self._closed:
             return
         self._closed = True
@@ -213,11 +216,15 @@ class Store(LocalStore, BaseStore):
         finally:
             self._directory.close()
 
-    def _forked(self) -> None:
+    def _leave_parent(self) -> None:
+        if self._process == os.getpid():
+            return
         self._closed = True
         if self._runner is not None:
             self._runner.runner.context.stopped = True
         self._after_fork()
+        self._directory.forked()
+        _open.discard(self)
 
     def __del__(self) -> None:
         if getattr(self, "_closed", True) is False:
@@ -253,8 +260,7 @@ def open_unshared(
 
 def _after_fork() -> None:
     for store in list(_open):
-        store._forked()
-    _open.clear()
+        store._leave_parent()
 
 
 def _at_exit() -> None:
@@ -263,5 +269,5 @@ def _at_exit() -> None:
             store.close()
 
 
-os.register_at_fork(after_in_child=_after_fork)
+call_to_leave_parent(_after_fork)
 after_exit_handlers(_at_exit)

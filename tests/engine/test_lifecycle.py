@@ -457,3 +457,22 @@ del e, f
         (tmp_path / loop).mkdir()
         assert finish(child(code, tmp_path / loop, loop)) == (0, "", "")
         dengine.open(tmp_path / loop, lock_timeout=0).close()
+
+
+def test_start_fails_if_no_event_loop_can_be_created(tmp_path: Path) -> None:
+    program = """
+import asyncio, resource, sys, dengine, uvloop
+
+async def main():
+    engine = dengine.Engine.open(sys.argv[1])
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (3, limits[1]))
+    try:
+        await asyncio.wait_for(engine.start(), 5)
+    except OSError as error:
+        print(error.strerror)
+    resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+
+uvloop.run(main())
+"""
+    assert finish(child(program, tmp_path))[:2] == (0, "Too many open files\n")

@@ -22,6 +22,7 @@ from dengine._core.calls.future import run_callbacks
 from dengine._core.calls.writes import txn_result
 from dengine._model.outcomes import conflict, failure, names_by_status
 from dengine._model.types import Entry
+from dengine._system.fork_hooks import leave_parent
 from dengine.errors import ClosedError, Error
 
 from threading import Lock
@@ -240,6 +241,28 @@ cdef class Mailboxes:
         return box
 
 
+cdef extern from "<pthread.h>" nogil:
+    int pthread_atfork(void *prepare, void *parent, void (*child)() noexcept nogil)
+
+cdef bint has_forked = False    # since the last call; uWSGI forks without telling Python
+
+
+cdef void mark_forked() noexcept nogil:
+    global has_forked
+    has_forked = True
+
+
+cdef int handle_fork() except -1:
+    global has_forked
+    leave_parent()
+    has_forked = False
+    return 0
+
+
+if pthread_atfork(NULL, NULL, mark_forked):
+    raise MemoryError
+
+
 cdef class EngineBase(WriteCalls):
     """Base class of Engine with its key-value calls, usable from any event loop and thread."""
 
@@ -274,6 +297,8 @@ cdef class EngineBase(WriteCalls):
         return self.usable and self.core.failed is None
 
     cdef int check(self) except -1:
+        if unlikely(has_forked):
+            handle_fork()
         if unlikely(not self.usable or self.core.failed is not None or self.core.kv.torn):
             # While it is open, the store is only torn as a snapshot is loaded in its place.
             raise error_of(self.core, NOT_PROPOSED) if self.is_open else self._closed_error()

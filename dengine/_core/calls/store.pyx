@@ -20,6 +20,7 @@ from dengine._core.calls.writes import txn_result
 from dengine._model.outcomes import conflict, failure, names_by_status
 from dengine._model.types import Entry
 from dengine._system.backend import PORTABLE
+from dengine._system.fork_hooks import leave_parent
 from dengine.errors import ClosedError, NoSpaceError, forked
 
 cdef extern from "system.h" nogil:
@@ -77,6 +78,28 @@ cdef class Call(Waiter):
         if self.sleeping:
             sem_post(&self.wakeup)
         return 0
+
+
+cdef extern from "<pthread.h>" nogil:
+    int pthread_atfork(void *prepare, void *parent, void (*child)() noexcept nogil)
+
+cdef bint has_forked = False    # since the last call; uWSGI forks without telling Python
+
+
+cdef void mark_forked() noexcept nogil:
+    global has_forked
+    has_forked = True
+
+
+cdef int handle_fork() except -1:
+    global has_forked
+    leave_parent()
+    has_forked = False
+    return 0
+
+
+if pthread_atfork(NULL, NULL, mark_forked):
+    raise MemoryError
 
 
 cdef class LocalStore(WriteCalls):
@@ -424,6 +447,8 @@ cdef inline Call next_call(LocalStore store):
 
 
 cdef inline int check_usable(LocalStore store) except -1:
+    if unlikely(has_forked):
+        handle_fork()
     if unlikely(not store.usable or store.core.failed is not None or store.core.kv.torn):
         store.raise_unusable()
     return 0
