@@ -461,12 +461,13 @@ del e, f
 
 def test_start_fails_if_no_event_loop_can_be_created(tmp_path: Path) -> None:
     program = """
-import asyncio, resource, sys, dengine, uvloop
+import asyncio, os, resource, sys, dengine, uvloop
 
 async def main():
     engine = dengine.Engine.open(sys.argv[1])
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (3, limits[1]))
+    os.close(free := os.dup(1))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (free + 1, limits[1]))  # a loop needs several
     try:
         await asyncio.wait_for(engine.start(), 5)
     except OSError as error:
