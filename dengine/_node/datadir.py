@@ -192,11 +192,13 @@ def has_node(directory: str) -> bool:
     return os.path.lexists(os.path.join(directory, "meta"))
 
 
-def read_meta(directory: str) -> dict[str, Any]:
+def read_meta(directory: str | Files) -> dict[str, Any]:
     """Return the fields of a directory's `meta` without locking it, or {} if it is unreadable."""
     with (
         contextlib.suppress(OSError, ValueError),
-        open(os.path.join(directory, "meta"), "rb") as meta,
+        open("meta", "rb", opener=directory.open)
+        if isinstance(directory, Files)
+        else open(os.path.join(directory, "meta"), "rb") as meta,
     ):
         for _ in range(2):  # it has two slots
             fault, fields = slot(meta.read(PAGE))
@@ -376,7 +378,7 @@ class Directory:
         Its log lists no members yet, so it would elect itself and serve next to the real leader.
         Up to 0.3 all incarnations were odd, which leaves only the node's id to tell by.
         """
-        meta = read_meta(self.files.current_path())
+        meta = read_meta(self.files)
         if meta and (meta["incarnation"] % 2 == 0 or meta["node"] != setup.node):
             control.close(driver)
             raise FormatError(
