@@ -3,6 +3,8 @@
 The classes differ only in how they send a command and wait for it. Writes with options become
 transactions, which store/txn_builder encodes. dengine/_api/ documents the public methods.
 """
+cimport cython
+
 from dengine._core.store.batch cimport CREATED, Changes
 from dengine._core.store.command cimport (BATCH, DELETE, DELETE_IF, IS_REVISION, PUT, PUT_IF,
                                           encode_delete, encode_delete_if, encode_put,
@@ -22,8 +24,10 @@ cdef extern from "Python.h":
     ctypedef struct PyTypeObject:
         object (*tp_new)(PyTypeObject *kind, object args, PyObject *named)
     PyTypeObject PyTuple_Type
+    bint PyDict_Next(object d, Py_ssize_t *position, PyObject **key, PyObject **value)
 
 DELETE_CHUNK = 10_000                   # maximum keys that one log entry deletes
+cdef object PUT_NAME = "put"                            # interned, so `is` usually finds it
 cdef object build_txn = txn_builder.build_txn           # saves a lookup per transaction
 
 
@@ -215,46 +219,57 @@ cdef bytes as_bytes(object key):
 
 # -------------------------------------------------------------------------------- transactions
 def txn(compare=(), then=(), otherwise=()):
-    def result(raw):
-        cdef tuple t = <tuple>raw               # indexing a NamedTuple is slow
-        return outcome(t[0], t[1], t[3], then, otherwise)
-
     command = build_txn(compare, then, otherwise)
-    then, otherwise = names_of(then), names_of(otherwise)
-    return make_named_tuple(Write, (command, result))
+    return make_named_tuple(Write, (command, branches_of(then, otherwise)))
 
 
-cdef object names_of(object operations):
-    """Return the name of each operation, or for a nested transaction those of its two branches.
+@cython.final
+@cython.no_gc
+cdef class Branches:
+    """Converts a transaction's results without the caller's lists, which may have changed."""
 
-    The caller may have reused its lists and dicts by the time that the results arrive.
-    """
-    cdef dict operation
-    if not operations:
-        return ()
-    cdef list names = []
-    for operation in operations:
-        for name, fields in operation.items():      # exactly one item
-            names.append((names_of(fields.get("then")), names_of(fields.get("otherwise")))
-                         if name == "txn" else name)
+    cdef list then, otherwise   # each operation's name, or Branches if it is nested; None if empty
+
+    def __call__(self, raw):
+        cdef tuple t = <tuple>raw               # indexing a NamedTuple is slow
+        return self.outcome(t[0], t[1], t[3])
+
+    cdef object outcome(self, bint succeeded, object revision, list results):
+        cdef list names = self.then if succeeded else self.otherwise
+        cdef list found = None if results is None else [] if names is None else names[:]
+        cdef Py_ssize_t i
+        if found:
+            for i, name in enumerate(names):
+                raw = results[i]
+                found[i] = ((<Branches>name).outcome(raw[0], revision, raw[1])
+                            if type(name) is Branches else convert_result(name, raw, revision))
+        return make_named_tuple(Outcome, (succeeded, revision, found))
+
+
+cdef Branches branches_of(object then, object otherwise):
+    cdef Branches branches = Branches.__new__(Branches)
+    branches.then = names_of(then) if then else None
+    branches.otherwise = names_of(otherwise) if otherwise else None
+    return branches
+
+
+cdef list names_of(object operations):
+    cdef list names = list(operations)
+    cdef Py_ssize_t i, position
+    cdef PyObject *name
+    cdef PyObject *fields
+    for i in range(len(names)):
+        operation, position = names[i], 0
+        if not PyDict_Next(operation, &position, &name, &fields):   # much faster than items()
+            raise RequestError("an operation changed while it was read")
+        names[i] = <object>name
+        if <object>name is not PUT_NAME and <object>name == "txn":
+            names[i] = branches_of((<object>fields).get("then"), (<object>fields).get("otherwise"))
     return names
 
 
-cdef object outcome(bint succeeded, object revision, list results, object then, object otherwise):
-    cdef list found = None
-    cdef Py_ssize_t i = 0
-    if results is not None:
-        found = []
-        for name in (then if succeeded else otherwise):
-            found.append(convert_result(name, results[i], revision))
-            i += 1
-    return make_named_tuple(Outcome, (succeeded, revision, found))
-
-
-cdef object convert_result(object name, object raw, object revision):
+cdef object convert_result(str name, object raw, object revision):
     """Convert an operation's raw result to what the method of the same name returns."""
-    if type(name) is tuple:
-        return outcome(raw[0], revision, raw[1], name[0], name[1])
     if name == "put":
         return revision
     if name == "get":

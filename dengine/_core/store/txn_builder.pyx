@@ -3,7 +3,9 @@ from datetime import timedelta
 from reprlib import Repr
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.dict cimport PyDict_Next
 from cpython.long cimport PyLong_AsLongLongAndOverflow, PyLong_CheckExact
+from cpython.object cimport PyObject
 from libc.stdint cimport uint16_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memset
@@ -347,11 +349,14 @@ cdef int read_comparison(TxnBuilder builder, object spec) except -1:
     cdef uint8_t target = 0, relation = EQUAL
     cdef bint ranged = True, bounded = False
     cdef bytes key, end = None, value = None
+    cdef PyObject *given_name
+    cdef PyObject *given_value
+    cdef Py_ssize_t position = 0
     if not isinstance(spec, dict):
         raise RequestError(f"{short_repr(spec)} is not a comparison; use a dict such as "
                            '{"key": "a", "revision": 5}')
-    for given, argument in (<dict>spec).items():
-        name = field_name(given)
+    while PyDict_Next(spec, &position, &given_name, &given_value):
+        name, argument = field_name(<object>given_name), <object>given_value
         if name == "key":
             key_argument = argument
             ranged = False
@@ -392,25 +397,29 @@ cdef int read_comparison(TxnBuilder builder, object spec) except -1:
 
 cdef object parse_relation(str field, dict expected, uint8_t *relation):
     """Parse a dict such as {">": 3}: set `relation`, and return the operand."""
-    cdef object sign, value, known
-    if len(expected) == 1:
-        for sign, value in expected.items():
-            known = RELATIONS.get(sign)
-            if known is not None:
-                relation[0] = known
-                return value
+    cdef PyObject *sign
+    cdef PyObject *value
+    cdef Py_ssize_t position = 0
+    if len(expected) == 1 and PyDict_Next(expected, &position, &sign, &value):
+        name, operand = <object>sign, <object>value
+        if (known := RELATIONS.get(name)) is not None:
+            relation[0] = known
+            return operand
     raise RequestError(f"invalid {field} comparison {short_repr(expected)}; use one of =, !=, > "
                        f'and <, as in {{"{field}": {{">": 3}}}}')
 
 
 cdef int read_operation(TxnBuilder builder, object spec, bint nested) except -1:
-    cdef object name, argument
+    cdef PyObject *key
+    cdef PyObject *value
+    cdef Py_ssize_t position = 0
     if not isinstance(spec, dict) or len(<dict>spec) != 1:
         raise RequestError(f"{short_repr(spec)} is not an operation; use a dict with one of "
                            f"{', '.join(FIELDS)}, "
                            'such as {"get": {"key": "a"}}')
-    for name, argument in (<dict>spec).items():
-        return read_named(builder, field_name(name), argument, nested)
+    PyDict_Next(spec, &position, &key, &value)  # much faster than items()
+    name, argument = <object>key, <object>value
+    return read_named(builder, field_name(name), argument, nested)
 
 
 cdef int read_named(TxnBuilder builder, str name, object argument, bint nested) except -1:
