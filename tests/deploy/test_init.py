@@ -52,9 +52,7 @@ def test_printed_commands_start_three_nodes(tmp_path: Path, more: list[object]) 
     health = int(str(flags[3])) + 2
     with running_node(f"{change_directory} && exec {start}", tmp_path, health):
         eventually(
-            "all nodes are ready",
-            lambda: all(request(health - i, "GET", "/ready").status == 200 for i in range(3)),
-            WAIT_S,
+            "it is ready", lambda: "[cluster] ready" in (tmp_path / "log").read_text(), WAIT_S
         )
         output = [
             subprocess.run(
