@@ -134,3 +134,17 @@ def test_popitem_does_not_call_a_busy_queue_empty(db, typed):
 
     queue.pop = pop_after_another_worker
     assert queue.popitem() in [(b"b", b"2"), ("b", 2)]
+
+
+@pytest.mark.parametrize("db", BLOCKING, indirect=True)
+def test_in_does_not_consume_a_typed_range(db):
+    view = db.typed("n/", int)
+    view.update(a=1, b=2, c=3)
+    for found, (a, b, c) in (
+        (view.keys(end="c"), "abc"),
+        (view.keys(limit=2), "abc"),
+        (view.values(end="c"), (1, 2, 3)),
+        (view.items(end="c"), (("a", 1), ("b", 2), ("c", 3))),
+    ):
+        assert [each in found for each in (c, None, b, a)] == [False, False, True, True]
+        assert (list(found), a in found) == ([a, b], True)

@@ -198,17 +198,3 @@ def test_a_reused_buffer_is_copied(db):
         for chunk in chunks():
             batch[chunk] = memoryview(chunk)
     assert db.get_many(chunks()) == [b"aa", b"bb"]
-
-
-@pytest.mark.parametrize("db", ["Store", "Store-shared", "Client-plain"], indirect=True)
-def test_in_does_not_consume_a_typed_range(db):
-    view = db.typed("n/", int)
-    view.update(a=1, b=2, c=3)
-    for found, (a, b, c) in (
-        (view.keys(end="c"), "abc"),
-        (view.keys(limit=2), "abc"),
-        (view.values(end="c"), (1, 2, 3)),
-        (view.items(end="c"), (("a", 1), ("b", 2), ("c", 3))),
-    ):
-        assert [each in found for each in (c, None, b, a)] == [False, False, True, True]
-        assert (list(found), a in found) == ([a, b], True)
