@@ -2,16 +2,19 @@
 
 import asyncio
 import re
+import socket
+from contextlib import suppress
 
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from dengine._server.http.handler import Request, Response
-from tests.http.harness import Server, serving
+from tests.http.harness import TIMEOUT_S, Server, serving
 from tests.http.vectors import LIMITS, VECTORS
 
 STATUS = re.compile(rb"HTTP/1\.1 (\d{3}) ")
 LONG = re.compile(rb"[^\r\n]{%d}" % LIMITS["max_header_bytes"])
+ASKS_TO_CLOSE = re.compile(rb"(?i)connection:[^\r]*close|HTTP/1\.0")
 PIECES = st.one_of(
     st.sampled_from([data for data, *_ in VECTORS.values()]),
     st.binary(max_size=40),
@@ -43,6 +46,39 @@ async def echo(received: Request) -> Response:
     return Response(received.body, "text/plain")
 
 
+def feed(whole: bytes, cuts: list[int]) -> bytes:
+    """Use a plain socket, since a stream discards what it has received if a reset follows."""
+    received = bytearray()
+    # Only a client that goes on sending after it asked to close may be reset.
+    allowed = [ConnectionError] if ASKS_TO_CLOSE.search(whole) else []
+
+    async def test(server: Server) -> None:
+        server.table["/echo"] = {"GET": echo, "POST": echo}
+        loop = asyncio.get_running_loop()
+        accepted, client = socket.socketpair()
+        client.setblocking(False)
+        server.transports.append((await loop.connect_accepted_socket(server.http, accepted))[0])
+        with client, suppress(*allowed):
+            async with asyncio.timeout(TIMEOUT_S):
+                with suppress(*allowed):
+                    for start, end in zip([0, *cuts], [*cuts, len(whole)], strict=True):
+                        await loop.sock_sendall(client, whole[start:end])
+                        await asyncio.sleep(0)
+                    client.shutdown(socket.SHUT_WR)
+                while part := await loop.sock_recv(client, 65536):
+                    received.extend(part)
+
+    serving(test, **LIMITS)
+    return bytes(received)
+
+
+def test_input_after_connection_close_keeps_the_response() -> None:
+    whole = b"GET /kv/a HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\nGET "
+    for cut in range(len(whole)):
+        for cuts in ([cut], [cut, cut]):
+            assert STATUS.findall(feed(whole, cuts)) == [b"200"], cuts
+
+
 @settings(max_examples=300, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.lists(PIECES, max_size=12), st.data())
 def test_arbitrary_input_is_handled_however_it_is_split(
@@ -50,22 +86,7 @@ def test_arbitrary_input_is_handled_however_it_is_split(
 ) -> None:
     whole = b"".join(pieces)
     cuts = data.draw(st.lists(st.integers(0, len(whole)), max_size=6).map(sorted))
-    responses = []
-
-    def feed(bounds: list[int]) -> None:
-        async def test(server: Server) -> None:
-            server.table["/echo"] = {"GET": echo, "POST": echo}
-            async with server.client() as client:
-                for start, end in zip([0, *bounds], [*bounds, len(whole)], strict=True):
-                    client.send(whole[start:end])
-                    await asyncio.sleep(0)
-                client.writer.write_eof()
-                responses.append(re.sub(rb"Date: [^\r]*", b"", await client.read_to_end()))
-
-        serving(test, **LIMITS)
-
-    feed([])
-    feed(cuts)
+    responses = [feed(whole, []), feed(whole, cuts)]
     assert all(int(status) < 500 for response in responses for status in STATUS.findall(response))
     if LONG.search(whole):  # detecting an overlong line depends on the split
         return
