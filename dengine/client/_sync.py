@@ -222,11 +222,11 @@ class Items(RangeIterator[T]):
         return self._rows.has_items
 
     def __contains__(self, item: Any) -> bool:
-        if not self._rows.has_pairs:
-            item = as_bytes(item)
-        elif isinstance(item, tuple) and len(item) == 2:
-            item = as_bytes(item[0]), as_bytes(item[1])
-        else:
+        if self._rows.has_pairs and not (isinstance(item, tuple) and len(item) == 2):
+            return False
+        try:
+            item = tuple(map(as_bytes, item)) if self._rows.has_pairs else as_bytes(item)
+        except (TypeError, ValueError):  # it cannot be a key or value
             return False
         with self._lock:
             if self._members is None:

@@ -44,8 +44,13 @@ def test_in_searches_the_snapshot_and_consumes_nothing(db):
         assert old not in found
     for found in db.keys(limit=2), view.keys(limit=2):
         assert [next(found) in found, "z" in found, len(list(found))] == [1, 0, 1]
-    with pytest.raises(TypeError):
-        assert 1 in db.keys("a")
+    keys = db.keys("a")
+    if isinstance(db, dengine.Client):  # as in 0.3
+        assert 1 not in keys
+    else:
+        with pytest.raises(TypeError):
+            assert 1 in keys
+    keys.close()
 
 
 @pytest.mark.parametrize("db", BLOCKING + ASYNC, indirect=True)

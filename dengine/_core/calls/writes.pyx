@@ -239,6 +239,8 @@ cdef class Branches:
         cdef list found = None if results is None else [] if names is None else names[:]
         cdef Py_ssize_t i
         if found:
+            if len(names) > len(results):
+                raise RuntimeError("the transaction ran, but its list changed while it was encoded")
             for i, name in enumerate(names):
                 raw = results[i]
                 found[i] = ((<Branches>name).outcome(raw[0], revision, raw[1])
