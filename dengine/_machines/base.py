@@ -71,6 +71,7 @@ class Attachment:
     """dengine's data about a machine, stored separately because the user owns all attributes."""
 
     initial: bytes  # the state before the first command
+    names: frozenset[str]  # of its attributes
     context: CommandContext | None = None
 
 
@@ -80,7 +81,7 @@ attachments: dict[int, Attachment] = {}  # keyed by id(), as machines need not b
 def attachment(machine: Machine) -> Attachment:
     """Return the machine's attachment. The first call saves its initial state."""
     if id(machine) not in attachments:
-        attachments[id(machine)] = Attachment(machine.save())
+        attachments[id(machine)] = Attachment(machine.save(), frozenset(vars(machine)))
         weakref.finalize(machine, attachments.pop, id(machine)).atexit = False
     return attachments[id(machine)]
 
@@ -127,16 +128,17 @@ class Machine:
         The default handles attributes that are plain data. For anything else, override both `save`
         and `load`. Equal states must produce equal bytes, so sort unordered collections like sets.
         """
-        return serialization.dumps(vars(self))
+        known = attachments.get(id(self))
+        return serialization.dumps(vars(self), known.names if known else frozenset())
 
     def load(self, data: bytes) -> None:
         """Replace the state with `data`, as returned by `save`.
 
-        By default, attributes that `data` lacks are reset to their initial values.
+        By default, attributes that the class has gained since then get their initial values.
         """
-        initial = attachment(self).initial if id(self) in attachments else data
+        initial = attachment(self).initial if id(self) in attachments else b""
         vars(self).clear()
-        vars(self).update(serialization.loads(initial), **serialization.loads(data))
+        vars(self).update(serialization.loads(data, initial))
 
 
 class Call(Protocol[P, T_co]):
@@ -510,9 +512,14 @@ def has_initializer(kind: Any) -> bool:
 
 
 def undo_initializers(value: Any, data: Any) -> None:
-    """Restore the fields that initializers changed while `value` was decoded from plain `data`."""
+    """Restore the fields that initializers changed while `value` was decoded from plain `data`.
+
+    Raise ValidationError for a change that cannot be undone, as in a set or a generic field.
+    """
     kind: Any = type(value)
     if (names := field_names(kind)) is None:
+        if is_altered(value, data):
+            raise msgspec.ValidationError
         if isinstance(value, dict) and isinstance(data, dict):
             parts = [*map(data.get, value)] if value.keys() <= data.keys() else [*data.values()]
             value, data = [*value.values()], parts
@@ -535,6 +542,22 @@ def undo_initializers(value: Any, data: Any) -> None:
                     value, name, msgspec.convert(part, hint, str_keys=True, dec_hook=decode_model)
                 )
         undo_initializers(getattr(value, name, None), part)
+
+
+def is_altered(value: Any, data: Any) -> bool:
+    """Return whether a scalar, the length of a list, or the keys of a set or dict have changed."""
+    if isinstance(value, (set, frozenset, dict)):
+        return any(map(changes_when_decoded, value))
+    if type(value) is type(data) is list:
+        return len(value) != len(data)
+    return type(value) is type(data) and type(data) in ATOMS and repr(value) != repr(data)
+
+
+def changes_when_decoded(key: Any) -> bool:
+    if field_names(key.__class__) is None:
+        return isinstance(key, (tuple, frozenset)) and any(map(changes_when_decoded, key))
+    again = msgspec.convert(builtins(key), type(key), str_keys=True, dec_hook=decode_model)
+    return bool(again != key and builtins(again) != builtins(key))
 
 
 def by_field(kind: Any, names: tuple[str, ...], data: Any) -> dict[str, Any]:

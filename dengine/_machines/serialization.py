@@ -31,6 +31,8 @@ log = logging.getLogger("dengine.machines")
 
 PROTOCOL = 5
 DIGEST = 8  # size of the leading hash, which is equal for equal data even if the pickles differ
+UNSET = "-"  # among a record's fields: the names of those that must not get a default
+DELETED = b"\0deleted"  # precedes the second pickle, since a subclass may append data of its own
 PLAIN = frozenset(
     (
         type(None),
@@ -93,7 +95,8 @@ def record(kind: Any, values: dict[str, Any]) -> Any:
     """
     names, private = field_names(kind) or (), getattr(kind, "__private_attributes__", {})
     known = values | (values[""][2] or {}) if private else values
-    new = [name for name in (*names, *private) if name not in known]
+    unset = values.get(UNSET, ())
+    new = [name for name in (*names, *private) if name not in known and name not in unset]
     if not new or dataclasses.is_dataclass(kind):
         return restore(kind, values)
     Copier(out := io.BytesIO(), PROTOCOL).dump(values)
@@ -137,10 +140,14 @@ def restore(kind: Any, values: dict[str, Any]) -> Any:
     names = field_names(kind)
     if names is None:
         raise TypeError(f"{kind} has no fields")
-    if is_model(kind):
-        return model_from(kind, values)
+    values = dict(values)
+    unset = [name for name in values.pop(UNSET, ()) if name in names and name not in values]
+    values |= dict.fromkeys(unset)
     build = dataclass_from if dataclasses.is_dataclass(kind) else struct_or_tuple_from
-    return build(kind, names, dict(values))
+    instance = model_from(kind, values) if is_model(kind) else build(kind, names, values)
+    for name in unset:
+        (delattr if issubclass(kind, msgspec.Struct) else object.__delattr__)(instance, name)
+    return instance
 
 
 def dataclass_from(kind: Any, names: tuple[str, ...], values: dict[str, Any]) -> Any:
@@ -225,6 +232,15 @@ def without_post_init(kind: Any) -> Any:
     return type(kind)(kind.__name__, (kind,), {"__post_init__": lambda _: None})
 
 
+def is_filled_in(value: Any, name: str) -> bool:
+    """Return whether loading would give this field a value if none was saved."""
+    if not dataclasses.is_dataclass(value):
+        return True
+    each = value.__dataclass_fields__[name]
+    has_default = callable(each.default_factory) or each.default is not dataclasses.MISSING
+    return has_default and name not in with_setters(type(value))  # type: ignore[arg-type]
+
+
 class ByName(pickle.Pickler):
     """Pickles fields by name, so that a later version of the program can add fields."""
 
@@ -235,8 +251,12 @@ class ByName(pickle.Pickler):
         if names is None:
             return NotImplemented
         values = {name: getattr(value, name) for name in names if hasattr(value, name)}
+        unset = [name for name in names if name not in values and is_filled_in(value, name)]
         if is_model(type(value)):
             values[""] = value.model_fields_set, value.model_extra, value.__pydantic_private__
+            unset += [name for name in value.__private_attributes__ if not hasattr(value, name)]
+        if unset:
+            values[UNSET] = unset
         values |= getattr(value, "__dict__", {})
         values.pop("__orig_class__", None)  # left by a call such as Box[int](1)
         return self.build, (type(value), values)
@@ -281,8 +301,11 @@ def canonical(value: object) -> bytes:
     return out.getvalue()
 
 
-def dumps(attributes: dict[str, Any]) -> bytes:
-    """Serialize the attributes. Raise TypeError, naming the attribute, if one is not plain data."""
+def dumps(attributes: dict[str, Any], initial: frozenset[str] = frozenset()) -> bytes:
+    """Serialize the attributes. Raise TypeError, naming the attribute, if one is not plain data.
+
+    The `initial` names that have been deleted follow in a second pickle, which 0.3 ignores.
+    """
     out = io.BytesIO()
     for name, value in sorted(attributes.items()):
         try:
@@ -292,9 +315,18 @@ def dumps(attributes: dict[str, Any]) -> bytes:
     digest, out = blake2b(out.getvalue(), DIGEST), io.BytesIO()
     out.write(digest)
     ByName(out, PROTOCOL).dump(attributes)
+    if deleted := initial - attributes.keys():
+        out.write(DELETED + pickle.dumps(sorted(deleted), PROTOCOL))
     return out.getvalue()
 
 
-def loads(data: bytes) -> dict[str, Any]:
-    attributes: dict[str, Any] = Restricted(io.BytesIO(data[DIGEST:])).load()
+def loads(data: bytes, initial: bytes = b"") -> dict[str, Any]:
+    """Return the saved attributes, and those of `initial` that were neither saved nor deleted."""
+    attributes = loads(initial) if initial else {}
+    stream = io.BytesIO(data)
+    stream.seek(DIGEST)
+    attributes |= Restricted(stream).load()
+    if stream.read(len(DELETED)) == DELETED:
+        for name in Restricted(stream).load():
+            attributes.pop(name, None)
     return attributes

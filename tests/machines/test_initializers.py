@@ -207,3 +207,58 @@ def test_replayed_calls_do_not_share_the_default_of_a_new_argument(tmp_path):
         db.machine("m").place(Order(2))
     with dengine.open(tmp_path, machines={"m": (orders := Tagged())}):
         assert orders.all == [[1], [2]]
+
+
+class Offer(Orders):
+    @dengine.command
+    def withdraw(self) -> None:
+        del self.all
+
+
+def test_deleted_attribute_stays_deleted_and_a_new_one_is_initialized(tmp_path):
+    with dengine.open(tmp_path, machines={"m": Offer()}) as db:
+        db.machine("m").withdraw()
+        db.snapshot()
+    offer = Offer()
+    offer.new = 1
+    with dengine.open(tmp_path, machines={"m": offer}):
+        assert vars(offer) == {"new": 1}
+
+
+class Draft(pydantic.BaseModel):
+    text: str = ""
+    _token: int = 1
+
+
+@pytest.mark.parametrize(
+    ("value", "name"),
+    [(Order(1), "id"), (StructCart([]), "items"), (Draft(), "text"), (Draft(), "_token")],
+)
+def test_deleted_field_stays_deleted(value, name):
+    delattr(value, name)
+    assert not hasattr(loaded := reloaded(value), name)
+    assert dumps({"a": loaded})[:8] == dumps({"a": value})[:8]
+
+
+@dataclass(frozen=True)
+class Doubled(Generic[T]):
+    value: T
+
+    def __post_init__(self):
+        object.__setattr__(self, "value", self.value * 2)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "expected"),
+    [
+        (set[Doubled[int]], {Doubled(1)}, [{"value": 2}]),
+        (Doubled[list[int]], Doubled([1]), {"value": [1, 1]}),
+        (tuple[Doubled[int], set[Doubled[int]]], kept := (Doubled(1), {Doubled(0)}), kept),
+    ],
+)
+def test_result_that_cannot_be_rebuilt_is_plain_data(kind, value, expected):
+    class Book(dengine.Machine):
+        @dengine.query
+        def read(self) -> kind: ...
+
+    assert methods_of(Book)["read"].result(value) == expected

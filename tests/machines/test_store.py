@@ -17,6 +17,7 @@ from dengine import Store, errors
 from tests.cli.invoke import dengine as cli
 from tests.machines.ledger import Ledger
 from tests.support.cluster import ROOT
+from tests.support.processes import in_fork
 
 
 def opened(directory: Path, machine: Any = None, **settings: Any) -> Store:
@@ -151,6 +152,19 @@ def test_commands_get_a_clock_and_random_numbers(store: Store) -> None:
     alone = Ledger()  # as in an application's unit test
     assert 0 <= alone.draw()[0] < 1
     assert alone.pay_in("ann", 1) == 1
+
+
+def test_forked_processes_draw_different_numbers(tmp_path):
+    def draw():
+        with opened(tmp_path) as store:
+            number = store.machine("ledger").draw()[0]
+            store.put(str(number), b"", if_revision=0)
+
+    draw()
+    in_fork(draw)
+    in_fork(draw)
+    with opened(tmp_path) as store:
+        assert len(store) == 3
 
 
 def test_dev_mode_detects_a_state_change_before_a_refusal(tmp_path: Path) -> None:

@@ -112,6 +112,8 @@ def build_command(bytes key not None, bytes args not None, bint keep_result=Fals
 
 def attach_runner(Driver driver not None, on_commands) -> None:
     """Register the runner. The driver calls `on_commands` when new commands are available."""
+    global last_seed
+    last_seed = 0                   # a forked process must not repeat its parent's seeds
     driver.core.state.has_runner = True
     driver.on_commands = on_commands
 
