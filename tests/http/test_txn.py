@@ -225,6 +225,16 @@ def test_invalid_write_query_is_explained(query: bytes) -> None:
     serving(test)
 
 
+@pytest.mark.parametrize("query", [b"", b"&", b"&ttl=500&"])
+def test_empty_parameters_of_a_write_are_ignored(query):
+    async def test(server):
+        async with server.client() as client:
+            response = await send(client, b"PUT", b"/kv/a?" + query, body=b"v")
+            assert response.json == {"revision": 2}
+
+    serving(test)
+
+
 def test_writes_under_a_lock() -> None:
     """The waiter with the lowest create revision holds the lock."""
 

@@ -303,7 +303,7 @@ cdef class RequestReader:
         try:
             self.params = parse_parameters(
                 query, (b"lock", b"token") if self.request.kind == DELETE_KEY
-                else (b"ttl", b"lease", b"lock", b"token"))
+                else (b"ttl", b"lease", b"lock", b"token")) or None
         except RequestError as error:
             self.set_problem(BAD_QUERY, error)
         return 0
@@ -492,6 +492,8 @@ cdef dict parse_parameters(bytes query, tuple names):
     cdef dict found = {}
     cdef bytes field, name, value, text
     for field in query.split(b"&"):
+        if not field:
+            continue
         name, _, value = field.partition(b"=")
         text = unescaped(PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value))
         if name not in names or name in found or text is None:

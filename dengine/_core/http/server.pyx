@@ -1075,7 +1075,8 @@ cdef class HttpServer:
         for connection in waiting:
             connection.waits_for_probe = False
             slot = connection.first
-            if not succeeded and slot is not None and slot.state == QUEUED and slot.writer is None:
+            if (not succeeded and slot is not None and slot.state == QUEUED
+                    and slot.op not in (GET, HANDLED)):
                 connection.reader.pending_bytes[0] -= PyBytes_GET_SIZE(slot.command)
                 connection.finish(slot, NOT_PROPOSED, 0)
             self.mark_dirty(connection)
