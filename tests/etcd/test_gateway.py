@@ -20,6 +20,7 @@ from dengine._core.calls import leases
 from dengine._core.http.access import UNRESTRICTED
 from dengine._server.etcd.cluster import configured_urls
 from dengine._server.etcd.kv import Keys
+from dengine._server.etcd.leases import granted
 from dengine._server.etcd.messages import new
 from dengine.config._schema import Limits
 from dengine.errors import UnavailableError
@@ -72,6 +73,26 @@ def test_lease_of_a_native_ttl_cannot_be_used_in_a_put(cluster: Gateways) -> Non
     assert call(port, "lease/keepalive", ID=lease).json["result"]["TTL"] == "600"
     assert call(port, "lease/revoke", ID=lease).status == 200
     assert "kvs" not in call(port, "kv/range", key=key).json
+
+
+def test_proclaim_without_a_lease_keeps_the_lease(cluster: Gateways) -> None:
+    port, name = cluster.ports[1], b64("proclaimed")
+    leader = call(port, "election/campaign", name=name).json["leader"]
+    lease = leader.pop("lease")
+    assert call(port, "election/proclaim", leader=leader, value=b64("new")).status == 200
+    assert call(port, "election/leader", name=name).json["kv"]["value"] == b64("new")
+    call(port, "lease/revoke", ID=lease)
+    assert "kv" not in call(port, "election/leader", name=name).json
+    assert call(port, "election/proclaim", leader=leader).json["error"] == "election: not leader"
+
+
+def test_lease_of_under_a_second_is_not_reported_as_expired(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with Engine.open(tmp_path) as engine:
+            await engine.wait_leader(timeout=WITHIN_S)
+            assert await granted(engine, await leases.grant(engine, 999)) == 1
+
+    run(main())
 
 
 @pytest.mark.parametrize(

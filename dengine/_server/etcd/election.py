@@ -39,6 +39,7 @@ class Elections:
     async def proclaim(self, request: Any, caller: Caller) -> dict[str, Any]:
         leader = leader_of(request)
         put = new("PutRequest", key=leader.key, value=request.value, lease=leader.lease)
+        put.ignore_lease = not leader.lease  # a key without a lease would lead forever
         found = await self.if_leading(leader, caller, request_put=put)
         if not found["succeeded"]:
             raise EtcdError(UNKNOWN, "election: not leader")

@@ -36,9 +36,10 @@ ID_BYTES = 40  # of memory
 
 
 async def granted(engine: EngineBase, id: int) -> int | None:
-    """Return a lease's granted TTL in seconds, or None if this node does not have the lease."""
+    """Return a lease's granted TTL in seconds, or None if this node does not have the lease.
+    It is at least 1, because clients take 0 to mean expired."""
     found = await leases.leases(engine, id - 1, 1, consistency="eventual")
-    return found[0][1] // 1000 if found and found[0][0] == id else None
+    return max(1, found[0][1] // 1000) if found and found[0][0] == id else None
 
 
 async def attach_error(engine: EngineBase, ids: list[int]) -> EtcdError:
