@@ -44,6 +44,10 @@ class ResponseWriter:
     def peer(self) -> str:
         """The client's address as seen by this node."""
 
+    @property
+    def secure(self) -> bool:
+        """Whether the client's connection uses TLS."""
+
     def current_caller(self) -> Caller:
         """Authenticate again, against the current token records."""
 

@@ -145,6 +145,11 @@ cdef class ResponseWriter:
         peer = self.slot.connection.origin[0]
         return str(peer[0]) if isinstance(peer, tuple) else ""
 
+    @property
+    def secure(self) -> bool:
+        """Whether the client's connection uses TLS."""
+        return self.slot is not None and self.slot.connection.secure
+
     def current_caller(self) -> Caller:
         """Authenticate again, against the current token records."""
         cdef Guard guard = self.auth.guard

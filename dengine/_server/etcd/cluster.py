@@ -30,20 +30,22 @@ class Members:
         self.config = config
         self.scheme = "https" if config.tls.certificate else "http"
 
-    def urls(self) -> dict[int, str]:
+    def urls(self, scheme: str) -> dict[int, str]:
         """Return each member's gateway URL by node ID."""
         etcd = self.config.etcd
         members = sorted(self.node.overview()["members"], key=lambda member: member["id"])
         if etcd.client_urls:
-            return configured_urls(self.config, [member["id"] for member in members], self.scheme)
+            return configured_urls(self.config, [member["id"] for member in members], scheme)
         hosts = {member["id"]: split_address(member["address"])[0] for member in members}
         return {
-            id: f"{self.scheme}://{f'[{host}]' if ':' in host else host}:{etcd.port}"
+            id: f"{scheme}://{f'[{host}]' if ':' in host else host}:{etcd.port}"
             for id, host in hosts.items()
         }
 
-    async def all(self, _: Any) -> dict[str, Any]:
-        urls = self.urls()
+    async def all(self, request: Any) -> dict[str, Any]:
+        """List the members. Clients switch to these URLs, so with tls.mixed they must have the
+        scheme of the client's connection, which the port notes in `request.secure`."""
+        urls = self.urls("https" if request.secure else "http")
         return {
             "members": [
                 {
@@ -92,7 +94,7 @@ def configured_urls(config: Config, members: list[int], scheme: str) -> dict[int
     than TLS. Only this node's own URL is known not to be a proxy's, so it decides the scheme."""
     urls, port = config.etcd.client_urls, f":{config.etcd.port}"
     hosts = config.cluster.me.address.rpartition(":")[0], config.http.host
-    if not config.tls.mixed and any(
+    if any(
         url.endswith(f"//{host}{port}") and not url.startswith(f"{scheme}:")
         for url in urls
         for host in hosts

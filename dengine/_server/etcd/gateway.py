@@ -100,7 +100,7 @@ class Gateway:
         route = next((path.removeprefix(each) for each in VERSIONS if path.startswith(each)), None)
         if route is None:
             return plain("404 page not found", 404)
-        if route.startswith("auth/") and (self.admission is None or route not in self.calls):
+        if route.startswith("auth/") and route not in self.calls:
             call: Callable[[Request], Any] = self.no_auth_api
         elif route in self.calls:
             call = partial(self.handle, self.calls[route])
@@ -138,6 +138,8 @@ class Gateway:
             if method.kind is Kind.REPEATED:
                 return Response(await self.call_repeatedly(method, request, caller))
             message = await offload(len(request.body), read, method.request, request.body)
+            if method.message == "MemberList":
+                message.secure = request.secure
             if method.kind is Kind.OBSERVE:  # it has no message until there is a leader
                 return stream(
                     "LeaderResponse",

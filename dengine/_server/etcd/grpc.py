@@ -114,6 +114,8 @@ class Grpc:
                 call.stream.write([CODECS[method.response].encode(found)])
                 return
             del found
+        if name == "MemberList":
+            request.secure = call.connection.transport.get_extra_info("sslcontext") is not None
         with Hold() as hold:
             hold.small = SMALL
             await self.operations.serve(

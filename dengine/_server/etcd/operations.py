@@ -238,10 +238,12 @@ class Operations:
 
     async def authenticate(self, request: Any) -> Fields:
         """Return the token for a login. It is the same as on the other ports, and never expires."""
-        if self.admission is None:
-            raise authentication_is_off()
         password = request.password
         token = password if "." in password else f"{request.name}.{password}"
+        if self.admission is None:
+            if token_error(token.strip()):
+                raise authentication_is_off()
+            return {"token": token}  # clients log in once, and need it when it becomes required
         data = token.encode(errors="replace")
         # This node may not have applied the token yet, if the token is new or after a restart.
         is_known = self.admission.guard.authenticate(data, ()).name

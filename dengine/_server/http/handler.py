@@ -47,6 +47,7 @@ class Request(msgspec.Struct, frozen=True):
     caller: Caller = UNRESTRICTED  # as authenticated when the request arrived
     current_caller: Callable[[], Caller] = lambda: UNRESTRICTED  # authenticates again
     peer: str = ""  # the client's address
+    secure: bool = False  # its connection uses TLS
 
     def parameters(self, *names: str) -> dict[str, str]:
         """Return the query parameters. Raise RequestError for unknown or repeated ones."""

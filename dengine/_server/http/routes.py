@@ -82,6 +82,7 @@ def run(
             writer.caller,
             writer.current_caller,
             writer.peer,
+            writer.secure,
         ),
         writer,
     )
