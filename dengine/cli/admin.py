@@ -120,6 +120,17 @@ def open_response(request: urllib.request.Request | str, timeout: float) -> Iter
         raise no_response(url, error) from None
 
 
+@contextmanager
+def changing(group: str) -> Iterator[None]:
+    """Report Ctrl-C as an unknown outcome, since it does not cancel a change that was sent."""
+    try:
+        yield
+    except KeyboardInterrupt:
+        raise errors.OutcomeUnknownError(
+            f"interrupted: the change may still take effect; check `dengine {group} list`"
+        ) from None
+
+
 def no_response(url: str, error: Exception) -> errors.UnavailableError:
     if isinstance(error, (json.JSONDecodeError, KeyError)):
         return errors.UnavailableError(

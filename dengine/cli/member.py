@@ -9,7 +9,6 @@ import contextlib
 import json
 import time
 import urllib.request
-from collections.abc import Iterator
 from typing import Any
 from urllib.parse import urlencode
 
@@ -17,7 +16,7 @@ import click
 from rich.table import Column, Table
 
 from dengine import errors
-from dengine.cli.admin import health_options, open_response
+from dengine.cli.admin import changing, health_options, open_response
 from dengine.cli.arguments import Group
 from dengine.cli.output import console
 from dengine.cli.transfer import leader
@@ -120,17 +119,6 @@ def replace(node: int, health: str, timeout: float) -> None:
     wait_for_voter(node, health, timeout)
 
 
-@contextlib.contextmanager
-def changing() -> Iterator[None]:
-    """Report Ctrl-C as an unknown outcome, since it does not cancel a change that was sent."""
-    try:
-        yield
-    except KeyboardInterrupt:
-        raise errors.OutcomeUnknownError(
-            "interrupted: the change may still take effect; check `dengine member list`"
-        ) from None
-
-
 def change(what: str, health: str, timeout: float, **fields: object) -> None:
     """Send a change to the leader, retrying during an election or another membership change."""
     until = time.monotonic() + timeout
@@ -140,7 +128,7 @@ def change(what: str, health: str, timeout: float, **fields: object) -> None:
             request = urllib.request.Request(
                 f"{url}/admin/member/{what}?{urlencode(fields)}", method="POST"
             )
-            with changing(), open_response(request, timeout) as response:
+            with changing("member"), open_response(request, timeout) as response:
                 response.read()
             return
         except errors.OutcomeUnknownError:
@@ -157,7 +145,7 @@ def members(health: str, timeout: float) -> list[dict[str, Any]]:
         return list(json.load(response))
 
 
-@changing()
+@changing("member")
 def wait_for_voter(node: int, health: str, timeout: float) -> None:
     """Wait until the node is a voter, or is a learner that is not going to be promoted."""
     until = time.monotonic() + timeout

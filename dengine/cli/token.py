@@ -17,7 +17,7 @@ from rich.table import Column, Table
 
 from dengine import errors
 from dengine._security.tokens import OPERATOR_NAME, PERMISSIONS, check_name, hashed, new_token
-from dengine.cli.admin import health_options, open_response, urls_of
+from dengine.cli.admin import changing, health_options, open_response, urls_of
 from dengine.cli.arguments import Group, bytes_of
 from dengine.cli.output import console
 from dengine.client._auth import load_credentials
@@ -82,6 +82,8 @@ def new(
 
     The secret is shown only once. A token without permissions can only read metrics and status.
     """
+    if common_name == "":
+        raise click.UsageError("--for-certificate must not be empty.")
     secret = "" if common_name else new_token(check_name(name))
     body = permission_fields(prefixes, chosen) | {"made": int(time.time())}
     body |= {"certificate": common_name} if common_name else {"hash": hashed(secret).hex()}
@@ -174,7 +176,10 @@ def permission_fields(prefixes: tuple[str, ...], chosen: dict[str, bool]) -> dic
 
 
 def send(method: str, path: str, health: str, timeout: float, body: Any = None) -> dict[str, Any]:
-    """Try each node in turn and return the first response. The requests are safe to repeat."""
+    """Send a request to the first node that can list the tokens.
+
+    A change must not be left with a stalled node, which could apply it after a later one.
+    """
     first_error: errors.Error | None = None
     for url in urls_of(health):
         request = urllib.request.Request(
@@ -184,9 +189,14 @@ def send(method: str, path: str, health: str, timeout: float, body: Any = None) 
             method=method,
         )
         try:
-            with open_response(request, timeout) as response:
+            with open_response(f"{url}{PATH}", timeout) as response:
                 found: dict[str, Any] = json.load(response)
-                return found
+            if method != "GET":
+                with changing("token"), open_response(request, timeout) as response:
+                    found = json.load(response)
+            return found
+        except errors.OutcomeUnknownError:
+            raise
         except errors.UnavailableError as error:
             first_error = first_error or error
         except errors.AccessError as error:
