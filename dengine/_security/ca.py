@@ -109,6 +109,18 @@ def with_existing_hosts(directory: Path, spec: CertSpec) -> CertSpec:
     return spec if found is None else spec._replace(hosts=(*spec.hosts, *hosts_of(found)))
 
 
+def renewal(directory: Path, spec: CertSpec) -> CertSpec:
+    """Keep the existing certificate's hosts, and never turn a client or proxy into a node."""
+    found = existing(directory, spec.name)
+    for extension in found.extensions if found else ():
+        if isinstance(extension.value, x509.ExtendedKeyUsage):
+            if ExtendedKeyUsageOID.SERVER_AUTH not in extension.value:
+                return CertSpec(spec.name)
+            if ExtendedKeyUsageOID.CLIENT_AUTH not in extension.value:
+                spec = spec._replace(peer=False)
+    return with_existing_hosts(directory, spec)
+
+
 def warnings_for(directory: Path, specs: list[CertSpec]) -> list[str]:
     """Return what the operator must know about issuing these. Call it before writing them."""
     found = []

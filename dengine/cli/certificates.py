@@ -13,8 +13,8 @@ from dengine._security.ca import (
     AUTHORITY_DAYS,
     CertSpec,
     files,
+    renewal,
     warnings_for,
-    with_existing_hosts,
     write_certificates,
 )
 from dengine.deploy.plan import is_host
@@ -71,8 +71,8 @@ def certificates(
     """Issue TLS certificates signed by a private CA.
 
     Each NODE gets a certificate for the HOSTs at which it is reached, or for its own name if no
-    HOST is given. A renewal without a HOST also keeps the hosts of the existing certificate. The CA
-    is created on the first run and reused afterwards.
+    HOST is given. A renewal without a HOST keeps the existing certificate's hosts and purpose. The
+    CA is created on the first run and reused afterwards.
     """
     if not nodes and not clients and not servers:
         raise click.UsageError("Specify the nodes, for example: dengine certificates n1 n2 n3")
@@ -96,7 +96,7 @@ def certificates(
         out = Path() if use_cwd else DEFAULT_DIRECTORY
     known = has_authority(out)
     renewed = {text for text in (*nodes, *servers) if "=" not in text}
-    specs = [with_existing_hosts(out, each) if each.name in renewed else each for each in specs]
+    specs = [renewal(out, each) if each.name in renewed else each for each in specs]
     warnings = warnings_for(out, specs)
     for path in write_certificates(out, specs, days, force=force):
         click.echo(path)
@@ -108,10 +108,10 @@ def certificates(
         "with --out.",
         err=True,
     )
-    if nodes:
+    if peers := [each.name for each in specs if each.hosts and each.peer]:
         click.echo(f"Each node needs {authority} and its own files:\n\n[tls]", err=True)
         for key, path in zip(
-            ("certificate", "key", "authority"), (*files(out, names[0]), authority), strict=True
+            ("certificate", "key", "authority"), (*files(out, peers[0]), authority), strict=True
         ):
             click.echo(f"{key} = {json.dumps(str(path), ensure_ascii=False)}", err=True)
     if servers:

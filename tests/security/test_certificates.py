@@ -359,3 +359,18 @@ def test_init_warns_of_what_it_cannot_renew() -> None:
     Path("ca.key").unlink()
     done = dengine(*init)
     assert (done.exit_code, "n1.crt expires within 30 days" in done.stderr) == (0, True)
+
+
+def test_renewal_by_name_does_not_turn_a_client_or_proxy_into_a_node(tmp_path: Path) -> None:
+    names = "n1", "web", "proxy"
+
+    def purposes(*arguments: str) -> list[x509.ExtendedKeyUsage]:
+        dengine("certificates", "--out", tmp_path, *arguments, status=0)
+        return [
+            x509.load_pem_x509_certificate((tmp_path / f"{name}.crt").read_bytes())
+            .extensions.get_extension_for_class(x509.ExtendedKeyUsage)
+            .value
+            for name in names
+        ]
+
+    assert purposes("n1", "--client", "web", "--server", "proxy") == purposes("--force", *names)
