@@ -28,6 +28,8 @@ SIGNAL = struct.Struct("=Bi")  # tag 1, signal number
 ENDED = struct.Struct("=Bi")  # EXITED and exit status, NOT_STARTED and errno, or EXPIRED
 EXITED, NOT_STARTED, EXPIRED = range(3)
 POLL_S = 0.01  # interval between checks whether the signalled processes have exited
+SCANS = 3  # listings of /proc that it takes to follow a double fork
+STOPS = (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)  # a terminal sends them to the whole job
 FORWARDED = (
     signal.SIGTERM,
     signal.SIGINT,
@@ -53,12 +55,16 @@ def adopt() -> None:
 def descendants() -> list[int]:
     """Return the pids of all live descendants of this process."""
     parents: dict[int, int] = {}
-    for name in os.listdir("/proc"):
-        if name.isdigit():
-            with suppress(OSError), open(f"/proc/{name}/stat", "rb") as file:
-                state, parent = file.read().rpartition(b") ")[2].split()[:2]
-                if state not in b"ZX":
-                    parents[int(name)] = int(parent)
+    seen: set[int] = set()
+    # List again, because a daemon may fork and exit before its entry is read.
+    for _pass in range(SCANS):
+        new = {int(name) for name in os.listdir("/proc") if name.isdigit()} - seen
+        seen |= new
+        for pid in sorted(new):
+            with suppress(OSError), open(f"/proc/{pid}/stat", "rb") as file:
+                state, parent, *_, threads = file.read().rpartition(b") ")[2].split()[:18]
+                if state not in b"ZX" or int(threads) > 1:  # the state is the main thread's
+                    parents[pid] = int(parent)
     found = [os.getpid()]
     for pid in found:
         found += [child for child, parent in parents.items() if parent == pid]
@@ -160,7 +166,7 @@ def main() -> None:
     os.set_blocking(wakeup_fd, False)
     os.set_blocking(wakeup_writer, False)
     signal.set_wakeup_fd(wakeup_writer, warn_on_full_buffer=False)
-    for number in (signal.SIGCHLD, signal.SIGTSTP, *FORWARDED):  # meant for the command
+    for number in (signal.SIGCHLD, *STOPS, *FORWARDED):  # meant for the command
         if signal.getsignal(number) is not signal.SIG_IGN or number == signal.SIGCHLD:
             signal.signal(number, lambda *_: None)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, FORWARDED)

@@ -184,3 +184,37 @@ def test_watchdog_may_exit_with_a_renewal_unread() -> None:
             supervisor.send(watchdog.UNTIL.pack(0, 1.0))
             supervisor.child_end.send(ended)
         assert supervisor.read_report() == ended
+
+
+@pytest.mark.parametrize("number", [signal.SIGTTIN, signal.SIGTTOU])
+def test_command_is_killed_while_the_terminal_stops_its_job(url: str, number: int) -> None:
+    command = "setsid", "sh", "-c", "echo $$; exec sleep 30"
+    with start(url, f"stopped{number}", *command, process_group=0) as run:
+        try:
+            assert run.stdout is not None
+            process = Path(f"/proc/{int(run.stdout.readline())}")
+            os.killpg(run.pid, number)
+            eventually("the command is dead", lambda: not process.exists(), SOON_S)
+        finally:
+            os.killpg(run.pid, signal.SIGKILL)
+
+
+def test_process_whose_main_thread_has_exited_is_alive() -> None:
+    code = (
+        "import ctypes, threading, time; threading.Thread(target=time.sleep, args=[30]).start(); "
+        "ctypes.CDLL(None).pthread_exit(None)"
+    )
+    with subprocess.Popen([sys.executable, "-c", code]) as child:
+        try:
+            stat = Path(f"/proc/{child.pid}/stat")
+            eventually("the main thread exits", lambda: ") Z " in stat.read_text(), SOON_S)
+            assert child.pid in watchdog.descendants()
+        finally:
+            child.kill()
+
+
+def test_process_forked_during_the_search_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    listdir, earlier = os.listdir, [os.listdir("/proc")]
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
+        monkeypatch.setattr(os, "listdir", lambda path: earlier.pop() if earlier else listdir(path))
+        assert child.pid in watchdog.descendants()
