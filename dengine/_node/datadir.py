@@ -83,13 +83,8 @@ _instances: weakref.WeakSet[Directory] = weakref.WeakSet()
 
 
 def random_id() -> int:
-    """Return a random odd 63-bit id."""
+    """Return a random non-zero 63-bit id."""
     return int.from_bytes(os.urandom(8)) >> 1 | 1
-
-
-def new_incarnation(*, has_peers: bool) -> int:
-    """Return a random non-zero id for a new directory. It is even if the node has peers."""
-    return (random_id() | 2) - has_peers
 
 
 class Setup(Struct, kw_only=True):
@@ -150,6 +145,7 @@ def setup_of(config: Config, *, from_directory: bool = False, to_join: int = 0) 
     first = [m for m in cluster.initial_cluster if m.role == FOLLOWER]
     ids = [m.id for m in first]
     joins = cluster.node_id not in ids
+    own = random_id()
     batch = raft.persistence.batch
     return Setup(
         node=cluster.node_id,
@@ -158,7 +154,7 @@ def setup_of(config: Config, *, from_directory: bool = False, to_join: int = 0) 
             for m in cluster.initial_cluster
             if m in first or m.id == cluster.node_id
         ],
-        cluster=to_join or (cluster_id(cluster.name, ids) if len(ids) > 1 else random_id()),
+        cluster=to_join or (cluster_id(cluster.name, ids) if len(ids) > 1 else own),
         cluster_named=len(ids) > 1 and not joins,  # a joining node gets the id from a peer
         strategy=0 if raft.persistence.strategy == "DiskFirst" else 1,
         threshold=batch.threshold if batch else 1,
@@ -183,7 +179,7 @@ def setup_of(config: Config, *, from_directory: bool = False, to_join: int = 0) 
         boot_id=kernel_boot_id(),
         from_directory=from_directory,
         joins=joins,
-        incarnation=new_incarnation(has_peers=joins or len(ids) > 1),
+        incarnation=own,
     )
 
 
@@ -376,15 +372,16 @@ class Directory:
         """Close the driver and raise FormatError if this node is still waiting for its cluster.
 
         Its log lists no members yet, so it would elect itself and serve next to the real leader.
-        Up to 0.3 all incarnations were odd, which leaves only the node's id to tell by.
+        Only a single node that was stopped in its first start may go on. Since 0.4, its cluster id
+        equals its incarnation.
         """
         meta = read_meta(self.files)
-        if meta and (meta["incarnation"] % 2 == 0 or meta["node"] != setup.node):
+        if meta and meta["incarnation"] != meta["cluster"]:
             control.close(driver)
             raise FormatError(
                 f"{self._name} belongs to node {meta['node']}, which has not joined its cluster "
                 "yet and has no data; open it with Engine or dengine serve, using that node's "
-                "configuration"
+                "configuration, or delete it if it was never part of a cluster"
             )
 
     def last_intact_index(self, setup: Setup) -> int:

@@ -10,7 +10,11 @@ import sys
 import pytest
 
 import dengine as library
+from dengine import config
+from dengine._core.node import control
 from dengine._fsck.scan import lock_holder
+from dengine._node.datadir import random_id, setup_of
+from dengine.cli.directory import writable
 from tests.cli.invoke import dengine
 from tests.support.cluster import Cluster
 
@@ -122,3 +126,15 @@ def test_member_without_data_does_not_become_a_cluster_of_its_own(tmp_path):
         dengine("member", "replace", 1, "--health", health, status=0)
         cluster.wait_caught_up(1)
         assert cluster.get(1, "k", "eventual").json == {"value": "v"}
+
+
+@pytest.mark.parametrize("old_member", [False, True])
+def test_empty_log_opens_only_if_it_is_known_to_be_a_store(tmp_path, old_member):
+    setup = setup_of(config.single(str(tmp_path)))
+    if old_member:  # up to 0.3, nothing in `meta` told it from a store
+        setup.incarnation = random_id()
+    with writable(str(tmp_path)) as directory:
+        control.close(directory.open_driver(setup))
+    shutil.rmtree(tmp_path / "log")
+    done = dengine("put", "k", "v", "--dir", tmp_path, status=int(old_member))
+    assert ("has not joined" in done.stderr) == old_member
