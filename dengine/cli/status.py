@@ -90,7 +90,11 @@ def follow(all_samples: Iterator[list[dict[str, Any]]], as_json: bool) -> None:
             for nodes in all_samples:
                 print(json.dumps(nodes), flush=True)
             return
-        with Live(console=console(), auto_refresh=False, screen=sys.stdout.isatty()) as live:
+        if not sys.stdout.isatty():  # Live would print only the last sample, at exit
+            for nodes in all_samples:
+                console().print(history.render(nodes))
+            return
+        with Live(console=console(), auto_refresh=False, screen=True) as live:
             for nodes in all_samples:
                 live.update(history.render(nodes), refresh=True)
     except KeyboardInterrupt:

@@ -274,6 +274,7 @@ def test_status_watch(peer, closed, monkeypatch):
     )
     assert watched.exit_code == 0
     assert sleeps == [0.5, 0.5]
+    assert watched.output.count("per s") == 2, "a pipe gets every sample"
     for word in ("412", "leader in term 3", "node 2: not ready", "down: Connection refused"):
         assert word in watched.output, watched.output
     sleeps.clear()
