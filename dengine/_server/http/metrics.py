@@ -41,7 +41,7 @@ GAUGES = {
     "disk_full": "1 while there is no disk space for the next log segment.",
     "diverged": "1 if this node's log has diverged from the leader's.",
     "lease_ms": "Remaining leader lease, in milliseconds.",
-    "level": "Cluster version: 1 is readable by dengine 0.1, 2 by 0.2, and 3 only by later ones.",
+    "level": "Cluster version: N is readable by dengine 0.N and later.",
 }
 
 # The core's counters, in its order: first the totals since process start, then the current values.
