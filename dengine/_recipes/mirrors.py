@@ -65,7 +65,7 @@ class Items(ItemsView[bytes, bytes]):
 
 
 class BaseMirror(Mapping[bytes, bytes]):
-    """The dict behind Mirror and AsyncMirror. Iteration sees a single revision."""
+    """The dict behind Mirror and AsyncMirror. Every read sees a whole revision."""
 
     def __init__(self, on_change: Callable[[Event], object] | None) -> None:
         self.revision: int = 0
@@ -74,7 +74,7 @@ class BaseMirror(Mapping[bytes, bytes]):
         """True while no node with a leader is reachable, so the keys may be out of date."""
         self._on_change = on_change
         self._items: dict[bytes, bytes] = {}
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # a signal handler may read in the middle of a read
         self._error: errors.Error | None = errors.ClosedError(
             "the mirror is not open; use it inside its `with` block"
         )
@@ -83,18 +83,22 @@ class BaseMirror(Mapping[bytes, bytes]):
     def _is_running(self) -> bool:
         """Return whether the thread or task that updates the mirror exists in this process."""
 
-    def _current(self) -> dict[bytes, bytes]:
+    def _check(self) -> None:
+        """Call this before taking the lock, which a fork may have left held."""
         if self._error is not None:
             raise self._error.again()
         if not self._is_running():
             raise errors.ForkedError("the mirror belongs to the parent process; create a new one")
-        return self._items
 
     def __getitem__(self, key: bytes | str) -> bytes:
-        return self._current()[key.encode() if isinstance(key, str) else key]
+        self._check()
+        with self._lock:
+            return self._items[key.encode() if isinstance(key, str) else key]
 
     def __len__(self) -> int:
-        return len(self._current())
+        self._check()
+        with self._lock:
+            return len(self._items)
 
     def __iter__(self) -> Iterator[bytes]:
         return iter(self._snapshot())
@@ -118,8 +122,9 @@ class BaseMirror(Mapping[bytes, bytes]):
         )
 
     def _snapshot(self) -> dict[bytes, bytes]:
+        self._check()
         with self._lock:
-            return dict(self._current())
+            return dict(self._items)
 
     # --------------------------------------------------------------------------------- updates
     @abstractmethod
@@ -240,7 +245,7 @@ class Mirror(BaseMirror):
 
         Raises TimeoutError after `timeout` seconds.
         """
-        self._current()
+        self._check()
         self._check_wait(revision, self._thread is threading.current_thread())
         with self._change:
             if not self._change.wait_for(
@@ -250,7 +255,7 @@ class Mirror(BaseMirror):
                     f"timed out waiting for revision {revision}; the mirror is at "
                     f"revision {self.revision}"
                 )
-        self._current()
+        self._check()
 
     def _notify(self) -> None:
         with self._change:
@@ -353,7 +358,7 @@ class AsyncMirror(BaseMirror):
                     changed.clear()
         finally:
             self._waiting.discard(waiter)
-        self._current()
+        self._check()
 
     def _notify(self) -> None:
         for loop, changed in self._waiting.copy():

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import threading
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
 import pytest
@@ -159,3 +160,22 @@ def test_async_mirror_stops_when_its_callback_closes_it(tmp_path: Path) -> None:
             assert seen == [1]
 
     run(main())
+
+
+@pytest.mark.parametrize(
+    ("read", "expected"), [(len, 2), (lambda mirror: mirror.get("b"), b"1")], ids=["len", "get"]
+)
+def test_thread_never_reads_half_of_an_event(tmp_path: Path, read, expected) -> None:
+    reads = []
+
+    class Interrupted(dict):
+        def __setitem__(self, key, value):
+            super().__setitem__(key, value)
+            reads.append(pool.submit(read, mirror))
+            wait(reads, 0.1)
+
+    with ThreadPoolExecutor() as pool, dengine.open(tmp_path / "s") as s, s.mirror() as mirror:
+        mirror._items = Interrupted()
+        s.update({"a": "1", "b": "1"})
+        mirror.wait(s.revision, 10)
+        assert [each.result() for each in reads] == [expected] * 2
