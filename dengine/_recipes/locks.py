@@ -32,7 +32,7 @@ from dengine._model.outcomes import Operations, Outcome, fence_error
 from dengine._model.types import Bytes, public
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.interfaces import Watch
-from dengine._recipes.leases import REVOKE_TIMEOUT_S, SIDE_TIMEOUT_S, Lease
+from dengine._recipes.leases import ENDED, REVOKE_TIMEOUT_S, SIDE_TIMEOUT_S, Lease
 from dengine._recipes.transact import KeyValue
 from dengine._system.clock import monotonic
 from dengine._system.fork_hooks import call_after_fork
@@ -177,6 +177,7 @@ class BaseLock(ABC):
         self._retry_unavailable = False  # keep waiting while the cluster is unavailable
         self._abandoned = 0  # an earlier lease of this contender that may still be in the queue
         self._queue: Queue = []  # this process's waiters
+        self._revision = 0  # of our key; it becomes the token once we hold the lock
         self.token: int = 0
         """The fencing token, which grows with each holder. It is 0 until the lock is acquired."""
 
@@ -188,7 +189,7 @@ class BaseLock(ABC):
     @property
     def lost(self) -> bool:
         """Whether the lock is no longer safely held, so that it may have another holder."""
-        return bool(self._lease.lost)
+        return bool(self._lease.lost) or self._lease._lock is None
 
     @property
     def fence(self) -> tuple[bytes, int]:
@@ -204,7 +205,7 @@ class BaseLock(ABC):
         if self.token == 0:
             raise RuntimeError(f"the lock is not held; use `{self._statement}`")
         if self.lost:
-            raise self._name.lost_error(self._lease.why)
+            raise self._name.lost_error(self._lease.why or ENDED)
 
     def __repr__(self) -> str:
         return f"<dengine.{type(self).__name__} {self._name}, token {self.token}, {self._lease!r}>"
@@ -218,6 +219,7 @@ class BaseLock(ABC):
     async def _acquire(self) -> None:
         """Wait for the lock. If the lease is lost meanwhile, queue again with a new one."""
         end = monotonic() + (float("inf") if self._timeout is None else self._timeout)
+        is_retry = False
         while True:
             self._lease = self._backend.lease(self._lease.ttl)
             try:
@@ -225,6 +227,11 @@ class BaseLock(ABC):
                 self._lease._timeout = self._request_timeout(end)
                 return await self._wait_with_lease(end)
             except LeaseLostError as error:
+                if is_retry and monotonic() > end:
+                    raise TimeoutError(
+                        f"timed out waiting for the lock {self._name}: {error}"
+                    ) from error
+                is_retry = True
                 log.warning("lost our place in the queue for the lock %s: %s", self._name, error)
             except UnavailableError as error:
                 if not self._retry_unavailable:
@@ -256,9 +263,9 @@ class BaseLock(ABC):
         """Join the queue and return once we hold the lock. `event` is a thread's or a task's."""
         key = self._name.key(self._lease.id)
         self._lease._timeout = REVOKE_TIMEOUT_S if self._timeout else None  # in case we give up
-        self.token = await self._retry(partial(self._enqueue, key), end)
+        self._revision = await self._retry(partial(self._enqueue, key), end)
         name = id(self._backend), self._name.raw, loop
-        with queued(name, self.token, event, self._lease) as self._queue:
+        with queued(name, self._revision, event, self._lease) as self._queue:
             await self._wait_for_event(event, end)
             while (position := await self._retry(self._position, end)).ahead:
                 is_waiter = LEASE_ID.fullmatch(position.ahead, len(self._name.waiters))
@@ -274,6 +281,7 @@ class BaseLock(ABC):
                 else:
                     await self._wait_for_change(position.ahead, position.revision, end)
         self._lease.check()  # the process may have been paused
+        self.token = self._revision
         self._lease._lock, self._lease._timeout = (key, self.token), None
 
     async def _retry(self, request: Callable[[float | None], Any], end: float) -> Any:
@@ -301,7 +309,7 @@ class BaseLock(ABC):
             self._backend._lock_position(
                 self._name.waiters,
                 self._name.key(self._lease.id),
-                self.token,
+                self._revision,
                 max(0.1, min(self._lease.remaining, seconds or float("inf"))),
             )
         )
@@ -439,7 +447,7 @@ class Lock(BaseLock):
                 with suppress(TimeoutError):
                     next(watch, None)
                     return
-                if self.lost:
+                if self._lease.lost:
                     return
 
     async def _sleep(self, seconds: float) -> None:

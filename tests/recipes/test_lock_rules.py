@@ -18,6 +18,7 @@ from typing import Any
 
 import pytest
 
+import dengine
 from dengine._recipes import locks
 from dengine._recipes.transact import KeyValue
 from dengine.cli import watchdog
@@ -229,3 +230,30 @@ def test_watchdog_kills_all_processes_when_its_channel_closes(tmp_path: Path) ->
     with watched(WATCHDOG, tmp_path, 100) as (pids, channel):
         channel.close()
         eventually("both processes exit", lambda: not any(map(is_running, pids)), SOON_S)
+
+
+def test_waiter_does_not_claim_the_lock(tmp_path, monkeypatch):
+    async def look(lock, *_):
+        assert (lock.token, lock.lost) == (0, True)
+        lock.check()
+
+    monkeypatch.setattr(dengine.Lock, "_next_event", look)
+    with (
+        dengine.open(tmp_path / "s") as s,
+        s.lock("job"),
+        pytest.raises(RuntimeError, match="not held"),
+    ):
+        s.lock("job").__enter__()
+
+
+def test_timeout_ends_a_wait_that_keeps_losing_its_lease(tmp_path, monkeypatch):
+    attempts = []
+
+    async def lose(*_):
+        attempts.append(1)
+        assert len(attempts) < 3
+        raise LeaseLostError("too slow")
+
+    monkeypatch.setattr(dengine.Lock, "_enqueue", lose)
+    with dengine.open(tmp_path / "s") as s, pytest.raises(TimeoutError, match="too slow"):
+        s.lock("job", timeout=0.1).__enter__()
