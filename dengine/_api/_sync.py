@@ -278,6 +278,7 @@ class Database(Backend):
         It holds up to 10,000 changes and 16 MiB. Reads do not see them until then, and the last
         change to a key wins. Committing raises ConflictError unless every key in `if_revisions` is
         at its given revision (0: must not exist). `fence` and the other errors are as in `put`.
+        An empty batch checks nothing.
         """
         return self._batch(if_revisions, fence, timeout)
 

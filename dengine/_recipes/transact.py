@@ -63,6 +63,21 @@ class Record:
         self.reads: dict[bytes, KeyValue | None] = {}
         self.ranges: dict[Bounds, list[KeyValue]] = {}
         self.writes: dict[bytes, dict[str, Any]] = {}  # the last operation on each key
+        self.in_ranges: dict[bytes, KeyValue] = {}  # these need no comparisons of their own
+        self.is_closed = False  # the function has returned
+
+    def add_range(self, bounds: Bounds, items: Iterable[KeyValue]) -> None:
+        for item in self.ranges.setdefault(bounds, list(items)):
+            self.in_ranges.setdefault(item.key, item)
+
+    def add_write(self, operation: str, key: Bytes, **fields: Any) -> None:
+        if self.is_closed:
+            raise RuntimeError(
+                "a transaction accepts changes only until its function returns; this change was "
+                "not written"
+            )
+        name = as_bytes(key)
+        self.writes[name] = {operation: {"key": name, **fields}}
 
     def compare(self) -> list[dict[str, Any]]:
         """Return the comparisons that validate the read set.
@@ -83,13 +98,13 @@ class Record:
 
     def has_key(self, key: bytes) -> bool:
         """Return whether the key has already been read or written."""
-        return key in self.writes or key in self.reads
+        return key in self.writes or key in self.reads or key in self.in_ranges
 
     def value(self, key: bytes, default: Any) -> Any:
         """Return the value of a recorded key, as the transaction sees it."""
         if (write := self.writes.get(key)) is not None:
             return write["put"]["value"] if "put" in write else default
-        read = self.reads[key]
+        read = self.reads[key] if key in self.reads else self.in_ranges[key]
         return default if read is None else read.value
 
     def needs_range(self, bounds: Bounds) -> bool:
@@ -123,21 +138,20 @@ class BaseTransaction:
         lease: LeaseOrId | None = None,
     ) -> None:
         """Set a key when the transaction commits. `ttl` and `lease` are as in `Database.put`."""
-        self._record.writes[as_bytes(key)] = {
-            "put": {
-                "key": as_bytes(key),
-                "value": as_bytes(value),
-                **({} if ttl is None else {"ttl": ttl}),
-                **({} if lease is None else {"lease": lease}),
-            }
-        }
+        self._record.add_write(
+            "put",
+            key,
+            value=as_bytes(value),
+            **({} if ttl is None else {"ttl": ttl}),
+            **({} if lease is None else {"lease": lease}),
+        )
 
     def __setitem__(self, key: Bytes, value: Bytes) -> None:
         self.put(key, value)
 
     def __delitem__(self, key: Bytes) -> None:
         """Delete a key when the transaction commits. Deleting a missing key is not an error."""
-        self._record.writes[as_bytes(key)] = {"delete": {"key": as_bytes(key)}}
+        self._record.add_write("delete", key)
 
 
 @public
@@ -175,7 +189,7 @@ class Transaction(BaseTransaction):
         """Return the (key, value) pairs of a range in key order. See `Database.items`."""
         bounds = as_bytes(prefix), as_bytes(start), as_bytes(end or b"")
         if self._record.needs_range(bounds):
-            self._record.ranges.setdefault(bounds, list(self._reader.range(*bounds)))
+            self._record.add_range(bounds, self._reader.range(*bounds))
         return iter(self._record.items(bounds))
 
 
@@ -204,7 +218,7 @@ class AsyncTransaction(BaseTransaction):
         """Return the (key, value) pairs of a range in key order. See `Database.items`."""
         bounds = as_bytes(prefix), as_bytes(start), as_bytes(end or b"")
         if self._record.needs_range(bounds):
-            self._record.ranges.setdefault(bounds, list(await self._reader.range(*bounds)))
+            self._record.add_range(bounds, await self._reader.range(*bounds))
         return self._record.items(bounds)
 
 
@@ -310,6 +324,7 @@ def run(
             retries.ran_at = monotonic()
             reader, one_revision = begin()
             attempt = _attempt(function, Transaction(reader))
+            attempt.record.is_closed = True
             if not attempt.is_interrupted and (
                 not attempt.needs_commit(one_revision) or commit(*attempt.txn())
             ):
@@ -339,6 +354,7 @@ async def run_async(
                 attempt = Attempt(await function(t), None, t._record)
             except Exception as error:
                 attempt = Attempt(None, error, t._record)
+            attempt.record.is_closed = True
             if not attempt.is_interrupted and (
                 not attempt.needs_commit(one_revision) or await commit(*attempt.txn())
             ):

@@ -174,3 +174,27 @@ def test_transaction_that_always_conflicts_gives_up(db, monkeypatch):
     with pytest.raises(errors.ConflictError, match="conflicted with other writes in all"):
         db.transact(interfere)
     assert db.get("report") is None
+
+
+def test_transaction_rejects_writes_after_its_function_returned(db):
+    t = db.transact(lambda t: t)
+    with pytest.raises(RuntimeError, match="not written"):
+        t["k"] = "v"
+    with pytest.raises(RuntimeError, match="not written"):
+        del t["k"]
+
+
+def test_transaction_reads_the_keys_of_a_range_only_once(db):
+    seen = []
+
+    def copy(t):
+        [(key, value)] = t.items("from/")
+        if not seen:
+            db.put(key, "new")
+        seen.append((value, t.get(key)))
+        t["to"] = value
+
+    db.put("from/k", "old")
+    db.transact(copy)
+    assert seen == [(b"old", b"old"), (b"new", b"new")]
+    assert db.get("to") == b"new"
