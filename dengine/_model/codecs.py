@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache, partial
@@ -90,16 +91,21 @@ def msgspec_codec(name: str, kind: Any) -> Codec:
 def new_codec(name: str, kind: Any) -> Codec:
     import msgspec  # lazy, so that importing a client stays fast
 
-    from dengine._model.records import decoder_of, encode_model
+    from dengine._model.records import decoder_of, encode_model, has_default_factory, types_in
     from dengine._model.round_trip import RoundTrip
 
     module = getattr(msgspec, name)
     encode, decode = module.Encoder(enc_hook=encode_model).encode, decoder_of(module, kind).decode
     check = RoundTrip(kind, keeps_nan=name == "msgpack").check  # pydantic drops it even then
+    has_factories = any(map(has_default_factory, types_in(kind)))
 
     def dumps(value: Any) -> bytes:
+        if type(value) is OrderedDict:  # msgspec ignores `move_to_end`
+            value = dict(value)
         data: bytes = encode(value)
-        check(value, decode(data))
+        check(value, read := decode(data))
+        if has_factories and (with_defaults := encode(read)) != data:
+            check(read, decode(data := with_defaults))  # or each read would make other defaults
         return data
 
     return Codec(dumps, decode)

@@ -54,6 +54,19 @@ def field_types(kind: Any) -> dict[str, Any]:
         return {}
 
 
+def has_default_factory(kind: Any) -> bool:
+    """Return whether a default of a record may differ each time, as an ID or a timestamp does."""
+    if dataclasses.is_dataclass(kind):
+        found = [each.default_factory for each in dataclasses.fields(kind)]
+    elif is_model(kind):
+        found = [each.default_factory for each in kind.model_fields.values()]
+    else:
+        defaults = [each.default for each in getattr(kind, "__attrs_attrs__", ())]
+        defaults += getattr(kind, "__struct_defaults__", ())
+        found = [each.factory for each in defaults if hasattr(each, "factory")]
+    return any(callable(each) and each not in (list, dict, set) for each in found)
+
+
 def types_in(kind: Any, *, in_records: bool = True) -> list[Any]:
     """Return a type and all those that it is made of. `list[int]` does not yield a bare `list`."""
     found = [kind]

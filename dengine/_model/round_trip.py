@@ -4,23 +4,25 @@ It must be equal, field by field, apart from two kinds of conversion:
 
 - Plain data becomes the declared type: a dict a dataclass, a string a date, a list a tuple.
 - Where no type is declared, a tuple becomes a list, a record a dict, a date or time a string, and
-  in JSON, NaN and infinity become None.
+  in JSON, NaN and infinity become None, except in a declared pydantic model.
 """
 
 from __future__ import annotations
 
-from collections import abc
+from collections import OrderedDict, abc, deque
 from contextlib import suppress
 from datetime import date, datetime, time
 from decimal import Decimal
 from functools import lru_cache
 from math import isfinite
-from typing import Any, TypeVar, get_origin
+from types import NoneType, UnionType
+from typing import Any, TypeVar, Union, get_args, get_origin
 
-from dengine._model.records import CLASSES, field_names, field_types, fields_of, types_in
+from dengine._model.records import CLASSES, field_names, field_types, fields_of, is_model, types_in
 
 ATOMS = frozenset((str, int, float, bool, bytes, type(None)))
 SETS, COLLECTIONS = (set, frozenset), (list, tuple, set, frozenset)
+ORDERED = frozenset((OrderedDict, deque))
 UNTYPED = (
     Any,
     object,
@@ -60,6 +62,11 @@ class RoundTrip:
             or any(map(is_generic, classes - {*map(get_origin, parts)}))
             or (has_variables and has_untyped_variables)
         )
+        self.unions = [
+            {*map(class_of, get_args(each))} - {NoneType, object}
+            for each in parts
+            if get_origin(each) in (Union, UnionType)
+        ]
         # The __eq__ of a record may ignore fields.
         self.has_records = has_variables or any(field_names(each) is not None for each in classes)
 
@@ -76,16 +83,30 @@ class RoundTrip:
             is_same = self._check_items(written, read)
         else:
             is_same = self._is_same_scalar(written, read)
-        if not is_same:
+        if not is_same or (self.unions and self._is_other_member(written, read)):
             other = "a different " if type(written) is type(read) else ""
             raise Changed(
                 f"`{type(written).__name__}` would be read as {other}`{type(read).__name__}`"
             )
 
+    def _is_other_member(self, written: Any, read: Any) -> bool:
+        """Return whether one member of a union became another, as "007" does in `Decimal | str`."""
+        return (
+            type(written) is not type(read)
+            and any(
+                each.intersection(type(read).__mro__)
+                for each in self.unions
+                if type(written) in each
+            )
+            and bool(written != read)
+        )
+
     def _check_part(self, written: Any, read: Any, place: object) -> None:
         if type(written) not in ATOMS or type(read) not in ATOMS or written != read:
             try:
                 self.check(written, read)
+                if type(written) in ORDERED:
+                    check_order_and_bound(written, read)
             except Changed as error:
                 error.path = (
                     f".{place:.50}" if isinstance(place, str) else f"[{place!r:.50}]"
@@ -158,9 +179,23 @@ class RoundTrip:
 def field_checks(kind: Any, is_untyped: bool, keeps_nan: bool) -> dict[str, RoundTrip]:
     types = field_types(kind)
     return {
-        name: RoundTrip(types.get(name, Any), is_untyped, keeps_nan)
+        name: RoundTrip(types.get(name, Any), is_untyped, keeps_nan or is_model(kind))
         for name in field_names(kind) or ()
     }
+
+
+def check_order_and_bound(written: Any, read: Any) -> None:
+    """Check what `==` ignores."""
+    if isinstance(written, deque):
+        if written.maxlen not in (None, getattr(read, "maxlen", None)):
+            raise Changed("`deque` would lose its maxlen")
+    elif isinstance(read, dict) and list(written) not in (list(read), list(dict.keys(written))):
+        raise Changed("`OrderedDict` would be read in another order")
+
+
+def class_of(kind: Any) -> Any:
+    """Return a type without its parameters and annotations."""
+    return class_of(kind.__origin__) if hasattr(kind, "__origin__") else kind
 
 
 def is_generic(kind: Any) -> bool:

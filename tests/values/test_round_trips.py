@@ -1,14 +1,17 @@
 """What is read is what was written, or the write is refused with a codec that can store it."""
 
 import re
-from dataclasses import dataclass, field
+from collections import OrderedDict, deque
+from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from math import inf, isnan, nan
 from typing import Any
-from uuid import UUID
+from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
+import attrs
+import msgspec
 import pydantic
 import pytest
 from hypothesis import given
@@ -173,6 +176,50 @@ class Measurement(pydantic.BaseModel):
 def test_msgpack_refuses_a_model_that_would_lose_nan(store, kind):
     with pytest.raises(errors.ArgumentError, match=r"`\$\.value`; .*use codec='pickle'"):
         stored(store, kind, Measurement(value=nan), "msgpack")
+
+
+@codecs
+@pytest.mark.parametrize(
+    ("kind", "refused", "accepted"),
+    [
+        (Any, nan, 1.5),
+        (Decimal | str, "007", "seven"),
+        (list[date | str], ["2000-01-02"], [date.min, "soon"]),
+        (dict | Pet, Pet(1), {"a": 1}),
+        (deque[int], deque([1], 2), deque([1])),
+    ],
+)
+def test_a_model_whose_field_would_change_is_refused(store, codec, kind, refused, accepted):
+    model = pydantic.create_model("Box", value=(kind, ...))
+    assert stored(store, model, model(value=accepted), codec).value == accepted
+    with pytest.raises(errors.ArgumentError, match=r"at `\$\.value"):
+        stored(store, model, model(value=refused), codec)
+
+
+@codecs
+def test_an_ordered_dict_keeps_its_order_or_is_refused(store, codec):
+    recent = OrderedDict(a=1, b=2)
+    assert stored(store, Data, Data(recent), codec) == Data(recent)
+    recent.move_to_end("a")
+    assert list(stored(store, Any, recent, codec)) == ["b", "a"]
+    with pytest.raises(errors.ArgumentError, match="another order"):
+        stored(store, Data, Data(recent), codec)
+
+
+@codecs
+@pytest.mark.parametrize(
+    "kind",
+    [
+        make_dataclass("Order", [("id", UUID, field(default_factory=uuid4))]),
+        attrs.make_class("Order", {"id": attrs.field(factory=lambda: uuid4().hex)}),
+        msgspec.defstruct("Order", [("id", UUID, msgspec.field(default_factory=uuid4))]),
+        pydantic.create_model("Order", id=(UUID, pydantic.Field(default_factory=uuid4))),
+    ],
+)
+def test_plain_data_gets_its_defaults_once(store, codec, kind):
+    view = store.typed("v/", list[kind], codec=codec)
+    view["k"] = [{}]
+    assert view["k"][0].id == view["k"][0].id
 
 
 def test_a_pickle_that_cannot_be_loaded_is_refused(store):
