@@ -204,9 +204,16 @@ class Results:
 
     async def set(self, key: str, payload: bytes) -> None:
         entries: Entries = copy(self.cache._entries)
-        if self.owner:
-            entries.new_id = lambda: os.urandom(ID_BYTES - MARK_BYTES) + mark(self.owner, key)
-        await entries.set(entries.key(key), payload, deadline_after(self.ttl))
+        name, codec = entries.key(key), self.codec or self.make_codec()
+        if not self.owner:
+            await entries.set(name, payload, deadline_after(self.ttl))
+            return
+        entries.new_id = lambda: os.urandom(ID_BYTES - MARK_BYTES) + mark(self.owner, key)
+        old = None
+        while not await entries.replace(name, old, payload, deadline_after(self.ttl)):
+            old = await entries.read(name)
+            if self.if_own(key, old, entries.value_of(key, old, codec, self)) is not self:
+                return  # it was set while the function ran, and so may be newer
 
     def is_paused(self) -> bool:
         return monotonic() < self.resume_at

@@ -492,3 +492,14 @@ def test_a_number_from_another_codec_is_a_miss(store, codecs):
         old.set("n", n)
         assert (old.get("n"), new.get("n")) == (n, None)
         assert [cache.memoize(key=str)(abs)(n) for cache in (old, new)] == [n, n]
+
+
+def test_a_value_that_is_set_during_the_computation_stays(store):
+    cache = dengine.Cache(store)
+
+    @cache.memoize(key=lambda: "price")
+    def price():
+        cache.set("price", "new")
+        return "old"
+
+    assert [price(), price()] == ["old", "new"]
