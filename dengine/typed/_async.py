@@ -11,6 +11,7 @@ from dengine._model.arguments import Duration, Fence, LeaseOrId, pairs_of
 from dengine._model.codecs import decode_error
 from dengine._model.types import public
 from dengine._recipes.interfaces import AsyncRangeIterator, AsyncWatch
+from dengine.errors import ArgumentError
 from dengine.typed._base import (
     NO_DEFAULT,
     AsyncTransactionBase,
@@ -96,13 +97,22 @@ class AsyncTyped(AsyncTypedBase[T]):
         without one, KeyError is raised. Like every write, this replaces the key's TTL.
         """
 
-        async def change(t: AsyncTypedTransaction[T]) -> T:
+        async def read(t: AsyncTypedTransaction[T]) -> T:
             old: T = await t.get(key, NO_DEFAULT)
             if old is NO_DEFAULT:
                 if default is NO_DEFAULT:
                     raise KeyError(key)
                 old = self._decode(*self._encode(key, default))
-            t.put(key, new := function(old), ttl=ttl)
+            return old
+
+        async def change(t: AsyncTypedTransaction[T]) -> T:
+            new = function(old := await read(t))
+            if new is None and self._encode(key, old) != self._encode(key, await read(t)):
+                raise ArgumentError(
+                    "the function changed its argument but returned None, so nothing was "
+                    "written; return the new value"
+                )
+            t.put(key, new, ttl=ttl)
             return new
 
         return await self.transact(change)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import sys
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, KeysView, MutableMapping
+from collections.abc import Callable, Iterable, Iterator, KeysView, MutableMapping, Set
 from functools import partial
 from itertools import chain, compress, filterfalse, islice, repeat
 from operator import length_hint
@@ -203,6 +203,11 @@ class ConvertedKeys(Converted[str]):
         if not isinstance(name, str) or is_lock(key := self._view._key(name).encode()):
             return False
         return key in (self._source if self._can_look_up else self._all_rows())
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, (Set, ConvertedKeys)):
+            return NotImplemented
+        return other == set(map(self._convert, self._all_rows()))
 
 
 class AsyncTypedBase(View[T]):

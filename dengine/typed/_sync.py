@@ -10,6 +10,7 @@ from dengine._model.arguments import Duration, Fence, LeaseOrId, pairs_of
 from dengine._model.codecs import decode_error
 from dengine._model.types import public
 from dengine._recipes.interfaces import RangeIterator, Watch
+from dengine.errors import ArgumentError
 from dengine.typed._base import (
     NO_DEFAULT,
     TransactionBase,
@@ -93,13 +94,22 @@ class Typed(TypedBase[T]):
         without one, KeyError is raised. Like every write, this replaces the key's TTL.
         """
 
-        def change(t: TypedTransaction[T]) -> T:
+        def read(t: TypedTransaction[T]) -> T:
             old: T = t.get(key, NO_DEFAULT)
             if old is NO_DEFAULT:
                 if default is NO_DEFAULT:
                     raise KeyError(key)
                 old = self._decode(*self._encode(key, default))
-            t.put(key, new := function(old), ttl=ttl)
+            return old
+
+        def change(t: TypedTransaction[T]) -> T:
+            new = function(old := read(t))
+            if new is None and self._encode(key, old) != self._encode(key, read(t)):
+                raise ArgumentError(
+                    "the function changed its argument but returned None, so nothing was "
+                    "written; return the new value"
+                )
+            t.put(key, new, ttl=ttl)
             return new
 
         return self.transact(change)

@@ -49,3 +49,21 @@ def test_pickle_is_used_only_by_name(store):
             store.typed(codec=codec).get("k")
     with pytest.raises(errors.ArgumentError, match="codec must be"):
         store.typed(codec="yaml")
+
+
+@pytest.mark.parametrize("codec", ["json", "pickle"])
+def test_modify_refuses_a_function_that_forgets_to_return(store, codec):
+    view = store.typed("v/", codec=codec)
+    view["k"] = [1]
+    with pytest.raises(errors.ArgumentError, match="return the new value"):
+        view.modify("k", lambda numbers: numbers.append(2))
+    assert view["k"] == [1]
+    view.modify("k", lambda _: None)
+    assert view["k"] is None
+
+
+def test_keys_compare_as_those_of_a_dict(store):
+    view = store.typed("v/")
+    view.update(plain := {"b": 1, "a": 2})
+    assert plain.keys() == view.keys() == view.keys() == {"a", "b"}
+    assert view.keys() != {"a"}
