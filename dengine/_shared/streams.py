@@ -48,10 +48,9 @@ class Stream:
                 return None
             try:
                 if (link := self._link) is None:
-                    link = self._link = await self._connect(
-                        min(max(seconds, MIN_START_S), CONNECT_S)
-                    )
+                    link = await self._connect(min(max(seconds, MIN_START_S), CONNECT_S))
                     start_stream(link, msgpack.encode(self._call()), MIN_START_S)
+                    self._link = link  # only now, or Ctrl-C could leave one that stays silent
                     continue
                 message = await self._receive(link, min(max(end - monotonic(), 0), CONNECT_S))
             except Disconnected:
@@ -140,17 +139,20 @@ class SharedWatch(BaseWatch, Watch):
         timeout: float | None,
     ) -> None:
         super().__init__(Stream, calls, keys, since, previous, timeout)
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # only its owner can release it
         run_blocking(self._begin())
 
     def __next__(self) -> Event:
         end = monotonic() + self._timeout
-        if not self._lock.acquire(timeout=min(self._timeout, threading.TIMEOUT_MAX)):
-            raise TimeoutError(TIMED_OUT)
-        try:
+        try:  # Ctrl-C may come as `acquire` returns
+            if not self._lock.acquire(timeout=min(self._timeout, threading.TIMEOUT_MAX)):
+                raise TimeoutError(TIMED_OUT)
             event = run_blocking(self._next(end))
         finally:
-            self._lock.release()
+            try:  # noqa: SIM105 - `suppress` could be interrupted too
+                self._lock.release()
+            except RuntimeError:  # it was not acquired
+                pass
         if event is None:
             raise StopIteration
         return event

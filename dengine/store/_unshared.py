@@ -204,17 +204,25 @@ class Store(LocalStore, BaseStore):
         if self._closed:
             return
         self._closed = True
+        try:
+            self._stop_using_node()
+        except KeyboardInterrupt:  # no later call would sync or unlock the directory
+            self._stop_using_node()
+            raise
+        finally:
+            try:
+                control.close(self._driver)
+                self._directory.downtime.update(self._driver)
+            finally:
+                self._directory.close()
+
+    def _stop_using_node(self) -> None:
         self._disable()
         _open.discard(self)
         if self._ticker is not None:
             self._ticker.end()
         if self._runner is not None:
             self._runner.close()
-        try:
-            control.close(self._driver)
-            self._directory.downtime.update(self._driver)
-        finally:
-            self._directory.close()
 
     def _leave_parent(self) -> None:
         if self._process == os.getpid():

@@ -1,9 +1,10 @@
-"""Ctrl-C at any point of `once` or a memoized call leaves nothing that blocks the next call."""
+"""Ctrl-C at any point of a call leaves nothing that blocks the next call."""
 
 import gc
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from itertools import count
 
@@ -16,12 +17,12 @@ from tests.support.cluster import eventually
 FILES = "locks.py", "leases.py", "once.py", "blocking.py", "_memoize.py", "contextlib.py"
 
 
-def interrupt(call, step):
+def interrupt(call, step, files=FILES):
     """Raise KeyboardInterrupt at one of the points where Python handles signals, and return it."""
     steps = count()
 
     def profile(frame, event, _):
-        is_point = event in ("call", "c_return") and frame.f_code.co_filename.endswith(FILES)
+        is_point = event in ("call", "c_return") and frame.f_code.co_filename.endswith(files)
         if is_point and next(steps) == step:
             raise KeyboardInterrupt
 
@@ -55,6 +56,35 @@ def test_an_interrupted_call_can_be_repeated(store, monkeypatch, method):
             break
     assert step > 50
     gc.collect()  # while the warning is ignored
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize("reconnects", [False, True])
+def test_an_interrupted_watch_of_a_shared_store_continues(tmp_path, reconnects):
+    def poll():
+        with suppress(TimeoutError):
+            return next(watch)
+
+    with dengine.open(tmp_path, shared=True, strategy="MemFirst") as store:
+        for step in count():
+            with store.watch("k", timeout=0) as watch, ThreadPoolExecutor(1) as pool:
+                if reconnects:
+                    watch._stream._link.shutdown()
+                error = interrupt(poll, step, "streams.py")
+                store["k"] = "v"
+                eventually("the event arrives", lambda: pool.submit(poll).result(), 10)
+            if error is None:
+                break
+    assert step > 5
+    gc.collect()  # while the warning is ignored
+
+
+def test_an_interrupted_close_unlocks_the_directory(tmp_path):
+    store = dengine.open(tmp_path)
+    store.put("k", "v", ttl=600)
+    assert interrupt(store.close, 0, "_ticker.py")
+    with dengine.open(tmp_path, lock_timeout=0) as again:
+        assert again["k"] == b"v"
 
 
 def test_a_thread_does_not_wait_behind_an_interrupted_one(store):
