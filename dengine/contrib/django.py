@@ -115,9 +115,9 @@ class DengineCache(CacheBackend, BaseCache):
         return self._call(FrameworkCache.get, key, default)
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
-        names = {self.make_and_validate_key(key, version): key for key in keys}
-        found = self._call_or({}, FrameworkCache.get_many, names)
-        return {names[name]: value for name, value in found.items()}
+        names = [(key, self.make_and_validate_key(key, version)) for key in keys]
+        found = self._call_or({}, FrameworkCache.get_many, [name for _, name in names])
+        return {key: found[name] for key, name in names if name in found}
 
     def has_key(self, key: Any, version: int | None = None) -> bool:
         key = self.make_and_validate_key(key, version)

@@ -348,6 +348,12 @@ def test_django_redis_47_a_timeout_of_none_is_forever_and_0_is_now(url):
     assert cache.get_many(["forever", "default", "now"]) == {"forever": 1}
 
 
+def test_django_get_many_answers_each_spelling_of_a_key(url):
+    cache = django.DengineCache(url, {})
+    cache.set(1, "v")
+    assert cache.get_many([1, "1", 1, 2]) == {1: "v", "1": "v"}
+
+
 def test_django_redis_223_clear_removes_all_versions(url):
     cache = django.DengineCache(url, {})
     cache.set("k", 1)
