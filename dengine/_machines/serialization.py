@@ -248,6 +248,8 @@ class ByName(pickle.Pickler):
 
     def reducer_override(self, value: Any) -> Any:
         names = field_names(type(value))  # type: ignore[arg-type]
+        if isinstance(value, Enum):  # early releases of Python 3.11 would refer to `getattr`
+            return type(value), (value._value_,)
         if names is None:
             return NotImplemented
         values = {name: getattr(value, name) for name in names if hasattr(value, name)}
