@@ -119,6 +119,8 @@ class RoundTrip:
                 return False
             kept = read
             if fields is not written:
+                if self.is_untyped and has_aliases(type(written)):
+                    return False  # validating the dict, as FastAPI does, would drop those fields
                 fields = as_encoded(written, fields, read)
             elif len(written) == len(read) and written.keys() != read.keys():
                 for old, new in zip(written, read, strict=True):
@@ -191,6 +193,11 @@ def check_order_and_bound(written: Any, read: Any) -> None:
             raise Changed("`deque` would lose its maxlen")
     elif isinstance(read, dict) and list(written) not in (list(read), list(dict.keys(written))):
         raise Changed("`OrderedDict` would be read in another order")
+
+
+def has_aliases(kind: Any) -> bool:
+    fields = kind.model_fields if is_model(kind) else {}
+    return any(each.validation_alias not in (None, name) for name, each in fields.items())
 
 
 def class_of(kind: Any) -> Any:

@@ -222,6 +222,14 @@ def test_plain_data_gets_its_defaults_once(store, codec, kind):
     assert view["k"][0].id == view["k"][0].id
 
 
+@codecs
+def test_a_model_with_aliases_must_be_declared(store, codec):
+    ada = Model(userName="Ada", born=date(1815, 12, 10))
+    assert stored(store, Model, ada, codec) == ada
+    with pytest.raises(errors.ArgumentError, match="`Model` would be read as `dict`"):
+        stored(store, Any, ada, codec)
+
+
 def test_a_pickle_that_cannot_be_loaded_is_refused(store):
     with pytest.raises(errors.ArgumentError, match="second"):
         stored(store, Any, TwoArguments(1, 2), "pickle")
