@@ -53,6 +53,11 @@ class Price:
         self.cents *= 100
 
 
+class Person(pydantic.BaseModel):
+    name: str
+    born: date | None = None
+
+
 class Login(pydantic.BaseModel):
     password: pydantic.SecretStr
 
@@ -143,7 +148,7 @@ def test_a_value_that_would_change_is_refused_everywhere(store, codec, kind, val
         (Any, (1, Pet(2), date(2000, 1, 2)), [1, {"id": 2, "name": ""}, "2000-01-02"]),
         (Any, Struct(1), {"type": "Struct", "VALUE": 1}),
         (Data, Data((1,)), Data([1])),
-        (Any, Model(userName="a"), {"name": "a", "born": None}),
+        (Any, Person(name="a"), {"name": "a", "born": None}),
         (Struct, {"type": "Struct", "VALUE": 1}, Struct(1)),
         (Pet, {"id": 1}, Pet(1)),
         (dict[date, Color], {"2000-01-02": "blue"}, {date(2000, 1, 2): Color.BLUE}),
