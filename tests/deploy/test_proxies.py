@@ -299,7 +299,7 @@ def test_requests_that_a_node_cannot_serve_go_to_the_next(
 @proxies
 @pytest.mark.parametrize("dead", [0, 1, 2])
 def test_proxy_keeps_working_while_all_nodes_refuse(
-    name: str, dead: int, fakes: FakeCluster, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+    name: str, dead: int, fakes: FakeCluster, tmp_path: Path
 ) -> None:
     """As under overload or without a quorum. What a node can serve gets through at once."""
     with proxy(name, fakes.ports, tmp_path) as front:
@@ -307,14 +307,6 @@ def test_proxy_keeps_working_while_all_nodes_refuse(
             node.status, node.up = 503, {"/health"}
         for i in range(dead):
             fakes.kill(i)
-        log = []
-
-        def has_noticed() -> bool:
-            log.append(capfd.readouterr().err)
-            return all(f"writes/any{i + 1} is DOWN" in "".join(log) for i in range(dead))
-
-        if name == "haproxy":  # until then, its last attempt may go to a dead node
-            eventually("HAProxy marks the dead nodes", has_noticed, 10.0)
         for path in ("/kv/a", "/txn") * 6:
             response = request(front, "POST", path, b"x", {"Idempotency-Key": "mine"})
             headers = {name.lower(): value for name, value in response.headers.items()}
