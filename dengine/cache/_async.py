@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from time import monotonic
+from time import monotonic, time
 from typing import Any
 
 from dengine._model.arguments import MAX_KEYS, Duration, check_key_list
@@ -53,7 +53,10 @@ class AsyncCache(AsyncCacheBase):
     async def set(self, key: str, value: Any, *, ttl: Duration | None = None) -> None:
         """Set a key for `ttl` seconds, or until it is evicted. A TTL of 0 or less deletes it."""
         payload = self._codec.encode(key, value)
-        await self._entries.set(self._entries.key(key), payload, deadline_after(ttl))
+        name, deadline = self._entries.key(key), deadline_after(ttl)
+        if ttl is not None and deadline <= time():
+            await self._entries.outdate(key)
+        await self._entries.set(name, payload, deadline)
 
     async def add(self, key: str, value: Any, *, ttl: Duration | None = None) -> bool:
         """Atomically set a key unless it is present, and return whether it was set."""
@@ -99,6 +102,7 @@ class AsyncCache(AsyncCacheBase):
     async def delete(self, key: str) -> bool:
         """Delete a key and return whether it was present."""
         name = self._entries.key(key)
+        await self._entries.outdate(key)
         while (old := await self._entries.read(name)) is not None:
             if await self._entries.replace(name, old, b"", 0):
                 return is_live(old)
@@ -106,6 +110,7 @@ class AsyncCache(AsyncCacheBase):
 
     async def clear(self) -> None:
         """Delete all entries of this cache, and no other keys."""
+        await self._entries.outdate()
         await self._entries.index.clear()
 
     async def _read_many(self, names: list[str]) -> list[bytes | None]:

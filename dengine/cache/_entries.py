@@ -21,7 +21,8 @@ from weakref import WeakKeyDictionary
 from dengine._digest import blake2b
 from dengine._model.arguments import Duration, seconds
 from dengine._model.codecs import Codec
-from dengine._recipes.blocking import run_blocking
+from dengine._recipes.blocking import resolve, run_blocking
+from dengine._recipes.locks import WAITERS, is_lock_key
 from dengine._recipes.once import is_async
 from dengine._recipes.transact import backoff
 from dengine.cache._index import SAMPLE, SPARE_SHARE, Index
@@ -36,7 +37,14 @@ from dengine.cache._layout import (
     read_header,
     size_of,
 )
-from dengine.errors import ArgumentError, Error, TooLargeError
+from dengine.errors import (
+    ArgumentError,
+    Error,
+    LeaseLostError,
+    NoMemoryError,
+    NoSpaceError,
+    TooLargeError,
+)
 
 log = logging.getLogger("dengine.cache")
 NEVER = 1e11  # the deadline of an entry without a TTL is this plus the time of writing
@@ -219,13 +227,20 @@ class Entries:
         return True
 
     async def replace(
-        self, key: str, old: bytes | None, payload: bytes, deadline: float, is_full: bool = False
+        self,
+        key: str,
+        old: bytes | None,
+        payload: bytes,
+        deadline: float,
+        *conditions: Operation,
+        is_full: bool = False,
     ) -> bool:
         """Replace the entry `old`, or delete it if the deadline has passed.
 
-        Return False if the key has changed or there was no room. The caller then reads it again.
+        Return False if the key has changed, a condition failed or there was no room. The caller
+        then reads the key again.
         """
-        index, compare, growth = self.index, has_header(key, old), 0
+        index, compare, growth = self.index, [*has_header(key, old), *conditions], 0
         then: list[Operation] = []
         deletes: list[Operation] = []
         if old is not None:
@@ -247,6 +262,32 @@ class Entries:
         if growth > 0 and not is_full:
             await self.make_room(growth)
         return False
+
+    def lock_name(self, key: str) -> str:
+        """Return the lock of a memoized computation. This takes the caller's key."""
+        return f"{self.prefix}l/{digest(key)}"
+
+    def outdated_key(self, token: int) -> str:
+        return f"{self.prefix}o/{token}"
+
+    async def outdate(self, key: str | None = None) -> None:
+        """Keep the running computation of the caller's key, or all, from storing a result."""
+        if self.parent:  # the caches of frameworks have no memoized functions
+            return
+        locks = f"{self.prefix}l/" if key is None else self.lock_name(key)
+        holders: dict[bytes, tuple[int, int]] = {}
+        start: bytes | None = b""
+        while start is not None:
+            page = await resolve(self.store.scan(locks, start))
+            for name, _ in page.items:
+                item = await resolve(self.store.item(name))
+                if item is not None and is_lock_key(name, item.lease):
+                    lock, caller = name.partition(WAITERS)[0], (item.create_revision, item.lease)
+                    holders[lock] = min(caller, holders.get(lock, caller))
+            start = page.next
+        for token, lease in holders.values():
+            with suppress(LeaseLostError, NoSpaceError, NoMemoryError):
+                await resolve(self.store.put(self.outdated_key(token), "", lease=lease))
 
     async def back_off(self, attempt_s: float, conflicts: int) -> None:
         if self.is_async:

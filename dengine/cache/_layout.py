@@ -3,6 +3,7 @@
     PREFIX k/KEY       an entry: header and payload. A long key is hashed, and stored under h/
     PREFIX i/HEADER    its record in the index: its size and the key above
     PREFIX u/ID        the time of its last known use, and its deadline
+    PREFIX l/, o/      locks and outdated computations; see _memoize.py
     PREFIX used        the sum of the sizes in the index, plus ZERO
     PREFIX scanned     how far the index has been searched for records without a use
 

@@ -3,6 +3,9 @@
 After a miss, a caller takes the lock PREFIX l/HASH and looks again. If it then stores no result, it
 writes PREFIX l/HASH/failed, so that those who were waiting run the function side by side.
 
+Before they remove an entry, `delete` and `clear` write PREFIX o/TOKEN for the holder of its lock,
+attached to the holder's lease. The holder then stores nothing, as it may have read older data.
+
 A key from `key=` does not name the function, so the ID in the entry's header does; see `mark`.
 """
 
@@ -23,7 +26,7 @@ from dengine._model.arguments import Duration
 from dengine._model.codecs import Codec, codec_of
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.once import Turn, exclusively, is_async, not_async
-from dengine.cache._entries import LONG_KEY, Entries, deadline_after, digest
+from dengine.cache._entries import LONG_KEY, Entries, deadline_after
 from dengine.cache._keys import Keys, examine_code, name_of
 from dengine.cache._layout import HEADER_BYTES, ID_BYTES
 from dengine.errors import (
@@ -202,15 +205,16 @@ class Results:
                 )
         return self  # the function may have been renamed
 
-    async def set(self, key: str, payload: bytes) -> None:
+    async def set(self, key: str, payload: bytes, token: int) -> None:
         entries: Entries = copy(self.cache._entries)
         name, codec = entries.key(key), self.codec or self.make_codec()
-        if not self.owner:
-            await entries.set(name, payload, deadline_after(self.ttl))
-            return
-        entries.new_id = lambda: os.urandom(ID_BYTES - MARK_BYTES) + mark(self.owner, key)
-        old = None
-        while not await entries.replace(name, old, payload, deadline_after(self.ttl)):
+        if self.owner:
+            entries.new_id = lambda: os.urandom(ID_BYTES - MARK_BYTES) + mark(self.owner, key)
+        old, outdated = None, entries.outdated_key(token)
+        is_current = {"key": outdated, "exists": False}
+        while not await entries.replace(name, old, payload, deadline_after(self.ttl), is_current):
+            if await entries.read(outdated) is not None:
+                return
             old = await entries.read(name)
             if self.if_own(key, old, entries.value_of(key, old, codec, self)) is not self:
                 return  # it was set while the function ran, and so may be newer
@@ -229,7 +233,8 @@ class Miss:
 
     def __init__(self, results: Results, key: str) -> None:
         self.results, self.key, self.store = results, key, results.cache._store
-        self.lock_name = f"{results.cache._entries.prefix}l/{digest(key)}"
+        self.lock_name = results.cache._entries.lock_name(key)
+        self.token = 0  # of the lock, once it is taken
         self.turn = Turn(self.store, self.lock_name, LOCK_TTL_S)
         self.value: Any = results
         self.is_awaited = False  # it holds the lock, and has yet to store a result
@@ -274,7 +279,7 @@ class Miss:
         return self.value
 
     async def look_again(self, lock: Any) -> None:
-        self.value = await self.results.get_async(self.key)
+        self.value, self.token = await self.results.get_async(self.key), lock.token
         if not (self.has_value or self.results.is_paused()):
             failure = await resolve(self.store.entry(f"{self.lock_name}/failed"))
             self.is_awaited = failure is None or failure.mod_revision < lock.token
@@ -285,7 +290,7 @@ class Miss:
         self.value = codec.decode(self.key, payload)  # so that a miss returns the types of a hit
         try:
             if not self.results.is_paused():
-                await self.results.set(self.key, payload)
+                await self.results.set(self.key, payload, self.token)
                 self.is_awaited = False
         except STORE_ERRORS as error:
             self.results.note(self.key, error)

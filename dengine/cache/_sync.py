@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from time import monotonic
+from time import monotonic, time
 from typing import Any
 
 from dengine._model.arguments import MAX_KEYS, Duration, check_key_list
@@ -51,7 +51,10 @@ class Cache(CacheBase):
     def set(self, key: str, value: Any, *, ttl: Duration | None = None) -> None:
         """Set a key for `ttl` seconds, or until it is evicted. A TTL of 0 or less deletes it."""
         payload = self._codec.encode(key, value)
-        run_blocking(self._entries.set(self._entries.key(key), payload, deadline_after(ttl)))
+        name, deadline = self._entries.key(key), deadline_after(ttl)
+        if ttl is not None and deadline <= time():
+            run_blocking(self._entries.outdate(key))
+        run_blocking(self._entries.set(name, payload, deadline))
 
     def add(self, key: str, value: Any, *, ttl: Duration | None = None) -> bool:
         """Atomically set a key unless it is present, and return whether it was set."""
@@ -100,6 +103,7 @@ class Cache(CacheBase):
     def delete(self, key: str) -> bool:
         """Delete a key and return whether it was present."""
         name = self._entries.key(key)
+        run_blocking(self._entries.outdate(key))
         while (old := run_blocking(self._entries.read(name))) is not None:
             if run_blocking(self._entries.replace(name, old, b"", 0)):
                 return is_live(old)
@@ -107,6 +111,7 @@ class Cache(CacheBase):
 
     def clear(self) -> None:
         """Delete all entries of this cache, and no other keys."""
+        run_blocking(self._entries.outdate())
         run_blocking(self._entries.index.clear())
 
     def _read_many(self, names: list[str]) -> list[bytes | None]:

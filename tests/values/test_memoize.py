@@ -503,3 +503,43 @@ def test_a_value_that_is_set_during_the_computation_stays(store):
         return "old"
 
     assert [price(), price()] == ["old", "new"]
+
+
+@pytest.mark.parametrize(
+    ("change", "later"),
+    [
+        (lambda cache: cache.delete("price"), 2),
+        (lambda cache: cache.set("price", 0, ttl=0), 2),
+        (lambda cache: cache.clear(), 2),
+        (lambda cache: cache.delete("other"), 1),
+    ],
+)
+def test_a_result_that_is_deleted_during_the_computation_is_not_stored(store, change, later):
+    cache, prices = dengine.Cache(store), iter(range(1, 9))
+
+    @cache.memoize(key=lambda: "price")
+    def price():
+        if (found := next(prices)) == 1:
+            eventually("all callers wait", lambda: store.count("cache/l/") == 3, WAIT_S)
+            change(dengine.Cache(store))
+        return found
+
+    with ThreadPoolExecutor(3) as pool:
+        assert sorted(pool.map(lambda _: price(), range(3))) == [1, later, later]
+    assert (price(), store.count("cache/o/")) == (later, 0)
+
+
+def test_clear_outdates_an_async_computation_in_a_shared_store(tmp_path):
+    async def main():
+        async with dengine.connect_async(tmp_path) as engine:
+            cache, prices = dengine.AsyncCache(engine), iter(range(1, 9))
+
+            @cache.memoize()
+            async def price():
+                if (found := next(prices)) == 1:
+                    await cache.clear()
+                return found
+
+            return [await price() for _ in range(3)]
+
+    assert asyncio.run(main()) == [1, 2, 2]
