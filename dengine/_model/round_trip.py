@@ -9,7 +9,7 @@ It must be equal, field by field, apart from two kinds of conversion:
 
 from __future__ import annotations
 
-from collections import OrderedDict, abc, deque
+from collections import OrderedDict, abc, defaultdict, deque
 from contextlib import suppress
 from datetime import date, datetime, time
 from decimal import Decimal
@@ -23,6 +23,7 @@ from dengine._model.records import CLASSES, field_names, field_types, fields_of,
 ATOMS = frozenset((str, int, float, bool, bytes, type(None)))
 SETS, COLLECTIONS = (set, frozenset), (list, tuple, set, frozenset)
 ORDERED = frozenset((OrderedDict, deque))
+NESTING = frozenset((dict, list, tuple, OrderedDict, defaultdict))
 UNTYPED = (
     Any,
     object,
@@ -73,7 +74,7 @@ class RoundTrip:
     def check(self, written: Any, read: Any) -> None:
         """Raise Changed unless `read` stands for `written`."""
         try:
-            if not self.has_records and written == read:
+            if not self.has_records and written == read and not holds_ordered_dict(written):
                 return
         except (AttributeError, TypeError, ArithmeticError):  # from an __eq__
             pass
@@ -184,6 +185,14 @@ def field_checks(kind: Any, is_untyped: bool, keeps_nan: bool) -> dict[str, Roun
         name: RoundTrip(types.get(name, Any), is_untyped, keeps_nan or is_model(kind))
         for name in field_names(kind) or ()
     }
+
+
+def holds_ordered_dict(value: Any) -> bool:
+    if type(value) in NESTING:
+        for part in value.values() if isinstance(value, dict) else value:
+            if type(part) in NESTING and (type(part) is OrderedDict or holds_ordered_dict(part)):
+                return True
+    return False
 
 
 def check_order_and_bound(written: Any, read: Any) -> None:

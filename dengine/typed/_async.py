@@ -144,7 +144,7 @@ class AsyncTyped(AsyncTypedBase[T]):
         After a DecodeError, the iterator continues with the next key.
         """
         read = self._reader("items", self._range(prefix, start, end), reverse)
-        return self._convert_pairs(self._item, read, limit)
+        return self._convert_items(read, limit)
 
     def keys(  # type: ignore[override,unused-ignore]
         self,

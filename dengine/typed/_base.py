@@ -142,6 +142,9 @@ class TypedBase(View[T], MutableMapping[str, T]):
     ) -> RangeIterator[R]:
         return Converted(convert, read, limit, is_lock_row)
 
+    def _convert_items(self, read: Reader, limit: int | None) -> RangeIterator[tuple[str, T]]:
+        return ConvertedItems(self._item, read, limit, is_lock_row)
+
 
 class Converted(RangeIterator[T]):
     """A range of keys or pairs, converted and without the rows that `skip` accepts."""
@@ -210,6 +213,15 @@ class ConvertedKeys(Converted[str]):
         return other == set(map(self._convert, self._all_rows()))
 
 
+class ConvertedItems(Converted[tuple[str, T]]):
+    """The pairs of a range, which compare as those of a dict."""
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, (Set, ConvertedItems)):
+            return NotImplemented
+        return other == dict(map(self._convert, self._all_rows())).items()
+
+
 class AsyncTypedBase(View[T]):
     """The iterators of AsyncTyped."""
 
@@ -220,6 +232,9 @@ class AsyncTypedBase(View[T]):
         self, convert: Callable[[Any], R], read: Reader, limit: int | None
     ) -> AsyncRangeIterator[R]:
         return AsyncConverted(convert, read, limit)
+
+    def _convert_items(self, read: Reader, limit: int | None) -> AsyncRangeIterator[tuple[str, T]]:
+        return AsyncConverted(self._item, read, limit)
 
 
 class AsyncConverted(AsyncRangeIterator[T]):

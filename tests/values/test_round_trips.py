@@ -209,6 +209,10 @@ def test_an_ordered_dict_keeps_its_order_or_is_refused(store, codec):
     assert list(stored(store, Any, recent, codec)) == ["b", "a"]
     with pytest.raises(errors.ArgumentError, match="another order"):
         stored(store, Data, Data(recent), codec)
+    for nested in ([recent], {"a": [1, {"b": recent}]}):
+        with pytest.raises(errors.ArgumentError, match="another order"):
+            stored(store, Any, nested, codec)
+    assert list(stored(store, Any, [OrderedDict(recent)], codec)[0]) == ["b", "a"]
 
 
 @codecs

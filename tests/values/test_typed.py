@@ -67,3 +67,11 @@ def test_keys_compare_as_those_of_a_dict(store):
     view.update(plain := {"b": 1, "a": 2})
     assert plain.keys() == view.keys() == view.keys() == {"a", "b"}
     assert view.keys() != {"a"}
+
+
+def test_items_compare_as_those_of_a_dict(store):
+    view = store.typed("v/")
+    view.update(plain := {"b": [1], "a": 2})
+    assert plain.items() == view.items() == view.items(reverse=True) == plain.items()
+    assert view.items() != (plain | {"a": 3}).items()
+    assert view.items("a") == {("a", 2)} != view.items()
