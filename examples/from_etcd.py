@@ -32,6 +32,8 @@ async def main(endpoints: str) -> None:
         ]
     except (ValueError, KeyError, TypeError, AttributeError):
         sys.exit('expected the output of: etcdctl get "" --prefix -w json')
+    if dump.get("more"):
+        sys.exit("nothing was copied, because the input is incomplete; run etcdctl without --limit")
     failed = 0
     async with dengine.AsyncClient(endpoints) as client:  # unlike connect, never a local store
         revision = await raise_revision(client, target)

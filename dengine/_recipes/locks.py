@@ -22,7 +22,14 @@ from bisect import insort
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from inspect import Parameter, isasyncgenfunction, iscoroutine, iscoroutinefunction, signature
+from inspect import (
+    Parameter,
+    isasyncgenfunction,
+    iscoroutine,
+    iscoroutinefunction,
+    isgeneratorfunction,
+    signature,
+)
 from types import TracebackType
 from typing import Any, NamedTuple, Protocol, Self, TypeVar, cast
 
@@ -502,6 +509,8 @@ def lead(new_lock: Callable[[], Lock], main: Callable[..., T]) -> T:
     """Run `main` while holding the lock, and campaign again if it is lost. See `Database.lead`."""
     if iscoroutinefunction(main) or isasyncgenfunction(main):
         raise async_main_error()
+    if isgeneratorfunction(main):
+        raise RequestError("main is a generator, so it would run after leadership has ended")
     lock = None
     while True:
         own_error = False

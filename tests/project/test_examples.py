@@ -178,6 +178,18 @@ def test_from_etcd_copies_keys_without_a_lease(tmp_path: Path) -> None:
         assert [cluster.get(1, key).json.get("value") for key in "abc"] == ["1", "", None]
 
 
+def test_from_etcd_refuses_an_incomplete_dump() -> None:
+    done = subprocess.run(
+        [sys.executable, "-m", "examples.from_etcd", ""],
+        cwd=ROOT,
+        input=json.dumps({"kvs": [{"key": "YQ=="}], "more": True}).encode(),
+        capture_output=True,
+        timeout=START_S,
+    )
+    assert done.returncode == 1
+    assert b"--limit" in done.stderr
+
+
 def test_from_etcd_never_lowers_a_revision_and_reports_large_keys(tmp_path: Path) -> None:
     def failure(revision: int) -> str:
         dump = {"header": {"revision": revision}, "kvs": [{"key": "eHh4" * 1400}, {"key": "YQ=="}]}

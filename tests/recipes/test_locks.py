@@ -623,6 +623,14 @@ def test_blocking_lead_rejects_an_async_function(store):
             store.lead("cleaner", function)
 
 
+def test_blocking_lead_rejects_a_generator_function(store):
+    def main():
+        yield
+
+    with pytest.raises(errors.RequestError):
+        store.lead("cleaner", main)
+
+
 def test_gevent(tmp_path, url):
     status, out, err = finish(
         child(
