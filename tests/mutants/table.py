@@ -935,6 +935,7 @@ MUTANTS = {
         "a node that was disconnected accepts a revoked token",
         "Security",
         (
+            "tests/security/test_tokens.py::test_write_that_waits_for_a_leader_is_authorized_again",
             "tests/security/test_tokens.py::"
             "test_restarted_node_rejects_a_token_revoked_while_it_was_down",
         ),

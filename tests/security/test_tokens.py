@@ -5,9 +5,11 @@ from __future__ import annotations
 import hashlib
 import http.client
 import json
+import signal
 import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -102,6 +104,27 @@ def test_restarted_node_rejects_a_token_revoked_while_it_was_down(secured: Secur
         assert {status.result() for status in pending} <= {401, 503}
     secured.cluster.wait_caught_up(3)
     assert status_of(port, "PUT", token, b"2") == 401
+
+
+def test_write_that_waits_for_a_leader_is_authorized_again(secured: SecuredCluster) -> None:
+    """The peers are only paused, so that they return before the node gives up with a 503."""
+    cluster, token = secured.cluster, secured.create("waits", "write")
+    assert status_of(cluster.nodes[3].http, "PUT", token, b"1") == 200
+    cluster.terminate(3)
+    assert secured.change("DELETE", "waits").status == 200
+    with closing(http.client.HTTPConnection(HOST, cluster.nodes[3].http, timeout=10)) as connection:
+        with ExitStack() as paused:
+            for peer in (cluster.nodes[1].process, cluster.nodes[2].process):
+                peer.send_signal(signal.SIGSTOP)
+                paused.callback(peer.send_signal, signal.SIGCONT)
+            cluster.start(3)
+            connection.request("PUT", "/kv/k", b"2", {"Authorization": f"Bearer {token}"})
+            assert cluster.health(3)  # it has read the request by now
+        assert connection.getresponse().status in (401, 503)
+    for i in cluster.nodes:
+        cluster.wait_caught_up(i)
+    with Client(secured.urls(), token=secured.admin) as client:
+        assert client.get("k") == b"1"
 
 
 def test_revoking_a_token_ends_its_watches(secured: SecuredCluster) -> None:
