@@ -323,6 +323,7 @@ class Renewer:
     def _begin(self) -> None:
         self.renewals = Renewals()
         self._inbox: queue.SimpleQueue[None] | None = None  # of the active thread
+        self._thread: threading.Thread | None = None
         self._wakes_at = 0.0
         self._process = os.getpid()
 
@@ -342,7 +343,16 @@ class Renewer:
         if (inbox := self._inbox) is not None:
             inbox.put(None)
         else:
-            threading.Thread(target=self._run, name="dengine-leases", daemon=True).start()
+            self._thread = thread = threading.Thread(
+                target=self._run, name="dengine-leases", daemon=True
+            )
+            thread.start()
+
+    def join(self) -> None:
+        """Wait for the thread to exit, unless it still has leases to renew."""
+        if self._thread is not None and not self.renewals:
+            with contextlib.suppress(RuntimeError):  # it is this thread, or has yet to start
+                self._thread.join(RECHECK_S)
 
     def _run(self) -> None:
         inbox: queue.SimpleQueue[None] = queue.SimpleQueue()

@@ -215,6 +215,7 @@ class Store(LocalStore, BaseStore):
                 self._directory.downtime.update(self._driver)
             finally:
                 self._directory.close()
+        self._renewer.join()
 
     def _stop_using_node(self) -> None:
         self._disable()
