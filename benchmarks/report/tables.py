@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from itertools import groupby
 from statistics import median
+from textwrap import fill
 
 from benchmarks.report.figures import LIMIT, PROCESSES, REPLICATED, Row, Run, amount, number
 
@@ -72,6 +73,7 @@ def markdown(run: Run) -> str:
     for group, rows in groupby(run.rows(), lambda row: row.figure.group):
         table += [[f"**{group}**", "", "", ""], *map(published, rows)]
     source = f"Measured by `{run.command}` on\n" + ",\nwith ".join(setup(run, run.rows())) + "."
+    source = "\n".join(fill(line, 110, break_on_hyphens=False) for line in source.splitlines())
     return "".join(f"| {' | '.join(line)} |\n" for line in table) + f"\n{source}\n"
 
 
