@@ -8,8 +8,9 @@ import pytest
 from tests.support.cluster import ROOT
 from tests.support.volumes import RUN_S, needs_mounts
 
+# The queue never overflows. With packet loss, TCP can leave a follower silent for a whole timeout.
 SLOW_LOOPBACK = (
-    "ip link set lo up mtu 1500; tc qdisc add dev lo root tbf rate 32mbit burst 64k latency 20ms"
+    "ip link set lo up mtu 1500; tc qdisc add dev lo root tbf rate 32mbit burst 64k limit 16m"
 )
 PROGRAM = """
 import sys
