@@ -50,7 +50,7 @@ with dengine.open(sys.argv[1]) as s:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("size", [900_000, 20_000, 200])
+@pytest.mark.parametrize("size", [900_000, 20_000, pytest.param(200, marks=pytest.mark.exclusive)])
 def test_store_rejects_writes_at_the_memory_limit(tmp_path: Path, size: int) -> None:
     assert finish(child(STORE, tmp_path / "s", size)) == (0, "[b'again']\n", "")
 
