@@ -150,9 +150,9 @@ def test_a_run_that_cannot_be_recorded_is_not_repeated(tmp_path):
         tmp_path,
         "tmpfs",
         32,
-        """import contextlib, os, sys
-from dengine.errors import NoSpaceError
+        """import sys
 from tests.frameworks.test_apscheduler import Scheduler, eventually
+from tests.support.volumes import fill
 def report():
     print("ran")
 def is_recorded():
@@ -160,11 +160,9 @@ def is_recorded():
     return scheduler.get_job("job").next_run_time > due
 scheduler = Scheduler(sys.argv[1] + "/s")
 due = scheduler.add_due(report).next_run_time
-with contextlib.suppress(NoSpaceError):
-    for i in range(1000):
-        scheduler.jobs.store.put(f"fill/{i}", os.urandom(100_000))
+ballast = fill(sys.argv[1], scheduler.jobs.store)
 print(is_recorded(), is_recorded())
-scheduler.jobs.store.delete_range("fill/")
+ballast.unlink()
 print(eventually("it is recorded", is_recorded, 60))""",
     )
     assert output.splitlines() == ["ran", "False False", "True"]

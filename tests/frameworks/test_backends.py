@@ -186,6 +186,7 @@ def test_huey_loses_no_task_on_a_full_disk(tmp_path):
 from dengine.contrib.huey import DengineHuey
 from dengine.errors import NoSpaceError
 from tests.support.cluster import eventually
+from tests.support.volumes import fill
 huey = DengineHuey(url=sys.argv[1] + "/s", read_timeout=0.1)
 store = huey.storage.store
 def fails(function, *arguments):
@@ -199,10 +200,10 @@ def job(padding):
 result = job(b"")
 running = huey.dequeue()
 huey.add_schedule(job.s(os.urandom(200_000)))
-next(i for i in range(1000) if fails(store.put, f"fill/{i}", os.urandom(100_000)))
+ballast = fill(sys.argv[1], store)
 [due] = huey.read_schedule()
 print([fails(huey.enqueue, due)], fails(huey.execute, running))
-store.delete_range("fill/")
+ballast.unlink()
 eventually("writes resume", lambda: not fails(store.put, "k", bytes(200_000)), 60)
 print(huey.scheduled_count(), eventually("it is queued again", huey.dequeue, 60).id == result.id)
 huey.enqueue(due)

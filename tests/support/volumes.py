@@ -1,12 +1,16 @@
 """Runs a Python program on a small private file system."""
 
 import os
+import shutil
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
+from dengine import Database
+from dengine.errors import NoSpaceError
 from tests.chaos.ground import missing
 from tests.support.cluster import ROOT
 
@@ -53,3 +57,17 @@ def run_on_volume(folder: Path, kind: str, megabytes: int, program: str, *argume
     )
     assert done.returncode == 0, done.stderr
     return done.stdout
+
+
+def fill(volume: str, store: Database) -> Path:
+    """Make the store refuse writes until the returned file is deleted.
+
+    If the store's own data filled the volume, a snapshot could free some space again.
+    """
+    ballast = Path(volume, "ballast")
+    with suppress(OSError):
+        ballast.write_bytes(bytes(shutil.disk_usage(volume).total))
+    with pytest.raises(NoSpaceError):  # noqa: PT012
+        for i in range(1000):
+            store.put(f"fill/{i}", os.urandom(10_000))
+    return ballast
