@@ -161,9 +161,17 @@ def send_and_close(host: str, key: str) -> None:
 
 
 def unsent() -> int:
-    """Count the closed connections in this namespace that still have unacknowledged data."""
-    lines = Path("/proc/self/net/tcp").read_text().splitlines()[1:]
-    return sum(line.split()[3] in ("04", "0B") for line in lines)  # FIN-WAIT-1, CLOSING
+    """Count the closed connections to client ports that still have unacknowledged data.
+
+    They are in FIN-WAIT-1, or in LAST-ACK or CLOSING if the node closed them as idle meanwhile.
+    """
+    rows = [line.split() for line in Path("/proc/self/net/tcp").read_text().splitlines()[1:]]
+    return sum(
+        remote.endswith(f":{HTTP:04X}")
+        and state in ("04", "09", "0B")
+        and int(queues.partition(":")[0], 16) > 1  # the FIN counts as one byte
+        for _, _, remote, state, queues, *_ in rows
+    )
 
 
 def run_scenario(network: Network) -> dict[str, str]:
