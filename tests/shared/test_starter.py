@@ -120,12 +120,13 @@ sys.addaudithook(lambda event, _: event == "os.posix_spawn" and print([*slow & {
 
 
 def test_early_helper_ends_if_the_store_cannot_be_opened(path):
+    dengine.open(path).close()  # an open store's workers open files at any moment
+    descriptors = set(os.listdir("/proc/self/fd"))
     with dengine.open(path):
-        descriptors = os.listdir("/proc/self/fd")
         with pytest.raises(errors.LockedError):
             dengine.connect(path)
         assert helpers(path) == []
-        assert len(os.listdir("/proc/self/fd")) <= len(descriptors)
+    assert set(os.listdir("/proc/self/fd")) <= descriptors
     with claim(str(path), 0) as claimed:
         assert claimed
 
