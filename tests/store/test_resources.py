@@ -121,8 +121,12 @@ BROKEN = """
 import os, sys
 import dengine
 from dengine import errors
+from dengine._fsck.scan import scan_directory
+from tests.support.cluster import eventually
 s = dengine.open(sys.argv[1])
 s["a"] = "1"
+# Entry 4 is that write. A pending watermark could hit the fault before the next write does.
+eventually("the watermark", lambda: scan_directory(sys.argv[1]).mark["index"] >= 4, 10)
 null = os.open("/dev/null", os.O_RDONLY)
 for fd in map(int, os.listdir("/proc/self/fd")):
     try:

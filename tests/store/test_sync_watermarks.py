@@ -14,7 +14,7 @@ def test_watermark_advances_after_each_pause(tmp_path: Path, strategy: Any) -> N
     with dengine.open(tmp_path / "s", strategy=strategy) as store:
         for n in range(5):
             store["key"] = "value"
-            last = n + 3  # after the configuration entry and the term's first entry
+            last = n + 4  # a new store begins with three entries
             eventually(
                 f"the watermark covers entry {last}",
                 lambda last=last: scan_directory(str(tmp_path / "s")).mark["index"] >= last,
