@@ -13,6 +13,7 @@ from dengine._core.base.interfaces cimport (CONFLICT, LINEARIZABLE, MISSING, NOT
 from dengine._core.base.stopwatch cimport coarse_us
 from dengine._core.calls.arguments cimport microseconds, parse_policy
 from dengine._core.calls.future cimport done_future, pending_future
+from dengine._core.calls.writes cimport check_fork
 from dengine._core.node.queue cimport Queue, newest
 from dengine._core.store.command cimport DELETE, DELETE_IF, GET, TXN, UPGRADE, encode_upgrade, text
 from dengine._core.store.kv cimport KV, Lookup, Pin, value_of
@@ -22,7 +23,6 @@ from dengine._core.calls.future import run_callbacks
 from dengine._core.calls.writes import txn_result
 from dengine._model.outcomes import conflict, failure, names_by_status
 from dengine._model.types import Entry
-from dengine._system.fork_hooks import leave_parent
 from dengine.errors import ClosedError, Error
 
 from threading import Lock
@@ -241,28 +241,6 @@ cdef class Mailboxes:
         return box
 
 
-cdef extern from "<pthread.h>" nogil:
-    int pthread_atfork(void *prepare, void *parent, void (*child)() noexcept nogil)
-
-cdef bint has_forked = False    # since the last call; uWSGI forks without telling Python
-
-
-cdef void mark_forked() noexcept nogil:
-    global has_forked
-    has_forked = True
-
-
-cdef int handle_fork() except -1:
-    global has_forked
-    leave_parent()
-    has_forked = False
-    return 0
-
-
-if pthread_atfork(NULL, NULL, mark_forked):
-    raise MemoryError
-
-
 cdef class EngineBase(WriteCalls):
     """Base class of Engine with its key-value calls, usable from any event loop and thread."""
 
@@ -297,8 +275,7 @@ cdef class EngineBase(WriteCalls):
         return self.usable and self.core.failed is None
 
     cdef int check(self) except -1:
-        if unlikely(has_forked):
-            handle_fork()
+        check_fork()
         if unlikely(not self.usable or self.core.failed is not None or self.core.kv.torn):
             # While it is open, the store is only torn as a snapshot is loaded in its place.
             raise error_of(self.core, NOT_PROPOSED) if self.is_open else self._closed_error()

@@ -9,6 +9,7 @@ from libc.stdint cimport SIZE_MAX, uint32_t
 from dengine._core.base.interfaces cimport (CONFLICT, DISK_FIRST, OK, STOPPED, Item, Outcome,
                                             unlikely)
 from dengine._core.calls.arguments cimport check_read, microseconds
+from dengine._core.calls.writes cimport check_fork
 from dengine._core.store.command cimport (DELETE, DELETE_IF, PUT, TXN, UPGRADE, encode_put,
                                           encode_upgrade, only_deletes, text)
 from dengine._core.store.kv cimport value_of
@@ -20,7 +21,6 @@ from dengine._core.calls.writes import txn_result
 from dengine._model.outcomes import conflict, failure, names_by_status
 from dengine._model.types import Entry
 from dengine._system.backend import PORTABLE
-from dengine._system.fork_hooks import leave_parent
 from dengine.errors import ClosedError, NoSpaceError, forked
 
 cdef extern from "system.h" nogil:
@@ -78,28 +78,6 @@ cdef class Call(Waiter):
         if self.sleeping:
             sem_post(&self.wakeup)
         return 0
-
-
-cdef extern from "<pthread.h>" nogil:
-    int pthread_atfork(void *prepare, void *parent, void (*child)() noexcept nogil)
-
-cdef bint has_forked = False    # since the last call; uWSGI forks without telling Python
-
-
-cdef void mark_forked() noexcept nogil:
-    global has_forked
-    has_forked = True
-
-
-cdef int handle_fork() except -1:
-    global has_forked
-    leave_parent()
-    has_forked = False
-    return 0
-
-
-if pthread_atfork(NULL, NULL, mark_forked):
-    raise MemoryError
 
 
 cdef class LocalStore(WriteCalls):
@@ -447,8 +425,7 @@ cdef inline Call next_call(LocalStore store):
 
 
 cdef inline int check_usable(LocalStore store) except -1:
-    if unlikely(has_forked):
-        handle_fork()
+    check_fork()
     if unlikely(not store.usable or store.core.failed is not None or store.core.kv.torn):
         store.raise_unusable()
     return 0

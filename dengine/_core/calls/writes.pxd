@@ -1,6 +1,17 @@
 # The compiled `put`, `delete` and `batch` of every Store and Engine, shared or not.
 from libc.stdint cimport uint8_t
 
+from dengine._core.base.interfaces cimport unlikely
+
+cdef bint has_forked            # since the last call; uWSGI forks without telling Python
+
+cdef int handle_fork() except -1
+
+
+cdef inline int check_fork() except -1:
+    """Give up the nodes that this process has inherited, if it was forked since the last call."""
+    return handle_fork() if unlikely(has_forked) else 0
+
 
 cdef class WriteCalls:
     # A subclass implements `send`, `allows_large_batch` and `_commit(write, timeout)`.

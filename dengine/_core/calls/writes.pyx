@@ -17,6 +17,7 @@ from typing import NamedTuple
 from dengine._model.types import Entry
 from dengine._core.store import txn_builder
 from dengine._model.outcomes import Outcome, conflict, fence_error
+from dengine._system.fork_hooks import leave_parent
 from dengine.errors import RequestError
 
 cdef extern from "Python.h":
@@ -26,9 +27,28 @@ cdef extern from "Python.h":
     PyTypeObject PyTuple_Type
     bint PyDict_Next(object d, Py_ssize_t *position, PyObject **key, PyObject **value)
 
+cdef extern from "<pthread.h>" nogil:
+    int pthread_atfork(void *prepare, void *parent, void (*child)() noexcept nogil)
+
 DELETE_CHUNK = 10_000                   # maximum keys that one log entry deletes
 cdef object PUT_NAME = "put"                            # interned, so `is` usually finds it
 cdef object build_txn = txn_builder.build_txn           # saves a lookup per transaction
+
+
+cdef void mark_forked() noexcept nogil:
+    global has_forked
+    has_forked = True
+
+
+cdef int handle_fork() except -1:
+    global has_forked
+    leave_parent()
+    has_forked = False
+    return 0
+
+
+if pthread_atfork(NULL, NULL, mark_forked):
+    raise MemoryError
 
 
 cdef class WriteCalls:
