@@ -165,7 +165,9 @@ class Converted(RangeIterator[T]):
             self._rest = compress(self._rest, repeat(True, min(limit, sys.maxsize)))
         self._ahead = list(islice(self._rest, 1))
         self._is_empty, self._unread = not self._ahead, iter(self._ahead)
-        self._iterator = map(convert, chain(self._unread, self._rest))
+        # `chain` drops an iterator that one thread has exhausted, although another may still be
+        # running it. The selectors, which are all true, keep it alive.
+        self._iterator = map(convert, compress(chain(self._unread, self._rest), repeat(self._rest)))
         self._whole: list[Any] | None = None  # all rows, once `in` has read them
 
     def __iter__(self) -> Iterator[T]:
