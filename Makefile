@@ -9,16 +9,19 @@ DENGINE_BUILD ?= release
 TESTS ?=
 EVIDENCE ?= tests/evidence
 RUN := .venv/bin/python
-PIP := $(RUN) -m pip install --quiet --disable-pip-version-check
+PIP := $(RUN) -m pip install --quiet --disable-pip-version-check --no-compile
 CORE := $(wildcard dengine/_core/*/*.pyx dengine/_core/*/*.pxd dengine/_core/*/*.h)
 SIM := $(wildcard tests/*/*.pyx tests/*/*.pxd)
 
-# Stamp files: the build tools; the package with its dependencies; the same with the test and lint
-# tools; and each flavour of the compiled modules, without and with the test modules.
+# Stamp files: the build tools; the package with its dependencies; the same with what `make test`
+# needs; the same with all test and lint tools. Then each flavour of the compiled modules: the core,
+# the core with the simulator, and all test modules.
 TOOLS := .venv/tools
 RUNNABLE := .venv/runnable
+TESTABLE := .venv/testable
 INSTALLED := .venv/installed
 BUILT := .venv/built-$(DENGINE_BUILD)
+BUILT_SIM := $(BUILT)-sim
 BUILT_TESTS := $(BUILT)-tests
 
 # Installs the checkout as a path, since type checkers cannot follow an import hook. It compiles
@@ -27,24 +30,29 @@ BUILT_TESTS := $(BUILT)-tests
 install = attempt() { DENGINE_MODULES= $(PIP) --config-settings editable_mode=compat \
                       --editable '$(1)' "$$@"; }; \
           attempt --no-build-isolation --only-binary :all: 2>/dev/null || attempt
-TOOL_EXTRAS := test,lint,wheel
-PROCESSES = 3
+ALL_EXTRAS := test-all,lint,wheel
+# For making two stamps at a time. pip uses one core, so it runs while the modules compile.
+PREPARE = --no-print-directory --silent --jobs 2 -f $(firstword $(MAKEFILE_LIST))
+
+# One worker more than there are cores, since many tests wait for a process or a timeout.
+PROCESSES ?= $(shell cores=$$(nproc); echo $$((cores < 8 ? cores + 1 : 8)))
 PYTEST = $(RUN) -m pytest --numprocesses $(PROCESSES) --dist worksteal
 
 export DENGINE_BUILD
+# The tests start hundreds of processes, each of which would compile its modules again.
+unexport PYTHONDONTWRITEBYTECODE
 
 .DELETE_ON_ERROR:
 .PHONY: help install runnable start-cluster start-node1 start-node2 start-node3 start-nginx test \
-        test-long test-portable cross sim mutants chaos torture life spec sanitize guard fuzz \
-        histories released lint bench bench-quick bench-peers wheel pure-wheel wheels image docs \
-        generate site release clean bench-baseline bench-compare
+        test-long test-all test-portable test-lowest cross sim mutants chaos torture life spec \
+        sanitize guard fuzz histories released lint bench bench-quick bench-peers wheel pure-wheel \
+        wheels image docs generate site release clean bench-baseline bench-compare
 
-help: ## show this list
-	@echo "make ..."
-	@awk -F ':.*## ' '/^[a-z0-9 -]+:.*## / { printf "  %-36s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+help:
+	@awk -F ':.*## ' '/^##@ / { print substr($$0, 5) } \
+		/^[a-z0-9 -]+:.*## / { printf "  %-14s  %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-install: $(BUILT) $(INSTALLED) ## build dengine into .venv, with the test and lint tools
-
+##@ Run
 start-cluster: runnable ## run three nodes until Ctrl-C
 	@exec $(RUN) -m dengine cluster --config config/n1.toml --config config/n2.toml \
 		--config config/n3.toml
@@ -56,22 +64,43 @@ start-nginx: ## run Nginx in front of the three nodes (config/nginx.conf)
 	@mkdir -p logs
 	@PATH="$$PATH:/usr/sbin" exec nginx -p . -c config/nginx.conf -e stderr
 
-test: $(BUILT_TESTS) $(INSTALLED) ## run the tests, except the long ones: TESTS=tests/http
-	$(PYTEST) -m "not long" $(TESTS)
+clean: ## delete ./db (all node data) and ./logs, unless a node is running
+	@for lock in $$(find db -name lock 2>/dev/null); do flock -n "$$lock" true || { \
+		echo "a node runs on $${lock%/lock}, process $$(cat "$$lock"): nothing was deleted;" \
+			"stop it first" >&2; exit 1; }; done
+	@[ ! -d db ] || echo "deleting all data of the nodes:" db/*
+	rm -rf db logs
 
-# These spend much of their time waiting for timeouts.
-test-long: PROCESSES = 4
-test-long: $(BUILT_TESTS) $(INSTALLED) ## run the tests that take several seconds each: TESTS=
-	$(PYTEST) -m long $(TESTS)
+##@ Test
+test: ## run the quick tests: TESTS=tests/http
+	@$(MAKE) $(PREPARE) $(BUILT_SIM) $(TESTABLE)
+	$(PYTEST) --tier quick $(TESTS)
+
+test-long: $(BUILT_TESTS) $(INSTALLED) ## run the slow tests, and those that need root or a server: TESTS=
+	$(PYTEST) --tier long $(TESTS)
+
+released: $(BUILT_TESTS) $(INSTALLED) ## build earlier releases, and test with them: RELEASES=5fe701d TESTS=
+	$(RUN) -m tests.released.versions $(RELEASES)
+	$(PYTEST) --tier released $(TESTS)
+
+test-all: $(BUILT_TESTS) $(INSTALLED) ## run all tests, or all in TESTS=
+	$(if $(TESTS),,$(RUN) -m tests.released.versions && $(RUN) -m tests.support.builds)
+	$(PYTEST) $(TESTS)
+
+test-lowest: $(BUILT_SIM) ## run the quick tests on the lowest allowed versions of the dependencies
+	$(RUN) -m venv --clear build/lowest
+	$(RUN) -m tools.lowest > build/lowest/constraints
+	DENGINE_MODULES= build/lowest/bin/pip install --quiet --disable-pip-version-check --no-compile \
+		--constraint build/lowest/constraints --config-settings editable_mode=compat \
+		--editable '.[test]' -r .venv/requires
+	build/lowest/bin/python -m pytest --numprocesses $(PROCESSES) --tier quick $(TESTS)
 
 PORTABLE := tests/contract tests/store/test_store.py::test_kill_at_any_moment_loses_nothing_acknowledged
 CRASHES := tests/store/test_store.py tests/engine/test_processes.py tests/node/test_cluster.py tests/torture
 test-portable: $(BUILT_TESTS) $(INSTALLED) ## run the contract and crash tests on the backend for macOS: SHORT=1
 	DENGINE_PORTABLE=any-host $(PYTEST) $(if $(SHORT),$(PORTABLE) -k "not nginx and not secure",tests/contract $(CRASHES))
 
-cross: $(BUILT) .venv/cross ## compile and link the core for macOS and musl: SHORT=1
-	$(RUN) -m tests.cross $(if $(SHORT),--short)
-
+##@ Campaigns
 # Campaigns write to tests/evidence. FROM= sets the first seed; SEED= repeats a single run.
 chaos: $(BUILT_TESTS) $(INSTALLED) ## inject faults into real nodes, as root: MINUTES= RUNS= FROM= SEED=
 	$(RUN) -m tests.chaos $(if $(MINUTES),--minutes $(MINUTES)) $(if $(RUNS),--runs $(RUNS)) \
@@ -129,22 +158,36 @@ guard: $(BUILT_TESTS) $(INSTALLED) ## compare instruction counts with tests/guar
 fuzz: $(BUILT_TESTS) $(INSTALLED) ## fuzz the parsers: SECONDS= SEED=
 	$(RUN) -m tests.fuzz $(if $(SECONDS),--seconds $(SECONDS)) $(if $(SEED),--seed $(SEED))
 
-released: $(BUILT_TESTS) $(INSTALLED) ## test compatibility with the released versions
-	$(RUN) -m tests.released.versions
-	$(RUN) -m pytest tests/released $(TESTS)
+##@ Develop
+install: $(BUILT) $(INSTALLED) ## build dengine into .venv, with the test and lint tools
 
 # cython-lint uses these settings, but would start pycodestyle once per file.
 STYLE := --filename='*.pyx,*.pxd' --max-line-length=100 \
          --ignore=E121,E123,E126,E133,E203,E211,E225,E226,E227,E241,E242,E251,E271,E272,E275,E4,E704,E9,W5
-lint: $(INSTALLED) ## run ruff, cython-lint, pycodestyle, mypy
+lint: $(INSTALLED) ## run the linters and the type checker
 	$(RUN) -m ruff check .
 	$(RUN) -m ruff format --check .
-	$(RUN) -m tests.generate --check
+	$(RUN) -m tools.generate --check
 	.venv/bin/cython-lint --no-pycodestyle dengine tests
 	$(RUN) -m pycodestyle $(STYLE) dengine tests
+	$(RUN) -m pytest --noconftest tools/lint_rules.py
 	$(RUN) -m mypy dengine site/reference.py tests/project/typed_program.py tests/project/wheel_check.py \
 		tests/contract/program.py
 
+generate: $(INSTALLED) ## derive the blocking classes from the async ones
+	$(RUN) -m tools.generate
+
+docs: $(BUILT) $(INSTALLED) ## generate docs/reference from the code
+	$(RUN) site/reference.py
+
+site: .venv/site ## build the documentation site into build/site
+	NO_MKDOCS_2_WARNING=1 $(RUN) -m mkdocs build --config-file site/mkdocs.yml
+	@echo build/site/index.html
+
+cross: $(BUILT) .venv/cross ## compile and link the core for macOS and musl: SHORT=1
+	$(RUN) -m tools.cross $(if $(SHORT),--short)
+
+##@ Benchmarks
 bench: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## latency and throughput against peers, five minutes: ONLY=
 	$(RUN) -m benchmarks all $(if $(ONLY),--only $(ONLY))
 
@@ -161,6 +204,7 @@ SLOWER ?= 20%
 bench-compare: $(BUILT_TESTS) $(INSTALLED) ## fail if a call is slower than in the last baseline: SLOWER=20% TESTS=
 	$(RUN) -m benchmarks.calls --benchmark-compare --benchmark-compare-fail=median:$(SLOWER) $(TESTS)
 
+##@ Packages
 # auditwheel tags the wheel with the oldest systems that it runs on.
 wheel: $(INSTALLED) ## build the sdist and a wheel into dist/
 	rm -rf dist
@@ -173,43 +217,26 @@ wheel: $(INSTALLED) ## build the sdist and a wheel into dist/
 		echo "this wheel has no gRPC for etcd clients; install libnghttp2-dev and build it again" >&2
 
 pure-wheel: $(TOOLS) ## build the wheel of the clients for Windows and macOS into dist/
-	$(RUN) -m tests.pure.wheel
+	$(RUN) -m tools.pure_wheel
 
 wheels: $(BUILT) $(INSTALLED) ## build the sdist, the pure wheel and a wheel per Python: PYTHONS="python3.12 ..."
 	rm -rf dist
 	$(RUN) -m build --no-isolation --sdist
-	$(RUN) -m tests.wheels $(PYTHONS)
+	$(RUN) -m tools.wheels $(PYTHONS)
 
 image: $(INSTALLED) ## test the Dockerfile without a container engine, as root: PACKAGE=
-	$(RUN) -m tests.image $(if $(PACKAGE),--package $(PACKAGE))
-
-generate: $(INSTALLED) ## derive the blocking classes from the async ones
-	$(RUN) -m tests.generate
-
-docs: $(BUILT) $(INSTALLED) ## generate docs/reference from the code
-	$(RUN) site/reference.py
-
-site: .venv/site ## build the documentation site into build/site
-	NO_MKDOCS_2_WARNING=1 $(RUN) -m mkdocs build --config-file site/mkdocs.yml
-	@echo build/site/index.html
+	$(RUN) -m tools.image $(if $(PACKAGE),--package $(PACKAGE))
 
 # The quick checks come first. The checksums are written last, once everything has passed.
 release: ## build and check a release in dist/, without publishing: PYTHONS= IMAGE=0
-	$(PYTHON) -m tests.release sources
+	$(PYTHON) -m tools.release sources
 	$(MAKE) .venv/release
 	$(MAKE) site
 	$(MAKE) wheels PYTHONS="$(PYTHONS)"
-	$(RUN) -m tests.release packages
+	$(RUN) -m tools.release packages
 	$(RUN) -m twine check --strict dist/dengine-*
-	$(RUN) -m tests.release image
-	$(RUN) -m tests.release seal
-
-clean: ## delete ./db (all node data) and ./logs, unless a node is running
-	@for lock in $$(find db -name lock 2>/dev/null); do flock -n "$$lock" true || { \
-		echo "a node runs on $${lock%/lock}, process $$(cat "$$lock"): nothing was deleted;" \
-			"stop it first" >&2; exit 1; }; done
-	@[ ! -d db ] || echo "deleting all data of the nodes:" db/*
-	rm -rf db logs
+	$(RUN) -m tools.release image
+	$(RUN) -m tools.release seal
 
 # ---------------------------------------------------------------------------------- stamps
 REQUIRES := import sys, tomllib; print(*tomllib.load(sys.stdin.buffer)["build-system"]["requires"])
@@ -223,28 +250,38 @@ $(TOOLS): pyproject.toml
 	$(PIP) -r .venv/requires
 	@touch $@
 
+# Compiles the core and these test modules.
+define build
+DENGINE_TESTS=$(1) $(RUN) setup.py --quiet build_ext --inplace
+@find .venv -maxdepth 1 -name 'built-*' ! -name 'built-$(DENGINE_BUILD)*' -delete
+endef
+
 $(BUILT): $(CORE) setup.py $(TOOLS)
-	$(RUN) setup.py --quiet build_ext --inplace
-	@find .venv -maxdepth 1 -name 'built-*' ! -name 'built-$(DENGINE_BUILD)*' -delete
+	$(call build,0)
 	@touch $@
 
-$(BUILT_TESTS): $(CORE) $(SIM) setup.py $(TOOLS)
-	DENGINE_TESTS=1 $(RUN) setup.py --quiet build_ext --inplace
-	@find .venv -maxdepth 1 -name 'built-*' ! -name 'built-$(DENGINE_BUILD)*' -delete
+$(BUILT_SIM): $(CORE) $(SIM) setup.py $(TOOLS)
+	$(call build,'sim/* torture/*')
 	@touch $@ $(BUILT)
+
+$(BUILT_TESTS): $(CORE) $(SIM) setup.py $(TOOLS)
+	$(call build,1)
+	@touch $@ $(BUILT) $(BUILT_SIM)
+
+runnable:
+	@$(MAKE) $(PREPARE) $(BUILT) $(RUNNABLE)
 
 $(RUNNABLE): pyproject.toml setup.py $(TOOLS)
 	$(call install,.)
 	@touch $@
 
-# pip uses one core, so it runs while the modules compile.
-runnable:
-	@$(MAKE) --no-print-directory --silent --jobs 2 -f $(firstword $(MAKEFILE_LIST)) \
-		$(BUILT) $(RUNNABLE)
-
-$(INSTALLED): pyproject.toml setup.py $(TOOLS) | $(if $(filter test test-long,$(MAKECMDGOALS)),$(BUILT_TESTS),$(BUILT))
-	$(call install,.[$(TOOL_EXTRAS)])
+$(TESTABLE): pyproject.toml setup.py $(TOOLS)
+	$(call install,.[test])
 	@touch $@ $(RUNNABLE)
+
+$(INSTALLED): pyproject.toml setup.py $(TOOLS) | $(BUILT)
+	$(call install,.[$(ALL_EXTRAS)])
+	@touch $@ $(RUNNABLE) $(TESTABLE)
 
 .venv/bench .venv/cross .venv/release .venv/site .venv/spec: .venv/%: $(INSTALLED)
 	$(call install,.[$*])

@@ -1,13 +1,15 @@
-"""Shared fixtures, test ordering, and the leak check.
+"""Shared fixtures, the markers, test ordering, and the leak check.
 
 In a debug build, tests of the core and of Store fail if they leave memory of the core allocated.
 See dengine/_core/base/live.h.
 """
 
+import fcntl
 import gc
 import importlib.util
 import logging
 import os
+import re
 import signal
 import socket
 from collections.abc import Iterator
@@ -20,9 +22,11 @@ from hypothesis import HealthCheck, settings
 
 import dengine
 from dengine._system import logs
+from tests.released import versions
 from tests.support.client_clock import ClientClock
 from tests.support.cluster import ROOT, eventually
 from tests.support.fake_node import Peer, serving
+from tests.support.requirements import require
 
 COMPILED = importlib.util.find_spec("tests.sim.live") is not None
 LEAK_CHECKED = (
@@ -57,6 +61,8 @@ LONG = (
     "tests/pure/test_wheel.py::test_contract_suite",
     "tests/torture/",
 )
+ALL_LONG = re.compile(r"^pytestmark = .*pytest\.mark\.long", re.MULTILINE)
+LONG_TIMEOUT_S = 600  # pyproject.toml has the limit of a quick test
 WORKERS = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
 # Background jobs ignore SIGINT and nohup ignores SIGHUP; the nodes would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -128,23 +134,26 @@ def closed() -> Iterator[str]:
         yield f"http://127.0.0.1:{s.getsockname()[1]}"
 
 
-@pytest.fixture(autouse=True)
-def _take_turn(
-    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[None]:
-    """Let no other worker run a long test beside one that is marked `exclusive`."""
-    if not hasattr(request.config, "workerinput") or not request.node.get_closest_marker("long"):
-        yield
-        return
-    import fcntl  # the tests of the pure wheel run without it
-
-    shared = tmp_path_factory.getbasetemp().parent
-    mode = fcntl.LOCK_EX if request.node.get_closest_marker("exclusive") else fcntl.LOCK_SH
+@pytest.hookimpl(wrapper=True, tryfirst=True)  # before pytest-timeout starts its clock
+def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
+    """Let no other worker run a test beside one that is marked `timing`."""
+    if not hasattr(item.config, "workerinput"):
+        return (yield)
+    shared = Path(item.config.option.basetemp).parent
+    mode = fcntl.LOCK_EX if item.get_closest_marker("timing") else fcntl.LOCK_SH
     with open(shared / "running", "a+") as running:
         with open(shared / "waiting", "a") as waiting:  # so that later tests cannot overtake
             fcntl.lockf(waiting, fcntl.LOCK_EX)
             fcntl.lockf(running, mode)
-        yield
+        return (yield)
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    for mark in item.iter_markers("needs"):
+        require(*mark.args)
+    for mark in item.iter_markers("released"):
+        if not versions.is_built(*mark.args):
+            pytest.skip(f"release {mark.args[0]} is not built: make released")
 
 
 @pytest.fixture(autouse=True)
@@ -179,9 +188,22 @@ def pytest_collection_finish() -> None:
     gc.freeze()  # keep the collected tests out of later collections
 
 
-def pytest_ignore_collect(collection_path: Path) -> bool | None:
-    """In a debug build, do not even import files whose tests would all be skipped."""
-    if not COMPILED or not collection_path.match("test_*.py"):
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--tier", choices=["quick", "long", "released"], help="see tests/README.md")
+
+
+def tier_of(item: pytest.Item) -> str:
+    marks = {mark.name for mark in item.iter_markers()}
+    return "released" if "released" in marks else "long" if marks & {"long", "needs"} else "quick"
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Do not even import files of which no test would run."""
+    if not collection_path.match("test_*.py"):
+        return None
+    if config.option.tier == "quick" and ALL_LONG.search(collection_path.read_text()):
+        return True  # such a file may import packages that `make test` does not install
+    if not COMPILED:
         return None
     from tests.sim.live import COUNTED
 
@@ -193,10 +215,10 @@ def pytest_ignore_collect(collection_path: Path) -> bool | None:
 def spread(items: list[pytest.Item]) -> list[pytest.Item]:
     """Order the tests for xdist, which gives each worker a consecutive share of them.
 
-    Exclusive tests come first, while the other workers have no long one for them to wait for.
+    Tests marked `timing` come first, while no worker has a long test for them to wait for.
     """
-    first = [item for item in items if item.get_closest_marker("exclusive")]
-    others = [item for item in items if item not in first]
+    first = [item for item in items if item.get_closest_marker("timing")]
+    others = [item for item in items if not item.get_closest_marker("timing")]
     long = [item for item in others if item.nodeid.startswith(LONG)]
     rest = iter([item for item in others if not item.nodeid.startswith(LONG)])
     order: list[pytest.Item] = []
@@ -209,7 +231,13 @@ def spread(items: list[pytest.Item]) -> list[pytest.Item]:
 
 
 @pytest.hookimpl(trylast=True)  # after -m and -k have selected the tests
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(items: list[pytest.Item], config: pytest.Config) -> None:
+    if tier := config.option.tier:
+        config.hook.pytest_deselected(items=[item for item in items if tier_of(item) != tier])
+        items[:] = [item for item in items if tier_of(item) == tier]
+    for item in items:
+        if tier_of(item) != "quick":
+            item.add_marker(pytest.mark.timeout(LONG_TIMEOUT_S))
     if WORKERS > 1:
         items[:] = spread(items)
     if not COMPILED:

@@ -8,10 +8,10 @@ An improvement of over 3 % passes, with a reminder to update the file.
 Callgrind does the counting, so the machine's load matters little. Each operation runs n and 3n
 times, the difference gives the cost of 2n, and the median of three such rounds is used.
 
-The counts depend on the compiler, interpreter and C library, so the guard is skipped if these
-differ from the ones in the file. glibc is forced to use its baseline x86-64 routines, so the
-processor matters only if it lacks a CRC instruction. The operations are in tests/sim/work.pyx,
-except those that need Python.
+The counts depend on the compiler, interpreter and C library, so the guard is skipped, with exit
+status 77, if these differ from the ones in the file. glibc is forced to use its baseline x86-64
+routines, so the processor matters only if it lacks a CRC instruction. The operations are in
+tests/sim/work.pyx, except those that need Python.
 """
 
 import argparse
@@ -36,6 +36,7 @@ REQUEST = b"GET /kv/a HTTP/1.1\r\nHost: x\r\nUser-Agent: guard\r\nAccept: */*\r\
 MARK = "dengine_mark"
 ROUNDS = 3  # the median is used
 TIMEOUT_S = 600
+SKIPPED = 77  # the exit status, as in Automake
 # Pins glibc's choice of routines and their size thresholds, which depend on the processor.
 FIXED = ":".join(
     [
@@ -282,11 +283,11 @@ def skipped(update: bool = False) -> str:
         return ""
     before, now = json.loads(FILE.read_text())["tools"], tools()
     others = [
-        f"\n  {name} is {now.get(name)!r}, not {before.get(name)!r}"
+        f"{name} is {now.get(name)!r}, not {before.get(name)!r}"
         for name in {**before, **now}
         if before.get(name) != now.get(name)
     ]
-    return f"the baseline was recorded with other tools:{''.join(others)}" if others else ""
+    return f"the baseline was recorded with other tools: {'; '.join(others)}" if others else ""
 
 
 def main() -> int:
@@ -298,8 +299,8 @@ def main() -> int:
         asyncio.run(measure(args.measure))
         return 0
     if why := skipped(args.update):
-        print(f"guard: skipped: {why}")
-        return 0
+        print(f"SKIPPED guard: {why}")
+        return SKIPPED
     before = json.loads(FILE.read_text())["instructions"] if FILE.exists() else {}
     now = counted()
     table, wrong = compare(before, now)

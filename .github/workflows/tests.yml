@@ -1,4 +1,4 @@
-# The linters and the tests that need no root. .ci/run has the complete checks.
+# The linters and the tests that need no root. full.yml runs all checks.
 name: Tests
 
 on:
@@ -35,3 +35,4 @@ jobs:
         if: matrix.python == '3.11'
       - run: make test
       - run: make test-long
+      - run: make released RELEASES=5fe701d

@@ -105,7 +105,7 @@ def installed(package: str) -> str | None:
 def present(versions: Mapping[str, str | None]) -> dict[str, str]:
     """Return the versions of what is installed, and print what is not."""
     if missing := [name for name, version in versions.items() if not version]:
-        print(f"not installed, so skipped: {', '.join(missing)}")
+        print(f"SKIPPED {', '.join(missing)}: not installed")
     return {name: version for name, version in versions.items() if version}
 
 

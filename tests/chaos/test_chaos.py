@@ -17,10 +17,9 @@ from tests.chaos.__main__ import PREFIX
 from tests.chaos.ground import missing
 from tests.support.cluster import ROOT, eventually
 
-SKIP_REASON = missing()
-needs_root = pytest.mark.skipif(
-    bool(SKIP_REASON) and not os.environ.get("DENGINE_CI"), reason=SKIP_REASON
-)
+pytestmark = pytest.mark.long
+
+needs_root = pytest.mark.needs(missing())
 SHORT = ("--seconds", "7", "--operations", "400")  # low enough for a busy machine
 SEEDS = {"DiskFirst, power of all": 20, "MemFirst, power of one": 33}
 RUN_S = 240.0
@@ -54,7 +53,6 @@ def passed(tmp_path: Path, *arguments: str) -> list[dict]:
     return verdicts
 
 
-@pytest.mark.long
 @needs_root
 @pytest.mark.parametrize("name", SEEDS)
 def test_short_run(name, tmp_path):
@@ -63,7 +61,6 @@ def test_short_run(name, tmp_path):
     assert verdicts[0]["longest_sync_us"] > 0
 
 
-@pytest.mark.long
 def test_short_run_without_root(tmp_path):
     verdicts = passed(tmp_path, "--loopback", "--seed", "3", *SHORT)
     assert set(verdicts[0]["faults"]) <= {

@@ -26,6 +26,8 @@ from tests.check.history import Operation
 from tests.check.witness import check
 from tests.support import evidence
 
+pytestmark = pytest.mark.long
+
 
 # ------------------------------------------------------------------------------------ plans
 def test_plan_is_determined_by_its_seed():

@@ -16,8 +16,6 @@ import uvloop
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-pytest.importorskip("tests.check._witness", reason="built with DENGINE_TESTS=1")
-
 from tests.check import campaign, power
 from tests.check.history import ANY, Operation, read, read_header, write
 from tests.check.history_client import parse_response, record
@@ -28,6 +26,8 @@ from tests.check.search import Key, by_key, search, search_all
 from tests.check.witness import check, check_file
 from tests.support.cluster import Cluster
 from tests.support.engines import until
+
+pytestmark = pytest.mark.long
 
 BAD = 30  # histories of each kind of fault
 TINY = 1500  # histories that are compared with the oracles
@@ -334,7 +334,6 @@ def test_missing_response_is_recorded_as_unknown(closes: bool, tmp_path: Path) -
     )
 
 
-@pytest.mark.long
 def test_real_history_across_a_leader_crash(tmp_path: Path) -> None:
     path = tmp_path / "history"
 

@@ -23,6 +23,7 @@ from examples.ledger import Ledger
 from tests.cli.invoke import dengine as run
 from tests.support.cluster import ROOT, START_S, Cluster
 from tests.support.fake_node import Handler, Peer, drop
+from tests.support.requirements import needs_root
 from tests.support.volumes import needs_mounts, run_on_volume
 
 JUMP = 10**9
@@ -73,6 +74,7 @@ def test_backup_and_restore_round_trip(directory: Path, tmp_path: Path) -> None:
         assert (store.revision, store["k1"]) == (501, b"v1")
 
 
+@pytest.mark.long
 def test_open_store_can_be_snapshotted_but_not_backed_up_by_path(
     directory: Path, tmp_path: Path
 ) -> None:
@@ -89,6 +91,7 @@ def test_open_store_can_be_snapshotted_but_not_backed_up_by_path(
         assert store["k1"] == b"more"
 
 
+@pytest.mark.long
 def test_backup_of_a_running_cluster(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         leader = cluster.wait_leader()
@@ -106,6 +109,7 @@ def test_backup_of_a_running_cluster(tmp_path: Path) -> None:
         assert store["k0"] == b"v0" * 50
 
 
+@pytest.mark.long
 def test_backup_avoids_unusable_nodes_and_warns_if_it_may_be_stale(tmp_path: Path) -> None:
     def back_up(source: object) -> str:
         (tmp_path / "file").unlink(missing_ok=True)
@@ -137,6 +141,7 @@ def test_follower_that_is_behind_is_not_trusted_with_a_backup(tmp_path: Path) ->
     run_on_volume(tmp_path, "tmpfs", 32, FULL_FOLLOWER, str(tmp_path))
 
 
+@pytest.mark.long
 def test_invalid_sources_and_targets_are_refused(directory: Path, tmp_path: Path) -> None:
     assert run("backup", directory, tmp_path / "file").exit_code == 0
     data = bytearray((tmp_path / "file").read_bytes())
@@ -187,6 +192,7 @@ def test_backup_and_restore_through_a_pipe(directory: Path, tmp_path: Path) -> N
     assert sorted(p.name for p in tmp_path.iterdir() if p.name != "cut") == ["data", "new"]
 
 
+@pytest.mark.long
 def test_store_opens_while_its_backup_is_being_copied(directory: Path) -> None:
     with dengine.open(directory) as store:  # so that most of it is read after its removal
         store["k1"] = os.urandom(12 << 20)
@@ -217,6 +223,7 @@ def serve_snapshot(peer: Peer, snapshot: bytes, size: int, index: int = 2) -> st
     return peer.url
 
 
+@pytest.mark.long
 def test_backup_of_a_node_to_stdout_detects_truncation(peer: Peer) -> None:
     saved = run_process("backup", serve_snapshot(peer, b"all of it", 9), "-")
     assert (saved.returncode, saved.stdout) == (0, b"all of it")
@@ -225,6 +232,7 @@ def test_backup_of_a_node_to_stdout_detects_truncation(peer: Peer) -> None:
     assert b"1 of 10 bytes missing; the backup failed" in cut.stderr
 
 
+@pytest.mark.long
 def test_older_snapshot_from_behind_a_load_balancer_is_refused(
     peer: Peer, directory: Path, tmp_path: Path
 ) -> None:
@@ -239,6 +247,7 @@ def test_older_snapshot_from_behind_a_load_balancer_is_refused(
 
 
 @pytest.mark.parametrize("unbuffered", ["", "1"])
+@pytest.mark.long
 def test_backup_to_stdout_fails_if_its_end_does_not_fit(
     peer: Peer, tmp_path: Path, unbuffered: str
 ) -> None:
@@ -255,6 +264,7 @@ def test_backup_to_stdout_fails_if_its_end_does_not_fit(
     assert (cut.returncode, b"is incomplete" in cut.stderr) == (1, True), cut.stderr
 
 
+@pytest.mark.long
 def test_mistyped_paths_are_explained(directory: Path, tmp_path: Path) -> None:
     """A bare name is treated as a missing directory, not as a host name."""
     (tmp_path / "a file").touch()
@@ -278,6 +288,7 @@ def test_mistyped_paths_are_explained(directory: Path, tmp_path: Path) -> None:
     assert not (tmp_path / "b").exists()
 
 
+@pytest.mark.long
 def test_backup_keeps_a_target_created_meanwhile_and_cleans_up_on_sigterm(
     directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -294,6 +305,7 @@ def test_backup_keeps_a_target_created_meanwhile_and_cleans_up_on_sigterm(
     assert sorted(p.name for p in tmp_path.iterdir()) == ["data", "file"]
 
 
+@pytest.mark.long
 def test_backup_and_restore_work_without_hard_links(
     directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -305,6 +317,7 @@ def test_backup_and_restore_work_without_hard_links(
     assert run("restore", tmp_path / "file", tmp_path / "new").exit_code == 0
 
 
+@pytest.mark.long
 def test_restore_follows_symlinks(directory: Path, tmp_path: Path) -> None:
     """The backup may be a symlink, and a symlinked `log` makes the target non-empty."""
     assert run("backup", directory, tmp_path / "file").exit_code == 0
@@ -315,6 +328,7 @@ def test_restore_follows_symlinks(directory: Path, tmp_path: Path) -> None:
     assert "is not empty" in run("restore", tmp_path / "file", tmp_path / "linked").output
 
 
+@pytest.mark.long
 def test_restore_and_recover_set_the_minimum_election_timeout(
     directory: Path, tmp_path: Path
 ) -> None:
@@ -394,6 +408,7 @@ def test_snapshot_leaves_free_space_for_the_log(
         assert store.snapshot()
 
 
+@pytest.mark.long
 def test_backup_and_restore_keep_state_machines(tmp_path: Path) -> None:
     """The CLI lacks the machine's class. The state is partly saved and partly still commands."""
     names = [str(n) * 900_000 for n in range(7)]
@@ -446,7 +461,7 @@ def test_restore_from_stdin_writes_only_inside_the_target(directory: Path, tmp_p
     assert not (volume / backup.COPY).exists()
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="chown requires root")
+@needs_root
 def test_files_written_by_root_get_the_owner_of_the_directory(
     directory: Path, tmp_path: Path
 ) -> None:
@@ -475,7 +490,7 @@ def test_files_written_by_root_get_the_owner_of_the_directory(
     assert (tmp_path / "file").stat().st_uid == 0
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="chown requires root")
+@needs_root
 def test_node_run_by_root_leaves_its_files_to_the_owner(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, n=1, settings={"access.required": True})
     data = cluster.nodes[1].data
@@ -494,6 +509,7 @@ def test_node_run_by_root_leaves_its_files_to_the_owner(tmp_path: Path) -> None:
     assert "chown -R 10001:10002" in cluster.nodes[1].log.read_text()
 
 
+@pytest.mark.long
 def test_restored_node_does_not_serve_next_to_its_old_cluster(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         node = cluster.nodes[1]

@@ -129,6 +129,7 @@ def test_check_reports_a_running_node_without_disturbing_it(tmp_path: Path) -> N
     assert run("check", tmp_path / "d").stdout.splitlines()[0].endswith("not in use")
 
 
+@pytest.mark.long
 def test_check_and_dump_of_cluster_nodes(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         assert cluster.put(2, "k", "v").status == 200
@@ -246,6 +247,7 @@ def test_damage_that_startup_repairs(directory: Path, damage: Damage, message: s
     assert run("check", directory).exit_code == 0
 
 
+@pytest.mark.long
 def test_damage_covered_by_a_snapshot(tmp_path: Path) -> None:
     """The log is still read after the damage, through all segments."""
     with dengine.open(tmp_path / "d") as store:
@@ -552,6 +554,7 @@ def test_dump_stops_where_the_checksum_chain_breaks(directory: Path) -> None:
 
 
 # ------------------------------------------------------------------------------------- progress bar
+@pytest.mark.long
 def test_progress_bar_is_shown_only_on_a_terminal(tmp_path: Path) -> None:
     dengine.open(tmp_path).close()
     code = (

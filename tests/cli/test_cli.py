@@ -22,6 +22,7 @@ from dengine.cli import kv, root
 from dengine.client._connection import RAFT
 from dengine.config import _schema
 from tests.cli.invoke import dengine
+from tests.support.cluster import free_ports
 from tests.support.fake_node import Handler, Peer, drop, hang
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -123,6 +124,7 @@ def test_commands_ignore_case_and_similar_keys_are_suggested(peer):
     assert dengine("get", "other", "--endpoint", peer.url).stderr == "dengine: no such key: other\n"
 
 
+@pytest.mark.long
 def test_slow_request_prints_a_notice_on_a_terminal(closed, capsys, monkeypatch):
     monkeypatch.setattr(kv, "SLOW_S", 0.0)
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True, raising=False)
@@ -309,14 +311,6 @@ def server(monkeypatch):
     logs.logging.getLogger("dengine").removeHandler(logs.HANDLER)
 
 
-def free_ports(n: int) -> list[int]:
-    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(n)]
-    ports = [s.getsockname()[1] for s in sockets]
-    for s in sockets:
-        s.close()
-    return ports
-
-
 def test_serve_passes_on_configuration_and_log_level(server):
     http, health, raft = free_ports(3)
     result = dengine(
@@ -400,6 +394,7 @@ def start_cluster(tmp_path: Path, failing: int) -> subprocess.Popen[str]:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.long
 def test_cluster_stops_all_on_a_signal(tmp_path, number):
     before = signal.signal(signal.SIGINT, signal.SIG_IGN)  # as for a script's background job
     try:
@@ -419,6 +414,7 @@ def test_cluster_stops_all_on_a_signal(tmp_path, number):
     assert rest.count("exited: status 0") == 3
 
 
+@pytest.mark.long
 def test_cluster_outlives_its_terminal_under_nohup(tmp_path):
     before = signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
@@ -434,6 +430,7 @@ def test_cluster_outlives_its_terminal_under_nohup(tmp_path):
         process.stdout.read()
 
 
+@pytest.mark.long
 def test_cluster_exits_when_a_node_fails_to_start(tmp_path):
     with start_cluster(tmp_path, failing=2) as process:
         output = process.stdout.read()

@@ -43,6 +43,7 @@ def directory(request, closed, tmp_path, monkeypatch):
     assert not lock_holder(str(closed))
 
 
+@pytest.mark.long
 def test_commands_on_a_directory(directory, tmp_path):
     assert dengine("put", "c", "3", "--dir", directory).stdout == "2\n"
     assert dengine("get", "c", "--dir", directory).stdout == "3"
@@ -60,6 +61,7 @@ def test_commands_on_a_directory(directory, tmp_path):
         assert dict(store) == {b"a": b"1", b"c": b"3"}
 
 
+@pytest.mark.long
 def test_watch_restarts_a_killed_helper(closed):
     command = [
         sys.executable,
@@ -108,6 +110,7 @@ def test_directory_excludes_an_address(closed, words):
     assert (done.exit_code, "--dir cannot be combined" in done.stderr) == (2, True)
 
 
+@pytest.mark.long
 def test_member_without_data_does_not_become_a_cluster_of_its_own(tmp_path):
     with Cluster(tmp_path, 3) as cluster:
         assert cluster.put(1, "k", "v").status == 200

@@ -59,6 +59,7 @@ def test_serve_takes_one_configuration_file(tmp_path: Path) -> None:
     assert "n7.toml" in output("serve", tmp_path / "n7.toml", status=2)
 
 
+@pytest.mark.long
 def test_etcdctl_style_options_and_wrong_ports(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as cluster:
         url = f"127.0.0.1:{cluster.nodes[1].http}"
@@ -81,6 +82,7 @@ def test_status_detects_nodes_of_different_clusters() -> None:
     assert not [*advice(nodes[:1])]
 
 
+@pytest.mark.long
 def test_documented_steps_restore_a_backup_into_a_cluster(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "old") as store:
         store["k"] = "v"

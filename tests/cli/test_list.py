@@ -50,6 +50,7 @@ def test_options_become_query_parameters(at: tuple[str, str], peer: Peer) -> Non
 
 
 @given(st.binary() | st.text().map(str.encode))
+@pytest.mark.long
 def test_escaping_is_reversible(data: bytes) -> None:
     text = listing.escape(data).decode()
     assert text.isprintable(), "it must not contain tabs or newlines"
@@ -119,6 +120,7 @@ def endless(handler: Handler) -> bool:
         handler.wfile.write(b"%x\r\n%b\r\n" % (len(text), text))
 
 
+@pytest.mark.long
 def test_output_is_streamed_until_the_reader_closes_the_pipe(peer: Peer) -> None:
     """Lines are printed as they arrive, in bounded memory, until a reader such as `head` exits."""
     peer.fail = endless

@@ -130,6 +130,7 @@ def test_overlong_configuration_path_is_refused() -> None:
 
 
 # ------------------------------------------------------------------------------------------ network
+@pytest.mark.long
 def test_ctrl_c_during_a_write_reports_an_unknown_outcome() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         silent.settimeout(WAIT_S)
@@ -154,6 +155,7 @@ def test_ctrl_c_during_a_write_reports_an_unknown_outcome() -> None:
     assert (put.returncode, "may or may not be applied" in stderr) == (4, True)
 
 
+@pytest.mark.long
 def test_status_reports_a_non_http_port_as_down() -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         command = [
@@ -184,6 +186,7 @@ def test_value_of_the_wrong_type_is_refused(value: Any) -> None:
         client.put(b"k", value)
 
 
+@pytest.mark.long
 def test_check_with_unwritable_output_exits_with_status_5(directory: Path) -> None:
     """Status 1 would mean that the directory is repairable."""
     with open("/dev/full", "w") as full:

@@ -31,6 +31,7 @@ def files(directory: Path) -> dict[Path, bytes]:
     }
 
 
+@pytest.mark.long
 def test_recover_without_a_target_only_reports(survivor: Path) -> None:
     before = files(survivor)
     result = command("recover", survivor)
@@ -55,6 +56,7 @@ def test_recover_copies_all_data_into_a_new_cluster(survivor: Path, tmp_path: Pa
         assert store.put("more", "1") == revision + 1
 
 
+@pytest.mark.long
 def test_damaged_log_is_recovered_up_to_the_damage(survivor: Path, tmp_path: Path) -> None:
     log = max(file for file in (survivor / "log").glob("*.seg") if b"k9" in file.read_bytes())
     data = bytearray(log.read_bytes())
@@ -68,6 +70,7 @@ def test_damaged_log_is_recovered_up_to_the_damage(survivor: Path, tmp_path: Pat
         assert len(store) == 40
 
 
+@pytest.mark.long
 def test_non_empty_target_and_missing_meta_are_refused(survivor: Path, tmp_path: Path) -> None:
     (tmp_path / "full").mkdir()
     (tmp_path / "full" / "file").write_text("")
@@ -78,6 +81,7 @@ def test_non_empty_target_and_missing_meta_are_refused(survivor: Path, tmp_path:
     assert (result.exit_code, "has no readable `meta`" in result.output) == (1, True)
 
 
+@pytest.mark.long
 def test_recover_asks_for_confirmation(survivor: Path, tmp_path: Path) -> None:
     result = command("recover", survivor, tmp_path / "new", input="n\n")
     assert result.exit_code == 1

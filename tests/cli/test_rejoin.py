@@ -11,6 +11,8 @@ from dengine._fsck.scan import scan_directory
 from tests.cli.invoke import dengine as cli
 from tests.support.cluster import Cluster, eventually
 
+pytestmark = pytest.mark.long
+
 SETTLE_S = 5.0
 ELECTION_S = 3.0  # more than twice the maximum election timeout
 PAGE = 4096
@@ -53,7 +55,6 @@ def put(cluster: Cluster, node: int, key: str) -> None:
     assert cluster.put(node, key, "v").status == 200
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("damage", [missing, damaged, older], ids=lambda f: f.__name__)
 def test_node_that_lost_its_hard_state_can_rejoin(
     cluster: Cluster, damage: Callable[[Path, bytes], None]
@@ -109,7 +110,6 @@ def test_node_that_lost_its_hard_state_can_rejoin(
     assert (again.exit_code, "has a valid hard state" in again.output) == (0, True)
 
 
-@pytest.mark.long
 def test_node_restored_from_an_old_copy_stops_until_it_rejoins(
     cluster: Cluster, tmp_path: Path
 ) -> None:
@@ -139,7 +139,6 @@ def test_node_restored_from_an_old_copy_stops_until_it_rejoins(
     assert cluster.get(victim, "b", "eventual").status == 200
 
 
-@pytest.mark.long
 def test_vote_of_a_rejoined_node_counts_only_after_it_catches_up(cluster: Cluster) -> None:
     leader = cluster.wait_leader()
     victim, third = (i for i in (1, 2, 3) if i != leader)
@@ -172,7 +171,6 @@ def test_rejoin_refuses_to_rely_on_a_wiped_node(cluster: Cluster) -> None:
     assert not meta.exists()
 
 
-@pytest.mark.long
 def test_rejoin_refuses_nodes_of_another_cluster(cluster: Cluster, tmp_path: Path) -> None:
     leader = cluster.wait_leader()
     victim = next(i for i in (1, 2, 3) if i != leader)

@@ -200,6 +200,7 @@ def test_repair_rebuilds_meta(directory: Path, damage: Callable[[Path], None], s
     assert run("check", directory).exit_code == 0
 
 
+@pytest.mark.long
 def test_meta_of_a_cluster_member_is_not_rebuilt(tmp_path: Path) -> None:
     """The node may have voted, and only its peers would know."""
     shutil.unpack_archive(archive("e12d8fd"), tmp_path)

@@ -33,6 +33,7 @@ def use(directory: Path) -> tuple[list[int], int]:
 
 
 @pytest.mark.parametrize("command", ["restore", "recover", "repair"])
+@pytest.mark.long
 def test_each_attempt_continues_above_the_previous_one(tmp_path: Path, command: str) -> None:
     old = tmp_path / "0"
     revisions, lease = use(old)

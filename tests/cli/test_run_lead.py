@@ -66,6 +66,7 @@ def test_exit_status_is_that_of_the_command(url: str) -> None:
     assert [finish(run)[:2] for run in running] == [(status, out) for _, status, out in wanted]
 
 
+@pytest.mark.long
 def test_signals_are_forwarded_to_the_command(url: str, tmp_path: Path) -> None:
     """Processes that the command leaves behind are killed when it exits."""
     left = tmp_path / "left"
@@ -102,6 +103,7 @@ def test_signals_are_forwarded_to_the_command(url: str, tmp_path: Path) -> None:
     assert finish(waiting)[0] == 0
 
 
+@pytest.mark.long
 def test_commands_of_successive_leaders_never_overlap(url: str, tmp_path: Path) -> None:
     """`dengine run` is paused, is killed, has its lease revoked, and loses its watchdog."""
     log = tmp_path / "log"
@@ -143,6 +145,7 @@ def test_commands_of_successive_leaders_never_overlap(url: str, tmp_path: Path) 
             assert log.stat().st_size == before
 
 
+@pytest.mark.long
 def test_ctrl_c_reaches_the_command_once(url: str) -> None:
     """The terminal already signals the whole process group, so it must not be forwarded."""
     ours, child_end = pty.openpty()
@@ -187,6 +190,7 @@ def test_watchdog_may_exit_with_a_renewal_unread() -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTTIN, signal.SIGTTOU])
+@pytest.mark.long
 def test_command_is_killed_while_the_terminal_stops_its_job(url: str, number: int) -> None:
     command = "setsid", "sh", "-c", "echo $$; exec sleep 30"
     with start(url, f"stopped{number}", *command, process_group=0) as run:

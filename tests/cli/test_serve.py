@@ -19,6 +19,8 @@ import pytest
 
 from tests.support.cluster import ROOT, Cluster, Node, eventually, request
 
+pytestmark = pytest.mark.long
+
 PIPE_BYTES = 4096
 WAIT_S = 20.0
 

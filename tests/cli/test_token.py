@@ -1,5 +1,7 @@
 """`dengine token` with nodes that stall or lose responses."""
 
+import pytest
+
 from tests.cli.invoke import dengine
 from tests.support.fake_node import Handler, drop, hang, serving
 
@@ -9,6 +11,7 @@ def accept(handler: Handler) -> bool:
     return True
 
 
+@pytest.mark.long
 def test_change_is_not_left_with_a_stalled_node() -> None:
     """On waking up, that node would recreate a token that has since been revoked."""
     with serving() as stalled, serving() as healthy:

@@ -26,6 +26,7 @@ def test_output_format(peer: Peer) -> None:
     assert peer.requests == ["GET /watch?prefix=%C3%BC&end=%C3%BC9&since=3"]
 
 
+@pytest.mark.long
 def test_failed_watch_reports_where_to_resume(peer: Peer) -> None:
     def once(handler: object) -> bool:
         peer.fail = lambda h: h.problem(503, "unavailable") is None

@@ -39,6 +39,7 @@ def test_no_retry_is_sent_after_the_loop_was_blocked(
     run(main())
 
 
+@pytest.mark.long
 def test_response_that_arrived_while_the_loop_was_blocked_is_used(peer: Peer) -> None:
     """This holds even if the call's timeout has expired by then."""
     released = threading.Event()
@@ -175,6 +176,7 @@ def test_cancelled_call_discards_its_connection(peer: Peer, uv: bool) -> None:
     assert resets == [ConnectionResetError] * 3
 
 
+@pytest.mark.long
 def test_abandoned_range_releases_its_connection(peer: Peer) -> None:
     peer.store = {b"%05d" % n: (bytes(1000), 1) for n in range(20_000)}
 

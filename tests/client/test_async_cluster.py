@@ -31,6 +31,7 @@ def urls(cluster: Cluster) -> list[str]:
     return [f"http://127.0.0.1:{node.http}" for node in nodes]
 
 
+@pytest.mark.long
 def test_leader_is_killed_during_writes(cluster: Cluster, urls: list[str]) -> None:
     """No write is lost or applied twice: each takes exactly one revision."""
     leader = cluster.wait_leader()
@@ -63,6 +64,7 @@ def test_leader_is_killed_during_writes(cluster: Cluster, urls: list[str]) -> No
         cluster.restart(leader)
 
 
+@pytest.mark.long
 def test_paused_leader(cluster: Cluster, urls: list[str]) -> None:
     """The kernel still accepts connections for a process that SIGSTOP has paused."""
     process = cluster.nodes[cluster.wait_leader()].process

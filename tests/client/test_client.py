@@ -301,6 +301,8 @@ def test_silent_node_does_not_use_up_the_timeout(kind, peer, silent, client_cloc
         silent.accept()
 
 
+@pytest.mark.timing
+@pytest.mark.long
 def test_timeouts_and_hedging_in_real_time(kind, peer, silent):
     """The simulated clock of the other tests would hide a wait that lasts too long."""
     started = time.monotonic()
@@ -421,6 +423,7 @@ def test_no_retry_is_sent_after_the_retry_window(kind, peer, monkeypatch, client
     connection.abort()
 
 
+@pytest.mark.long
 def test_kernel_drops_data_that_is_never_acknowledged(silent, monkeypatch):
     """Otherwise the kernel would keep sending after the client has given up or exited."""
     assert RETRY_WINDOW_S + UNACKNOWLEDGED_MS / 1000 < 30  # how long nodes retain idempotency keys
@@ -618,6 +621,8 @@ def test_error_names_a_key_that_a_proxy_refuses(peer, key):
         client.put(key, "v")
 
 
+@pytest.mark.timing
+@pytest.mark.long
 def test_hanging_dns_lookup_does_not_outlast_the_timeout(kind, peer, monkeypatch):
     released = threading.Event()
     lookup = socket.getaddrinfo

@@ -90,7 +90,7 @@ def skip_reason() -> str:
 
 
 @pytest.mark.long
-@pytest.mark.skipif(bool(why := skip_reason()) and os.environ.get("DENGINE_CI") != "1", reason=why)
+@pytest.mark.needs(skip_reason())
 def test_retry_that_arrives_when_a_partition_heals(tmp_path: Path) -> None:
     done = subprocess.run(
         [

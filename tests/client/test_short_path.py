@@ -116,6 +116,7 @@ def test_first_attempt_starts_the_retry_window(peer, kind, monkeypatch):
 
 
 @pytest.mark.parametrize("share", [False, True])
+@pytest.mark.long
 def test_node_that_falls_silent_is_left_for_another(peer, share, monkeypatch):
     """Without `share`, the system is like Windows: no poll, and no selector with a descriptor."""
     if not share:
@@ -224,6 +225,7 @@ def test_fork_while_calls_are_waiting(peer, monkeypatch):
     assert len(peer.requests) == 7
 
 
+@pytest.mark.long
 def test_gevent_timeouts(peer):
     """redis-py 166: a gevent.Timeout left a connection with an unread response in the pool."""
     released = threading.Event()
@@ -248,6 +250,7 @@ def test_gevent_timeouts(peer):
     assert (status, out.split()) == (0, ["fast"] * 4), err
 
 
+@pytest.mark.long
 def test_importing_opentelemetry_does_not_turn_tracing_on():
     status, out, err = finish(
         child("""if True:

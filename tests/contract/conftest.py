@@ -11,6 +11,7 @@ from tests.contract.bank import Bank
 from tests.contract.blocking import Blocking, loop_in_thread, run
 from tests.support.cluster import Cluster, request
 from tests.support.proxies import proxy_process
+from tests.support.requirements import needs_program
 
 MACHINES = {"machines": {"bank": "tests.contract.bank:Bank"}}
 VARIANTS = [
@@ -108,7 +109,11 @@ def served(request, tmp_path_factory):
         yield directory_of
 
 
-@pytest.fixture(params=VARIANTS)
+@pytest.fixture(
+    params=[
+        pytest.param(each, marks=[needs_program("nginx")] * ("nginx" in each)) for each in VARIANTS
+    ]
+)
 def db(request, tmp_path, served):
     directory = served(request.param) if request.param.endswith("shared") else tmp_path / "data"
     with opened(request.param, request, directory) as found:

@@ -190,6 +190,7 @@ def test_only_a_client_works_after_close(variant, request, tmp_path):
 
 
 @pytest.mark.parametrize("variant", ["Engine", "Engine-shared", "AsyncClient-plain"])
+@pytest.mark.long
 def test_only_an_engine_applies_unawaited_writes(variant, request, tmp_path):
     def start(db):
         then = [{"put": {"key": "u/txn", "value": "1"}}]

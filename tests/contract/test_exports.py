@@ -12,6 +12,7 @@ from tests.contract.blocking import Blocking, run, unwrapped
 CLASSES = [name for name in dengine.__all__ if inspect.isclass(getattr(dengine, name))]
 
 
+@pytest.mark.long
 def test_every_returned_object_has_an_exported_type(db):
     is_async = isinstance(db, Blocking)
 

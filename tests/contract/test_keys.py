@@ -149,6 +149,7 @@ def test_mirror_accepts_str_keys_and_survives_a_failing_callback(db):
         eventually("both changes are delivered", lambda: seen == revisions, SOON_S)
 
 
+@pytest.mark.long
 def test_contending_transactions_need_few_retries(db):
     runs = []
 

@@ -58,6 +58,7 @@ def test_waiters_acquire_the_lock_in_fifo_order(db):
     assert queue(db, "order") == []
 
 
+@pytest.mark.long
 def test_waiter_that_times_out_does_not_let_the_next_one_in(db):
     def wait(timeout):
         with db.lock("job", timeout=timeout):
@@ -179,6 +180,7 @@ def test_invalid_fence_is_rejected(db):
         assert db.put("k", "v")
 
 
+@pytest.mark.long
 def test_lead_campaigns_again_after_a_loss_inside_an_exception_group(db):
     tokens = []
 

@@ -31,6 +31,7 @@ STRATEGIES = pytest.mark.parametrize("strategy", [0, 1], ids=["DiskFirst", "MemF
 
 
 @pytest.mark.parametrize("path", sorted(FOUND.glob("*.json")), ids=lambda path: path.stem)
+@pytest.mark.long
 def test_regression_plans(path):
     run(Plan.loads(path.read_text()))
 

@@ -138,6 +138,7 @@ def drop_entries(c, free, writes):
 
 
 @pytest.mark.parametrize("restart", [False, True])
+@pytest.mark.long
 def test_follower_that_dropped_entries_catches_up_for_its_own_delete(make, restart):
     c = make(3)
     node = drop_entries(c, 16 * MB, 17)
@@ -148,6 +149,7 @@ def test_follower_that_dropped_entries_catches_up_for_its_own_delete(make, resta
     assert c.states()[node]["keys"] == 16
 
 
+@pytest.mark.long
 def test_follower_that_cannot_reach_its_delete_keeps_space_for_a_snapshot(make):
     c = make(3)
     node = drop_entries(c, 16 * MB, 36)

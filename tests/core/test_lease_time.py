@@ -302,6 +302,7 @@ class History:
                     assert key in items or (c.now_us - since) / MS >= DRIFT * ttl, key
 
 
+@pytest.mark.long
 def test_random_lease_histories(make):
     """Every lease eventually expires on all nodes."""
     for seed in range(30):

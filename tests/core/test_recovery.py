@@ -30,7 +30,9 @@ SEEDS = 2000
 BATCHES = 20
 
 
-@pytest.mark.parametrize("batch", range(BATCHES))
+@pytest.mark.parametrize(
+    "batch", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, BATCHES))]
+)
 def test_no_history_loses_or_invents_an_entry(batch: int) -> None:
     for seed in range(batch * SEEDS // BATCHES, (batch + 1) * SEEDS // BATCHES):
         history = History(seed)

@@ -67,6 +67,7 @@ def test_round_trip(seed: int, tmp_path: Path) -> None:
     assert twin.digest() == kv.digest()
 
 
+@pytest.mark.long
 def test_smallest_and_largest_keys_and_values() -> None:
     disk, kv, rng = Disk(1, 64 << 20), KV(), random.Random(1)
     for key in (b"k" * LIMITS["key"], b"\0", b"\0\0", b"\xff" * LIMITS["key"]):

@@ -69,6 +69,7 @@ def test_power_failure_after_each_step(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
+@pytest.mark.long
 def test_power_failure_at_each_call(seed: int) -> None:
     for call, nth in FAULT_POINTS:
         for keep in (None, 0, 8, 20):

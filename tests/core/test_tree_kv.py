@@ -236,6 +236,7 @@ def test_random_churn_keeps_memory_bounded(seed: int) -> None:
 
 
 @pytest.mark.parametrize("shared", [0, 3, 53, 56, 57, 300])
+@pytest.mark.long
 def test_keys_that_share_their_beginnings(shared: int) -> None:
     """Nodes keep up to 56 shared bytes. Keys end within them, branch off, and look like padding."""
     rng = random.Random(shared)

@@ -11,7 +11,6 @@ import os
 import pty
 import re
 import shlex
-import shutil
 import socket
 import subprocess
 import sys
@@ -29,7 +28,6 @@ from dengine.errors import ConfigError
 from tests.cli.invoke import dengine as cli
 from tests.support.cluster import ROOT, eventually, free_ports, request
 from tests.support.deployments import (
-    SBIN,
     WAIT_S,
     init,
     loopback_overrides,
@@ -39,12 +37,16 @@ from tests.support.deployments import (
     three_ports,
 )
 from tests.support.fake_systemd import Manager
+from tests.support.proxies import proxies
+from tests.support.requirements import needs_program
+from tests.support.requirements import program as installed
 
 DENGINE = f"{shlex.quote(sys.executable)} -m dengine"
 
 
 # ----------------------------------------------------------------------------------- local cluster
 @pytest.mark.parametrize("more", [[], ["--secure"]], ids=["open", "secure"])
+@pytest.mark.long
 def test_printed_commands_start_three_nodes(tmp_path: Path, more: list[object]) -> None:
     """Run the printed commands verbatim and in order."""
     flags = [*three_ports(), *more]
@@ -109,6 +111,7 @@ def test_init_prompts_in_a_terminal(tmp_path: Path) -> None:
 
 
 # ------------------------------------------------------------------------------ systemd
+@pytest.mark.long
 def test_service_notifies_systemd(tmp_path: Path) -> None:
     """Run the unit's ExecStart command with a fake notification socket."""
     http, health = free_ports(2)
@@ -152,9 +155,8 @@ def test_service_notifies_systemd(tmp_path: Path) -> None:
     manager.socket.close()
 
 
+@needs_program("systemd-analyze")
 def test_systemd_analyze_accepts_the_unit(tmp_path: Path) -> None:
-    if shutil.which("systemd-analyze") is None:
-        pytest.skip("systemd-analyze is not installed")
     run_init(tmp_path, "--hosts", "db1,db2,db3", "--program", "/bin/true")
     done = subprocess.run(
         ["systemd-analyze", "verify", tmp_path / "dengine@n1.service"],
@@ -186,6 +188,7 @@ def arguments(output: list[str], folder: Path) -> list[str]:
     ]
 
 
+@pytest.mark.long
 def test_kubernetes_pods_form_a_cluster(tmp_path: Path) -> None:
     run_init(tmp_path, "--for", "kubernetes", "--name", "shop")
     parts: dict[str, Any] = {
@@ -230,6 +233,7 @@ def test_kubernetes_pods_form_a_cluster(tmp_path: Path) -> None:
             )
 
 
+@pytest.mark.long
 def test_compose_service_passes_its_health_check(tmp_path: Path) -> None:
     run_init(tmp_path, "--for", "compose", "--force")
     project = yaml.safe_load((tmp_path / "compose.yaml").read_text())
@@ -278,20 +282,13 @@ def test_generated_proxy_configs_match_the_shipped_ones(tmp_path: Path) -> None:
         assert (tmp_path / name).read_text() == shipped
 
 
-@pytest.mark.parametrize(
-    ("name", "check"),
-    [
-        ("nginx", ["-t", "-e", "stderr", "-p", ".", "-c", "nginx.conf"]),
-        ("haproxy", ["-c", "-f", "haproxy.cfg"]),
-    ],
-)
-def test_proxy_config_for_remote_hosts_is_valid(
-    name: str, check: list[str], tmp_path: Path
-) -> None:
-    binary = shutil.which(name, path=SBIN)
-    if binary is None:
-        missing = pytest.fail if os.environ.get("DENGINE_CI") == "1" else pytest.skip
-        missing(f"{name} is not installed")
+@proxies
+def test_proxy_config_for_remote_hosts_is_valid(name: str, tmp_path: Path) -> None:
+    check = {
+        "nginx": ["-t", "-e", "stderr", "-p", ".", "-c", "nginx.conf"],
+        "haproxy": ["-c", "-f", "haproxy.cfg"],
+    }[name]
+    binary = installed(name)
     hosts = ["10.0.0.1", "10.0.0.2", "[fd00::3]", "10.0.0.4", "10.0.0.5"]
     run_init(tmp_path, "--hosts", ",".join(hosts), "--proxy", name, "--port", 80)
     text = (tmp_path / check[-1]).read_text()

@@ -34,13 +34,14 @@ from dengine.deploy.proxies import PROXY_FILES
 from tests.security.test_certificates import new_ca, pem
 from tests.support.cluster import CONTEXTS, ROOT, eventually, free_ports, request
 from tests.support.deployments import (
-    SBIN,
     WAIT_S,
     loopback_overrides,
     printed_commands,
     run_init,
     running_node,
 )
+from tests.support.proxies import proxies
+from tests.support.requirements import program
 
 MIB = 1 << 20
 
@@ -241,29 +242,26 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Path, di
 
 @contextmanager
 def proxy(kind: str, folder: Path, port: int) -> Iterator[None]:
-    binary = shutil.which(kind, path=SBIN)
-    if binary is None:
-        missing = pytest.fail if os.environ.get("DENGINE_CI") == "1" else pytest.skip
-        missing(f"{kind} is not installed")
+    binary = program(kind)
     words = {"nginx": "-p . -c nginx.conf -e stderr", "haproxy": "-f haproxy.cfg"}[kind]
     with process([binary, *words.split()], folder, {}):
         eventually("the proxy is up", lambda: request(port, "GET", "/openapi.json").status, WAIT_S)
         yield
 
 
-@pytest.mark.parametrize("kind", ["nginx", "haproxy"])
-def test_proxy_in_front_of_a_secured_node(kind: str, secured: tuple[Path, dict[str, Any]]) -> None:
-    folder, (port, etcd) = secured[0], secured[1][kind]
+@proxies
+def test_proxy_in_front_of_a_secured_node(name: str, secured: tuple[Path, dict[str, Any]]) -> None:
+    folder, (port, etcd) = secured[0], secured[1][name]
     token = (folder / "db/n1/admin.token").read_text().strip()
     login, large = {"Authorization": f"Bearer {token}"}, bytes(8 * MIB)
     with (
-        proxy(kind, folder, port),
+        proxy(name, folder, port),
         dengine.Client(f"https://localhost:{port}", ca=folder / "ca.crt", token=token) as client,
     ):
         assert request(port, "GET", "/kv/k").status == 401
         with client.watch("k") as watch:
-            client.put("k", kind)
-            assert next(watch).changes[0].value == kind.encode()
+            client.put("k", name)
+            assert next(watch).changes[0].value == name.encode()
         client.put("large", large)
         assert client.get("large") == large
         for _ in range(3):
@@ -279,16 +277,16 @@ def test_proxy_in_front_of_a_secured_node(kind: str, secured: tuple[Path, dict[s
         assert client.get("e") == large
 
 
-@pytest.mark.parametrize("kind", ["nginx", "haproxy"])
+@proxies
 def test_proxy_verifies_node_certificates(
-    kind: str, secured: tuple[Path, dict[str, Any]], tmp_path: Path
+    name: str, secured: tuple[Path, dict[str, Any]], tmp_path: Path
 ) -> None:
-    folder, (port, etcd) = secured[0], secured[1][kind]
+    folder, (port, etcd) = secured[0], secured[1][name]
     write_certificates(tmp_path, [], 1)  # a different CA
-    for name in ("nginx.conf", "haproxy.cfg", "proxy.crt", "proxy.key"):
-        shutil.copy(folder / name, tmp_path)
+    for file in ("nginx.conf", "haproxy.cfg", "proxy.crt", "proxy.key"):
+        shutil.copy(folder / file, tmp_path)
     (tmp_path / "logs").mkdir()
-    with proxy(kind, tmp_path, port):
+    with proxy(name, tmp_path, port):
         assert request(port, "GET", "/openapi.json").status in (502, 503)
         assert request(etcd, "GET", "/version").status in (502, 503)
 
@@ -308,9 +306,9 @@ def write_public_certificate(folder: Path, host: str) -> bytes:
     return pem(top)
 
 
-@pytest.mark.parametrize("kind", ["nginx", "haproxy"])
+@proxies
 def test_documented_move_to_a_public_certificate(
-    kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The proxy presents it, and reaches the node both before and after that does too."""
     http, health, raft, front = free_ports(4)
@@ -321,7 +319,7 @@ def test_documented_move_to_a_public_certificate(
         "--nodes",
         1,
         "--proxy",
-        kind,
+        name,
         "--names",
         "kv.test",
         "--port",
@@ -336,7 +334,7 @@ def test_documented_move_to_a_public_certificate(
     for suffix in ("crt", "key"):
         shutil.copy(tmp_path / f"public.{suffix}", tmp_path / f"proxy.{suffix}")
     (tmp_path / "both.crt").write_bytes((tmp_path / "ca.crt").read_bytes() + top)
-    file = tmp_path / PROXY_FILES[kind]
+    file = tmp_path / PROXY_FILES[name]
     file.write_text(file.read_text().replace("ca.crt", "both.crt").replace("localhost", "kv.test"))
     for port, trusted in ((front, top), (health, (tmp_path / "both.crt").read_bytes())):
         monkeypatch.setitem(CONTEXTS, port, ssl.create_default_context(cadata=trusted.decode()))
@@ -350,7 +348,7 @@ def test_documented_move_to_a_public_certificate(
             "PEER_KEY": "n1.key",
         }.items()
     }
-    with proxy(kind, tmp_path, front):
+    with proxy(name, tmp_path, front):
         for settings in ({}, public):
             with running_node(
                 [sys.executable, "-m", "dengine", "serve", "n1.toml"], tmp_path, health, settings

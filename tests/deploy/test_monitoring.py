@@ -1,13 +1,7 @@
-"""Tests for the Prometheus alert rules and the Grafana dashboard.
-
-Tests that need promtool (apt install prometheus) are skipped if it is missing, or fail if
-DENGINE_CI=1.
-"""
+"""Tests for the Prometheus alert rules and the Grafana dashboard."""
 
 import json
-import os
 import re
-import shutil
 import subprocess
 from collections.abc import Iterator
 
@@ -15,6 +9,7 @@ import pytest
 
 from dengine._server.http.metrics import BASE
 from tests.support.cluster import ROOT, Cluster, request
+from tests.support.requirements import needs_program
 
 FILES = ROOT / "dengine" / "monitoring"
 ALERTS = (FILES / "alerts.yml").read_text()
@@ -25,12 +20,8 @@ TLS_ONLY = {"dengine_tls_certificate_expiry_timestamp_seconds"}
 
 
 def promtool(*command: str, stdin: str = "") -> "subprocess.CompletedProcess[str]":
-    program = shutil.which("promtool")
-    if program is None:
-        missing = pytest.fail if os.environ.get("DENGINE_CI") == "1" else pytest.skip
-        missing("promtool is not installed (apt install prometheus)")
     return subprocess.run(
-        [program, *command], input=stdin, text=True, capture_output=True, cwd=ROOT, timeout=60
+        ["promtool", *command], input=stdin, text=True, capture_output=True, cwd=ROOT, timeout=60
     )
 
 
@@ -54,6 +45,7 @@ def queried_metrics() -> set[str]:
     return found | {*METRIC.findall(ALERTS)}
 
 
+@pytest.mark.long
 def test_every_queried_metric_is_exported(metrics: str) -> None:
     kinds = dict(re.findall(r"^# TYPE (\w+) (\w+)$", metrics, re.MULTILINE))
     exported = {f"{name}_bucket" if kind == "histogram" else name for name, kind in kinds.items()}
@@ -61,6 +53,7 @@ def test_every_queried_metric_is_exported(metrics: str) -> None:
     assert queried_metrics() - exported == TLS_ONLY
 
 
+@needs_program("promtool")
 def test_promtool_accepts_the_metric_names(metrics: str) -> None:
     """The exceptions are legacy names, each of which has a replacement in base units."""
     done = promtool("check", "metrics", stdin=metrics)
@@ -71,6 +64,7 @@ def test_promtool_accepts_the_metric_names(metrics: str) -> None:
     assert reported == {old for old, units, _ in BASE.values() if units > 1}
 
 
+@needs_program("promtool")
 def test_alerts_fire_when_they_should() -> None:
     for command in (
         ("check", "rules", str(FILES / "alerts.yml")),

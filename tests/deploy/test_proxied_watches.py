@@ -15,6 +15,7 @@ from dengine import Client
 from tests.support.cluster import Cluster, free_ports
 from tests.support.fake_node import Handler, Peer, drop
 from tests.support.proxies import proxies, proxy_process
+from tests.support.requirements import needs_program
 
 SHORT = {
     "nginx": {"6s": "500ms", "10s": "500ms", "15s": "500ms"},
@@ -55,6 +56,7 @@ def test_stream_outlives_all_proxy_timeouts(name: str, peer: Peer, tmp_path: Pat
 
 
 @proxies
+@pytest.mark.timing
 def test_client_watches_through_a_proxy(name: str, tmp_path: Path) -> None:
     with Cluster(tmp_path / "nodes", 1) as cluster:
         node = cluster.nodes[1]
@@ -73,6 +75,7 @@ def test_client_watches_through_a_proxy(name: str, tmp_path: Path) -> None:
                 next(client.watch("b", timeout=0))
 
 
+@needs_program("nginx")
 def test_nginx_holds_more_watches_than_the_shell_allows_files(tmp_path: Path) -> None:
     """And its old workers end them after a reload, instead of staying for ever."""
     with Cluster(tmp_path / "nodes", 1) as cluster, ExitStack() as stack:

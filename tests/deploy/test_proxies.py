@@ -1,12 +1,10 @@
 """Run the shipped proxy configurations with the real Nginx and HAProxy.
 
 Fake nodes record the requests they receive, to test routing and retries. Real nodes test failover.
-A test is skipped if its proxy is not installed, or fails if DENGINE_CI=1.
 """
 
 import asyncio
 import re
-import shutil
 import socket
 import subprocess
 from collections.abc import Callable, Coroutine, Iterator
@@ -20,6 +18,7 @@ import pytest
 
 from tests.support.cluster import ROOT, Answer, Cluster, eventually, free_ports, get, put, request
 from tests.support.proxies import proxies, proxy
+from tests.support.requirements import needs_program, program
 
 WRITES = ("POST", "PUT", "DELETE")
 
@@ -149,6 +148,7 @@ def test_reads_reach_every_node(name: str, fakes: FakeCluster, tmp_path: Path) -
     assert min(fakes.seen("GET")) > 0
 
 
+@needs_program("nginx")
 def test_nginx_spreads_writes_over_all_nodes(fakes: FakeCluster, tmp_path: Path) -> None:
     with proxy("nginx", fakes.ports, tmp_path) as front:
         for method in WRITES:
@@ -156,6 +156,7 @@ def test_nginx_spreads_writes_over_all_nodes(fakes: FakeCluster, tmp_path: Path)
             assert min(fakes.seen(method)) > 0
 
 
+@needs_program("haproxy")
 def test_haproxy_sends_writes_to_the_primary(fakes: FakeCluster, tmp_path: Path) -> None:
     with proxy("haproxy", fakes.ports, tmp_path) as front:
         eventually("node 1 gets all writes", lambda: gets_all_writes(front, fakes, 0), 5.0)
@@ -171,6 +172,7 @@ def gets_all_writes(front: int, fakes: FakeCluster, primary: int) -> bool:
     return fakes.seen("PUT")[primary] == before + 12
 
 
+@needs_program("haproxy")
 def test_haproxy_without_primary_or_ready_node(fakes: FakeCluster, tmp_path: Path) -> None:
     """During an election, requests go to any live node.
 
@@ -227,20 +229,13 @@ def test_failed_write_returns_its_full_idempotency_key(
     assert {sent for node in fakes.nodes for sent in node.keys} == {key}
 
 
-@pytest.mark.parametrize(
-    ("name", "command"),
-    [("nginx", ["-t", "-e", "stderr", "-p", "{folder}", "-c"]), ("haproxy", ["-c", "-f"])],
-)
-def test_shipped_config_passes_the_syntax_check(
-    name: str, command: list[str], tmp_path: Path
-) -> None:
-    binary = shutil.which(name, path="/usr/sbin:/usr/bin:/usr/local/sbin")
-    if binary is None:
-        pytest.skip(f"{name} is not installed")
+@proxies
+def test_shipped_config_passes_the_syntax_check(name: str, tmp_path: Path) -> None:
+    options = {"nginx": ["-t", "-e", "stderr", "-p", tmp_path, "-c"], "haproxy": ["-c", "-f"]}
     (tmp_path / "logs").mkdir()
     config = ROOT / "config" / {"nginx": "nginx.conf", "haproxy": "haproxy.cfg"}[name]
     done = subprocess.run(
-        [binary, *(c.format(folder=tmp_path) for c in command), config],
+        [program(name), *options[name], config],
         capture_output=True,
         text=True,
         timeout=20,
@@ -301,17 +296,32 @@ def test_requests_that_a_node_cannot_serve_go_to_the_next(
 def test_proxy_keeps_working_while_all_nodes_refuse(
     name: str, dead: int, fakes: FakeCluster, tmp_path: Path
 ) -> None:
-    """As under overload or without a quorum. What a node can serve gets through at once."""
+    """As under overload or without a quorum. What a node can serve gets through at once.
+
+    Until its health checks have found the dead nodes, HAProxy may send the last attempt to one. It
+    then responds itself or closes the connection, as its configuration file says.
+    """
+
+    def is_refused_by_a_node(path: str) -> bool:
+        response = request(front, "POST", path, b"x", {"Idempotency-Key": "mine"})
+        if not response.status:
+            return False
+        headers = {name.lower(): value for name, value in response.headers.items()}
+        assert (response.status // 100, headers["idempotency-key"]) == (5, "mine")
+        return response.status == 503 and "content-type" not in headers  # the fakes send none
+
+    def all_are_refused_by_nodes() -> bool:
+        return all(map(is_refused_by_a_node, ("/kv/a", "/txn") * 6))
+
     with proxy(name, fakes.ports, tmp_path) as front:
         for node in fakes.nodes:
             node.status, node.up = 503, {"/health"}
         for i in range(dead):
             fakes.kill(i)
-        for path in ("/kv/a", "/txn") * 6:
-            response = request(front, "POST", path, b"x", {"Idempotency-Key": "mine"})
-            headers = {name.lower(): value for name, value in response.headers.items()}
-            assert (response.status, headers["idempotency-key"]) == (503, "mine")
-            assert "content-type" not in headers, "the response is a node's, with its reason"
+        if name == "haproxy" and dead:
+            eventually("HAProxy avoids the dead nodes", all_are_refused_by_nodes, 5.0)
+        else:
+            assert all_are_refused_by_nodes()
         fakes.nodes[2].status = 200
         assert {get(front, "a").status for _ in range(12)} == {200}
 

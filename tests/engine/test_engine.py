@@ -118,6 +118,7 @@ def test_open_accepts_a_directory_or_a_configuration(
         Engine.open("c", loop=wrong)
 
 
+@pytest.mark.long
 def test_three_nodes(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
         async with three(tmp_path, loop) as engines:
@@ -140,6 +141,7 @@ def test_three_nodes(tmp_path: Path, loop: Loop) -> None:
     run(main())
 
 
+@pytest.mark.long
 def test_entry_object_is_built_after_the_lease_check(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -164,6 +166,7 @@ def test_entry_object_is_built_after_the_lease_check(
     run(main())
 
 
+@pytest.mark.long
 def test_calls_from_several_loops_and_threads(tmp_path: Path, loop: Loop) -> None:
     """Use one thread with uvloop, one with asyncio's loop, and one without a loop."""
     failed: list[BaseException] = []
@@ -285,6 +288,8 @@ def test_cancellation(tmp_path: Path, loop: Loop) -> None:
     run(main())
 
 
+@pytest.mark.timing
+@pytest.mark.long
 def test_without_a_leader(tmp_path: Path, loop: Loop) -> None:
     """With two of three nodes down, writes time out with NotProposedError."""
 

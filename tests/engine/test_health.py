@@ -14,6 +14,7 @@ import dengine
 from dengine import Engine, errors
 from dengine._node.node import Node
 from tests.cli.invoke import dengine as cli
+from tests.support.background import settle
 from tests.support.cluster import Answer, Cluster, free_ports, request
 from tests.support.data_directory import fail_log
 from tests.support.engines import Loop, others, run, three, until
@@ -30,6 +31,7 @@ def command(*arguments: object) -> str:
     return done.stdout
 
 
+@pytest.mark.long
 def test_cli_commands_work_as_with_a_server(tmp_path: Path) -> None:
     async def main() -> None:
         async with three(tmp_path, health=True) as engines:
@@ -170,6 +172,7 @@ def test_failed_node_closes_its_health_port(tmp_path: Path, loop: Loop) -> None:
         [port] = free_ports(1)
         async with Engine.open(tmp_path / "n", loop=loop, health_port=port) as e:
             await e.put("k", "v")
+            await asyncio.to_thread(settle, e)
             fail_log(tmp_path / "n")
             with contextlib.suppress(errors.OutcomeUnknownError, errors.StorageError):
                 await e.put("k", "w")

@@ -48,6 +48,7 @@ def test_close_while_the_loop_is_stopped(tmp_path: Path) -> None:
     assert not left
 
 
+@pytest.mark.long
 def test_failing_log_handler_does_not_hide_leader_changes(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

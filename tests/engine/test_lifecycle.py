@@ -22,6 +22,7 @@ from dengine.errors import (
     OutcomeUnknownError,
     StorageError,
 )
+from tests.support.background import settle
 from tests.support.cluster import Cluster, free_ports
 from tests.support.data_directory import break_descriptors, fail_log
 from tests.support.engines import Loop, others, run, three, until
@@ -117,6 +118,7 @@ def test_start_can_be_cancelled_while_waiting_to_join(tmp_path: Path, loop: Loop
     run(main())
 
 
+@pytest.mark.long
 def test_all_data_is_loaded_when_start_returns(tmp_path: Path, loop: Loop) -> None:
     """Even an eventual read, which waits for nothing, must see all of it."""
     with dengine.open(tmp_path / "n", strategy="MemFirst") as store:
@@ -222,7 +224,7 @@ def test_fatal_error_is_raised_by_every_later_call(tmp_path: Path, loop: Loop) -
         await e.start()
         await e.put("k", "v")
         listener = asyncio.create_task(drain(e))
-        await asyncio.sleep(0)
+        await asyncio.to_thread(settle, e)
         for file in (tmp_path / "n" / "log").iterdir():
             break_descriptors(file)
 
@@ -257,12 +259,14 @@ def test_fatal_error_is_raised_by_every_later_call(tmp_path: Path, loop: Loop) -
     run(main())
 
 
+@pytest.mark.long
 def test_failed_node_disconnects_from_its_peers(tmp_path: Path, loop: Loop) -> None:
     """The process keeps running, but the node no longer listens or dials."""
 
     async def main() -> None:
         async with three(tmp_path, loop=loop) as engines:
             leader, followers = others(engines)
+            await asyncio.to_thread(settle, leader)
             fail_log(Path(leader.config.cluster.db_root_dir))
             # the followers may commit it
             with contextlib.suppress(OutcomeUnknownError, StorageError):
@@ -277,6 +281,7 @@ def test_failed_node_disconnects_from_its_peers(tmp_path: Path, loop: Loop) -> N
     run(main())
 
 
+@pytest.mark.long
 def test_blocking_the_application_loop_does_not_cost_leadership(tmp_path: Path) -> None:
     """The node has its own thread. Each pause is ten heartbeats long, or half a lease."""
 
@@ -405,6 +410,7 @@ def test_engine_is_freed_by_reference_counting(tmp_path: Path, loop: Loop) -> No
     run(main())
 
 
+@pytest.mark.long
 def test_unreferenced_cluster_member_can_be_replaced(tmp_path: Path, loop: Loop) -> None:
     """The old engine transfers leadership and releases its port for the new one."""
 
@@ -441,6 +447,7 @@ def test_unreferenced_engine_on_a_stopped_loop(tmp_path: Path) -> None:
     assert not left
 
 
+@pytest.mark.long
 def test_unreferenced_engine_at_interpreter_exit(tmp_path: Path) -> None:
     code = """
 import asyncio, sys, dengine
@@ -459,6 +466,7 @@ del e, f
         dengine.open(tmp_path / loop, lock_timeout=0).close()
 
 
+@pytest.mark.long
 def test_start_fails_if_no_event_loop_can_be_created(tmp_path: Path) -> None:
     program = """
 import asyncio, os, resource, sys, dengine, uvloop

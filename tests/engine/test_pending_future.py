@@ -174,6 +174,7 @@ def test_thousands_of_results_do_not_starve_the_loop(run_main):
 
 # ----------------------------------------------------------------------------------- batched reads
 @pytest.mark.parametrize("loop", ["own", "current"])
+@pytest.mark.long
 def test_batched_reads_each_get_their_own_result(tmp_path, loop):
     async def main():
         async with three(tmp_path, loop) as engines:
@@ -191,6 +192,7 @@ def test_batched_reads_each_get_their_own_result(tmp_path, loop):
     run(main())
 
 
+@pytest.mark.long
 def test_read_never_uses_a_heartbeat_round_that_started_earlier(tmp_path):
     async def main():
         async with three(tmp_path, "current") as engines:

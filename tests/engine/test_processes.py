@@ -11,6 +11,8 @@ import dengine
 from tests.support.cluster import Cluster
 from tests.support.processes import WAIT_S, child, finish
 
+pytestmark = pytest.mark.long
+
 NEVER_CLOSED = """
 import asyncio, sys
 import dengine, uvloop
@@ -119,7 +121,6 @@ class Member:
         return self.process.wait(WAIT_S)
 
 
-@pytest.mark.long
 def test_kill_9_of_the_leader(tmp_path: Path) -> None:
     """The others continue, and every acknowledged write reaches all nodes, the killed one too."""
     nodes = Cluster(tmp_path).nodes

@@ -57,6 +57,7 @@ def read_prefix(port: int, key: str) -> Any:
     return post(port, "kv/range", json.dumps({"key": b64(key), "range_end": b64(end), **ZEROS}))
 
 
+@pytest.mark.long
 def test_startup(port: int) -> None:
     """The APISIX CLI checks the version, and recognizes this 404 text."""
     version = request(port, "GET", "/version").json

@@ -1,6 +1,5 @@
 """Differential tests against etcd over JSON and gRPC, and tests of the comparison itself."""
 
-import os
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from itertools import product
@@ -18,9 +17,7 @@ from tests.etcd.tested import gateway
 
 OPERATIONS = 2000
 SEED = 2026
-pytestmark = pytest.mark.skipif(
-    bool(missing()) and os.environ.get("DENGINE_CI") != "1", reason=missing()
-)
+pytestmark = [pytest.mark.long, pytest.mark.needs(missing())]
 
 
 @pytest.fixture(scope="module", params=[Side, pytest.param(GrpcSide, marks=needs_grpc)])
@@ -38,7 +35,6 @@ def generator(comparison: Comparison) -> Generator:
     return Generator(SEED)
 
 
-@pytest.mark.long
 def test_requests(comparison: Comparison, generator: Generator) -> None:
     assert not (found := comparison.run(generator.sequence(OPERATIONS))), found
 

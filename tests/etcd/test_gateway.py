@@ -267,6 +267,7 @@ def test_failed_lock_request_does_not_release_the_held_lock(
     run(lock())
 
 
+@pytest.mark.long
 def test_watch_on_an_empty_range_stays_open(cluster: Gateways) -> None:
     watch = http.client.HTTPConnection("127.0.0.1", cluster.ports[1], timeout=0.5)
     watch.request(
@@ -324,6 +325,7 @@ def test_gateway_and_http_api_share_keys(cluster: Gateways) -> None:
 
 # -------------------------------------------------------------------------------- no leader
 @pytest.mark.long
+@pytest.mark.timing
 def test_node_without_a_leader_fails_fast(tmp_path: Path) -> None:
     with Gateways(tmp_path, 3) as cluster:
         lease = call(cluster.ports[1], "lease/grant", TTL=60).json["ID"]
@@ -362,6 +364,7 @@ def test_requests_beyond_the_limit_of_a_body_are_not_ignored(cluster: Gateways) 
         assert (response.status, b"1,000 requests" in response.body) == (400, True)
 
 
+@pytest.mark.long
 def test_txn_reads_either_end_of_a_range_above_its_read_limit(tmp_path: Path) -> None:
     async def main() -> None:
         async with Engine.open(tmp_path / "e") as engine:

@@ -21,7 +21,7 @@ from tests.etcd.grpc_client import WATCH_HEALTH, Call, Channel, framed, needs_gr
 from tests.etcd.harness import WITHIN_S, b64, call
 from tests.support.cluster import ROOT, eventually, request
 
-pytestmark = needs_grpc
+pytestmark = [pytest.mark.long, needs_grpc]
 
 
 @pytest.fixture(scope="module")
@@ -222,7 +222,6 @@ def test_progress_never_precedes_the_start_of_a_watch(channel: Channel) -> None:
     assert response.events[0].kv.mod_revision == min(r for r in written if r >= revision + 2)
 
 
-@pytest.mark.long
 def test_idle_watch_is_notified_of_progress(channel: Channel) -> None:
     stream = watch(channel, key=b"idle", progress_notify=True)
     revision = channel("Put", key=b"elsewhere").header.revision
@@ -289,7 +288,6 @@ def test_election(cluster: Gateways, channel: Channel) -> None:
 
 
 # ------------------------------------------------------------------------------ losing the leader
-@pytest.mark.long
 def test_streams_end_without_a_leader(tmp_path: Path) -> None:
     with Gateways(tmp_path, 3) as cluster:
         leader = cluster.wait_leader()

@@ -21,7 +21,7 @@ from tests.etcd.test_grpc import watch
 from tests.security.harness import create_token, token_request
 from tests.support.cluster import ROOT, eventually, request
 
-pytestmark = needs_grpc
+pytestmark = [pytest.mark.long, needs_grpc]
 MIB = 1 << 20
 TOO_LARGE = 3, "etcdserver: request is too large"
 TOO_MANY = 8, "etcdserver: too many requests"
@@ -240,7 +240,6 @@ def test_slow_watcher_is_not_buffered_and_misses_nothing(node: Gateways, channel
     assert seen == written
 
 
-@pytest.mark.long
 def test_stalled_watches_end_only_when_memory_is_scarce(tmp_path: Path) -> None:
     settings = {"http.idle_timeout_ms": 1000, "http.header_timeout_ms": 4000}
     with (
@@ -264,7 +263,6 @@ def test_stalled_watches_end_only_when_memory_is_scarce(tmp_path: Path) -> None:
         assert channel("Range", key=b"large").count == 1
 
 
-@pytest.mark.long
 def test_stalled_calls_and_connections_time_out(tmp_path: Path) -> None:
     settings = {"http.idle_timeout_ms": 1000, "http.header_timeout_ms": 1000}
     with Gateways(tmp_path, 1, settings=settings) as node, Channel(node.ports[1]) as channel:

@@ -16,7 +16,7 @@ from tests.etcd.test_json_over_http2 import fetch
 from tests.security.harness import token_request
 from tests.support.cluster import CONTEXTS, request
 
-pytestmark = needs_grpc
+pytestmark = [pytest.mark.long, needs_grpc]
 HOST = "127.0.0.1"
 
 

@@ -43,6 +43,7 @@ def fetch(channel: Channel, path: str, verb: str = "POST", **fields: Any) -> tup
     return int(stream.headers[":status"]), json.loads(stream.buffer or "null")
 
 
+@pytest.mark.long
 def test_requests_of_all_sizes(channel: Channel) -> None:
     assert fetch(channel, "/health", "GET") == (200, {"health": "true"})
     assert fetch(channel, "/health", "HEAD") == (200, None)

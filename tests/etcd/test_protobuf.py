@@ -58,6 +58,7 @@ def mutate(rng: Random, data: bytes) -> bytes:
     return bytes(out)
 
 
+@pytest.mark.long
 def test_messages_survive_a_round_trip_and_mutations_are_rejected_cleanly() -> None:
     rng, rejected = Random(1), 0
     for kind in [*MESSAGES, *["TxnRequest"] * 20] * 20:
@@ -99,6 +100,7 @@ def test_long_list_is_encoded_in_pieces() -> None:
 
 
 @needs_grpc
+@pytest.mark.long
 def test_mutated_connections_release_their_buffers() -> None:
     from dengine._core.http import http2
 

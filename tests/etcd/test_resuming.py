@@ -6,6 +6,8 @@ import random
 from contextlib import closing
 from pathlib import Path
 
+import pytest
+
 from dengine import Engine
 from dengine._server.etcd.deletions import MAX_SPANS, Deletions
 from dengine._server.etcd.ranges import Bounds, bounds
@@ -13,6 +15,8 @@ from tests.etcd.clients.gateways import Gateways
 from tests.etcd.harness import WITHIN_S, Stream, b64, call
 from tests.support.cluster import eventually, request
 from tests.support.engines import run
+
+pytestmark = pytest.mark.long
 
 PREFIXES = ("quiet", "empty", "written", "deleted", "transient")
 

@@ -274,6 +274,7 @@ def test_keys_only_does_not_count_values_and_reads_skip_the_log(tmp_path: Path) 
 
 
 @pytest.mark.parametrize("end", ["", "!"])
+@pytest.mark.timing
 def test_large_transaction_does_not_block_the_loop(tmp_path: Path, end: str) -> None:
     nested = [
         {
@@ -357,6 +358,7 @@ async def handover_seconds(engine: Engine, waiters: int) -> float:
     return sorted(times[:9])[4]
 
 
+@pytest.mark.long
 def test_lock_handover_cost_is_independent_of_the_queue_length(tmp_path: Path) -> None:
     async def main() -> None:
         async with Engine.open(config.single(tmp_path, strategy="MemFirst")) as engine:

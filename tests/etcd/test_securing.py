@@ -15,7 +15,7 @@ from tests.etcd.test_json_over_http2 import fetch
 from tests.security.harness import token_request
 from tests.support.cluster import CONTEXTS
 
-pytestmark = needs_grpc
+pytestmark = [pytest.mark.long, needs_grpc]
 
 
 def test_login_returns_the_token_before_it_is_required(tmp_path: Path) -> None:

@@ -10,9 +10,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-import pytest
-
 from tests.support.cluster import ROOT, eventually, free_ports, request
+from tests.support.requirements import require
 
 EXAMPLES = ROOT / "examples"
 WAIT_S = 60.0  # a dozen Python processes may be starting on a busy machine
@@ -84,8 +83,7 @@ def serve(command: str, folder: Path, **variables: str) -> Iterator[Server]:
     (port,) = free_ports(1)
     program, *arguments = command.replace("PORT", str(port)).split()
     if program == "uwsgi" and not Path(sys.executable).with_name(program).exists():
-        stop = pytest.fail if os.environ.get("DENGINE_CI") == "1" else pytest.skip
-        stop("uwsgi is not installed in this environment (pip install uwsgi)")
+        require("uwsgi is not installed in this environment (pip install uwsgi)")
     environment = {k: v for k, v in os.environ.items() if not k.startswith(("DENGINE", "STORE"))}
     environment |= {
         "PYTHONPATH": f"{folder}:{EXAMPLES}:{ROOT}",

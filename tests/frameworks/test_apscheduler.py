@@ -97,6 +97,7 @@ def test_a_job_that_cannot_be_loaded_is_kept(url, monkeypatch, caplog):
     assert not actions
 
 
+@pytest.mark.long
 def test_a_standby_leaves_the_election_when_it_shuts_down(url):
     standby, election = Scheduler(url), "apscheduler/default/leader"
     thread = threading.Thread(target=standby.jobs.lead, daemon=True)
@@ -169,6 +170,7 @@ print(eventually("it is recorded", is_recorded, 60))""",
 
 
 @pytest.mark.long
+@pytest.mark.network
 def test_the_lowest_allowed_version(tmp_path):
     assert '"apscheduler>=3.11,<4"' in (ROOT / "pyproject.toml").read_text()
     subprocess.run(

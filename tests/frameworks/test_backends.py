@@ -135,6 +135,7 @@ def test_an_idle_worker_is_woken_by_a_task(url):
     storage.close()
 
 
+@pytest.mark.long
 def test_competing_workers_get_each_task_once(url):
     storages = [DengineHuey(url=url, read_timeout=0.01).storage for _ in range(4)]
     tasks = [b"%03d" % i for i in range(120)]
@@ -260,6 +261,7 @@ def record_run(number):
     job_runs.put(number)
 
 
+@pytest.mark.long
 def test_one_scheduler_of_many_runs_the_jobs(url):
     stores = [DengineJobStore(url) for _ in range(3)]
     schedulers = [
@@ -319,6 +321,7 @@ def counted(url):
     return function
 
 
+@pytest.mark.long
 def test_diskcache_156_a_huge_argument_is_a_usable_key(url):
     function, huge = counted(url), "x" * (17 << 20)
     assert [function(huge), function(huge), function(huge + "y")] == [1, 1, 2]

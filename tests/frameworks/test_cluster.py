@@ -5,7 +5,6 @@ For a longer run: DENGINE_ROUNDS=30 python -m pytest -s tests/frameworks/test_cl
 
 import asyncio
 import os
-import shutil
 import signal
 import subprocess
 import threading
@@ -29,6 +28,7 @@ from tests.frameworks.servers import (
     wait_for_node_exit,
 )
 from tests.support.cluster import Answer, Cluster, eventually, free_ports, request
+from tests.support.requirements import program
 
 pytestmark = pytest.mark.long
 
@@ -83,10 +83,7 @@ class Kill(NamedTuple):
 @contextmanager
 def nginx(servers: list[Server], folder: Path) -> Iterator[int]:
     """Balance requests without retrying any, so that every failure reaches the client."""
-    binary = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")
-    if binary is None:
-        stop = pytest.fail if os.environ.get("DENGINE_CI") == "1" else pytest.skip
-        stop("nginx is not installed (apt install nginx-light)")
+    binary = program("nginx")
     (port,) = free_ports(1)
     upstreams = " ".join(f"server 127.0.0.1:{each.port} max_fails=0;" for each in servers)
     (folder / "nginx.conf").write_text(NGINX % (upstreams, port))

@@ -9,6 +9,8 @@ import dengine
 from dengine.contrib import apscheduler, cachelib, django, huey, limits
 from tests.support.cluster import eventually
 
+pytestmark = pytest.mark.long
+
 URL = "file:data?strategy=MemFirst"
 
 

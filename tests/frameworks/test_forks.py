@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from tests.support.cluster import free_ports
 from tests.support.fake_node import Peer
 from tests.support.processes import child, finish
@@ -45,6 +47,7 @@ db.get("k")
     assert len(set(ports)) > 1
 
 
+@pytest.mark.long
 def test_only_the_parent_uses_an_unshared_store(tmp_path: Path) -> None:
     program = """
 db = dengine.open(where + "/parent")
@@ -57,6 +60,7 @@ print(db.put("k", "v"))
     assert output_of(program, tmp_path) == ["ForkedError", "ForkedError", "None", "1", "1"]
 
 
+@pytest.mark.long
 def test_only_the_parent_uses_an_engine(tmp_path: Path) -> None:
     program = """
 engine = dengine.Engine.open(where)
@@ -67,6 +71,7 @@ in_worker(lambda: asyncio.run(engine.close()))
     assert output_of(program, tmp_path) == ["ForkedError", "None"]
 
 
+@pytest.mark.long
 def test_the_threads_of_mirrors_and_schedulers_stay_with_the_parent(tmp_path: Path) -> None:
     program = """
 from apscheduler.schedulers.background import BackgroundScheduler
@@ -85,6 +90,7 @@ in_worker(jobs.lead)
     assert output_of(program, tmp_path) == ["ForkedError", "None", "1", "1", "RuntimeError"]
 
 
+@pytest.mark.long
 def test_a_worker_does_not_inherit_an_outage_of_the_cache() -> None:
     program = """
 from dengine.contrib.django import DengineCache, is_down

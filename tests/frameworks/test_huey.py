@@ -58,6 +58,7 @@ def test_a_chord_ends_once_although_its_tasks_run_twice(huey, threads):
     assert not [key for key in huey.all_results() if key.startswith("chord")]
 
 
+@pytest.mark.long
 def test_a_chord_with_more_results_than_a_transaction_can_delete(tmp_path):
     huey = DengineHuey(url=tmp_path, read_timeout=0.01)
     task = huey.task()(echo)

@@ -11,13 +11,12 @@ from dengine import Client
 from tests.project.test_docs import DOCS, blocks
 from tests.support.cluster import ROOT, Cluster, eventually, free_ports, request
 
+pytestmark = pytest.mark.long
+
 WAIT_S = 40.0
 
 
-@pytest.mark.long
 def test_service_registers_again_after_an_outage(tmp_path: Path) -> None:
-    pytest.importorskip("fastapi")
-    pytest.importorskip("uvicorn")
     (code,) = (
         block.code
         for block in blocks(DOCS / "frameworks.md")

@@ -55,6 +55,7 @@ def test_settings_without_an_effect_are_named(caplog):
         flask_cache(WronglyDerived, "data")
 
 
+@pytest.mark.long
 def test_expired_entries_of_an_unused_key_prefix_are_removed(url, monkeypatch):
     def is_clean():
         current.set("k", 1)

@@ -18,6 +18,8 @@ from tests.frameworks.upstream import SETUPS, url_of
 from tests.page.browser import chromium, errors_of, needs_chromium
 from tests.support.cluster import ROOT, eventually, free_ports, request
 
+pytestmark = pytest.mark.long
+
 WAIT_S = 60
 
 
@@ -38,7 +40,6 @@ def running(url, port, directory):
             process.kill()
 
 
-@pytest.mark.long
 @needs_chromium
 @pytest.mark.parametrize("setup", SETUPS)
 def test_two_copies_share_their_state(setup, tmp_path):

@@ -5,6 +5,7 @@ import re
 import socket
 from contextlib import suppress
 
+import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -81,6 +82,7 @@ def test_input_after_connection_close_keeps_the_response() -> None:
 
 @settings(max_examples=300, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.lists(PIECES, max_size=12), st.data())
+@pytest.mark.long
 def test_arbitrary_input_is_handled_however_it_is_split(
     pieces: list[bytes], data: st.DataObject
 ) -> None:

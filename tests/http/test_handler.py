@@ -184,6 +184,7 @@ def test_slow_reader_pauses_the_handler() -> None:
     serving(test)
 
 
+@pytest.mark.long
 def test_stalled_reader_is_disconnected() -> None:
     async def test(server: Server) -> None:
         stream = Stream()

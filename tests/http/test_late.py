@@ -10,6 +10,8 @@ import pytest
 from dengine._server.http.handler import Response
 from tests.http.harness import Client, Server, get, request, serving
 
+pytestmark = pytest.mark.long
+
 KEYED = request(b"PUT", b"/kv/k", b"Idempotency-Key: a", body=b"value")
 PLAIN = request(b"PUT", b"/kv/k", body=b"value")
 

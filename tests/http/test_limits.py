@@ -167,7 +167,7 @@ class Nodes(Gateways):
 
 
 @pytest.mark.long
-@pytest.mark.exclusive
+@pytest.mark.timing
 def test_maximum_limits_through_a_follower(tmp_path: Path) -> None:
     with Nodes(tmp_path, {}, 16 * MIB) as cluster:
         i = cluster.follower()
@@ -179,10 +179,8 @@ def test_maximum_limits_through_a_follower(tmp_path: Path) -> None:
         check_survives(cluster, accepted, tmp_path)
 
 
-@pytest.mark.long
+@pytest.mark.released("72aac04")
 def test_version_2_limits_in_a_mixed_version_cluster(tmp_path: Path) -> None:
-    if not versions.is_built("72aac04"):
-        pytest.skip("`make released` builds that version")
     with Nodes(tmp_path, {3: versions.RELEASED["72aac04"]}, MIB) as cluster:
         i = cluster.follower()
         port = cluster.nodes[i].http
@@ -218,6 +216,7 @@ def ports(cluster: Cluster) -> tuple[int, int]:
     return cluster.nodes[1].http, int(str(cluster.settings["etcd.port"]))
 
 
+@pytest.mark.long
 def test_configured_limits_hold_on_every_route(small: Cluster, tmp_path: Path) -> None:
     http, etcd = ports(small)
     check_survives(small, write_at_edges(routes(http, etcd), 100, 1000), tmp_path)
@@ -227,6 +226,7 @@ def test_configured_limits_hold_on_every_route(small: Cluster, tmp_path: Path) -
     assert post(etcd, "/v3/lock/lock", {"name": b64("k" * 99)}).json["code"] == 3
 
 
+@pytest.mark.long
 def test_limits_hold_with_access_control(tmp_path: Path) -> None:
     settings = {"access.required": True, "limits.key_bytes": 100}
     with Cluster(tmp_path, 1, settings=settings) as cluster:
@@ -378,6 +378,7 @@ def test_transaction_within_the_limits_is_applied(tmp_path: Path) -> None:
         assert store["n"] == b"2000"
 
 
+@pytest.mark.long
 def test_version_2_uses_estimates_and_omits_huge_results(tmp_path: Path) -> None:
     with dengine.open(unpacked("72aac04", tmp_path, "level2") / "level2") as store:
         store.put("q/1", "small")

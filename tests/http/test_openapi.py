@@ -15,6 +15,8 @@ from schemathesis.checks import positive_data_acceptance
 from dengine._server.route_table import description
 from tests.support.cluster import Cluster
 
+pytestmark = pytest.mark.long
+
 EXAMPLES = 40
 SCHEMA = schemathesis.openapi.from_file(description().decode())
 # A schema cannot express that parameters depend on each other or that keys must be unique.
@@ -34,7 +36,6 @@ def url(tmp_path_factory: Any) -> Iterator[str]:
         yield f"http://127.0.0.1:{cluster.nodes[1].http}"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", OPERATIONS)
 def test_node_conforms_to_the_openapi_description(name: str, url: str) -> None:
     @seed(24)

@@ -225,6 +225,7 @@ def test_clients_that_never_read_use_little_memory_and_block_no_one() -> None:
     serving(test)
 
 
+@pytest.mark.long
 def test_others_are_served_between_the_requests_of_a_long_pipeline() -> None:
     async def test(server: Server) -> None:
         async with contextlib.AsyncExitStack() as stack:
@@ -242,6 +243,7 @@ def test_others_are_served_between_the_requests_of_a_long_pipeline() -> None:
     serving(test)
 
 
+@pytest.mark.long
 def test_slow_reader_gets_the_whole_response() -> None:
     """Reading takes several times the idle timeout."""
 

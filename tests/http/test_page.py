@@ -1,8 +1,4 @@
-"""The status page: its content, how it is served, and how it behaves in a browser.
-
-The last test needs Chromium (`apt install chromium`). It is skipped if that is missing, or fails if
-DENGINE_CI=1.
-"""
+"""The status page: its content, how it is served, and how it behaves in a browser."""
 
 import asyncio
 import contextlib
@@ -14,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from playwright.sync_api import Page, expect
 
 from dengine import Engine
 from dengine._server.http import page
@@ -260,6 +255,7 @@ async def stream(port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]
     return reader, writer
 
 
+@pytest.mark.long
 def test_viewers_do_not_block_health_checks_and_are_cleaned_up(tmp_path: Path) -> None:
     async def main() -> None:
         async with served(tmp_path) as (engine, port):
@@ -299,6 +295,8 @@ DRAWN = "[...document.querySelectorAll('.plot path')].every((path) => path.getTo
 
 @needs_chromium
 def test_page_updates_live_and_reconnects_after_a_restart(tmp_path: Path) -> None:
+    from playwright.sync_api import Page, expect
+
     def visit(**options: Any) -> Page:
         tab = browser.new_page(**options)
         tab.goto(f"http://127.0.0.1:{port}/")

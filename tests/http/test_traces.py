@@ -3,6 +3,7 @@
 import asyncio
 from typing import Any
 
+import pytest
 from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
@@ -13,6 +14,8 @@ from dengine._server.http.tracing import Spans
 from dengine._server.route_table import TEMPLATES, template_of
 from dengine.client._tracing import route_of
 from tests.http.harness import Server, get, request, serving
+
+pytestmark = pytest.mark.long
 
 TRACE, PARENT = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"
 TRACEPARENT = b"traceparent: 00-%b-%b-01" % (TRACE.encode(), PARENT.encode())

@@ -17,6 +17,8 @@ from opentelemetry.proto.trace.v1.trace_pb2 import Span
 
 from tests.support.cluster import ROOT, Cluster, eventually
 
+pytestmark = pytest.mark.long
+
 # A typical user program. Its argument is the address of a node.
 PROGRAM = textwrap.dedent("""
     import asyncio, sys

@@ -69,6 +69,7 @@ def test_upgrade_request_is_served_as_http_11_with_its_body() -> None:
     serving(test)
 
 
+@pytest.mark.long
 def test_connection_stays_open_until_the_idle_timeout() -> None:
     async def test(server: Server) -> None:
         async with server.client() as client:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import subprocess
 import sys
 from pathlib import Path
@@ -15,10 +14,9 @@ from tests.chaos.ground import missing
 from tests.life import closing, follow, handover, locks, memory, once, outcomes
 from tests.support.cluster import ROOT, Cluster, eventually, request
 
-CI = os.environ.get("DENGINE_CI") == "1"
+pytestmark = pytest.mark.long
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("nginx", [False, True], ids=["followers", "nginx"])
 def test_once(tmp_path: Path, nginx: bool) -> None:
     result = asyncio.run(once.campaign(tmp_path, "MemFirst", 200, 2, nginx))
@@ -27,7 +25,6 @@ def test_once(tmp_path: Path, nginx: bool) -> None:
     assert result["acknowledged"] >= 200
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("how", ["SIGTERM", "kill -9"])
 def test_handover(tmp_path: Path, how: str) -> None:
     result = asyncio.run(handover.campaign(tmp_path, "DiskFirst", how, 1))
@@ -35,14 +32,12 @@ def test_handover(tmp_path: Path, how: str) -> None:
     assert result["writes"]
 
 
-@pytest.mark.long
 def test_closing(tmp_path: Path) -> None:
     result = closing.campaign(tmp_path, writers=2, revoked=1)
     assert result["violations"] == []
     assert result["requests"]
 
 
-@pytest.mark.long
 def test_locks(tmp_path: Path) -> None:
     result = locks.campaign(tmp_path, times=2, seed=116, contenders=2)
     assert result["violations"] == []
@@ -51,7 +46,6 @@ def test_locks(tmp_path: Path) -> None:
     assert result["writes"]
 
 
-@pytest.mark.long
 def test_follow(tmp_path: Path) -> None:
     result = follow.campaign(tmp_path, kills=2)
     assert result["violations"] == []
@@ -59,7 +53,6 @@ def test_follow(tmp_path: Path) -> None:
     assert result["acknowledged"]
 
 
-@pytest.mark.long
 def test_outcomes(tmp_path: Path) -> None:
     result = outcomes.campaign(tmp_path, faults=4, seed=1)
     assert result["violations"] == []
@@ -67,15 +60,13 @@ def test_outcomes(tmp_path: Path) -> None:
     assert result["queries"]
 
 
-@pytest.mark.long
-@pytest.mark.exclusive
+@pytest.mark.timing
 def test_memory(tmp_path: Path) -> None:
     result = memory.campaign(tmp_path, 384 << 20, [1_000_000, 20_000])
     assert result["violations"] == []
     assert "6 transfer" in result
 
 
-@pytest.mark.long
 def test_users_of_leases_locks_and_watches(tmp_path: Path) -> None:
     """Run the workload of tests/chaos/users.py, with its own checks, while a leader is killed."""
     spec, used = tmp_path / "spec", tmp_path / "used"
@@ -123,8 +114,7 @@ def test_users_of_leases_locks_and_watches(tmp_path: Path) -> None:
         assert found["count"][name]
 
 
-@pytest.mark.long
-@pytest.mark.skipif(bool(missing()) and not CI, reason=missing() or "supported")
+@pytest.mark.needs(missing())
 def test_isolate() -> None:
     """Use a subprocess, because the campaign enters new namespaces."""
     done = subprocess.run(

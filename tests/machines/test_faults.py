@@ -159,6 +159,7 @@ def test_machine_missing_from_the_saved_state_can_be_added(tmp_path: Path) -> No
         assert store.machine("ledger").balance("ann") == 3
 
 
+@pytest.mark.long
 def test_replay_of_more_commands_than_the_queue_holds(tmp_path: Path) -> None:
     padding = "x" * 1_000_000
     with opened(tmp_path / "s", notes=Notes()) as store:

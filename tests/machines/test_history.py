@@ -124,6 +124,7 @@ def test_failure_is_durable_once_reported(tmp_path, amount):
         assert db.machine("till").all() == [100]
 
 
+@pytest.mark.long
 def test_verdict_read_after_its_command_has_run(tmp_path):
     """The log is applied in slices, and the state is saved between them."""
     with dengine.open(tmp_path, strategy="MemFirst", machines={"till": (till := Till())}) as db:
@@ -182,6 +183,7 @@ def test_snapshot_does_not_need_earlier_commands(tmp_path):
         assert db.machine("till").all() == [100]
 
 
+@pytest.mark.long
 def test_first_refusals_of_a_new_cluster_are_recorded(tmp_path):
     """These commands are built before the nodes know the cluster version."""
     files = [node.config for node in Cluster(tmp_path).nodes.values()]
@@ -202,6 +204,7 @@ def test_first_refusals_of_a_new_cluster_are_recorded(tmp_path):
     assert run(on_all(Lenient, lambda till: till.all(timeout=15))) == [[]] * 3
 
 
+@pytest.mark.long
 def test_concurrent_refusals_on_all_nodes(tmp_path):
     async def main():
         async with three(tmp_path, machines=lambda: {"till": Till()}) as engines:

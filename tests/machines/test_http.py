@@ -61,6 +61,7 @@ def test_retry_gets_the_original_response(port: int) -> None:
     assert call(port, "ledger/balance", ["to"]).json == {"result": 4}
 
 
+@pytest.mark.long
 def test_retry_of_a_running_command_waits_for_it(port: int) -> None:
     with ThreadPoolExecutor(5) as pool:
         responses = pool.map(
@@ -104,6 +105,7 @@ class Printer(Machine):
         return "x" * size
 
 
+@pytest.mark.long
 def test_first_attempt_gets_a_result_that_is_not_kept_for_retries(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, settings={"machines": {"p": f"{__name__}:Printer"}}) as one:
         first, retry = (
@@ -114,6 +116,7 @@ def test_first_attempt_gets_a_result_that_is_not_kept_for_retries(tmp_path: Path
     assert len(first.json["result"]) == MAX_RESULT_BYTES
 
 
+@pytest.mark.long
 def test_eventual_query_with_a_token_needs_no_leader(tmp_path: Path) -> None:
     with Cluster(tmp_path, settings={**MACHINES, "access": {"required": True}}) as cluster:
         node = cluster.nodes[1]

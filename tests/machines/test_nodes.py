@@ -80,6 +80,7 @@ def test_all_nodes_accept_commands_and_reach_the_same_state(tmp_path: Path) -> N
     run(main())
 
 
+@pytest.mark.long
 def test_non_deterministic_command_is_reported(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -101,6 +101,7 @@ def test_success_is_durable_once_reported(tmp_path):
             assert store.machine("stock").count() == 1
 
 
+@pytest.mark.long
 def test_single_command_costs_two_entries_and_many_share_a_record(tmp_path, monkeypatch):
     async def main():
         async with nodes(tmp_path, Stock, Stock, Stock) as engines:
@@ -117,6 +118,7 @@ def test_single_command_costs_two_entries_and_many_share_a_record(tmp_path, monk
     run(main())
 
 
+@pytest.mark.long
 def test_late_success_loses_to_a_recorded_failure(tmp_path):
     async def main():
         async with nodes(tmp_path, Stock, Broken, Broken) as engines:
@@ -131,6 +133,7 @@ def test_late_success_loses_to_a_recorded_failure(tmp_path):
     run(main())
 
 
+@pytest.mark.long
 def test_query_does_not_report_an_effect_that_is_taken_back(tmp_path):
     """The command runs after the queries have caught up with the log, but before they run."""
 
@@ -153,6 +156,7 @@ def test_query_does_not_report_an_effect_that_is_taken_back(tmp_path):
     run(main())
 
 
+@pytest.mark.long
 def test_broken_node_copies_the_state_rarely_and_recovers(tmp_path, monkeypatch):
     async def main():
         async with nodes(tmp_path, Stock, Stock, Broken) as engines:
@@ -179,6 +183,7 @@ def test_broken_node_copies_the_state_rarely_and_recovers(tmp_path, monkeypatch)
     run(main())
 
 
+@pytest.mark.long
 def test_program_that_breaks_while_it_runs_copies_the_state(tmp_path):
     """The rollback of the second command cannot replay the first."""
 
@@ -197,6 +202,7 @@ def test_program_that_breaks_while_it_runs_copies_the_state(tmp_path):
     run(main())
 
 
+@pytest.mark.long
 def test_queries_continue_without_space_for_an_outcome(tmp_path, monkeypatch):
     def refuse(*_):
         raise failure("DISK_FULL")

@@ -128,6 +128,7 @@ def test_program_without_the_machine_is_refused_and_changes_nothing(tmp_path: Pa
         assert store.machine("ledger").balance("ann") == 10
 
 
+@pytest.mark.long
 def test_concurrent_commands_from_many_threads(store: Store) -> None:
     ledger = store.machine("ledger")
     ledger.pay_in("ann", 4000)
@@ -154,6 +155,7 @@ def test_commands_get_a_clock_and_random_numbers(store: Store) -> None:
     assert alone.pay_in("ann", 1) == 1
 
 
+@pytest.mark.long
 def test_forked_processes_draw_different_numbers(tmp_path):
     def draw():
         with opened(tmp_path) as store:
@@ -167,6 +169,7 @@ def test_forked_processes_draw_different_numbers(tmp_path):
         assert len(store) == 3
 
 
+@pytest.mark.long
 def test_dev_mode_detects_a_state_change_before_a_refusal(tmp_path: Path) -> None:
     program = """
 import dengine, sys

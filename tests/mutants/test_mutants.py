@@ -100,6 +100,7 @@ print("FAILED tests/test_a.py::test_b")
 """
 
 
+@pytest.mark.long
 def test_campaign_continues_after_a_hang(tmp_path, monkeypatch, capsys) -> None:
     (tmp_path / "pytest.py").write_text(HANGING)
     os.mkfifo(tmp_path / "fifo")

@@ -8,6 +8,8 @@ import pytest
 from tests.cli.invoke import dengine
 from tests.support.cluster import Cluster, Node, eventually, free_ports, request
 
+pytestmark = pytest.mark.long
+
 
 def move(node: Node, *informed: Node) -> None:
     """Give the node a new Raft port, in the configuration files of `informed`."""
@@ -41,7 +43,6 @@ def test_addresses_edited_in_the_configuration_are_listed(tmp_path: Path) -> Non
         assert cluster.put(cluster.wait_leader(), "k", "v").status == 200
 
 
-@pytest.mark.long
 def test_outdated_configuration_does_not_hide_the_address_of_an_added_node(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         health = ",".join(f"127.0.0.1:{node.health}" for node in cluster.nodes.values())

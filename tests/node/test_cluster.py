@@ -60,6 +60,7 @@ def settle(cluster: Cluster) -> int:
     return leader
 
 
+@pytest.mark.long
 def test_range_reads_are_consistent_on_every_node(cluster: Cluster) -> None:
     settle(cluster)
     for number in range(30):
@@ -71,6 +72,7 @@ def test_range_reads_are_consistent_on_every_node(cluster: Cluster) -> None:
                 assert page["items"][0]["key"] == f"k/{number:02}", (i, policy)
 
 
+@pytest.mark.long
 def test_one_primary_and_two_replicas(cluster: Cluster) -> None:
     leader = settle(cluster)
     for i in IDS:
@@ -125,6 +127,7 @@ def test_writes_continue_after_the_leader_is_killed(cluster: Cluster) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("role", ["leader", "follower"])
+@pytest.mark.timing
 def test_node_without_a_quorum_serves_only_eventual_reads(role: str, tmp_path: Path) -> None:
     with Cluster(tmp_path, settings={"http.request_timeout_ms": DEADLINE_MS}) as cluster:
         leader = settle(cluster)
@@ -269,6 +272,7 @@ def test_second_process_on_a_directory_is_refused(cluster: Cluster) -> None:
     assert cluster.put(1, "k", "v").status == 200
 
 
+@pytest.mark.long
 def test_port_in_use_is_reported(cluster: Cluster) -> None:
     node = cluster.nodes[1]
     node.config.write_text(

@@ -23,6 +23,7 @@ def node_of(engine: Engine) -> Node:
     return engine._node
 
 
+@pytest.mark.long
 def test_unreachable_peer_is_reported_with_address_and_reason(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -67,6 +68,7 @@ def test_lost_directory_is_reported(tmp_path: Path, caplog: pytest.LogCaptureFix
     run(main())
 
 
+@pytest.mark.long
 def test_removed_member_is_not_reported_as_unreachable(tmp_path: Path) -> None:
     async def main() -> None:
         async with three(tmp_path) as engines:
@@ -81,6 +83,7 @@ def test_removed_member_is_not_reported_as_unreachable(tmp_path: Path) -> None:
     run(main())
 
 
+@pytest.mark.long
 def test_foreign_cluster_and_foreign_program_are_reported(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -117,6 +120,7 @@ def test_foreign_cluster_and_foreign_program_are_reported(
     assert len(lines) == len({*lines})  # one per node
 
 
+@pytest.mark.long
 def test_repeated_non_peer_connections_are_logged_once(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

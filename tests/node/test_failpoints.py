@@ -38,7 +38,7 @@ with Store(Directory(directory), settings) as store:
 """
 
 
-pytestmark = pytest.mark.skipif(bool(why_not()), reason=why_not())
+pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(why_not()), reason=why_not())]
 
 
 def write(directory: Path, strategy: str, count: int, failpoint: str) -> tuple[int, int, str]:

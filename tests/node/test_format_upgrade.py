@@ -21,7 +21,7 @@ from tests.support.builds import FAILING, why_not
 from tests.support.processes import WAIT_S
 from tests.torture.directories import contents
 
-pytestmark = pytest.mark.skipif(bool(why_not()), reason=why_not())
+pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(why_not()), reason=why_not())]
 
 SMALL = {"raft.snapshot.entries": 1 << 40, "log.segment_bytes": 1 << 20}
 PROGRAM = """

@@ -47,6 +47,7 @@ def transfer(cluster: Cluster, *arguments: str) -> tuple[int, str]:
     return done.exit_code, done.output
 
 
+@pytest.mark.long
 def test_transfer_to_each_node_in_turn(tmp_path: Path) -> None:
     """With writers on every node, no write fails and each is applied exactly once."""
     with Cluster(tmp_path) as cluster:
@@ -76,6 +77,7 @@ def test_transfer_to_each_node_in_turn(tmp_path: Path) -> None:
         assert state["revision"] == len(statuses)
 
 
+@pytest.mark.long
 def test_impossible_transfers_are_refused(tmp_path: Path, closed: str) -> None:
     with Cluster(tmp_path) as cluster:
         leader = cluster.wait_leader()
@@ -94,6 +96,8 @@ def test_impossible_transfers_are_refused(tmp_path: Path, closed: str) -> None:
         assert (code, "no leader found" in output) == (3, True)
 
 
+@pytest.mark.timing
+@pytest.mark.long
 def test_leader_transfers_leadership_on_sigterm(tmp_path: Path) -> None:
     """Another node leads before the process exits, and no write to the other nodes fails."""
     with Cluster(tmp_path) as cluster:
@@ -119,6 +123,7 @@ def test_leader_transfers_leadership_on_sigterm(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("loop", ["own", "current"])
+@pytest.mark.long
 def test_engine_transfers_leadership(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
         async with three(tmp_path, loop) as engines:

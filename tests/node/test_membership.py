@@ -65,6 +65,7 @@ def test_member_commands(tmp_path: Path, strategy: str) -> None:
         assert "voter" in run(cluster, "list").output
 
 
+@pytest.mark.long
 def test_node_waiting_to_join_can_be_stopped(tmp_path: Path) -> None:
     with Cluster(tmp_path, n=1) as cluster:
         cluster.stop()

@@ -11,7 +11,7 @@ from dengine.errors import NoMemoryError, NotProposedError
 from tests.support.cluster import Cluster, eventually, request, toml
 from tests.support.engines import run, until
 
-pytestmark = pytest.mark.skipif(PORTABLE, reason="needs Linux")
+pytestmark = [pytest.mark.long, pytest.mark.skipif(PORTABLE, reason="needs Linux")]
 
 TINY = 1 << 20
 
@@ -87,7 +87,6 @@ def test_helper_of_a_shared_store_has_the_limit(tmp_path: Path) -> None:
         assert store.pop("k") == b"v"
 
 
-@pytest.mark.long
 def test_engine_never_reads_a_gap_while_it_loads_a_snapshot_in_place(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

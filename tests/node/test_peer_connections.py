@@ -8,6 +8,8 @@ from dengine import Engine
 from tests.support.cluster import free_ports
 from tests.support.engines import run, three, until
 
+pytestmark = pytest.mark.long
+
 
 def test_closing_a_replaced_connection_keeps_the_new_one(tmp_path: Path) -> None:
     """A node that was removed and added again is dialled while its old connection is open."""

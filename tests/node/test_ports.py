@@ -121,6 +121,7 @@ def test_non_local_address_is_reported() -> None:
         assert "in use" not in message
 
 
+@pytest.mark.long
 def test_missing_address_exits_with_a_status_that_allows_restarts(tmp_path: Path) -> None:
     (tmp_path / "n.toml").write_text(
         'cluster = { node_id = 1, db_root_dir = "db", initial_cluster = [{ id = 1, address = '
@@ -170,6 +171,7 @@ def test_name_resolution_is_retried(
 
 
 # --------------------------------------------------------------------------------------- connecting
+@pytest.mark.long
 def test_all_addresses_of_a_name_are_tried(monkeypatch: pytest.MonkeyPatch) -> None:
     """The first address hangs, the second refuses, and the third accepts."""
     numbers = ["192.0.2.7", "127.0.0.2", LOOPBACK]

@@ -22,7 +22,11 @@ from tests.etcd.clients.gateways import Gateways
 from tests.etcd.grpc_client import Channel, needs_grpc
 from tests.support.cluster import eventually, request
 
-pytestmark = [needs_grpc, pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")]
+pytestmark = [
+    pytest.mark.long,
+    needs_grpc,
+    pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"),
+]
 MIB = 1 << 20
 BOUND = 8 * MIB
 READERS = 60

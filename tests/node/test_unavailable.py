@@ -130,6 +130,7 @@ def test_lead_raises_an_error_from_another_cluster(tmp_path: Path, closed: str) 
         assert store.count() == 0
 
 
+@pytest.mark.long
 def test_lock_timeout_covers_requests_without_a_quorum(tmp_path: Path) -> None:
     async def main() -> None:
         async with three(

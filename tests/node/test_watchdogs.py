@@ -18,6 +18,8 @@ from dengine._server.http.metrics import COUNTERS, CURRENT, Metrics
 from tests.chaos import report
 from tests.chaos.run import Verdict, take_metrics
 
+pytestmark = pytest.mark.long
+
 PAGE = 4096
 MIB = 1 << 20
 
@@ -87,6 +89,7 @@ def test_write_that_waits_for_space_counts_as_a_stall(tmp_path: Path) -> None:
     assert now["longest_turn_us"] <= now["longest_turn_wall_us"]
 
 
+@pytest.mark.timing
 def test_step_time_excludes_time_taken_by_other_threads(tmp_path: Path) -> None:
     """Threads that hold the GIL add to a step's wall-clock time, but not to its own time."""
     stop = threading.Event()

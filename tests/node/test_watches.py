@@ -8,8 +8,9 @@ from dengine import Client, errors
 from tests.support.cluster import Cluster, eventually, request
 from tests.support.engines import others, run, three, until
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.long
+
 def test_node_without_a_quorum_reports_stale_watches_and_mirrors(tmp_path):
     async def main():
         async with three(tmp_path) as engines:
@@ -23,7 +24,6 @@ def test_node_without_a_quorum_reports_stale_watches_and_mirrors(tmp_path):
     run(main())
 
 
-@pytest.mark.long
 def test_node_without_a_quorum_ends_its_http_watches(tmp_path):
     with Cluster(tmp_path, 3) as cluster:
         port = cluster.nodes[3].http

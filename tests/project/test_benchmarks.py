@@ -28,6 +28,9 @@ from benchmarks.report import tables
 from benchmarks.report.figures import FIGURES, LIMIT, Figure, Row, Run, Unit, amount
 from benchmarks.rivals import etcd, nats, redis
 from tests.support.cluster import ROOT
+from tests.support.requirements import needs_program
+
+pytestmark = pytest.mark.long
 
 
 def complete_run(machine: str = "Intel(R) Xeon(R) Processor @ 2.60GHz, 2 cores, Linux 6.1") -> Run:
@@ -156,10 +159,8 @@ def test_a_lost_connection_invalidates_a_round_at_a_fixed_rate() -> None:
         asyncio.run(drive_at_fake_server(None))
 
 
-@pytest.mark.long
+@needs_program("nats-server")
 def test_nats_keeps_the_last_value_of_each_key_on_three_replicas(tmp_path: Path) -> None:
-    if not nats.version():
-        pytest.skip("nats-server is not installed")
     with nats.replicated(tmp_path) as leader_port:
         preload(leader_port(), nats.NatsConnection, [(f"k{i % 10}", b"v") for i in range(100)])
         info = nats.call(leader_port(), "INFO")
@@ -170,10 +171,8 @@ def test_nats_keeps_the_last_value_of_each_key_on_three_replicas(tmp_path: Path)
             preload(leader_port(), nats.NatsConnection, [("k", b"too long")])
 
 
-@pytest.mark.long
+@needs_program("redis-server")
 def test_redis_waits_for_a_replica_after_each_put(tmp_path: Path) -> None:
-    if not redis.version():
-        pytest.skip("redis-server is not installed")
     with redis.replicated(tmp_path) as port:
         redis.call(port(), "CONFIG RESETSTAT")
         preload(port(), redis.WaitingConnection, [(f"k{i}", b"v") for i in range(100)])
@@ -184,7 +183,6 @@ def test_redis_waits_for_a_replica_after_each_put(tmp_path: Path) -> None:
             preload(port(), redis.WaitingConnection, [("k", b"v")])
 
 
-@pytest.mark.long
 def test_replicated_measures_its_figures_and_skips_missing_peers(tmp_path: Path) -> None:
     files = "--json", tmp_path / "json", "--plot", tmp_path / "plot.svg"
     done = program("replicated --rounds 1 --seconds 0.01 --keys 10", *files)
@@ -194,7 +192,6 @@ def test_replicated_measures_its_figures_and_skips_missing_peers(tmp_path: Path)
     assert set(results) > {f.measurement for f in FIGURES if "replicated" in f.measurement}
 
 
-@pytest.mark.long
 def test_a_call_that_is_slower_than_its_baseline_fails(tmp_path: Path) -> None:
     command, storage = "calls --seconds 0.001 -k log_encoding", f"--benchmark-storage={tmp_path}"
     done = program(f"{command} --benchmark-autosave", storage)
@@ -221,7 +218,6 @@ def test_an_embedded_node_reports_samples_and_errors(tmp_path: Path) -> None:
             workers.measure(Load("put", 1, 0.1, key_count=1, value_bytes=32 << 20))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("rows", "measured"), [("client,async", "Client"), ("shared,attach,memory", "shared")]
 )

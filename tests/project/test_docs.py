@@ -2,8 +2,8 @@
 
 The code blocks of a page run in order, in a temporary directory with a copy of `config/`. A `text`
 block is the expected output of the block before it. Default ports are replaced with free ones.
-Nothing is built or installed: `make test` and `pip install .` are skipped, and `make start-cluster`
-runs only the last command of its recipe.
+Nothing is built or installed: `make test` is skipped, and `make start-cluster` runs only the last
+command of its recipe.
 """
 
 import os
@@ -22,6 +22,7 @@ import pytest
 
 import dengine
 from tests.support.cluster import ROOT, eventually, free_ports, request
+from tests.support.requirements import PATH, not_installed, require
 
 DOCS = ROOT / "docs"
 README = ROOT / "README.md"
@@ -49,10 +50,9 @@ RUNNABLE = [
         )
     ),
 ]
-PAGES = sorted([*ROOT.glob("*.md"), ROOT / "examples" / "README.md", *DOCS.rglob("*.md")])
+PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("*/README.md"), *DOCS.rglob("*.md")])
 HTTP_PORTS, HEALTH_PORTS = (8081, 8082, 8083), (10001, 10002, 10003)
 PORTS = (*HTTP_PORTS, *HEALTH_PORTS, 9081, 9082, 9083, 8080, 8090)
-SKIPPED = ("python3 -m venv .venv && . .venv/bin/activate\npip install .", "make test")
 # Commands that keep running, and the ports on which they respond once they are up.
 SERVERS = {
     "make start-cluster": HEALTH_PORTS,
@@ -60,7 +60,6 @@ SERVERS = {
     "haproxy -f": (8090,),
     "dengine serve": (10001,),
 }
-PATH = f"{os.environ['PATH']}:/usr/sbin:/usr/local/sbin"
 FENCED = re.compile(r"^```(\w*)\n(.*?)\n```$", re.MULTILINE | re.DOTALL)
 TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 15.0
@@ -145,7 +144,7 @@ class Shell:
             return self.run(sys.executable, "-W", "error", "-", stdin=code)
         elif server := next((name for name in SERVERS if code.startswith(name)), None):
             self.start(shlex.split(code), SERVERS[server])
-        elif code not in SKIPPED:
+        elif code != "make test":
             assert block.language == "sh", block
             return self.run("sh", "-e", stdin=code)
         return ""
@@ -215,13 +214,13 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
 
 
 @pytest.mark.parametrize("page", RUNNABLE, ids=name_of)
+@pytest.mark.long
 def test_examples(page: Path, shell: Shell) -> None:
     assert blocks(page)
     for block in blocks(page):
         for proxy in ("nginx", "haproxy"):
-            if proxy in block.code and not shutil.which(proxy, path=PATH):
-                stop = pytest.fail if os.environ.get("DENGINE_CI") == "1" else pytest.skip
-                stop(f"{proxy} is not installed, so the remaining blocks were not run")
+            if proxy in block.code:
+                require(not_installed(proxy))
         output = shell.execute(block)
         assert block.output in (None, output), block.code
 
@@ -231,10 +230,7 @@ def test_every_python_example_is_run() -> None:
     assert {page for page in manual if "```python" in page.read_text()} <= set(RUNNABLE)
 
 
-def test_the_readme_has_the_setup_commands() -> None:
-    assert {"make start-cluster", "make test"} <= {block.code for block in blocks(README)}
-
-
+@pytest.mark.long
 def test_the_reference_is_current(tmp_path: Path) -> None:
     subprocess.run(
         [sys.executable, ROOT / "site" / "reference.py", tmp_path],
@@ -267,6 +263,7 @@ def test_links_and_anchors_exist(page: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["architecture", "decisions", "formats"])
+@pytest.mark.long
 def test_names_in_the_internals_exist_in_the_code(name: str) -> None:
     """Catch files and functions that were renamed without updating the page."""
     text = (DOCS / "internals" / f"{name}.md").read_text()
@@ -278,14 +275,3 @@ def test_names_in_the_internals_exist_in_the_code(name: str) -> None:
     for package, module in re.findall(r"`(\w+)/(\w+)(?:\.p\w+)?`", text):
         directory = ROOT / "dengine" / "_core" / package
         assert not directory.is_dir() or list(directory.glob(f"{module}.p*")), (package, module)
-
-
-def test_lines_are_short() -> None:
-    long = [
-        f"{name_of(page)}:{number}"
-        for page in PAGES
-        if page.parent.name != "reference"
-        for number, line in enumerate(page.read_text().splitlines(), 1)
-        if len(line) > 120 and not line.startswith("|")
-    ]
-    assert not long

@@ -10,6 +10,8 @@ from tests.sim import __main__ as sim
 from tests.support import evidence
 from tests.torture import corrupt
 
+pytestmark = pytest.mark.long
+
 
 def simulate(file: Path, first: int = 1, seeds: int = 10) -> None:
     sim.keep(file, {"first": first, "seeds": seeds, "steps": 1, "violations": []})

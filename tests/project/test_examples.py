@@ -81,6 +81,7 @@ def test_the_index_lists_every_example() -> None:
     assert sorted(listed) == sorted(path.name for path in ROOT.glob("examples/*.py"))
 
 
+@pytest.mark.long
 def test_store(tmp_path: Path) -> None:
     example = Example(tmp_path, "store.py", tmp_path / "data")
     assert example.process.wait(START_S) == 0, example.lines
@@ -103,6 +104,7 @@ def test_an_application_with_an_engine(tmp_path: Path, running: list[Example]) -
     assert request(port, "PUT", "/page").status == 405
 
 
+@pytest.mark.long
 def test_three_applications_count_every_visit_once(tmp_path: Path, running: list[Example]) -> None:
     cluster = Cluster(tmp_path)  # only its configurations are used
     ports = free_ports(3)
@@ -115,6 +117,7 @@ def test_three_applications_count_every_visit_once(tmp_path: Path, running: list
     assert {request(port, "GET", "/page").body for port in ports} == {b"15\n"}
 
 
+@pytest.mark.long
 def test_the_task_moves_with_the_leader(tmp_path: Path, running: list[Example]) -> None:
     cluster = Cluster(tmp_path)
     for node in cluster.nodes.values():
@@ -136,6 +139,7 @@ def test_the_task_moves_with_the_leader(tmp_path: Path, running: list[Example]) 
         assert example.stop() == 0, example.lines
 
 
+@pytest.mark.long
 def test_the_ledger_survives_a_leader_crash(tmp_path: Path, running: list[Example]) -> None:
     cluster = Cluster(tmp_path)
     ports = free_ports(3)
@@ -164,6 +168,7 @@ def test_the_ledger_survives_a_leader_crash(tmp_path: Path, running: list[Exampl
     assert {request(port, "GET", "/bob").body for port in ports} == {b"3\n"}
 
 
+@pytest.mark.long
 def test_from_etcd_copies_keys_without_a_lease(tmp_path: Path) -> None:
     keys = [{"key": "YQ==", "value": "MQ=="}, {"key": "Yg=="}, {"key": "Yw==", "lease": 7}]
     with Cluster(tmp_path, 1) as cluster:
@@ -190,6 +195,7 @@ def test_from_etcd_refuses_an_incomplete_dump() -> None:
     assert b"--limit" in done.stderr
 
 
+@pytest.mark.long
 def test_from_etcd_never_lowers_a_revision_and_reports_large_keys(tmp_path: Path) -> None:
     def failure(revision: int) -> str:
         dump = {"header": {"revision": revision}, "kvs": [{"key": "eHh4" * 1400}, {"key": "YQ=="}]}

@@ -6,6 +6,8 @@ import pytest
 
 from tests import fuzz
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize("target", fuzz.TARGETS)
 def test_every_input_is_accepted_or_refused(target: str) -> None:

@@ -9,6 +9,8 @@ import pytest
 from tests import guard
 from tests.support.cluster import ROOT
 
+pytestmark = pytest.mark.long
+
 WITH_SLOWDOWN = """
 from tests import guard
 
@@ -20,7 +22,6 @@ for name, n, work in guard.compiled():
 """
 
 
-@pytest.mark.long
 @pytest.mark.skipif(bool(why := guard.skipped()), reason=why)
 def test_injected_slowdown_is_detected() -> None:
     found = guard.counted("-c", WITH_SLOWDOWN)
@@ -63,5 +64,5 @@ def test_guard_is_skipped_with_a_different_toolchain(
     monkeypatch.setattr(sys, "argv", ["guard"])
     monkeypatch.chdir(ROOT)
     guard.FILE.write_text(json.dumps(data))
-    assert guard.main() == 0
-    assert "guard: skipped" in capsys.readouterr().out
+    assert guard.main() == guard.SKIPPED
+    assert "SKIPPED guard" in capsys.readouterr().out

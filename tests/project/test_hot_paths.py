@@ -10,6 +10,8 @@ from pathlib import Path
 import pytest
 from Cython.Compiler.Main import CompilationOptions, compile_single
 
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).resolve().parents[2]
 CORE = ROOT / "dengine" / "_core"
 DIRECTIVES = {

@@ -71,6 +71,7 @@ NOT_FOR_NODES = {"rich", "cryptography", "opentelemetry", "dengine.client", "den
     ],
     ids=["open", "connect", "get --dir", "helper", "serve"],
 )
+@pytest.mark.long
 def test_program_loads_only_what_it_needs(tmp_path: Path, code: str, unwanted: set[str]) -> None:
     with dengine.open(tmp_path) as store:
         store["k"] = "\n"
@@ -78,6 +79,7 @@ def test_program_loads_only_what_it_needs(tmp_path: Path, code: str, unwanted: s
 
 
 @pytest.mark.parametrize("shared", [False, True])
+@pytest.mark.long
 def test_open_store_needs_no_more_modules(tmp_path: Path, shared: bool) -> None:
     """By then the process may have dropped its privileges, or lost its installation."""
     modules = loaded(f"""import dengine, logging, sys
@@ -92,6 +94,7 @@ sys.meta_path = finders""")
     assert "asyncio" not in modules
 
 
+@pytest.mark.long
 def test_public_names_are_loaded_on_demand() -> None:
     """This includes submodules that were attributes when the package imported them eagerly."""
     for code in (

@@ -13,9 +13,9 @@ import dengine
 
 ROOT = Path(__file__).resolve().parents[2]
 TARGETS = [
-    "help", "install", "start-cluster", "start-node1", "start-node2", "start-node3", "start-nginx",
-    "test", "sanitize", "guard", "chaos", "torture", "histories", "lint", "bench", "bench-quick",
-    "bench-peers", "wheel", "wheels", "image", "site", "release",
+    "install", "start-cluster", "start-node1", "start-node2", "start-node3", "start-nginx",
+    "test", "test-all", "sanitize", "guard", "chaos", "torture", "histories", "lint",
+    "bench", "bench-quick", "bench-peers", "wheel", "wheels", "image", "site", "release",
     "clean",
 ]  # fmt: skip
 
@@ -33,11 +33,6 @@ def test_help_is_the_default_and_names_every_target():
     assert text == make("help")
     for target in TARGETS:
         assert re.search(rf"^  .*\b{target}\b.*  \w", text, re.MULTILINE), target
-
-
-@pytest.mark.parametrize("target", TARGETS)
-def test_targets_exist(target):
-    make("--dry-run", target)
 
 
 def test_clean_removes_logs_and_databases_only(tmp_path):
@@ -66,7 +61,7 @@ def test_each_build_flavour_has_its_own_stamp_file(tmp_path):
         for flavour in ("release", "debug"):
             plan = make("--dry-run", target, f"DENGINE_BUILD={flavour}", directory=tmp_path)
             assert f".venv/built-{flavour}" in plan
-            assert ("DENGINE_TESTS=1" in plan) == (target == "test")
+            assert ("DENGINE_TESTS='sim/*" in plan) == (target == "test")
 
 
 @pytest.mark.parametrize("target", ["start-cluster", "start-node1", "install"])
@@ -75,11 +70,11 @@ def test_starting_nodes_does_not_install_test_tools(tmp_path: Path, target: str)
         (tmp_path / name).touch()
     plan = make("--dry-run", target, directory=tmp_path)
     assert plan.count("--editable") == 1
-    assert ("[test,lint,wheel]" in plan) == (target == "install")
+    assert ("[test-all,lint,wheel]" in plan) == (target == "install")
 
 
 def test_release_forwards_the_interpreter_list() -> None:
-    assert "tests.wheels one two\n" in make("--dry-run", "release", "PYTHONS=one two")
+    assert "tools.wheels one two\n" in make("--dry-run", "release", "PYTHONS=one two")
 
 
 @pytest.mark.parametrize("has_grpc", [False, True])

@@ -11,8 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.image.dockerfile import context, steps
 from tests.support.cluster import ROOT
+from tools.image.dockerfile import context, steps
+
+pytestmark = pytest.mark.long
 
 GENERATED = shutil.ignore_patterns("*.c", "*.so", "*.html", "__pycache__", "db", "logs")
 EXTRA_FILES = (

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests import release
-from tests.pure.wheel import TAG
+from tools import release
+from tools.pure_wheel import TAG
 
 PACKED = {
     "CHANGELOG.md": "## 1.2.3\n\n## 1.2.2\n",

@@ -38,7 +38,6 @@ def test_the_typed_program_runs(tmp_path: Path, capsys: pytest.CaptureFixture[st
 
 @pytest.mark.long
 def test_mypy_accepts_the_typed_program() -> None:
-    pytest.importorskip("mypy")
     files = ["dengine", "tests/project/typed_program.py", "tests/project/wheel_check.py"]
     done = subprocess.run(
         [sys.executable, "-m", "mypy", "--strict", *files], cwd=ROOT, text=True, capture_output=True

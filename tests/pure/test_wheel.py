@@ -23,7 +23,9 @@ from packaging.utils import parse_wheel_filename
 
 import dengine
 from tests.contract.conftest import cluster, plain, secure  # noqa: F401 - fixtures
-from tests.pure.wheel import DEPENDENCIES, ROOT, build
+from tools.pure_wheel import DEPENDENCIES, ROOT, build
+
+pytestmark = pytest.mark.long
 
 WINE = os.environ.get("DENGINE_WINE")
 SUITE = [
@@ -126,7 +128,6 @@ def embedded_pickle(tmp_path_factory):
         return pickle.dumps((store.entry("k"), next(watch))).hex()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("system", ["linux", "macos", "windows", *(["wine"] if WINE else [])])
 def test_contract_suite(home, system, embedded_pickle, request):
     transports = ["plain"] if system in ("linux", "macos") else ["plain", "secure"]
@@ -165,7 +166,6 @@ def test_standard_library_lacks_what_the_system_lacks(home):
         )
 
 
-@pytest.mark.long
 def test_backends_work_with_their_frameworks(home, plain, tmp_path):  # noqa: F811
     link(["django", "cachelib", "limits", "huey", "apscheduler"], tmp_path)
     python(

@@ -3,7 +3,11 @@
 import subprocess
 import sys
 
+import pytest
+
 from tests.support.cluster import free_ports
+
+pytestmark = pytest.mark.long
 
 PROGRAM = """
 import sys, freezegun

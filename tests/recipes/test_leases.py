@@ -65,6 +65,8 @@ def test_keys_attach_to_and_detach_from_a_lease(store: Store) -> None:
         store.put("c", "1", lease=lease)
 
 
+@pytest.mark.timing
+@pytest.mark.long
 def test_key_expires_after_its_ttl(store: Store) -> None:
     """The key expires without further writes, and the timer thread then exits."""
     started, threads = time.monotonic(), new_threads()
@@ -78,6 +80,7 @@ def test_key_expires_after_its_ttl(store: Store) -> None:
     eventually("a new timer thread expires the key", lambda: "k" not in store, WAIT_S)
 
 
+@pytest.mark.long
 def test_short_ttl_survives_downtime_that_is_not_counted(tmp_path: Path) -> None:
     with dengine.open(tmp_path / "s", count_downtime=False) as s:
         s.put("k", "v", ttl=0.4)
@@ -152,6 +155,7 @@ def test_process_exits_cleanly_while_holding_leases(tmp_path: Path) -> None:
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
 
 
+@pytest.mark.long
 def test_closed_store_loses_its_leases(tmp_path: Path) -> None:
     s = dengine.open(tmp_path / "s", strategy="MemFirst")
     with pytest.raises(LeaseLostError, match="closed"), s.lease(1) as lease:
@@ -168,6 +172,7 @@ def test_invalid_ttl_and_use_outside_with(store: Store) -> None:
 
 
 # --------------------------------------------------------------------------------------- Engine
+@pytest.mark.long
 def test_body_is_cancelled_when_its_lease_is_lost(tmp_path: Path) -> None:
     async def main() -> None:
         async with Engine.open(tmp_path / "e") as e:
@@ -231,6 +236,7 @@ class FakeCluster:
 
 
 @pytest.mark.parametrize("how", ["on exit", "late", "explicit"])
+@pytest.mark.long
 def test_revoking_a_lease_is_not_mistaken_for_losing_it(how: str) -> None:
     """A renewal in flight reports the revoked lease as gone, which must not cancel any task."""
 
@@ -245,6 +251,7 @@ def test_revoking_a_lease_is_not_mistaken_for_losing_it(how: str) -> None:
     run(main())
 
 
+@pytest.mark.long
 def test_lease_that_is_granted_too_late_is_lost() -> None:
     """The node may have started the TTL at any moment after the request was sent."""
 
@@ -277,6 +284,7 @@ BAD_REQUESTS = {
 }
 
 
+@pytest.mark.long
 def test_leases_over_http(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as cluster:
         cluster.wait_leader()

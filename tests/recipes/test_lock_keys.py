@@ -12,6 +12,7 @@ from tests.support.engines import run
 from tests.support.processes import in_fork
 
 
+@pytest.mark.long
 def test_fence_in_the_query_string_of_a_transaction_is_rejected(tmp_path):
     with Cluster(tmp_path, 1) as cluster:
         node = cluster.nodes[1]
@@ -56,6 +57,7 @@ def test_add_after_a_limited_range_delete_accounts_for_a_skipped_lock_key(store)
             store.txn(then=[operations[0], {"add": {"key": "a/n"}}])
 
 
+@pytest.mark.long
 def test_etcd_range_delete_lists_only_what_it_deleted(tmp_path):
     (port,) = free_ports(1)
     with (

@@ -214,11 +214,13 @@ def check_watchdog(source: str, directory: Path) -> None:
         assert not any(map(is_running, pids))
 
 
+@pytest.mark.long
 def test_watchdog_kills_all_processes_at_its_deadline(tmp_path: Path) -> None:
     check_watchdog(WATCHDOG, tmp_path)
 
 
 @pytest.mark.parametrize("mutant", WATCHDOG_MUTANTS)
+@pytest.mark.long
 def test_watchdog_mutant_is_detected(mutant: str, tmp_path: Path) -> None:
     old, new = WATCHDOG_MUTANTS[mutant]
     assert WATCHDOG.count(old) == 1
@@ -246,6 +248,7 @@ def test_waiter_does_not_claim_the_lock(tmp_path, monkeypatch):
         s.lock("job").__enter__()
 
 
+@pytest.mark.long
 def test_timeout_ends_a_wait_that_keeps_losing_its_lease(tmp_path, monkeypatch):
     attempts = []
 

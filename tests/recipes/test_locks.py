@@ -91,6 +91,7 @@ class Thread(threading.Thread):
 
 
 # ------------------------------------------------------------------------------------- threads
+@pytest.mark.timing
 def test_waiter_that_times_out_leaves_the_queue(holder: Any) -> None:
     with holder.lock("late"):
         started = time.monotonic()
@@ -180,6 +181,7 @@ def test_forked_child_does_not_inherit_a_lock(holder: Any) -> None:
 
 
 @pytest.mark.parametrize("ttl", [1, 600])
+@pytest.mark.long
 def test_waiter_that_loses_its_lease_queues_again(
     holder: Any, ttl: int, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -260,6 +262,7 @@ with Client(sys.argv[1]) as client:
 """
 
 
+@pytest.mark.long
 def test_paused_holder_loses_the_lock(url: str) -> None:
     """The holder is paused past its TTL and then tries a fenced write. The next waiter has died."""
     with Client(url) as client:
@@ -370,6 +373,7 @@ def test_cancellation_at_every_suspension_point(opened: Callable[[], Any], held:
     run(main())
 
 
+@pytest.mark.long
 def test_body_is_cancelled_when_the_lock_is_lost(opened: Callable[[], Any]) -> None:
     async def main() -> None:
         async with opened() as e:
@@ -401,6 +405,7 @@ def test_body_is_cancelled_when_the_lock_is_lost(opened: Callable[[], Any]) -> N
 
 
 # --------------------------------------------------------------------------------- leader election
+@pytest.mark.long
 def test_lead_campaigns_again_after_losing_leadership(
     holder: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -453,6 +458,7 @@ def test_lead_retries_while_the_cluster_is_unavailable(
     assert holder.lead("late", lambda: "there") == "there"
 
 
+@pytest.mark.long
 def test_async_lead_cancels_main_when_leadership_is_lost(
     opened: Callable[[], Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -492,6 +498,7 @@ def test_async_lead_cancels_main_when_leadership_is_lost(
     run(main())
 
 
+@pytest.mark.long
 def test_waiting_task_that_loses_its_lease_queues_again(
     opened: Callable[[], Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -516,6 +523,7 @@ def test_waiting_task_that_loses_its_lease_queues_again(
     run(main())
 
 
+@pytest.mark.long
 def test_lock_works_without_a_watch_history(tmp_path: Path) -> None:
     """Waiters fall back to polling."""
 
@@ -534,6 +542,7 @@ def test_lock_works_without_a_watch_history(tmp_path: Path) -> None:
     run(main())
 
 
+@pytest.mark.long
 def test_lock_requests_grow_linearly_with_the_waiters(tmp_path, monkeypatch):
     """The node allows only four watches, but only the first waiter of a process needs one."""
     paths, drive = [], AsyncClient._drive
@@ -559,6 +568,7 @@ def test_lock_requests_grow_linearly_with_the_waiters(tmp_path, monkeypatch):
     assert not [path for path in paths if path.startswith("/kv?")]
 
 
+@pytest.mark.long
 def test_renewals_do_not_wait_for_other_calls(url):
     async def main():
         async with AsyncClient(url, max_calls=1) as client:
@@ -570,6 +580,7 @@ def test_renewals_do_not_wait_for_other_calls(url):
     run(main())
 
 
+@pytest.mark.long
 def test_release_that_fails_is_retried(url, caplog, monkeypatch):
     with Client(url) as client:
         failures, revoke = [errors.UnavailableError("down")] * 2, client._revoke
@@ -587,6 +598,7 @@ def test_release_that_fails_is_retried(url, caplog, monkeypatch):
             assert not failures
 
 
+@pytest.mark.long
 def test_locks_work_after_many_interrupts(tmp_path):
     def interrupted():
         def interrupt(*_):
@@ -631,6 +643,7 @@ def test_blocking_lead_rejects_a_generator_function(store):
         store.lead("cleaner", main)
 
 
+@pytest.mark.long
 def test_gevent(tmp_path, url):
     status, out, err = finish(
         child(

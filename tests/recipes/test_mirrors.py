@@ -83,6 +83,7 @@ def test_mirror_that_falls_behind_reports_the_difference(tmp_path: Path) -> None
     run(main())
 
 
+@pytest.mark.long
 def test_mirror_stops_when_unreferenced_or_its_store_closes(tmp_path: Path) -> None:
     threads = new_threads()
     with dengine.open(tmp_path / "s") as s:
@@ -125,6 +126,7 @@ def test_async_mirror_is_awaited_and_closed_from_another_loop(tmp_path: Path) ->
     run(main())
 
 
+@pytest.mark.long
 def test_callbacks_of_a_blocking_mirror(store):
     async def awaited(event):
         """A blocking mirror cannot await this."""
@@ -165,6 +167,7 @@ def test_async_mirror_stops_when_its_callback_closes_it(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("read", "expected"), [(len, 2), (lambda mirror: mirror.get("b"), b"1")], ids=["len", "get"]
 )
+@pytest.mark.long
 def test_thread_never_reads_half_of_an_event(tmp_path: Path, read, expected) -> None:
     reads = []
 

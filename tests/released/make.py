@@ -114,7 +114,8 @@ def main(commit: str) -> None:
             names.append("poisoned")
         if level > 1:
             name = f"level{level}"
-            done = versions.run(released, CONTENT.with_stem(name), "fill", where / name)
+            program = CONTENT.with_stem(f"level{min(level, 3)}")  # version 4 has no further calls
+            done = versions.run(released, program, "fill", where / name)
             assert done.returncode == 0, done.stderr
             names.append(name)
         subprocess.run(

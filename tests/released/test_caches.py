@@ -1,4 +1,4 @@
-"""Cache entries and rate limits of 0.3, also while workers of both versions use them."""
+"""Cache entries and rate limits of a release, also while workers of both versions use them."""
 
 from concurrent.futures import ThreadPoolExecutor
 
@@ -10,13 +10,12 @@ from tests.frameworks.upstream import cluster_url
 from tests.released import caches, versions
 from tests.values.test_cache import listed_bytes
 
-OLD, NEW = versions.RELEASED["5ba338b"], versions.THIS
-pytestmark = [
-    pytest.mark.long,
-    pytest.mark.skipif(
-        not versions.is_built("5ba338b"), reason="`make released` builds that version"
-    ),
-]
+NEW = versions.THIS
+
+
+@pytest.fixture(params=versions.releases(since=3))
+def old(request):
+    return versions.RELEASED[request.param]
 
 
 def run(tree, *arguments):
@@ -25,20 +24,20 @@ def run(tree, *arguments):
     return done.stdout
 
 
-def test_entries_and_limits_in_a_directory_are_kept(tmp_path):
-    run(OLD, tmp_path, "old", "fill")
+def test_entries_and_limits_in_a_directory_are_kept(tmp_path, old):
+    run(old, tmp_path, "old", "fill")
     run(NEW, tmp_path, "old", "check")
 
 
-def test_workers_of_both_versions_share_a_cluster(tmp_path):
+def test_workers_of_both_versions_share_a_cluster(tmp_path, old):
     with (
-        versions.Mixed(tmp_path, {1: OLD, 3: OLD}) as cluster,
+        versions.Mixed(tmp_path, {1: old, 3: old}) as cluster,
         ThreadPoolExecutor(2) as pool,
         dengine.connect(url := cluster_url(cluster)) as client,
     ):
 
         def both(what, names):
-            return list(pool.map(lambda tree, name: run(tree, url, name, what), (OLD, NEW), names))
+            return list(pool.map(lambda tree, name: run(tree, url, name, what), (old, NEW), names))
 
         both("fill", ("old", "new"))
         assert sum(map(int, both("work", ("old", "new")))) == caches.LIMIT
@@ -51,5 +50,5 @@ def test_workers_of_both_versions_share_a_cluster(tmp_path):
 
         cache = dengine.Cache(client, max_bytes=caches.MAX_BYTES)
         cache.clear()
-        cache.set("k", 1)  # removes the uses of the entries that 0.3 has deleted
+        cache.set("k", 1)  # removes the uses of the entries that the release has deleted
         assert [client.count(f"cache/{part}/") for part in "kiu"] == [1, 1, 1]

@@ -1,4 +1,4 @@
-"""Locks and state machines in a cluster mixed with 0.2 or 0.3, before and after the upgrade."""
+"""Locks and state machines in a cluster mixed with a release, before and after the upgrade."""
 
 import shutil
 import subprocess
@@ -22,10 +22,8 @@ for _ in range(30):
 """
 
 
-@pytest.fixture(params=["72aac04", "5ba338b"])
+@pytest.fixture(params=versions.releases(since=2))
 def old(request):
-    if not versions.is_built(request.param):
-        pytest.skip("`make released` builds that version")
     return versions.RELEASED[request.param]
 
 
@@ -61,7 +59,6 @@ def upgrade(cluster):
     )
 
 
-@pytest.mark.long
 def test_old_and_new_clients_exclude_each_other(cluster, old):
     def count(tree, node):
         subprocess.run(
@@ -89,7 +86,6 @@ def test_old_and_new_clients_exclude_each_other(cluster, old):
         assert client.get("n", consistency="linearizable") == b"240"
 
 
-@pytest.mark.long
 def test_state_machine_agrees_across_versions_and_after_the_upgrade(cluster, old):
     def use(node):
         with Client(url(cluster, node), timeout=SOON_S) as client:

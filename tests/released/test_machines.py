@@ -8,12 +8,7 @@ from tests.released import versions
 from tests.support.cluster import eventually, request
 
 OLD = dict.fromkeys((1, 2, 3), versions.RELEASED["5ba338b"])
-pytestmark = [
-    pytest.mark.long,
-    pytest.mark.skipif(
-        not versions.is_built("5ba338b"), reason="`make released` builds that version"
-    ),
-]
+pytestmark = pytest.mark.released("5ba338b")
 
 
 def logged(node, key):

@@ -31,6 +31,7 @@ SURFACES = {
     "e12d8fd": HERE / "surface.json",
     "72aac04": HERE / "surface-0.2.json",
     "5ba338b": HERE / "surface-0.3.json",
+    "5fe701d": HERE / "surface-0.4.json",
 }
 MIB = 1 << 20
 Known = dict[str, Any]
@@ -41,18 +42,14 @@ def commit(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
 
-@pytest.fixture
-def released(commit: str) -> Path:
-    if not versions.is_built(commit):
-        pytest.skip("`make released` builds that version")
-    return versions.RELEASED[commit]
+@pytest.fixture(params=versions.releases())
+def released(request: pytest.FixtureRequest) -> Path:
+    return versions.RELEASED[request.param]
 
 
-@pytest.fixture
-def older(commit: str, released: Path) -> Path:
-    if versions.LEVELS[commit] == versions.LEVEL:
-        pytest.skip("that version has the current cluster version")
-    return released
+@pytest.fixture(params=versions.releases(until=versions.LEVEL - 1))
+def older(request: pytest.FixtureRequest) -> Path:
+    return versions.RELEASED[request.param]
 
 
 def summary_of(tree: Path, directory: Path, strategy: str) -> tuple[Known, list[int]]:
@@ -115,8 +112,10 @@ def test_program_for_the_released_version_runs(tmp_path: Path) -> None:
     assert done.stdout.endswith("all of it works\n")
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("name", ALONE)
+@pytest.mark.parametrize(
+    "name",
+    [pytest.param(name, marks=[pytest.mark.long] * (name != "mem-killed")) for name in ALONE],
+)
 def test_directory_of_the_released_version_opens(commit: str, tmp_path: Path, name: str) -> None:
     content = json.loads((unpacked(commit, tmp_path, name) / "content.json").read_text())[name]
     directory = tmp_path / name
@@ -144,8 +143,11 @@ def test_store_stays_at_cluster_version_2_until_upgraded(tmp_path: Path) -> None
     batch_of_two_mib()
 
 
-def test_directory_with_the_features_of_cluster_version_3_opens(tmp_path: Path) -> None:
-    directory = unpacked("5ba338b", tmp_path, "level3") / "level3"
+@pytest.mark.parametrize(("release", "name"), [("5ba338b", "level3"), ("5fe701d", "level4")])
+def test_directory_with_the_features_of_cluster_version_3_opens(
+    tmp_path: Path, release: str, name: str
+) -> None:
+    directory = unpacked(release, tmp_path, name) / name
     done = versions.run(versions.THIS, HERE / "level3.py", "check", directory)
     assert done.returncode == 0, done.stderr
 
@@ -182,6 +184,7 @@ def check_contents(cluster: versions.Mixed, node: int, results: dict[str, int]) 
     assert cluster.get(node, "once").json == {"value": "4"}
 
 
+@pytest.mark.long
 def test_cluster_starts_from_released_directories(commit: str, tmp_path: Path) -> None:
     (tmp_path / "kept").mkdir()
     kept = unpacked(commit, tmp_path / "kept", "n1", "n2", "n3")
@@ -195,16 +198,12 @@ def test_cluster_starts_from_released_directories(commit: str, tmp_path: Path) -
 
 
 # ------------------------------------------------------------------- need the released builds
-@pytest.mark.long
-def test_program_and_surface_match_the_released_version(
-    tmp_path: Path, commit: str, released: Path
-) -> None:
+def test_program_and_surface_match_the_released_version(tmp_path: Path, released: Path) -> None:
     done = versions.run(released, HERE / "uses.py", tmp_path)
     assert done.returncode == 0, done.stderr
-    assert versions.run(released, HERE / "surface.py").stdout == SURFACES[commit].read_text()
+    assert versions.run(released, HERE / "surface.py").stdout == SURFACES[released.name].read_text()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("how", ["closed", "killed"])
 @pytest.mark.parametrize("strategy", ["DiskFirst", "MemFirst"])
 def test_versions_open_each_others_directories(
@@ -217,7 +216,6 @@ def test_versions_open_each_others_directories(
         assert summary_of(other, directory, strategy)[0] == content, version
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("strategy", ["DiskFirst", "MemFirst"])
 @pytest.mark.parametrize("majority", ["released", "this"])
 def test_mixed_cluster(tmp_path: Path, released: Path, majority: str, strategy: str) -> None:
@@ -265,14 +263,11 @@ def raise_cluster_version(cluster: versions.Mixed, node: int) -> Answer:
     return request(cluster.nodes[node].health, "POST", "/admin/upgrade")
 
 
-@pytest.mark.long
-def test_rolling_upgrade_and_rollback_under_load(
-    tmp_path: Path, commit: str, released: Path
-) -> None:
+def test_rolling_upgrade_and_rollback_under_load(tmp_path: Path, released: Path) -> None:
     """Upgrade, roll back and upgrade again, node by node. Raising the cluster version is refused
     while an older node remains, and succeeds once the last one is upgraded."""
     cluster = versions.Mixed(tmp_path, dict.fromkeys((1, 2, 3), released))
-    level = versions.LEVELS[commit]
+    level = versions.LEVELS[released.name]
     with cluster:
         assert level == 1 or raise_cluster_version(cluster, 1).status == 200
         load = Load(cluster)
@@ -293,7 +288,6 @@ def test_rolling_upgrade_and_rollback_under_load(
         load.stop()
 
 
-@pytest.mark.long
 def test_older_version_cannot_rejoin_after_the_upgrade(tmp_path: Path, older: Path) -> None:
     """It exits without changing its existing directory. With an empty directory, the other nodes
     reject it and give the reason."""

@@ -1,6 +1,6 @@
 """Builds the released versions, and runs programs and nodes with any version.
 
-    python -m tests.released.versions       builds the released versions once, in a few minutes
+    python -m tests.released.versions [COMMIT...]   builds them once, in a few minutes each
 
 The current version is this checkout, or the one at $DENGINE_TREE. Released versions are built from
 the git history. Without it, only their archived directories (COMMIT.tar.xz) can be tested.
@@ -15,10 +15,12 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.support.cluster import ROOT, Cluster
 
-# The highest cluster version of releases 0.1, 0.2 and 0.3, and of the current version.
-LEVELS = {"e12d8fd": 1, "72aac04": 2, "5ba338b": 3}
+# The highest cluster version of releases 0.1 to 0.4, and of the current version.
+LEVELS = {"e12d8fd": 1, "72aac04": 2, "5ba338b": 3, "5fe701d": 4}
 LEVEL = 4
 RELEASED = {commit: ROOT / "build" / "released" / commit for commit in LEVELS}
 THIS = Path(os.environ.get("DENGINE_TREE", ROOT)).resolve()
@@ -28,6 +30,15 @@ WAIT_S = 120.0
 
 def is_built(commit: str) -> bool:
     return (RELEASED[commit] / "built").exists()
+
+
+def releases(since: int = 1, until: int = LEVEL) -> list[Any]:
+    """Return a test parameter, the commit, for each release with such a cluster version."""
+    return [
+        pytest.param(commit, marks=pytest.mark.released(commit))
+        for commit, level in LEVELS.items()
+        if since <= level <= until
+    ]
 
 
 def build(commit: str) -> None:
@@ -64,7 +75,7 @@ def build(commit: str) -> None:
 
 def environment(tree: Path) -> dict[str, str]:
     own = {name: value for name, value in os.environ.items() if not name.startswith("DENGINE")}
-    return own | {"PYTHONPATH": str(tree), "PYTHONDONTWRITEBYTECODE": "1"}
+    return own | {"PYTHONPATH": str(tree)}
 
 
 def run(tree: Path, *words: str | Path) -> subprocess.CompletedProcess[str]:
@@ -101,5 +112,5 @@ class Mixed(Cluster):
 
 
 if __name__ == "__main__":
-    for released in RELEASED:
+    for released in sys.argv[1:] or RELEASED:
         build(released)

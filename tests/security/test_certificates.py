@@ -129,6 +129,7 @@ def test_peer_certificate_is_reloaded_and_its_expiry_logged(
     assert "peer.crt expires in 2.0 days" in caplog.text
 
 
+@pytest.mark.long
 def test_clients_and_peers_see_different_certificates(tmp_path: Path) -> None:
     assert dengine("certificates", "--out", "peers", "n1", "n2", "n3").exit_code == 0
     assert (

@@ -239,6 +239,7 @@ def use_a_lease(token: dict[str, str], key: str, *ports: int) -> None:
 
 
 @pytest.mark.parametrize("level", [3, 4])
+@pytest.mark.long
 def test_scope_is_logged_only_from_version_4(tmp_path: Path, level: int) -> None:
     with Secured(tmp_path, level) as cluster:
         node = cluster.nodes[1]
@@ -251,8 +252,7 @@ def test_scope_is_logged_only_from_version_4(tmp_path: Path, level: int) -> None
         assert logged == (level == 4)
 
 
-@pytest.mark.long
-@pytest.mark.skipif(not versions.is_built("5ba338b"), reason="`make released` builds that version")
+@pytest.mark.released("5ba338b")
 def test_leases_beside_an_older_node(tmp_path: Path) -> None:
     with versions.Mixed(
         tmp_path, {3: versions.RELEASED["5ba338b"]}, settings={"access": {"required": True}}

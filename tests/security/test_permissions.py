@@ -244,8 +244,7 @@ def test_certificate_maps_to_at_most_one_token(node: SecuredNode) -> None:
     } == {"b"}
 
 
-@pytest.mark.long
-@pytest.mark.skipif(not versions.is_built("72aac04"), reason="`make released` builds that version")
+@pytest.mark.released("72aac04")
 def test_tokens_in_a_mixed_version_cluster(tmp_path: Path) -> None:
     """Both versions update tokens and take backups; `backup` needs cluster version 3."""
 

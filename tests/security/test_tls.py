@@ -74,6 +74,7 @@ def test_client_writes_and_watches_over_tls(node: Cluster, certs: Path) -> None:
         ("https", "", "node's certificate was rejected"),
     ],
 )
+@pytest.mark.long
 def test_client_error_explains_the_tls_problem(
     node: Cluster, certs: Path, scheme: str, ca: str, expected: str
 ) -> None:
@@ -135,6 +136,7 @@ def test_reason_that_python_cannot_name() -> None:
 
 
 @pytest.mark.usefixtures("client_clock")
+@pytest.mark.long
 def test_https_to_a_plain_port_suggests_http(tmp_path: Path) -> None:
     with (
         Cluster(tmp_path, n=1) as plain,
@@ -155,6 +157,7 @@ def test_https_to_a_plain_port_suggests_http(tmp_path: Path) -> None:
         ("new", "certificate is not yet valid"),
     ],
 )
+@pytest.mark.long
 def test_invalid_client_certificate_is_rejected(
     tmp_path: Path, certs: Path, presented: str | None, expected: str
 ) -> None:

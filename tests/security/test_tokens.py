@@ -77,6 +77,7 @@ def status_of(port: int, method: str, token: str, body: bytes | None = None) -> 
 
 
 # ----------------------------------------------------------------------------------- all nodes
+@pytest.mark.long
 def test_new_token_is_valid_on_every_node_immediately(secured: SecuredCluster) -> None:
     for number in range(20):
         created = secured.change("PUT", f"new{number}", {"rights": ["read", "write"]})
@@ -86,6 +87,7 @@ def test_new_token_is_valid_on_every_node_immediately(secured: SecuredCluster) -
                 client.put("k", "v")
 
 
+@pytest.mark.long
 def test_restarted_node_rejects_a_token_revoked_while_it_was_down(secured: SecuredCluster) -> None:
     """The token was still valid when the node stopped."""
     token = secured.create("gone", "read", "write", "watch")
@@ -106,6 +108,7 @@ def test_restarted_node_rejects_a_token_revoked_while_it_was_down(secured: Secur
     assert status_of(port, "PUT", token, b"2") == 401
 
 
+@pytest.mark.long
 def test_write_that_waits_for_a_leader_is_authorized_again(secured: SecuredCluster) -> None:
     """The peers are only paused, so that they return before the node gives up with a 503."""
     cluster, token = secured.cluster, secured.create("waits", "write")

@@ -68,6 +68,7 @@ def test_expiry_invalidates(path):
         assert store.get("k") is None
 
 
+@pytest.mark.long
 def test_dead_node_gives_no_hits(path):
     with dengine.open(path, shared=True) as store:
         store["k"] = "old"
@@ -78,6 +79,7 @@ def test_dead_node_gives_no_hits(path):
         assert store["k"] == b"new"
 
 
+@pytest.mark.long
 def test_key_is_cached_no_longer_than_its_ttl(path):
     async def main():
         async with engine_on(path) as engine:
@@ -96,6 +98,7 @@ def test_key_is_cached_no_longer_than_its_ttl(path):
     run(main())
 
 
+@pytest.mark.long
 def test_new_member_ends_linearizable_hits(tmp_path):
     node = Cluster(tmp_path, 1).nodes[1]
 

@@ -8,8 +8,9 @@ from tests.check.history import Operation
 from tests.shared.campaign import COUNTER, violations
 from tests.support.processes import child
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.long
+
 def test_short_campaign(strategy):
     process = child(
         "import sys; from tests.shared.campaign import main; sys.exit(main())",

@@ -43,6 +43,7 @@ def store(path):
         yield opened
 
 
+@pytest.mark.long
 def test_fork_with_an_open_watch_lease_and_lock(store):
     def in_child():
         assert store["cached"] == b"v"
@@ -72,6 +73,7 @@ def test_fork_with_an_open_watch_lease_and_lock(store):
         assert lease.keys() == [next(keys)] == [b"cached"]
 
 
+@pytest.mark.long
 def test_forked_children_do_not_share_sessions(store):
     store.add("n")
     for _ in range(2):
@@ -79,6 +81,7 @@ def test_forked_children_do_not_share_sessions(store):
     assert store.add("n") == 4
 
 
+@pytest.mark.long
 def test_engine_in_a_forked_child(path):
     async def add():
         return await engine.add("n")
@@ -106,6 +109,7 @@ def test_pickled_handle(path):
 
 
 @pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGTERM])
+@pytest.mark.long
 def test_threads_across_a_restart(store, path, how):
     def work(thread):
         found = []
@@ -140,6 +144,7 @@ def signalled(handler):
         signal.signal(signal.SIGUSR1, previous)
 
 
+@pytest.mark.long
 def test_signal_handler_uses_the_store_during_a_call(store, path):
     def handler():
         os.kill(node_pid(path), signal.SIGCONT)
@@ -152,6 +157,7 @@ def test_signal_handler_uses_the_store_during_a_call(store, path):
 
 
 @pytest.mark.parametrize("size", [1, 4 * MIB], ids=["receiving", "sending"])
+@pytest.mark.long
 def test_ctrl_c_during_a_call(path, size):
     def interrupt():
         raise KeyboardInterrupt
@@ -178,6 +184,7 @@ def test_a_connection_in_a_reference_cycle_is_closed(store):
         os.fstat(fd)
 
 
+@pytest.mark.long
 def test_cancelled_and_overdue_calls(path):
     async def main():
         async with engine_on(path) as engine, engine.watch("k") as watch:
@@ -194,6 +201,7 @@ def test_cancelled_and_overdue_calls(path):
     run(main())
 
 
+@pytest.mark.long
 def test_overdue_requests_do_not_pile_up_for_a_paused_node(path):
     async def main():
         async with engine_on(path) as engine:
@@ -208,6 +216,7 @@ def test_overdue_requests_do_not_pile_up_for_a_paused_node(path):
     run(main())
 
 
+@pytest.mark.long
 def test_close_fails_pending_calls(path):
     async def main():
         async with engine_on(path) as engine:
@@ -242,6 +251,7 @@ def test_range_and_transaction_keep_their_revision(store, path):
     assert [first, *items] == [*content.items()]
 
 
+@pytest.mark.long
 def test_revision_that_a_restarted_node_no_longer_has(store, path):
     def read(t):
         runs.append(t["000"])
@@ -261,6 +271,7 @@ def test_revision_that_a_restarted_node_no_longer_has(store, path):
         store.transact(lambda _: list(items), timeout=0.1)
 
 
+@pytest.mark.long
 def test_watches_and_locks_continue(store, path):
     def contend():
         with store.lock("job", 100, WAIT_S) as second:
@@ -285,6 +296,7 @@ def test_watches_and_locks_continue(store, path):
         assert next(idle).revision == revision
 
 
+@pytest.mark.long
 def test_idle_watch_continues_behind_a_snapshot(store, path):
     with store.watch("k", timeout=WAIT_S) as watch:
         first = store.put("k", "v")
@@ -332,6 +344,7 @@ def test_largest_value(store, path):
     assert list(store.values()) == [value, value]
 
 
+@pytest.mark.long
 def test_wait_leader_without_waiting(path):
     async def main():
         async with engine_on(path) as engine:
@@ -349,6 +362,7 @@ def test_machine_proxy_can_be_pickled(path):
         assert pickle.loads(pickle.dumps(ledger)).pay(5) == ledger.total() == 5
 
 
+@pytest.mark.long
 def test_command_returns_a_result_that_is_too_large_to_keep_for_retries(path):
     with dengine.open(path, shared=True, machines={"ledger": Ledger}) as store:
         assert len(store.machine("ledger").statement(20 << 20)) == 20 << 20

@@ -15,6 +15,8 @@ from tests.shared.processes import WAIT_S, engine_on, helpers, kill, node_pid, p
 from tests.support.cluster import Cluster, eventually, request
 from tests.support.engines import leader_of, until
 
+pytestmark = pytest.mark.long
+
 
 def http_status(path, method, target, token=None):
     with closing(http.client.HTTPConnection("localhost")) as connection:
@@ -63,7 +65,6 @@ def test_http_on_the_socket_of_a_helper(tmp_path, health):
     asyncio.run(main())
 
 
-@pytest.mark.long
 def test_handle_waits_for_a_restarting_server(tmp_path):
     with Cluster(tmp_path, 1, settings={"access.required": True}) as cluster:
         path = cluster.nodes[1].data
@@ -90,7 +91,6 @@ def test_value_limit_of_a_server_is_only_for_http(tmp_path):
         assert store["k"] == bytes(2001)
 
 
-@pytest.mark.long
 def test_server_takes_over_from_a_helper(tmp_path):
     """A process that opens the directory while the server is down cannot know about it."""
     with Cluster(tmp_path, 1) as cluster:
@@ -106,7 +106,6 @@ def test_server_takes_over_from_a_helper(tmp_path):
                 assert later.add("n") == 5  # it did not depend on the server before either
 
 
-@pytest.mark.long
 def test_server_takes_over_the_ports_of_a_member(tmp_path):
     cluster = Cluster(tmp_path)
     with ExitStack() as stack:
@@ -143,7 +142,6 @@ def node_of(engine, cluster):
     return cluster.nodes[engine.config.cluster.node_id]
 
 
-@pytest.mark.long
 def test_cluster_of_shared_engines(tmp_path):
     async def main():
         async with three(cluster) as (first, second, third), asyncio.timeout(4 * WAIT_S):
@@ -171,7 +169,6 @@ def test_cluster_of_shared_engines(tmp_path):
     asyncio.run(main())
 
 
-@pytest.mark.long
 def test_only_eventual_reads_hit_in_a_cluster(tmp_path):
     async def main():
         async with three(cluster) as engines:
@@ -195,7 +192,6 @@ def test_only_eventual_reads_hit_in_a_cluster(tmp_path):
     asyncio.run(main())
 
 
-@pytest.mark.long
 def test_installed_snapshot_invalidates_the_cache(tmp_path):
     async def fill(engine, count):
         for _ in range(count):

@@ -23,10 +23,10 @@ from tests.shared.processes import WAIT_S, engine_on, helpers, kill, node_pid, p
 from tests.support.cluster import eventually
 from tests.support.engines import run
 from tests.support.processes import child, finish, in_fork
+from tests.support.requirements import needs_root
 from tests.support.volumes import needs_mounts, run_on_volume
 
 NOBODY = 65534
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="changes its user, which needs root")
 
 
 def test_last_close_waits_for_the_helper(path):
@@ -55,12 +55,14 @@ def test_helper_exits_after_its_users_have_died(path):
     assert "stopping without users" in (path / "node.log").read_text()
 
 
+@pytest.mark.long
 def test_exit_without_close_stops_the_helper(path):
     program = "import dengine, sys; s = dengine.open(sys.argv[1], shared=True); s['k'] = 'v'"
     assert finish(child(program, path)) == (0, "", "")
     assert helpers(path) == []
 
 
+@pytest.mark.long
 def test_helper_inherits_nothing(path, tmp_path):
     with open(tmp_path / "inheritable", "w") as file:
         os.set_inheritable(file.fileno(), True)
@@ -101,6 +103,7 @@ def test_unshared_opener_beside_a_shared_one(path):
 
 
 @pytest.mark.parametrize("name", [b"d" * 200 + b"/" + b"e" * 200, b"\xff\xfe " + b"d" * 100])
+@pytest.mark.long
 def test_unusual_path(tmp_path, name):
     path = os.path.join(os.fsencode(tmp_path), name)
     with dengine.open(path, shared=True) as store:
@@ -181,6 +184,7 @@ def test_directory_is_removed_while_in_use(path, replacement):
             assert other["k"] == b"other"
 
 
+@pytest.mark.long
 def test_options_that_disagree(path, caplog):
     with dengine.open(path, shared=True, strategy="MemFirst", machines={"a": Ledger}):
         with dengine.open(path, shared=True) as silent:
@@ -227,6 +231,7 @@ def test_helper_that_cannot_start(path, monkeypatch):
         dengine.open(path, shared=True)
 
 
+@pytest.mark.long
 def test_cancelled_start(path):
     async def main():
         starting = asyncio.create_task(engine.start())
@@ -241,6 +246,7 @@ def test_cancelled_start(path):
     assert not engine.is_open
 
 
+@pytest.mark.long
 def test_fork_while_the_helper_starts(path, monkeypatch):
     """A child that another thread forks at that moment keeps the helper's channel open."""
 

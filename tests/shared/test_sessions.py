@@ -38,12 +38,14 @@ def test_retry_is_not_applied_again(path):
     assert retried(path, lambda engine: engine.add("n")) == (11, {b"n": b"11"})
 
 
+@pytest.mark.long
 def test_retry_does_not_undo_a_later_write(path):
     assert retried(
         path, lambda engine: engine.put("n", "a", if_revision=1), lambda store: store.put("n", "b")
     ) == (2, {b"n": b"b"})
 
 
+@pytest.mark.long
 def test_sessions_survive_in_a_snapshot(path):
     assert retried(path, lambda engine: engine.add("n"), lambda store: store.snapshot()) == (
         11,
@@ -52,6 +54,7 @@ def test_sessions_survive_in_a_snapshot(path):
 
 
 @pytest.mark.parametrize("snapshot", [False, True])
+@pytest.mark.long
 def test_retry_gets_the_results_of_its_transaction(path, snapshot):
     def meanwhile(store):
         store["n"] = "20"
@@ -156,6 +159,7 @@ def test_oldest_results_are_dropped_only_beyond_the_limit(path):
             assert kept(wire, range(1, fit + 2)) == [False] * (fit - 3) + [True] * 4
 
 
+@pytest.mark.long
 def test_check_backup_and_restore_accept_sessions(path, tmp_path):
     with dengine.open(path, shared=True) as store:
         store["k"] = "v"

@@ -173,6 +173,7 @@ def test_watch_that_is_not_read_holds_up_nobody(path):
         assert revisions == [*range(1, len(revisions) + 1)]
 
 
+@pytest.mark.long
 def test_connections_leave_descriptors_for_the_log_and_snapshots(path):
     with dengine.open(path, shared=True, strategy="MemFirst") as store, ExitStack() as stack:
         resource.prlimit(node_pid(path), resource.RLIMIT_NOFILE, (64, 64))

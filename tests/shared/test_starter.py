@@ -66,6 +66,7 @@ with dengine.open(sys.argv[1], shared=True, strategy="MemFirst") as store:
     assert f"ulimit {flag}" in output
 
 
+@pytest.mark.long
 def test_serving_needs_no_imports_and_no_working_directory(tmp_path, monkeypatch):
     node = Cluster(tmp_path, 1, settings={"access.audit_file": "audit"}).nodes[1]
     monkeypatch.chdir(tmp_path)
@@ -90,6 +91,7 @@ def test_serving_needs_no_imports_and_no_working_directory(tmp_path, monkeypatch
     assert "/admin/snapshot" in (tmp_path / "audit").read_text()
 
 
+@pytest.mark.long
 def test_plain_helper_needs_no_imports_either(path, monkeypatch):
     monkeypatch.setenv("PYTHONVERBOSE", "1")
     with dengine.connect(path) as store, dengine.Client(f"unix:{path}/socket") as client:
@@ -110,6 +112,7 @@ def test_plain_helper_needs_no_imports_either(path, monkeypatch):
         "from dengine.cli import root; root(['get', 'k', '--dir', sys.argv[1]])",
     ],
 )
+@pytest.mark.long
 def test_one_helper_is_spawned_before_the_slow_imports(path, code):
     with dengine.open(path) as store:
         store["k"] = ""
@@ -131,6 +134,7 @@ def test_early_helper_ends_if_the_store_cannot_be_opened(path):
         assert claimed
 
 
+@pytest.mark.long
 def test_starter_that_adopts_orphans_gets_no_zombie(path):
     assert (
         output_of(
@@ -149,6 +153,7 @@ eventually("the helper is reaped", lambda: not status.exists(), 10)""",
     )
 
 
+@pytest.mark.long
 def test_daemon_closes_all_descriptors_without_a_fork(path):
     """Its next files and sockets get the numbers of the store's connections."""
     assert (
@@ -169,6 +174,7 @@ for one, other in pairs:
     )
 
 
+@pytest.mark.long
 def test_handle_that_outlives_its_modules(path):
     """Python clears the globals of modules that are still referenced, as by Django's reloader."""
     assert (

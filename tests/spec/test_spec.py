@@ -7,6 +7,8 @@ import pytest
 from tests.spec.trace import Trace, record
 from tests.spec.traces import FALSIFIED, falsified, module
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def traces() -> list[Trace]:

@@ -278,6 +278,7 @@ def test_threads_share_a_batch(store: Store) -> None:
     assert all(store[f"{n}/{i}"] == b"%d" % i for n in range(8) for i in range(1000))
 
 
+@pytest.mark.long
 def test_concurrent_readers_see_only_whole_batches(store: Store) -> None:
     failed: list[BaseException] = []
     deadline = time.monotonic() + 1.0
@@ -353,6 +354,7 @@ def test_batch_on_a_single_engine(tmp_path: Path, loop: Any) -> None:
     run(main())
 
 
+@pytest.mark.long
 def test_full_batch_through_each_node_of_a_cluster(tmp_path: Path) -> None:
     """Even the largest batch is replicated as a single command."""
 

@@ -27,6 +27,7 @@ def all_victims(tmp_path_factory: pytest.TempPathFactory) -> list[Victim]:
     return victims(tmp_path_factory.mktemp("victims"))
 
 
+@pytest.mark.long
 def test_check_passes_undamaged_directories(all_victims: list[Victim]) -> None:
     for v in all_victims:
         disk = Disk(1, CAPACITY)
@@ -48,6 +49,7 @@ def test_no_damage_is_silent(all_victims: list[Victim]) -> None:
     assert all(table.totals()[outcome] for outcome in ("right", "refused", "cut", "unproven"))
 
 
+@pytest.mark.long
 def test_unreadable_block(all_victims: list[Victim]) -> None:
     """Fail each read in turn: `check` must name the file and offset, and startup must fail."""
     v = all_victims[0]

@@ -91,6 +91,7 @@ def test_joining_node_keeps_the_cluster_id_it_was_given(directory: Path) -> None
             control.close(driver)
 
 
+@pytest.mark.long
 def test_store_rejects_a_directory_with_several_voters(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         cluster.put(1, "k", "v")
@@ -112,6 +113,7 @@ def test_store_rejects_a_directory_with_several_voters(tmp_path: Path) -> None:
         open_as(config.load(cluster.nodes[1].config, {"cluster.db_root_dir": str(node.data)}))()
 
 
+@pytest.mark.long
 def test_directory_without_entries_must_match_the_configured_cluster(tmp_path: Path) -> None:
     """No log entry identifies the cluster yet, so the configuration file has to agree."""
     with Cluster(tmp_path) as cluster:

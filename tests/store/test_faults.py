@@ -17,9 +17,9 @@ import pytest
 import dengine
 from dengine import Store, config
 from dengine._core.node import control, status
-from dengine._fsck.scan import scan_directory
 from dengine._node.datadir import Directory, setup_of
 from dengine.errors import ClosedError, Error, ForkedError, LockedError, OutcomeUnknownError
+from tests.support.background import settle
 from tests.support.cluster import eventually
 from tests.support.data_directory import segments
 from tests.support.processes import WAIT_S, child, finish, in_fork, waiting_fork
@@ -74,6 +74,7 @@ print(n + 1)
 
 
 @pytest.mark.parametrize("strategy", ["DiskFirst", "MemFirst"])
+@pytest.mark.long
 def test_full_disk_rejects_writes_until_space_is_freed(directory: Path, strategy: Any) -> None:
     code, out, err = finish(child(FULL, directory, strategy))
     assert (code, err) == (0, "")
@@ -91,9 +92,7 @@ def test_evicted_preallocated_pages_are_not_read_back(store: Store, directory: P
         return int(dict(line.split(": ") for line in lines)["read_bytes"])
 
     store["k"] = "v"
-    eventually(
-        "the write is synced", lambda: scan_directory(str(directory)).mark["index"] >= 4, WAIT_S
-    )
+    settle(store)
     for segment in segments(directory):
         with segment.open("rb") as file:
             os.fsync(file.fileno())
@@ -169,6 +168,7 @@ def test_forked_child_does_not_hold_the_directory_lock(directory: Path) -> None:
         dengine.open(directory).close()
 
 
+@pytest.mark.long
 def test_fork_in_the_middle_of_writes(store: Store) -> None:
     stop = threading.Event()
 

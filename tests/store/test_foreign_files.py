@@ -234,6 +234,7 @@ def test_socket_is_removed_only_if_nothing_listens(tmp_path: Path) -> None:
     assert not file.exists()
 
 
+@pytest.mark.long
 def test_log_truncated_while_the_node_runs(tmp_path: Path) -> None:
     """The leader hits the damage while catching up a follower, and sends a snapshot instead."""
     with Cluster(tmp_path) as cluster:

@@ -42,6 +42,7 @@ def test_store_snapshot_backup_and_restart(tmp_path, strategy):
             }
 
 
+@pytest.mark.long
 def test_engine_with_a_watch_and_a_transaction(tmp_path):
     async def main():
         async with dengine.Engine.open(tmp_path) as engine:
@@ -66,6 +67,7 @@ def test_engine_with_a_watch_and_a_transaction(tmp_path):
     ("settings", "limit"),
     [({}, MIB), ({"limits.value_bytes": 3 * MIB}, 3 * MIB), ({"etcd.port": 0}, 3 * MIB // 2)],
 )
+@pytest.mark.long
 def test_value_limit_of_a_server(tmp_path, settings, limit):
     if "etcd.port" in settings:
         settings = {"etcd.port": free_ports(1)[0]}

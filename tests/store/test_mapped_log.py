@@ -100,6 +100,7 @@ def test_setting_chooses_the_path(tmp_path, strategy, mmap, writes, reads):
     assert not mapped_segments()
 
 
+@pytest.mark.long
 def test_puts_make_almost_no_write_calls(tmp_path):
     with dengine.open(tmp_path, strategy="MemFirst", mmap="Always") as store:
         before = io_counter("syscw")
@@ -120,6 +121,7 @@ def test_forked_child_inherits_no_mapping(tmp_path):
         assert mapped_segments()
 
 
+@pytest.mark.long
 def test_each_node_maps_its_log_and_reports_it(tmp_path):
     with Cluster(tmp_path, settings={"log.mmap": "Always"}) as cluster:
         assert cluster.put(1, "k", "v").status == 200
@@ -188,6 +190,7 @@ def test_failed_disk_is_an_exception(tmp_path, fault, handlers):
 @pytest.mark.parametrize(
     "cause", [FOREIGN, "os.kill(os.getpid(), signal.SIGBUS); time.sleep(5)"], ids=["fault", "kill"]
 )
+@pytest.mark.long
 def test_foreign_sigbus_ends_the_process(tmp_path, cause, handlers):
     code, _, err = finish(child(OPEN.format(*HANDLERS[handlers]) + cause, tmp_path, cwd=tmp_path))
     assert code == -signal.SIGBUS

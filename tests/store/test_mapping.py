@@ -230,6 +230,7 @@ CALLS = st.one_of(
     max_examples=100, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck)
 )
 @given(st.lists(CALLS))
+@pytest.mark.long
 def test_methods_take_what_those_of_dict_take(memory, calls):
     def outcome(call, mapping):
         try:

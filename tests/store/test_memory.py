@@ -6,6 +6,8 @@ import pytest
 
 from tests.support.processes import child, finish
 
+pytestmark = pytest.mark.long
+
 LIMIT = """
 import asyncio, logging, resource, sys
 import dengine
@@ -49,8 +51,7 @@ with dengine.open(sys.argv[1]) as s:
 )
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("size", [900_000, 20_000, pytest.param(200, marks=pytest.mark.exclusive)])
+@pytest.mark.parametrize("size", [900_000, 20_000, pytest.param(200, marks=pytest.mark.timing)])
 def test_store_rejects_writes_at_the_memory_limit(tmp_path: Path, size: int) -> None:
     assert finish(child(STORE, tmp_path / "s", size)) == (0, "[b'again']\n", "")
 
@@ -136,7 +137,6 @@ with dengine.open(sys.argv[1]) as s:
 )
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("source", ["log", "snapshot"])
 def test_open_fails_cleanly_if_the_data_does_not_fit(tmp_path: Path, source: str) -> None:
     assert finish(child(FILL, tmp_path / "s", source)) == (0, "", "")
@@ -171,8 +171,7 @@ with dengine.open(sys.argv[1], strategy="MemFirst", memory_bytes=256 << 20) as s
 )
 
 
-@pytest.mark.long
-@pytest.mark.exclusive
+@pytest.mark.timing
 def test_deleted_values_make_room_for_values_of_any_size(tmp_path: Path) -> None:
     code, out, err = finish(child(REFILL, tmp_path / "s"))
     assert (code, err, out.count("\n")) == (0, "", 4)

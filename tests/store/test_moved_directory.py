@@ -46,6 +46,7 @@ def test_store_keeps_to_its_own_files(tmp_path: Path, strategy: dengine.config.S
 
 
 @pytest.mark.parametrize("shared", [False, True])
+@pytest.mark.long
 def test_switched_link(tmp_path: Path, shared: bool) -> None:
     link, first, second = tmp_path / "link", tmp_path / "first", tmp_path / "second"
     before = create_other(second)
@@ -64,6 +65,7 @@ def test_switched_link(tmp_path: Path, shared: bool) -> None:
 
 
 @pytest.mark.parametrize("successor", ["copy", "new store in the same directory"])
+@pytest.mark.long
 def test_shared_handle_starts_no_helper_on_another_store(tmp_path: Path, successor: str) -> None:
     path, moved = tmp_path / "data", tmp_path / "moved"
     with dengine.open(path, shared=True) as store:
@@ -86,6 +88,7 @@ def test_shared_handle_starts_no_helper_on_another_store(tmp_path: Path, success
         assert dict(store) == DATA
 
 
+@pytest.mark.long
 def test_backup_of_a_server(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as cluster:
         node = cluster.nodes[1]

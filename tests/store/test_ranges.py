@@ -197,6 +197,7 @@ def test_tasks_may_share_an_iterator(tmp_path: Path) -> None:
 
 
 # -------------------------------------------------------------------------------- clusters
+@pytest.mark.long
 def test_follower_range_reads_honor_the_consistency(tmp_path: Path) -> None:
     async def main() -> None:
         async with three(tmp_path) as engines:

@@ -14,6 +14,7 @@ from tests.support.data_directory import overwrite, populate, segments
 from tests.support.processes import child, finish
 
 
+@pytest.mark.long
 def test_log_with_more_segments_than_the_descriptor_limit(directory: Path) -> None:
     """The store leaves half of the descriptors to the application and does not raise the limit."""
     code, out, err = finish(
@@ -82,6 +83,7 @@ print(refused > 0)
     assert all("snapshot at entry" in line and "failed" in line for line in err.splitlines()), err
 
 
+@pytest.mark.long
 def test_open_and_close_leak_nothing(directory: Path, tmp_path: Path) -> None:
     def use(number: int) -> None:
         with dengine.open(directory, strategy="MemFirst") as store:
@@ -118,22 +120,15 @@ def test_unreferenced_store_closes_itself(directory: Path) -> None:
 
 
 BROKEN = """
-import os, sys
+import os, pathlib, sys
 import dengine
 from dengine import errors
-from dengine._fsck.scan import scan_directory
-from tests.support.cluster import eventually
+from tests.support.background import settle
+from tests.support.data_directory import fail_log
 s = dengine.open(sys.argv[1])
 s["a"] = "1"
-# Entry 4 is that write. A pending watermark could hit the fault before the next write does.
-eventually("the watermark", lambda: scan_directory(sys.argv[1]).mark["index"] >= 4, 10)
-null = os.open("/dev/null", os.O_RDONLY)
-for fd in map(int, os.listdir("/proc/self/fd")):
-    try:
-        if os.readlink(f"/proc/self/fd/{fd}").endswith(".seg"):
-            os.dup2(null, fd)
-    except FileNotFoundError:
-        pass
+settle(s)
+fail_log(pathlib.Path(sys.argv[1]))
 try:
     s["b"] = "2"
 except errors.OutcomeUnknownError as error:
@@ -161,6 +156,7 @@ def test_every_call_fails_after_a_disk_failure(directory: Path) -> None:
     assert finish(child(BROKEN, directory)) == (0, "", "")
 
 
+@pytest.mark.long
 def test_repeatedly_raised_error_does_not_accumulate_frames(directory: Path) -> None:
     code, out, err = finish(
         child(
@@ -180,6 +176,7 @@ print(tracemalloc.get_traced_memory()[0] - before < 100000)
     assert out.endswith("True\n")
 
 
+@pytest.mark.long
 def test_write_in_a_finalizer(directory: Path) -> None:
     """The garbage collector can run at any allocation, including those inside a write."""
     done = finish(

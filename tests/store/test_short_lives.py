@@ -29,6 +29,7 @@ def engine_run(directory, pages):
 
 
 @pytest.mark.parametrize("run", [store_run, engine_run])
+@pytest.mark.long
 def test_short_runs_compact_the_log(tmp_path, run):
     for n in range(24):  # 45 MiB of writes to 7.5 MiB of data; two runs fill a segment
         run(tmp_path, {f"{n % 4}/{i}": os.urandom(16 << 10) for i in range(120)})

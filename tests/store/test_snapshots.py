@@ -52,6 +52,7 @@ def test_fork_during_open_does_not_hold_the_directory_lock(tmp_path: Path) -> No
         dengine.open(tmp_path / "s").close()
 
 
+@pytest.mark.long
 def test_only_a_small_snapshot_is_written_to_a_nearly_full_disk(
     store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -114,6 +115,7 @@ def test_last_reference_is_dropped_in_the_snapshot_thread(
     eventually("the directory is unlocked", opens, 10)
 
 
+@pytest.mark.long
 def test_closed_store_frees_its_memory_without_garbage_collection(tmp_path: Path) -> None:
     gc.collect()
     gc.disable()

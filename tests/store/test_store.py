@@ -184,6 +184,7 @@ def test_non_utf8_path_and_changing_working_directory(
 
 
 # --------------------------------------------------------------------------------------- threads
+@pytest.mark.long
 def test_eight_threads_against_a_locked_dict(store: Store) -> None:
     """Threads own disjoint keys, so each can predict its own reads and scans."""
     oracle: dict[bytes, bytes] = {}
@@ -258,6 +259,7 @@ with dengine.open(sys.argv[1], strategy=sys.argv[2]) as s:
 """
 
 
+@pytest.mark.long
 def test_writes_do_not_wait_for_the_snapshot_thread_to_start(tmp_path: Path, strategy: Any) -> None:
     """The thread is started outside the node's step, so other threads can keep running steps."""
     assert finish(child(SLOW_THREAD, tmp_path / "s", strategy)) == (0, "True\n", "")
@@ -291,7 +293,6 @@ def run_and_kill(code: str, directory: Path, strategy: str, cycle: int, draw: ra
     return int([line for line in lines if line.endswith(b"\n")][-1])
 
 
-@pytest.mark.long
 def test_kill_at_any_moment_loses_nothing_acknowledged(tmp_path: Path, strategy: Any) -> None:
     draw = random.Random(strategy)
     written: list[int] = []  # the last acknowledged key of each cycle
@@ -331,6 +332,7 @@ def test_kill_at_any_moment_leaves_all_of_a_batch_or_nothing(tmp_path: Path, str
             assert list(store.keys(f"{cycle}/newest/")) == [b"%d/newest/%d" % (cycle, *seen)]
 
 
+@pytest.mark.long
 def test_replay_of_many_segments_restores_every_key_and_revision(tmp_path: Path) -> None:
     """Old segments are read ahead a MiB at a time, and applied in runs of many entries."""
     rng = random.Random(2)

@@ -9,6 +9,8 @@ import pytest
 from tests.support.cluster import ROOT
 from tests.torture.disks import Mode, library
 
+pytestmark = pytest.mark.long
+
 START = """
 import asyncio, os, sys
 from concurrent.futures import ThreadPoolExecutor
@@ -81,6 +83,5 @@ def test_a_write_gives_up_on_a_hung_disk(tmp_path):
     assert output_of(TIMING_OUT, tmp_path) == "OutcomeUnknownError b'0'\n" * 2
 
 
-@pytest.mark.long
 def test_writes_that_time_out_do_not_fill_the_memory(tmp_path):
     assert output_of(PILING_UP, tmp_path) == "True NotProposedError\n" * 2

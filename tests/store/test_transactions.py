@@ -46,6 +46,7 @@ def test_store_matches_the_model(memory: Store) -> None:
     assert dict(memory.items()) == {key: item.value for key, item in model.store.items()}
 
 
+@pytest.mark.long
 def test_nodes_agree_on_each_transaction(tmp_path: Path) -> None:
     """Send each command to a random node. All nodes must end up with the same state."""
 
@@ -218,6 +219,7 @@ def test_concurrent_increments_from_threads_are_not_lost(memory: Store) -> None:
     assert (memory["n"], memory["m"]) == (b"600", b"600")
 
 
+@pytest.mark.long
 def test_increments_are_not_lost_during_leadership_transfers(tmp_path: Path) -> None:
     """Each increment also writes a marker key. The counter must equal the number of markers, and
     every acknowledged increment must have its marker."""

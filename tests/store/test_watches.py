@@ -356,6 +356,7 @@ def test_closing_an_engine_ends_its_watches(tmp_path: Path) -> None:
 
 
 # -------------------------------------------------------------------------------- clusters
+@pytest.mark.long
 def test_watch_resumes_on_another_node(tmp_path: Path) -> None:
     async def main() -> None:
         async with three(tmp_path) as engines:
@@ -373,6 +374,7 @@ def test_watch_resumes_on_another_node(tmp_path: Path) -> None:
     run(main())
 
 
+@pytest.mark.long
 def test_watch_from_a_revision_that_the_node_has_not_applied(tmp_path: Path) -> None:
     async def main() -> None:
         async with three(tmp_path) as engines:

@@ -110,3 +110,7 @@ def is_current(tree: Path) -> bool:
         if not there.exists() or there.read_text() != text:
             return False
     return True
+
+
+if __name__ == "__main__":
+    build_apart(FAILING)

@@ -23,6 +23,7 @@ import time
 import tomllib
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -34,6 +35,7 @@ ROOT = Path(__file__).resolve().parents[2]
 POLL_S = 0.01
 START_S = 15.0  # Python startup on a busy machine, plus an election
 STOP_S = 10.0
+TURN_S = 0.3  # the next node stops after this time at the latest
 CONTEXTS: dict[int, ssl.SSLContext] = {}  # by port, for ports that require TLS
 LOG_LINES = 40  # printed per node when a test fails
 # For tests with values of 16 MiB, which keep a node busy for longer than the usual timeout.
@@ -350,11 +352,16 @@ class Cluster:
             node.process = None
 
     def stop(self) -> None:
-        """Stop all nodes with SIGTERM, and kill those that do not exit in time."""
+        """Stop all nodes with SIGTERM, and kill those that do not exit in time.
+
+        They stop in turn, because a leader waits for a successor that stops at the same time.
+        """
         running = [node.process for node in self.nodes.values() if node.process]
+        deadline = time.monotonic() + STOP_S
         for process in running:
             process.terminate()
-        deadline = time.monotonic() + STOP_S
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(TURN_S)
         for process in running:
             try:
                 process.wait(max(0.0, deadline - time.monotonic()))
@@ -406,8 +413,7 @@ class Cluster:
 
     def wait_caught_up(self, i: int, seconds: float = START_S) -> None:
         """Wait until node i has applied everything that the leader has committed so far."""
-        leader = self.health(self.wait_leader())
-        assert leader is not None
+        leader = eventually("the leader responds", lambda: self.health(self.wait_leader()), seconds)
         goal = leader["commit"]
         eventually(
             f"node {i} applies {goal}",

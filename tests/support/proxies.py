@@ -1,8 +1,6 @@
 """Runs Nginx or HAProxy with the shipped configuration, on ports that the test chooses."""
 
-import os
 import re
-import shutil
 import subprocess
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -11,10 +9,13 @@ from pathlib import Path
 import pytest
 
 from tests.support.cluster import ROOT, eventually, free_ports, request
+from tests.support.requirements import needs_program, program
 
 SHIPPED = [8081, 8082, 8083, 10001, 10002, 10003]
 FRONT = {"nginx": 8080, "haproxy": 8090}
-proxies = pytest.mark.parametrize("name", ["nginx", "haproxy"])
+proxies = pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=needs_program(name)) for name in FRONT]
+)
 
 
 @contextmanager
@@ -29,12 +30,7 @@ def proxy_process(
     name: str, ports: list[int], folder: Path, changes: Mapping[str, str] | None = None
 ) -> Iterator[tuple[int, "subprocess.Popen[bytes]"]]:
     """Like `proxy`, but also yield the process. `changes` replaces words in the configuration."""
-    binary = shutil.which(name) or shutil.which(name, path="/usr/sbin:/usr/local/sbin")
-    if binary is None:
-        missing = f"{name} is not installed (apt install {name})"
-        if os.environ.get("DENGINE_CI") == "1":
-            pytest.fail(missing)
-        pytest.skip(missing)
+    binary = program(name)
     (front,) = free_ports(1)
     source = ROOT / "config" / {"nginx": "nginx.conf", "haproxy": "haproxy.cfg"}[name]
     text = source.read_text()

@@ -14,11 +14,8 @@ from dengine.errors import NoSpaceError
 from tests.chaos.ground import missing
 from tests.support.cluster import ROOT
 
-WHY_NOT = missing()
 RUN_S = 120.0
-needs_mounts = pytest.mark.skipif(
-    bool(WHY_NOT) and not os.environ.get("DENGINE_CI"), reason=WHY_NOT
-)
+needs_mounts = pytest.mark.needs(missing())
 
 
 def run_on_volume(folder: Path, kind: str, megabytes: int, program: str, *arguments: str) -> str:

@@ -58,6 +58,9 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
 def container(machine: Machine) -> Machine:
     machine.mount("0::/")
     machine.write("c g/memory.max", LIMIT)
+    # A full node returns the memory that earlier tests have freed. This cgroup would not notice.
+    machine.use(LIMIT)
+    dengine.open(machine.root / "full").close()
     machine.use(0)
     return machine
 
@@ -154,6 +157,7 @@ def test_small_store_works_in_an_application_that_uses_most_memory(container: Ma
     assert not container.state()["memory_full"]
 
 
+@pytest.mark.long
 def test_full_store_serves_all_but_new_data_and_logs_each_episode(
     container: Machine, store: dengine.Store, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -51,6 +51,7 @@ def release(process: "subprocess.Popen[bytes]") -> None:
 
 
 # ------------------------------------------------------------------------------ another process
+@pytest.mark.long
 def test_store_waits_for_the_previous_process(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -70,6 +71,7 @@ def test_store_waits_for_the_previous_process(
     assert f"s is open in another process (pid {old.pid})" in lines[0]
 
 
+@pytest.mark.long
 def test_engine_waits_without_blocking_the_event_loop(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
         with held(tmp_path / "s") as old:
@@ -86,6 +88,7 @@ def test_engine_waits_without_blocking_the_event_loop(tmp_path: Path, loop: Loop
     run(main())
 
 
+@pytest.mark.long
 def test_waiting_engine_can_be_cancelled_or_closed(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
         with held(tmp_path / "s"):
@@ -101,6 +104,7 @@ def test_waiting_engine_can_be_cancelled_or_closed(tmp_path: Path, loop: Loop) -
     run(main())
 
 
+@pytest.mark.long
 def test_lock_timeout_is_an_argument_and_a_setting(tmp_path: Path, loop: Loop) -> None:
     async def enter(**options: object) -> None:
         async with Engine.open(tmp_path / "s", loop=loop, **options):  # type: ignore[arg-type]
@@ -206,6 +210,7 @@ with dengine.open(sys.argv[1]):
     assert finish(child(code, tmp_path / "s")) == (0, "", "")
 
 
+@pytest.mark.long
 def test_engine_sockets_never_use_standard_descriptors(tmp_path: Path) -> None:
     code = """
 import asyncio, os, sys, dengine

@@ -63,6 +63,7 @@ def in_loop(emit: Callable[[], object], seconds: float = 0.5) -> None:
     assert not logs._queue.late, "a wait for the handler timed out"
 
 
+@pytest.mark.timing
 def test_blocked_handler_neither_stalls_the_loop_nor_exhausts_memory(slow: BlockingHandler) -> None:
     count = log_queue.MAX_LINES + 50
     in_loop(lambda: LOG.info("first"))
@@ -76,6 +77,8 @@ def test_blocked_handler_neither_stalls_the_loop_nor_exhausts_memory(slow: Block
     assert rest == [f"line {i}" for i in range(50, count)]
 
 
+@pytest.mark.timing
+@pytest.mark.long
 def test_blocking_caller_waits_briefly_for_its_records(slow: BlockingHandler) -> None:
     slow.released.set()
     LOG.info("handled")
@@ -132,6 +135,7 @@ def test_handler_sees_the_context_of_the_caller(
     assert seen == [("GET /", threading.current_thread().name)]
 
 
+@pytest.mark.timing
 def test_forked_child_logs_only_its_own_lines(slow: BlockingHandler) -> None:
     in_loop(lambda: LOG.info("of the parent"))
     assert slow.begun.wait(10)
@@ -144,6 +148,8 @@ def test_forked_child_logs_only_its_own_lines(slow: BlockingHandler) -> None:
     in_fork(check)
 
 
+@pytest.mark.timing
+@pytest.mark.long
 def test_queue_is_flushed_at_interpreter_exit() -> None:
     code = """
 import asyncio, logging, sys, time

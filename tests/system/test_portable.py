@@ -99,6 +99,7 @@ def test_uses_no_facility_of_linux(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.parametrize(("strategy", "revision"), [("DiskFirst", 2), ("MemFirst", JUMP + 2)])
+@pytest.mark.long
 def test_a_killed_memfirst_store_assumes_a_power_cut(
     tmp_path: Path, strategy: str, revision: int
 ) -> None:
@@ -143,6 +144,7 @@ with dengine.open(sys.argv[1]) as store, ThreadPoolExecutor(20) as pool:
     )
 
 
+@pytest.mark.long
 def test_the_holder_of_a_directory_is_named(tmp_path: Path) -> None:
     holder = (
         "import sys; from dengine._fsck.scan import lock_holder; print(lock_holder(sys.argv[1]))"
@@ -156,6 +158,7 @@ def test_the_holder_of_a_directory_is_named(tmp_path: Path) -> None:
     assert output_of(holder, tmp_path) == "0", "the file still has the pid, but it is not locked"
 
 
+@pytest.mark.long
 def test_the_socket_is_private_and_the_port_is_reserved(tmp_path: Path) -> None:
     assert (
         output_of(
@@ -177,6 +180,7 @@ with ports._bind("127.0.0.1", 0) as held:
     )
 
 
+@pytest.mark.long
 def test_shared_store_does_not_rely_on_msg_dontwait(tmp_path: Path) -> None:
     """macOS ignores it when sending, so a full socket would block the event loop."""
     program = """
@@ -194,6 +198,7 @@ with dengine.connect(sys.argv[1]) as store:
     assert output_of(program, tmp_path) == "{False}"
 
 
+@pytest.mark.long
 def test_shared_store_with_a_full_backlog_is_waited_for(tmp_path: Path) -> None:
     """Where Linux reports EAGAIN, macOS refuses the connection."""
     program = """
@@ -210,6 +215,7 @@ print(dengine.open(sys.argv[1], shared=True, lock_timeout=0).add("n"), refusals)
         assert output_of(program, tmp_path) == "1 []"
 
 
+@pytest.mark.long
 def test_a_port_for_other_machines_is_refused(tmp_path: Path) -> None:
     """The port is bound, but nothing listens on it."""
     done = subprocess.run(
@@ -238,6 +244,7 @@ def test_a_mapped_log_is_refused(tmp_path: Path) -> None:
     assert 'ConfigError: log.mmap = "Always" needs Linux' in error
 
 
+@pytest.mark.long
 def test_dengine_run_is_refused(tmp_path: Path, closed: str) -> None:
     done = subprocess.run(
         [

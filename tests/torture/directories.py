@@ -21,6 +21,7 @@ from dengine._fsck.scan import scan_directory
 from dengine._node.datadir import Directory, Setup, setup_of
 from dengine.store import Store
 from tests.sim.disk import Disk
+from tests.support.background import settle
 from tests.support.cluster import eventually
 from tests.torture.start import PATH, digests, records_of, start
 
@@ -96,12 +97,8 @@ def killed(path: Path, strategy: config.Strategy, puts: int) -> dict[str, bytes]
     """Combine the watermarks from before the last three puts with two and a half of those puts."""
     with small_store(path, strategy) as store:
         fill(store, 0, puts)
+        settle(store)
         last = puts + 3  # after the configuration, the cluster version and the term's no-op
-        eventually(
-            "the watermark covers all entries",
-            lambda: scan_directory(str(path)).mark["index"] >= last,
-            WAIT_S,
-        )
         before = contents(path)
         fill(store, puts, 3)
         after = contents(path)

@@ -15,6 +15,8 @@ from tests.chaos.ground import INSIDE, missing
 from tests.support.builds import why_not
 from tests.support.cluster import ROOT
 
+pytestmark = pytest.mark.long
+
 WHY_NOT = missing()
 RUN_S = 240.0
 
@@ -46,8 +48,7 @@ def torture(tmp_path: Path, what: str, kind: str, blows: int) -> dict:
     return json.loads(results.read_text())[0]
 
 
-@pytest.mark.long
-@pytest.mark.skipif(bool(WHY_NOT) and not os.environ.get("DENGINE_CI"), reason=WHY_NOT)
+@pytest.mark.needs(WHY_NOT)
 @pytest.mark.parametrize(
     ("kind", "blows", "reported"),
     [("DiskFirst, all", 2, 0), ("MemFirst, all", 2, 2), ("MemFirst, lost disk", 1, 0)],
@@ -58,7 +59,6 @@ def test_power_cuts(tmp_path, kind, blows, reported):
     assert verdict["reported"] == reported
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("kind", "blows"), [("repairs", 3), ("only holder", 1)])
 def test_damaged_files(tmp_path, kind, blows):
     verdict = torture(tmp_path, "repairs", kind, blows)
@@ -66,7 +66,6 @@ def test_damaged_files(tmp_path, kind, blows):
     assert verdict["looked"] > 0
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "blows"), [("failed sync", 2), ("stalled disk", 1), ("full disk", 2)]
 )

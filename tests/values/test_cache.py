@@ -106,6 +106,7 @@ def test_evicting_an_expired_entry_spares_its_successor(store):
     assert cache.get("k") == "new"
 
 
+@pytest.mark.long
 def test_deadlines_hold_across_a_restart(tmp_path):
     with dengine.open(tmp_path) as store:
         dengine.Cache(store).set("k", "v", ttl=0.5)
@@ -163,6 +164,7 @@ def test_any_key_stays_inside_the_prefix(store):
     assert store.count("c/") == len(store)
 
 
+@pytest.mark.long
 def test_get_many_returns_more_than_fits_in_one_response(store):
     cache = dengine.Cache(store)
     values = {key: key.encode() * (12 << 20) for key in "abc"}

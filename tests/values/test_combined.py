@@ -9,6 +9,8 @@ from tests.cli.invoke import dengine as cli
 from tests.support.cluster import Cluster
 from tests.support.processes import in_fork
 
+pytestmark = pytest.mark.long
+
 
 def write(store):
     view, cache = store.typed("app/n/", int), dengine.Cache(store, "app/cache/", max_bytes=5000)
@@ -29,7 +31,6 @@ def check(store):
     assert store.once("app/setup", lambda: "second") == "first"
 
 
-@pytest.mark.long
 def test_tls_and_a_token_for_one_prefix(tmp_path, monkeypatch):
     write_certificates(tmp_path / "certs", [CertSpec("n1", ("127.0.0.1",))], 30)
     cluster = Cluster(tmp_path, 1, settings={"access.required": True})

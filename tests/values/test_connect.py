@@ -77,6 +77,7 @@ def test_blocking_and_async_handles_share_a_directory(tmp_path):
     assert (tmp_path / "clock").exists()
 
 
+@pytest.mark.long
 def test_a_configuration_file_names_its_node(tmp_path):
     async def read():
         async with dengine.connect_async(node.config) as engine:

@@ -150,6 +150,7 @@ def test_backups_and_recovery_keep_the_choice(tmp_path, wait, monkeypatch, count
         shutil.rmtree("new")
 
 
+@pytest.mark.long
 def test_an_idle_node_writes_nothing_and_knows_a_retry(tmp_path, wait):
     def put():
         return request(node.http, "PUT", "/kv/k", b"v", {"Idempotency-Key": "one"}).json
@@ -168,6 +169,7 @@ def test_an_idle_node_writes_nothing_and_knows_a_retry(tmp_path, wait):
         assert put() == first == {"revision": 1}
 
 
+@pytest.mark.long
 def test_it_lapses_with_a_second_member(tmp_path):
     cluster = Cluster(tmp_path, 1)
     node = cluster.nodes[1]
@@ -188,6 +190,7 @@ def test_it_lapses_with_a_second_member(tmp_path):
 
 @pytest.mark.parametrize("count_downtime", [False, True])
 @pytest.mark.parametrize("command", [["list"], ["status"], ["backup", "copy"]], ids=" ".join)
+@pytest.mark.long
 def test_a_command_keeps_the_setting(tmp_path, wait, monkeypatch, command, count_downtime):
     monkeypatch.chdir(tmp_path)
     with dengine.open("store", count_downtime=count_downtime) as store:
@@ -224,6 +227,7 @@ def test_a_cluster_rejects_it():
         config.load(ROOT / "config" / "n1.toml", {"cluster.count_downtime": True})
 
 
+@pytest.mark.long
 def test_ttl_is_paused_while_the_store_is_closed_unless_it_counts_downtime(tmp_path, wait):
     with dengine.open(tmp_path, count_downtime=False) as store:
         store.put("long", "v", ttl=600)

@@ -43,6 +43,7 @@ def fill(cache, name, count, ttl=None):
 
 
 @pytest.mark.parametrize("workload", WORKLOADS)
+@pytest.mark.long
 def test_the_hit_rate_is_close_to_that_of_lru(store, workload):
     ours, lru = hit_rates([Counted(store), Counted(store)], workload, entries=600, seed=1)
     assert ours > lru - 5 > 45
@@ -74,6 +75,7 @@ def test_a_memoized_result_that_is_used_is_kept(store):
         fill(cache, batch, 10)
 
 
+@pytest.mark.long
 def test_the_reads_of_an_async_cache_count(tmp_path, monkeypatch):
     async def main(writer):
         async with dengine.connect_async(tmp_path) as engine:

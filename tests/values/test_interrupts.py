@@ -60,6 +60,7 @@ def test_an_interrupted_call_can_be_repeated(store, monkeypatch, method):
 
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize("reconnects", [False, True])
+@pytest.mark.long
 def test_an_interrupted_watch_of_a_shared_store_continues(tmp_path, reconnects):
     def poll():
         with suppress(TimeoutError):
@@ -87,6 +88,7 @@ def test_an_interrupted_close_unlocks_the_directory(tmp_path):
         assert again["k"] == b"v"
 
 
+@pytest.mark.long
 def test_a_thread_does_not_wait_behind_an_interrupted_one(store):
     def take():
         with store.lock("job", timeout=20):

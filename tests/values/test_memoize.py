@@ -98,6 +98,7 @@ def test_memoize_keeps_captured_values_out_of_the_store(store):
     assert password not in repr(list(store.items()))
 
 
+@pytest.mark.long
 def test_memoize_tells_scripts_apart(tmp_path):
     def output(name, result):
         (tmp_path / name).write_text(f"""import dengine
@@ -162,6 +163,7 @@ def test_memoize_rejects_what_it_cannot_cache(store):
 
 @settings(quickly, max_examples=25)
 @given(containers=nestings)
+@pytest.mark.long
 def test_keys_are_equal_exactly_if_the_values_are(containers):
     def keys_with(value):
         def closure():
@@ -272,6 +274,7 @@ def test_captured_objects_without_a_value_are_told_apart(store, caplog):
     assert caplog.text.count("other processes cannot use") == 1
 
 
+@pytest.mark.long
 def test_notebooks_share_the_results_of_equal_functions_only(tmp_path):
     def output(table, method):
         return subprocess.check_output(
@@ -380,6 +383,7 @@ def test_stop_iteration_reaches_the_caller(store):
     assert not store
 
 
+@pytest.mark.long
 def test_an_async_handle_can_be_entered_again(tmp_path):
     handle = dengine.connect_async(tmp_path / "data")
 
@@ -420,6 +424,7 @@ print([user.made_by == os.getpid() for user in users], users == [load(0), load(1
     )
 
 
+@pytest.mark.long
 def test_runs_with_different_connections_as_defaults_share_no_result(tmp_path):
     script = tmp_path / "report.py"
     script.write_text("""import sqlite3, sys, dengine
@@ -514,6 +519,7 @@ def test_a_value_that_is_set_during_the_computation_stays(store):
         (lambda cache: cache.delete("other"), 1),
     ],
 )
+@pytest.mark.long
 def test_a_result_that_is_deleted_during_the_computation_is_not_stored(store, change, later):
     cache, prices = dengine.Cache(store), iter(range(1, 9))
 
@@ -529,6 +535,7 @@ def test_a_result_that_is_deleted_during_the_computation_is_not_stored(store, ch
     assert (price(), store.count("cache/o/")) == (later, 0)
 
 
+@pytest.mark.long
 def test_clear_outdates_an_async_computation_in_a_shared_store(tmp_path):
     async def main():
         async with dengine.connect_async(tmp_path) as engine:

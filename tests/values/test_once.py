@@ -27,6 +27,7 @@ def test_an_async_function_needs_an_async_store(store):
         store.once("name", lambda: asyncio.sleep(0))
 
 
+@pytest.mark.long
 def test_a_function_that_blocks_the_loop_past_its_lock_still_finishes(tmp_path):
     runs = []
 

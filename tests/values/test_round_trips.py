@@ -98,6 +98,7 @@ def test_a_value_of_the_declared_type_comes_back(store, codec, containers, scala
     kind=st.sampled_from([str, bytes, int, float, float | None]),
     value=st.sampled_from(SIMILAR),
 )
+@pytest.mark.long
 def test_any_value_comes_back_equal_or_names_a_codec(store, codec, containers, kind, value):
     kind, value = nest(containers, kind, value)
     try:
@@ -245,6 +246,7 @@ def test_a_pickle_that_cannot_be_loaded_is_refused(store):
 
 
 @pytest.mark.parametrize("shared", [False, True])
+@pytest.mark.long
 def test_a_machine_takes_keeps_and_returns_pydantic_models(tmp_path, shared):
     ada = Model(userName="Ada", born=date(1815, 12, 10))
     with dengine.open(

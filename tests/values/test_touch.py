@@ -12,6 +12,7 @@ from tests.security.harness import create_token, run_node
 from tests.support.cluster import request
 
 
+@pytest.mark.long
 def test_touch_raises_the_cluster_version_and_is_replayed(tmp_path):
     directory = unpacked("72aac04", tmp_path, "level2") / "level2"
     with dengine.open(directory) as store:
@@ -32,6 +33,7 @@ def test_touch_detaches_a_key_from_its_lease(store):
     assert store["k"] == b"v"
 
 
+@pytest.mark.long
 def test_one_call_cannot_copy_unbounded_data(store):
     store["big"] = bytes(16 << 20)
     with pytest.raises(errors.RequestError):

@@ -141,7 +141,7 @@ def main() -> int:
         if not any(part in name for part in parts):
             continue
         if cell.needs_root and why_not:
-            print(f"{name:26}  skipped, because it needs namespaces: {why_not}")
+            print(f"SKIPPED {name}: needs namespaces: {why_not}")
             continue
         rows[name] = run(name, cell, not why_not, timed=not a.short)
         if rows[name]["verdict"] == "VOID":  # perhaps by chance, such as an early election

@@ -12,6 +12,8 @@ from tests.life.sick.callers import Callers
 from tests.life.sick.cells import Result, is_clear, judge_data, judge_requests
 from tests.life.sick.traffic import WATCHED, Request, StatusError, Traffic
 
+pytestmark = pytest.mark.long
+
 KEY = "watched/0"
 JSON = {"content-type": "application/problem+json"}
 

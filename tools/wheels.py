@@ -15,7 +15,7 @@ import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.pure import wheel as pure
+from tools import pure_wheel as pure
 
 ROOT = Path(__file__).parent.parent
 DIST = ROOT / "dist"
@@ -122,7 +122,7 @@ def run(*command: object, folder: Path = ROOT, **environment: str) -> None:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m tests.wheels", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tools.wheels", description=__doc__)
     parser.add_argument("python", nargs="*", help="interpreters (default: all that are found)")
     named = parser.parse_args().python
     pythons = {version_of(python) or python: python for python in named} if named else found()

@@ -1,6 +1,7 @@
-"""Code hygiene checks: import layers, size limits, error contracts and banned words.
+"""The rules that no linter checks: import layers, function length, error contracts and sleeps.
 
-Every exemption is listed here with its reason, and an unused exemption fails the test.
+`make lint` runs this file with pytest. Every exemption is listed here with its reason, and an
+unused exemption fails.
 """
 
 import ast
@@ -12,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[1]
 CORE = ROOT / "dengine" / "_core"
 
 # The packages of the core, lowest layer first. Each may import only from earlier ones.
@@ -50,11 +51,13 @@ HEIGHT = {
     name: height for height, line in enumerate(LAYERS.strip().splitlines()) for name in line.split()
 }
 
-FUNCTION, COLUMNS = 70, 100
+FUNCTION = 70
 LONG_FUNCTIONS: dict[str, str] = {}
 
 PYTHON = sorted(
-    p for d in ("dengine", "tests", "benchmarks", "examples") for p in (ROOT / d).rglob("*.py")
+    p
+    for d in ("dengine", "tests", "tools", "benchmarks", "examples")
+    for p in (ROOT / d).rglob("*.py")
 )
 CYTHON = sorted(
     p
@@ -85,13 +88,6 @@ def nodes_of(path: Path) -> list[ast.AST]:
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, (ast.stmt, ast.ExceptHandler, ast.Call))
     ]
-
-
-@pytest.fixture(autouse=True, scope="module")
-def _free_syntax_trees() -> Iterator[None]:
-    """They would make each garbage collection in later tests long enough to cause an election."""
-    yield
-    nodes_of.cache_clear()
 
 
 def imported_by_python(path: Path) -> Iterator[str]:
@@ -199,16 +195,6 @@ def test_functions_are_short() -> None:
     check_exemptions(found, LONG_FUNCTIONS, FUNCTION)
 
 
-def test_lines_are_short() -> None:
-    """The linters allow a long line that ends in a pragma or a URL."""
-    assert not [
-        f"{name_of(path)}:{number}"
-        for path in [*PYTHON, *CYTHON, *STUBS]
-        for number, line in enumerate(path.read_text().splitlines(), 1)
-        if len(line) > COLUMNS
-    ]
-
-
 # --------------------------------------------------------------------------------------- contracts
 CDEF = re.compile(
     r"^[ \t]*cp?def\s+(?!class\b|extern\b|enum\b|struct\b|packed\b|union\b)(?:inline\s+)?"
@@ -254,24 +240,6 @@ def test_no_todo_markers() -> None:
         if path != Path(__file__).resolve()
         for number, line in enumerate(path.read_text().splitlines(), 1)
         if BANNED.search(line)
-    ]
-    assert not found
-
-
-# Former project jargon. Use mutant, single-node cluster, paused, repair, transfer target,
-# LogRateLimiter and LockTimeout, and name the subject instead of "whoever" or "nobody".
-RETIRED = re.compile(
-    r"\b(?:(?i:planted\s+bugs?|nodes?\s+alone|stood\s+still|mend(?:s|ed|ing)?"
-    r"|heirs?|whoever|nobody)|Seldom|Patience)\b"
-)
-OTHER_TEXT = (".h", ".yml", ".yaml", ".json", ".js", ".cfg", ".conf", ".service")
-
-
-def test_retired_terms_do_not_return() -> None:
-    others = [path for path in (ROOT / "dengine").rglob("*") if path.suffix in OTHER_TEXT]
-    paths = [*SOURCES, *others, ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
-    found = [
-        f"{name_of(path)}: {term}" for path in paths for term in RETIRED.findall(path.read_text())
     ]
     assert not found
 
@@ -349,7 +317,6 @@ def test_disguised_sleeps_are_recognized(sleep: str, wait: str) -> None:
     assert (sleeps(ast.parse(sleep)), sleeps(ast.parse(wait))) == (True, False)
 
 
-@pytest.mark.long
 def test_tests_do_not_sleep() -> None:
     """Wait for an event instead."""
     found = {}

@@ -10,7 +10,7 @@ import subprocess
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.image.dockerfile import Step, context, expand, steps
+from tools.image.dockerfile import Step, context, expand, steps
 
 DEBIAN = "bookworm"
 PACKAGES = "ca-certificates,libpython3-dev,python3-venv"  # as in python:slim

@@ -46,7 +46,7 @@ def steps(file: Path) -> Iterator[Step]:
         if line.strip():
             name, _, text = line.strip().partition(" ")
             if name not in KNOWN:
-                raise ValueError(f"{file}: tests/image does not support the instruction {name}")
+                raise ValueError(f"{file}: tools/image does not support the instruction {name}")
             yield Step(name, text.strip())
 
 

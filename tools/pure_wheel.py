@@ -13,7 +13,7 @@ import tempfile
 import tomllib
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[1]
 TAG = "py3-none-macosx_10_9_universal2.win_amd64.win_arm64"
 DEPENDENCIES = ("click", "httptools", "msgspec", "rich")
 NGHTTP2_LICENSE = "dengine/_core/http/nghttp2.LICENSE"

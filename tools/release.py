@@ -17,19 +17,19 @@ import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.pure import wheel as pure
+from tools import pure_wheel as pure
 
 ROOT = Path(__file__).parent.parent
 SUMS = "SHA256SUMS"
 # The sdist holds all tracked files except NOT_PACKED, plus the files that setuptools generates.
 NOT_PACKED = re.compile(
-    r"(\.ci|benchmarks|site)/|tests/(?!project/wheel_check\.py$)|\.git|Makefile$"
+    r"(\.ci|benchmarks|site|tools)/|tests/(?!project/wheel_check\.py$)|\.git|Makefile$"
 )
 GENERATED = re.compile(
     r"PKG-INFO$|setup\.cfg$|dengine\.egg-info/|dengine-[^/]+\.dist-info/"
     r"|dengine\.libs/libnghttp2|dengine/_core/base/cython_runtime\.so$"
 )
-# The Python and glibc (2.36) versions of the Debian release that tests/image uses.
+# The Python and glibc (2.36) versions of the Debian release that tools/image uses.
 IMAGE_PYTHON, IMAGE_GLIBC = "cp311", 36
 IMAGE_TOOLS = ("debootstrap", "ip", "unshare")
 
@@ -126,7 +126,7 @@ def seal(root: Path) -> str:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m tests.release", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tools.release", description=__doc__)
     parser.add_argument("step", choices=["sources", "packages", "image", "seal"])
     step = parser.parse_args().step
     # Every step rechecks the sources, which may have changed during the previous step.

@@ -16,8 +16,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.image.build import Image, base, build, unshared
 from tests.support.cluster import ROOT, eventually
+from tools.image.build import Image, base, build, unshared
 
 NEEDED = {"debootstrap": "debootstrap", "ip": "iproute2", "unshare": "util-linux"}
 START_S, STOP_S = 60.0, 20.0
@@ -128,7 +128,7 @@ def inspect_image(image: Image, debian: Path) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m tests.image", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tools.image", description=__doc__)
     parser.add_argument("--package", default=".", help="a wheel in dist/ (default: the sources)")
     parser.add_argument("--base", type=Path, help="directory in which to cache the base image")
     options = parser.parse_args()

@@ -1,7 +1,7 @@
 """Compiles and links the core for macOS and musl with the `ziglang` package. Nothing is run.
 
-    python -m tests.cross             every module, for both systems
-    python -m tests.cross --short     only the modules that declare C functions, for macOS
+    python -m tools.cross             every module, for both systems
+    python -m tools.cross --short     only the modules that declare C functions, for macOS
 
 It uses the C that the last release build generated, and this Python's headers. A module may leave
 only the symbols of CPython and libnghttp2 undefined; all others must be in the target's C library.
@@ -50,7 +50,7 @@ UNDEFINED = "int no_such_function(void);\nint call(void) { return no_such_functi
 
 def main() -> int:
     parser = argparse.ArgumentParser(
-        prog="python -m tests.cross",
+        prog="python -m tools.cross",
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
@@ -73,7 +73,7 @@ def sources(target: str, short: bool) -> list[Path]:
         if (module.stem == "linux" and target == MACOS) or (short and not DECLARES_C.search(text)):
             continue
         if module.stem == "http2" and not NGHTTP2.exists():
-            print(f"skipping http/http2, because {NGHTTP2} is missing")
+            print(f"SKIPPED http/http2: {NGHTTP2} is missing")
             continue
         c = GENERATED / module.relative_to(CORE).with_suffix(".c")
         if not c.exists() or c.stat().st_mtime < module.stat().st_mtime:

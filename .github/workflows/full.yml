@@ -1,0 +1,25 @@
+# All stages of .ci/run. It needs root, loop devices and network namespaces on Debian.
+name: Full
+
+on:
+  schedule:
+    - cron: "17 3 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  full:
+    runs-on: ubuntu-24.04
+    container:
+      image: python:3.11-bookworm
+      options: --privileged --init --volume /dev:/dev
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0  # the releases are built from the history
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: .ci/run full

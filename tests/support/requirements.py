@@ -1,0 +1,35 @@
+"""What a test needs from the machine: root, a kernel facility, or a program such as Nginx.
+
+A test that lacks it is skipped. With DENGINE_CI=1 it fails, because `.ci/run` provides everything.
+Such tests are marked `needs`, which also keeps them out of `make test`.
+"""
+
+import os
+import shutil
+
+import pytest
+
+PATH = f"{os.environ.get('PATH', '')}:/usr/sbin:/usr/local/sbin"
+
+
+def require(missing: str) -> None:
+    """End the current test unless `missing`, the reason why it cannot run, is empty."""
+    if missing:
+        (pytest.fail if os.environ.get("DENGINE_CI") == "1" else pytest.skip)(missing)
+
+
+def not_installed(name: str) -> str:
+    return "" if shutil.which(name, path=PATH) else f"{name} is not installed"
+
+
+def program(name: str) -> str:
+    """Return the path of a required program."""
+    require(not_installed(name))
+    return str(shutil.which(name, path=PATH))
+
+
+def needs_program(name: str) -> pytest.MarkDecorator:
+    return pytest.mark.needs(not_installed(name))
+
+
+needs_root = pytest.mark.needs("" if os.geteuid() == 0 else "needs root")

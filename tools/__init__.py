@@ -1,0 +1,1 @@
+"""Programs that generate, check and package the sources. The Makefile runs them."""
