@@ -22,6 +22,7 @@ from hypothesis import HealthCheck, settings
 
 import dengine
 from dengine._system import logs
+from dengine.cli.credentials import NAMES as CREDENTIALS
 from tests.released import versions
 from tests.support.client_clock import ClientClock
 from tests.support.cluster import ROOT, eventually
@@ -169,6 +170,16 @@ def _isolate_logging() -> Iterator[None]:
     logs._limiter._entries.clear()
 
 
+@pytest.fixture(autouse=True)
+def _forget_credentials() -> Iterator[None]:
+    """Commands that run in this process leave their token and certificates in the environment."""
+    before = {name: os.environ.get(name) for name in CREDENTIALS.values()}
+    yield
+    for name, value in before.items():
+        os.environ.pop(name, None)
+        os.environ.update({} if value is None else {name: value})
+
+
 @pytest.fixture(autouse=True, scope="module")
 def _collect_garbage() -> Iterator[None]:
     """Free simulated clusters, which are reference cycles, after each test file.
@@ -236,7 +247,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item], config: pytest.Confi
         config.hook.pytest_deselected(items=[item for item in items if tier_of(item) != tier])
         items[:] = [item for item in items if tier_of(item) == tier]
     for item in items:
-        if tier_of(item) != "quick":
+        if tier_of(item) != "quick" and config.option.timeout is None:
             item.add_marker(pytest.mark.timeout(LONG_TIMEOUT_S))
     if WORKERS > 1:
         items[:] = spread(items)

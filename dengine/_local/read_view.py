@@ -9,7 +9,7 @@ from dengine._core.store.kv import Pin
 from dengine._core.store.scan import Part
 from dengine._model.types import PAGE_BYTES, PAGE_ITEMS
 from dengine._recipes.blocking import resolve
-from dengine._recipes.transact import KeyValue
+from dengine._recipes.transact import Bounds, KeyValue
 
 
 class PinReader:
@@ -22,8 +22,8 @@ class PinReader:
         found = self.pin.entry(key)
         return None if found is None else KeyValue(*found)
 
-    def range(self, prefix: bytes, start: bytes, end: bytes) -> Iterable[KeyValue]:
-        return starmap(KeyValue, self.pin.scan(prefix, start, end, part=Part.ENTRIES))
+    def range(self, bounds: Bounds, limit: int | None) -> Iterable[KeyValue]:
+        return starmap(KeyValue, self.pin.scan(*bounds, limit=limit, part=Part.ENTRIES))
 
 
 class AsyncPinReader:
@@ -36,8 +36,8 @@ class AsyncPinReader:
         found = await resolve(self.pin.entry(key))
         return None if found is None else KeyValue(*found)
 
-    async def range(self, prefix: bytes, start: bytes, end: bytes) -> Iterable[KeyValue]:
-        scan, found = self.pin.scan(prefix, start, end, part=Part.ENTRIES), []
+    async def range(self, bounds: Bounds, limit: int | None) -> Iterable[KeyValue]:
+        scan, found = self.pin.scan(*bounds, limit=limit, part=Part.ENTRIES), []
         while not scan.ended:
             found += await resolve(scan.take(PAGE_ITEMS, PAGE_BYTES))
         return starmap(KeyValue, found)

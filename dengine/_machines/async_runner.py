@@ -24,6 +24,7 @@ from dengine._core.calls.machines import (
     propose_once,
     stop_node,
 )
+from dengine._core.node.status import has_writes
 from dengine._machines.agreement import POLL_S, SILENT_S, STUCK_S, Agreement
 from dengine._machines.base import Machine, Method
 from dengine._machines.divergence import DivergenceDetector, run_in_child
@@ -142,6 +143,16 @@ class AsyncRunner:
             ):
                 break
             await asyncio.sleep(POLL_S)
+
+    async def finish_calls(self, seconds: float) -> None:
+        """Wait for the commands that were started. Recording their outcomes needs the engine."""
+        end, was_busy = time.monotonic() + seconds, True
+        while time.monotonic() < end and not self.ended and self.loop.is_running():
+            is_busy = bool(self.results) or has_writes(self.driver)
+            if not (is_busy or was_busy):  # in between, a result may be on its way to this loop
+                return
+            was_busy = is_busy
+            await asyncio.sleep(0.001)
 
     def close(self) -> None:
         if self.announcing is not None:

@@ -16,6 +16,7 @@ This module validates such classes and encodes call arguments. `runner.py` runs 
 from __future__ import annotations
 
 import inspect
+import logging
 import weakref
 from collections import namedtuple
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
@@ -34,6 +35,7 @@ from typing import (
     Protocol,
     Self,
     TypeVar,
+    get_origin,
     get_type_hints,
     overload,
 )
@@ -41,21 +43,27 @@ from typing import (
 import msgspec
 
 from dengine._machines import serialization
+from dengine._model.interrupts import ignoring, pass_interrupt
+from dengine._model.losses import loss_check, omitted_fields, parts
+from dengine._model.models import decode_logged_model, encode_given
 from dengine._model.records import (
+    are_same,
+    decodable,
     decode_model,
     decoder_of,
     encode_model,
     field_names,
     field_types,
     is_model,
+    is_untyped,
     types_in,
 )
-from dengine._model.round_trip import RoundTrip, is_generic
 from dengine.errors import ConfigError, RequestError
 
 if TYPE_CHECKING:
     from dengine._core.calls.machine_loop import CommandContext
 
+log = logging.getLogger("dengine.machines")
 P = ParamSpec("P")
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
@@ -64,6 +72,7 @@ DECODER = msgspec.msgpack.Decoder()
 KINDS = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 RESERVED = ("timeout", "consistency")  # reserved: every call accepts these
 ATOMS = frozenset((int, str, bytes, float, bool, type(None)))
+WATCHED_CALLS = 100  # the first calls of a method are checked for arguments that change their type
 
 
 @dataclass
@@ -163,6 +172,7 @@ class Method(Generic[P, T]):
     outdated = False  # True for an old version registered with `was`
     retired = False
     formerly: tuple[str, ...] = ()
+    is_prepared = False
 
     if TYPE_CHECKING:
         # An async proxy is typed as the machine's class, so its calls are checked against these.
@@ -193,6 +203,8 @@ class Method(Generic[P, T]):
 
         This cannot happen at decoration time, when the module's names may not all exist yet.
         """
+        if self.is_prepared:
+            return
         title, inner = self.function.__qualname__, inspect.unwrap(self.function)
         if (
             inspect.iscoroutinefunction(inner)
@@ -216,30 +228,13 @@ class Method(Generic[P, T]):
             each.name: each.default for each in parameters if each.default is not each.empty
         }
         kinds = tuple(hints.get(name, Any) for name in self.names)
-        self.kinds = tuple.__class_getitem__(kinds or ())
-        self.exact = kinds if {*kinds} <= ATOMS else None  # these types need no trial decoding
-        records = [*records_in(msgspec.inspect.type_info(self.kinds), set())]
-        self.fields = {field.encode_name for each in records for field in each.fields}
-        models = filter(is_model, types_in(self.kinds))
-        self.fields |= {name for each in models for name in each.model_fields}
-        self.round_trips = [*map(RoundTrip, kinds)]
-        self.omitted = {
-            field.encode_name
-            for each in records
-            for field in each.fields
-            if isinstance(each, msgspec.inspect.StructType)
-            and each.cls.__struct_config__.omit_defaults
-        }
-        self.decoder = decoder_of(
-            msgspec.msgpack, self.with_defaults(kinds) if self.defaults else self.kinds
-        )
-        is_mutable = not {*map(type, self.defaults.values())} <= ATOMS
-        self.decode = self.decode_unshared if is_mutable else self.decoder.decode
+        self.prepare_arguments(kinds)
         self.returns = hints.get("return", Any)
         self.result_decoder = None
         if not any(self.returns is kind for kind in (Any, *ATOMS)):
             with suppress(TypeError):  # msgspec does not support the annotation
-                self.result_decoder = decoder_of(msgspec.msgpack, self.returns)
+                self.result_decoder = decoder_of(msgspec.msgpack, decodable(self.returns))
+        self.check_result = loss_check(self.returns)
         self.reinitializes = self.result_decoder and any(
             map(has_initializer, types_in(self.returns))
         )
@@ -249,6 +244,31 @@ class Method(Generic[P, T]):
         )
         for older in self.older.values():
             older.prepare()
+        self.is_prepared = True
+
+    def prepare_arguments(self, declared: tuple[Any, ...]) -> None:
+        kinds, whole = tuple(map(decodable, declared)), tuple.__class_getitem__(declared)
+        self.kinds = tuple.__class_getitem__(kinds)
+        self.exact = kinds if {*kinds} <= ATOMS else None  # these types need no trial decoding
+        records = [*records_in(msgspec.inspect.type_info(self.kinds), set())]
+        self.models = [*filter(is_model, types_in(whole))]
+        self.fields = {field.encode_name for each in records for field in each.fields}
+        self.fields |= {name for each in self.models for name in each.model_fields}
+        self.omitted = {
+            field.encode_name
+            for each in records
+            for field in each.fields
+            if isinstance(each, msgspec.inspect.StructType)
+            and (get_origin(each.cls) or each.cls).__struct_config__.omit_defaults
+        }.union(*(omitted_fields(each) for each in types_in(whole) if isinstance(each, type)))
+        self.check_losses = loss_check(whole)
+        self.is_untyped = any(map(is_untyped, declared))
+        self.calls_to_watch = WATCHED_CALLS if self.changes and self.is_untyped else 0
+        logged = self.with_defaults(kinds) if self.defaults else self.kinds
+        self.decoder = decoder_of(msgspec.msgpack, logged)
+        self.log_decoder = decoder_of(msgspec.msgpack, logged, decode_logged_model)
+        is_mutable = not {*map(type, self.defaults.values())} <= ATOMS
+        self.decode = self.decode_unshared if is_mutable else self.log_decoder.decode
 
     def with_defaults(self, kinds: tuple[Any, ...]) -> Any:
         """Return a tuple type that also decodes calls logged before optional arguments existed."""
@@ -265,7 +285,7 @@ class Method(Generic[P, T]):
         """Decode a logged call, copying the defaults that it uses, as the state may keep them."""
         return tuple(
             deepcopy(value) if value is self.defaults.get(name) else value
-            for name, value in zip(self.names, self.decoder.decode(data), strict=True)
+            for name, value in zip(self.names, self.log_decoder.decode(data), strict=True)
         )
 
     @property
@@ -284,27 +304,49 @@ class Method(Generic[P, T]):
         if named or len(args) != len(self.names):
             args = self.bind(args, named)
         try:
-            data = ENCODER.encode(args)
-            if unknown or tuple(map(type, args)) != self.exact:
-                decoded = self.decode_checked(data, args)
-                if unknown:
-                    data = self.without(unknown, decoded)
-                elif self.fields:
-                    # Log the fields that a dict omits, as a default such as uuid4 varies.
-                    with suppress(TypeError, OverflowError, ValueError):
-                        if (complete := ENCODER.encode(decoded)) != data:
-                            self.decode_checked(complete, decoded)
-                            data = complete
+            if not unknown and tuple(map(type, args)) == self.exact:
+                return ENCODER.encode(args)
+            data = self.pack(args)
+            self.check_losses(args, data, decoded := self.decoder.decode(data))
+            self.check_fields(args, decoded)
+            if self.calls_to_watch:
+                self.warn_of_changed_type(args, decoded)
+            if unknown:
+                return self.without(unknown, decoded)
+            # Log the fields that a dict omits, as a default such as uuid4 varies.
+            with ignoring(TypeError, OverflowError, ValueError):
+                if self.fields and (complete := self.pack(decoded)) != data:
+                    self.check_losses(decoded, complete, again := self.decoder.decode(complete))
+                    data = complete if are_same(decoded, again) else data
         except (TypeError, OverflowError, ValueError, RecursionError) as error:
+            pass_interrupt(error)
             raise self.argument_error(f": {error}") from None
         return data
 
-    def decode_checked(self, data: bytes, args: Sequence[Any]) -> Any:
-        """Decode the arguments. Raise ValueError unless they stand for `args`."""
-        decoded = self.decoder.decode(data)
-        for each, given, read in zip(self.round_trips, args, decoded, strict=True):
-            each.check(given, read)
-        return decoded
+    def pack(self, args: Sequence[Any]) -> bytes:
+        return encode_given(args, self.decoder.decode) if self.models else ENCODER.encode(args)
+
+    def for_node(
+        self, args: Sequence[Any], named: Mapping[str, Any]
+    ) -> tuple[Sequence[Any], Mapping[str, Any]]:
+        """Validate the arguments of a call to another process, and make its models plain data."""
+        data = self.encode(args, named)
+        if not self.models:
+            return args, named
+        plain = dict(zip(self.names, DECODER.decode(data), strict=True))
+        return [*plain.values()][: len(args)], {name: plain[name] for name in named}
+
+    def warn_of_changed_type(self, args: Sequence[Any], decoded: Sequence[Any]) -> None:
+        self.calls_to_watch = max(0, self.calls_to_watch - 1)
+        for name, *argument in zip(self.names, args, decoded, strict=True):
+            for path, given, read, _ in parts(*argument):
+                if type(read) in (str, int, list) and not isinstance(given, (type(read), tuple)):
+                    self.calls_to_watch = 0
+                    log.warning(
+                        "%s gets a %s in place of the %s in its argument %s; annotate that type",
+                        *(self.name, type(read).__name__, type(given).__name__, name + path),
+                    )
+                    return
 
     def check_fields(self, given: Sequence[Any], decoded: Sequence[Any]) -> None:
         """Raise ValueError if decoding dropped a field, such as one added by a subclass."""
@@ -317,7 +359,7 @@ class Method(Generic[P, T]):
         with suppress(msgspec.ValidationError):
             reduced = ENCODER.encode(stripped(builtins(known), unknown))
             if tuple(self.decoder.decode(reduced)) == tuple(decoded):
-                return ENCODER.encode(known)
+                return self.pack(known)
         raise ValueError("not all nodes run a program that has the new arguments or fields yet")
 
     def from_json(self, args: Sequence[Any], named: Mapping[str, Any]) -> Sequence[Any]:
@@ -335,6 +377,13 @@ class Method(Generic[P, T]):
         except (TypeError, ValueError, RecursionError) as error:
             raise self.argument_error(f": {error}") from None
         return converted
+
+    def checked_result(self, value: Any) -> Any:
+        """Return `result`. Raise ValueError if that has lost a part, such as a secret."""
+        copy = self.result(value)
+        if self.result_decoder is not None:
+            self.check_result(value, b"", copy)
+        return copy
 
     def result(self, value: Any) -> Any:
         """Copy a result, converting it to the annotated type if possible. May raise TypeError."""
@@ -535,7 +584,7 @@ def undo_initializers(value: Any, data: Any) -> None:
         if name in now and now[name] == part:
             continue
         hint = field_types(kind).get(name, T)
-        is_known = not (isinstance(hint, TypeVar) or is_generic(hint))
+        is_known = not (isinstance(hint, TypeVar) or bool(getattr(hint, "__parameters__", None)))
         if has_initializer(kind) and (is_known or type(part) in ATOMS):
             with suppress(TypeError, ValueError, AttributeError):
                 force(

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import cache
 from typing import Any, NamedTuple
 
 from dengine._machines.base import DECODER, ENCODER, Machine, Method, plain
+from dengine._model.interrupts import pass_interrupt
 from dengine.errors import Error, OutcomeUnknownError, Refused, RequestError
 
 RETENTION_MS = 60_000  # how long a result is kept for retries, at most
@@ -21,7 +22,7 @@ ENDS_COROUTINES = StopIteration, StopAsyncIteration
 class Typed(NamedTuple):
     """A command's result that still has to be converted to its annotated return type."""
 
-    convert: Callable[[Any], Any]
+    method: Any  # a Method
     value: Any
 
 
@@ -47,7 +48,14 @@ class ResultCache:
 
     def add(self, number: int, at_ms: int, value: Any, ok: bool, seed: int = 0) -> None:
         """Store a command's result, or its exception if not `ok`, and evict old entries."""
-        value, ok = for_caller(value, ok)
+        if ok:
+            self.details.pop(number, None)  # of an earlier run that failed
+        returned, (value, ok) = value, for_caller(value, ok, checked=False)
+        if ok and type(returned) is Typed:
+            try:  # the entry itself stays as 0.4 computes it
+                returned.method.check_result(returned.value, b"", value)
+            except ValueError as error:
+                self.details[number] = str(unencodable_result(error))
         kind = "" if ok else "refused" if isinstance(value, Refused) else "failed"
         try:
             result = ENCODER.encode((kind, value if ok else message_of(value)))
@@ -78,19 +86,22 @@ class ResultCache:
             kind, value = DECODER.decode(entry[1])
         except (TypeError, ValueError, RecursionError) as error:  # e.g. keys that are dataclasses
             return unencodable_result(error), False
-        if kind:
+        if failed := kind or number in self.details:
             message = self.details.get(number, value)
             value = Refused(message) if kind == "refused" else RequestError(message)
-        return value, not kind
+        return value, not failed
 
 
-def for_caller(value: Any, ok: bool) -> tuple[Any, bool]:
+def for_caller(value: Any, ok: bool, checked: bool = True) -> tuple[Any, bool]:
     """Return (copy of the result, True), or (exception, False) if it failed or is unencodable."""
     if not ok:
         return value, False
     try:
-        return value.convert(value.value) if type(value) is Typed else plain(value), True
+        if type(value) is not Typed:
+            return plain(value), True
+        return (value.method.checked_result if checked else value.method.result)(value.value), True
     except Exception as error:  # encoding a user's object can raise anything
+        pass_interrupt(error)
         return unencodable_result(error), False
 
 
@@ -100,10 +111,11 @@ def run_query(machine: Machine, method: Method[Any, Any], args: Any) -> Any:
     Where possible, the new exception is also an instance of the original class.
     """
     try:
-        return method.result(method.function(machine, *args))
+        return method.checked_result(method.function(machine, *args))
     except (Error, KeyboardInterrupt):
         raise
     except BaseException as error:
+        pass_interrupt(error)
         raised: Exception = RequestError(f"the query {method.name} failed with {describe(error)}")
         if isinstance(error, Exception) and not isinstance(error, ENDS_COROUTINES):
             with suppress(TypeError, ValueError, AttributeError):  # not all can be subclassed

@@ -32,6 +32,7 @@ from dengine._machines.base import DECODER, ENCODER, Machine
 from dengine._machines.results import describe, for_caller
 from dengine._machines.state import KEEP_OLD_CODE, MachineSet, ignore, label
 from dengine._machines.verdicts import CONFIRM, OUTCOMES, VOTE, Verdicts
+from dengine._model.interrupts import pass_interrupt
 from dengine._system import fork
 from dengine.errors import Error, FormatError, Refused, RequestError
 
@@ -346,6 +347,7 @@ class Runner(MachineSet):
         Errors that the command did not cause propagate: FormatError, and exceptions raised by
         signal handlers.
         """
+        pass_interrupt(error)
         self.decode(command)
         self.undo(command)
         in_main = threading.current_thread() is threading.main_thread()
@@ -405,6 +407,7 @@ class Runner(MachineSet):
                 try:
                     self.replay(current, command)
                 except Exception as cause:
+                    pass_interrupt(cause)
                     raise ReplayError(f"{label(command)} raised {describe(cause)}") from cause
             elif error := self.failed[current]:
                 self.cache.add(current, context.at_ms, error, ok=False)

@@ -70,7 +70,12 @@ def is_plain(kind: object) -> bool:
     if not isinstance(kind, type):
         return False
     fields = field_names(kind)
-    return kind in PLAIN or issubclass(kind, Enum) or fields is not None
+    return kind in PLAIN or issubclass(kind, Enum) or fields is not None or is_offset(kind)
+
+
+def is_offset(kind: type) -> bool:
+    """Return whether this is pydantic's time zone, which is saved as a `timezone`."""
+    return kind.__name__ == "TzInfo" and kind.__module__.startswith("pydantic_core")
 
 
 @cache
@@ -250,6 +255,8 @@ class ByName(pickle.Pickler):
         names = field_names(type(value))  # type: ignore[arg-type]
         if isinstance(value, Enum):  # early releases of Python 3.11 would refer to `getattr`
             return type(value), (value._value_,)
+        if is_offset(type(value)):
+            return timezone, (value.utcoffset(None),)
         if names is None:
             return NotImplemented
         values = {name: getattr(value, name) for name in names if hasattr(value, name)}

@@ -20,6 +20,7 @@ from dengine._machines.base import DECODER, ENCODER, Machine, Method, attachment
 from dengine._machines.results import MAX_ERROR_CHARS, ResultCache, Typed, describe
 from dengine._machines.verdicts import CONFIRM, OUTCOMES, PIECE, REQUEST, VOTE
 from dengine._machines.versions import ANNOUNCE, Versions, key_of
+from dengine._model.interrupts import pass_interrupt
 from dengine.errors import ConfigError, FormatError, Refused, RequestError
 
 QUICK_BYTES = 1 << 20  # a loaded state below this size is assumed to be quick to save
@@ -163,6 +164,7 @@ class MachineSet:
             try:
                 machine.load(states.get(name, self.initial[name]))
             except (Exception, SystemExit) as error:
+                pass_interrupt(error)
                 raise FormatError(
                     f"the machine {name} cannot load its saved state: "
                     f"{describe(error)}; the data is intact; run a program that can "
@@ -205,6 +207,7 @@ class MachineSet:
         try:
             return handler, decode(args)
         except Exception as error:  # a __post_init__ may raise anything
+            pass_interrupt(error)
             raise FormatError(
                 f"this program cannot decode the arguments of {label(command)}: "
                 f"{describe(error)}; the data is intact; {KEEP_OLD_CODE}"
@@ -228,7 +231,7 @@ def handler_of(machine: Machine, method: Method[Any, Any]) -> Callable[..., Any]
     function = method.function.__get__(machine)
     if method.result_decoder is None:
         return function  # type: ignore[no-any-return]
-    return lambda *args: Typed(method.result, function(*args))
+    return lambda *args: Typed(method, function(*args))
 
 
 def reset(machine: Machine, name: str) -> bytes:

@@ -21,6 +21,7 @@ from dengine._machines.results import outcome_unknown, run_query
 from dengine._machines.runner import Runner
 from dengine._machines.versions import key_of
 from dengine._model.arguments import check_consistency
+from dengine._model.interrupts import pass_interrupt
 from dengine.errors import Error, RequestError
 
 if TYPE_CHECKING:
@@ -111,11 +112,11 @@ class ThreadRunner:
             while runner.held and runner.held[0][0] <= runner.settled:
                 done, result = runner.held.popleft()
                 self.results[done], self.awaited = result, range(done + 1, sys.maxsize)
-        except Exception as error:
-            stop_node(self.driver, error)
-            raise
-        except BaseException:  # Ctrl-C: the next caller resumes the work
-            runner.invalidate()
+        except BaseException as error:
+            runner.invalidate()  # after an interrupt, the next caller resumes the work
+            pass_interrupt(error)
+            if isinstance(error, Exception):
+                stop_node(self.driver, error)
             raise
         finally:
             self.running_thread = 0

@@ -154,7 +154,7 @@ def check_range(
         as_bytes(prefix),
         as_bytes(start),
         b"" if end is None else as_bytes(end),
-        limit,
+        None if limit is None else index(limit),
         bool(reverse),
     )
 

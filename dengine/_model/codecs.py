@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any, Literal, NamedTuple
 
+from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine.errors import ArgumentError, DecodeError
 
 CodecName = Literal["json", "msgpack", "pickle"]
@@ -26,6 +27,7 @@ class Codec(NamedTuple):
         try:
             return self.dumps(value)
         except Exception as error:
+            pass_interrupt(error)
             raise ArgumentError(
                 f"cannot encode the value for {key!r:.200}: {error}; nothing was changed"
             ) from error
@@ -39,13 +41,17 @@ class Codec(NamedTuple):
 
 
 def decode_error(key: str, error: Exception) -> DecodeError:
+    pass_interrupt(error)
     return DecodeError(f"cannot decode the value of {key!r:.200}: {error}")
 
 
-def codec_of(name: CodecName, kind: Any = Any, *, for_cache: bool = True) -> Codec:
+def codec_of(
+    name: CodecName, kind: Any = Any, *, for_cache: bool = True, for_display: bool = False
+) -> Codec:
     """Return the named codec for values of the type `kind`, which pickle does not check.
 
-    The others refuse a value that would not be read as it was written; see round_trip.py.
+    The others refuse a value that does not decode, or that is destroyed; see losses.py. With
+    `for_display`, an undeclared pydantic model is encoded as a web framework would send it.
     """
     if name == "pickle":
         import pickle
@@ -54,7 +60,7 @@ def codec_of(name: CodecName, kind: Any = Any, *, for_cache: bool = True) -> Cod
     if name not in ("json", "msgpack"):
         raise ArgumentError(f"codec must be 'json', 'msgpack' or 'pickle', not {name!r}")
     try:
-        encode, decode = msgspec_codec(name, kind)
+        encode, decode = msgspec_codec(name, kind, for_display)
     except TypeError as error:
         raise TypeError(f"{error}; codec='pickle' accepts any type") from None
 
@@ -62,6 +68,7 @@ def codec_of(name: CodecName, kind: Any = Any, *, for_cache: bool = True) -> Cod
         try:
             data = encode(value)
         except Exception as error:
+            pass_interrupt(error)
             raise ValueError(f"{error}; {advice(name, kind, value)}") from error
         if len(data) == 1 and for_cache and data.isdigit():
             return DIGIT_PREFIXES[name] + data
@@ -81,44 +88,71 @@ def checked_codec(name: CodecName, kind: Any) -> Codec:
     return Codec(dumps, codec.loads) if name == "pickle" else codec
 
 
-def msgspec_codec(name: str, kind: Any) -> Codec:
+def msgspec_codec(name: str, kind: Any, for_display: bool = False) -> Codec:
     with suppress(TypeError):  # an annotation need not be hashable
-        return new_codec(name, kind)
-    return new_codec.__wrapped__(name, kind)
+        return new_codec(name, kind, for_display)
+    return new_codec.__wrapped__(name, kind, for_display)
 
 
 @lru_cache(256)  # a program may make a view for each request
-def new_codec(name: str, kind: Any) -> Codec:
+def new_codec(name: str, kind: Any, for_display: bool) -> Codec:
     import msgspec  # lazy, so that importing a client stays fast
 
-    from dengine._model.records import decoder_of, encode_model, has_default_factory, types_in
-    from dengine._model.round_trip import RoundTrip
+    from dengine._model import records
+    from dengine._model.losses import loss_check
 
-    module = getattr(msgspec, name)
-    encode, decode = module.Encoder(enc_hook=encode_model).encode, decoder_of(module, kind).decode
-    check = RoundTrip(kind, keeps_nan=name == "msgpack").check  # pydantic drops it even then
-    has_factories = any(map(has_default_factory, types_in(kind)))
+    module, types = getattr(msgspec, name), records.types_in(kind)
+    models = tuple(filter(records.is_model, types))
+
+    def display(value: Any) -> Any:
+        is_shown = not isinstance(value, models)
+        return records.encode_model(value, by_alias=is_shown, round_trip=not is_shown)
+
+    hook = display if for_display and records.is_untyped(kind) else records.encode_model
+    encode = module.Encoder(enc_hook=hook).encode
+    decode = records.decoder_of(module, records.decodable(kind)).decode
+    if name == "json" and records.is_model(kind):
+        encode, decode = model_codec(kind, encode)
+    check = loss_check(kind, is_json=name == "json")
+    has_factories = any(map(records.has_default_factory, types))
 
     def dumps(value: Any) -> bytes:
         if type(value) is OrderedDict:  # msgspec ignores `move_to_end`
             value = dict(value)
         data: bytes = encode(value)
-        check(value, read := decode(data))
-        if has_factories and (with_defaults := encode(read)) != data:
-            check(read, decode(data := with_defaults))  # or each read would make other defaults
+        check(value, data, read := decode(data))  # msgspec checks types only when decoding
+        if has_factories and (complete := encode(read)) != data:
+            # Store the defaults that plain data lacks, or each read would make others.
+            with ignoring(ValueError):
+                check(read, complete, again := decode(complete))
+                data = complete if records.are_same(read, again) else data
         return data
 
     return Codec(dumps, decode)
 
 
+def model_codec(kind: Any, encode: Callable[[Any], bytes]) -> Codec:
+    """Let pydantic read and write the JSON of a model. `encode` is for plain data."""
+    from dengine._model.records import validator_of
+
+    def dumps(value: Any) -> bytes:
+        if not isinstance(value, kind):
+            return encode(value)
+        data: bytes = validator_of(kind).dump_json(
+            value, by_alias=False, round_trip=True, warnings=False
+        )
+        return data
+
+    return Codec(dumps, lambda data: validator_of(kind).validate_json(data, by_name=True))
+
+
 def advice(failed: str, kind: Any, value: Any) -> str:
     """Name a codec that can store the value, after trying it."""
-    from dengine._model.round_trip import Changed, RoundTrip
-
-    with suppress(ArgumentError, TypeError, Changed):
-        codec = msgspec_codec(other := "json" if failed == "msgpack" else "msgpack", kind)
-        RoundTrip(kind, keeps_nan=True).check(value, codec.loads(codec.encode("", value)))
-        return f"codec={other!r} can store it"
+    other = "json" if failed == "msgpack" else "msgpack"
+    with suppress(ArgumentError, TypeError):
+        codec = msgspec_codec(other, kind)
+        if codec.loads(codec.encode("", value)) == value:
+            return f"codec={other!r} can store it"
     with suppress(ArgumentError):
         checked_codec("pickle", kind).encode("", value)
         return "declare its exact type, or use codec='pickle'"

@@ -1,18 +1,21 @@
 """Classes with named fields: dataclasses, attrs classes, msgspec structs and pydantic models.
 
-Neither attrs nor pydantic is imported; their classes are recognized by their attributes.
+The classes of attrs and pydantic are recognized by their attributes, so neither is imported unless
+the program uses it.
 """
 
 from __future__ import annotations
 
 import dataclasses
+from collections import abc
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any, Literal, get_args, get_origin, get_type_hints
+from typing import Any, Literal, TypeVar, get_args, get_origin, get_type_hints
 
 import msgspec
 
 CLASSES = 1024  # bounds the caches, as programs may create classes without end
+UNTYPED = (Any, object, dict, list, tuple, set, frozenset)
 
 
 def is_model(kind: object) -> bool:
@@ -85,26 +88,72 @@ def types_in(kind: Any, *, in_records: bool = True) -> list[Any]:
     return found
 
 
-def encode_model(value: Any) -> Any:
+def is_untyped(kind: Any) -> bool:
+    """Return whether a type leaves a part of its values undeclared."""
+    return any(
+        each in UNTYPED
+        or isinstance(each, TypeVar)
+        or (isinstance(each, type) and each.__module__ == abc.__name__)
+        for each in types_in(kind)
+    )
+
+
+def are_same(first: Any, second: Any) -> bool:
+    """Compare two decoded values, which may hold NaN or records without an `__eq__`."""
+    return bool(first == second) or repr(first) == repr(second)
+
+
+def encode_model(value: Any, **options: Any) -> Any:
     """The `enc_hook` of msgspec."""
     if not is_model(type(value)):
         raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
-    return value.model_dump(mode="json", by_alias=False, round_trip=True, warnings=False)
+    options = {"by_alias": False, "round_trip": True} | options
+    return value.model_dump(mode="json", warnings=False, **options)
 
 
-def decode_model(kind: Any, value: Any) -> Any:
+class PydanticType(type):
+    """Stands in for a type that msgspec lacks, such as a union of models."""
+
+    declared: Any
+
+    def __instancecheck__(cls, _: object) -> bool:
+        return True
+
+
+def decodable(kind: Any) -> Any:
+    """Return the type, or a stand-in if only pydantic can decode it."""
+    if any(map(is_model, types_in(kind))):
+        try:
+            decoder_of(msgspec.msgpack, kind)
+        except TypeError:
+            return PydanticType("PydanticType", (), {"declared": kind})
+    return kind
+
+
+@lru_cache(CLASSES)
+def validator_of(kind: Any) -> Any:
+    """Return pydantic's validator for a model or a stand-in."""
+    from pydantic import TypeAdapter
+
+    adapter = TypeAdapter(kind.declared if isinstance(kind, PydanticType) else kind)
+    adapter.rebuild()
+    return adapter
+
+
+def decode_model(kind: Any, value: Any, validator_of: Any = validator_of) -> Any:
     """The `dec_hook` of msgspec, which rejects a result that is not of the type `kind`."""
-    if not is_model(kind) or isinstance(value, kind):
-        return value
-    return kind.model_validate_json(msgspec.json.encode(value), by_name=True)
+    if isinstance(kind, PydanticType) or (is_model(kind) and not isinstance(value, kind)):
+        data = msgspec.json.encode(value, enc_hook=encode_model)
+        return validator_of(kind).validate_json(data, by_name=True)
+    return value
 
 
-def decoder_of(module: Any, kind: Any) -> Any:
+def decoder_of(module: Any, kind: Any, hook: Any = decode_model) -> Any:
     """Return a decoder of `msgspec.json` or `msgspec.msgpack`, leaving the classes as they were.
 
     msgspec caches an object in each class that keeps joblib, Dask and Ray from pickling it.
     """
-    decoder = module.Decoder(kind, dec_hook=decode_model)
+    decoder = module.Decoder(kind, dec_hook=hook)
     for each in types_in(kind):
         if "__msgspec_cache__" in getattr(each, "__dict__", ()):
             with suppress(AttributeError):  # another thread was faster

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from dengine._core.base.digest import hashed
 from dengine._core.node import downtime
 from dengine._core.node.status import cluster_version
+from dengine._model.interrupts import pass_interrupt
 from dengine._model.names import CLOCK_FILE
 from dengine._system.backend import PORTABLE, fsync
 from dengine._system.dirlock import printable
@@ -83,6 +84,7 @@ class Downtime:
             if self._counts:
                 self._update(driver)
         except OSError as error:  # a full disk must not keep the store from opening
+            pass_interrupt(error)
             if not self._warned:
                 self._warned = True
                 log.warning(

@@ -14,6 +14,7 @@ from dengine._model.types import public
 from dengine._recipes.leases import (
     ALREADY_USED,
     ENDED,
+    ENDED_BLOCK,
     RECHECK_S,
     RENEW_FRACTION,
     REVOKE_TIMEOUT_S,
@@ -96,7 +97,7 @@ class AsyncLease(BaseLease):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self._exited = self._exiting = True
+        self._exited, self._block = True, ENDED_BLOCK
         self._timer.cancel()
         if self._process != os.getpid():
             return

@@ -13,8 +13,8 @@ import queue
 import threading
 import time
 import weakref
-from collections.abc import Collection, Iterable
-from types import TracebackType
+from collections.abc import Callable, Collection, Iterable
+from types import MethodType, TracebackType
 from typing import Any, Protocol, Self
 
 from dengine._model.arguments import Duration, check_ttl
@@ -43,6 +43,7 @@ SIDE_TIMEOUT_S = 0.3  # timeout for the renewer's requests other than renewals
 LATE_S = 1.0  # a renewal that is overdue by this much shows an outage, for twice as long after it
 MAX_VERIFIED = 16  # lock keys that are checked after one renewal
 ENDED = "it was released by its holder"
+NO_BLOCK, ENDED_BLOCK = lambda: True, lambda: False  # see `block_of`
 ALREADY_USED = "a lease can be entered only once; create a new one"
 
 
@@ -53,6 +54,30 @@ def now() -> float:
     if hasattr(time, "CLOCK_MONOTONIC"):  # counts sleep on macOS, unlike time.monotonic()
         return time.clock_gettime(time.CLOCK_MONOTONIC)
     return time.monotonic()  # counts sleep on Windows
+
+
+class BlockExit:
+    """Wraps an `__exit__`, so that its object can tell when a `with` block has ended.
+
+    Ctrl-C can end `__exit__` before its first instruction. But only the `with` statement refers to
+    the bound method, which it looks up before it calls `__enter__`.
+    """
+
+    def __init__(self, function: Callable[..., None]) -> None:
+        self.function = function
+
+    def __get__(self, instance: Any, _: object = None) -> Callable[..., None]:
+        if instance is None:
+            return self.function
+        bound = MethodType(self.function, instance)
+        instance._next_block = weakref.ref(bound)
+        return bound
+
+
+def block_of(instance: Any) -> Callable[[], object]:
+    """In `__enter__`, return a function that is true until the block has ended, if there is one."""
+    block = getattr(instance, "_next_block", None)
+    return block if block is not None and block() else NO_BLOCK
 
 
 class BaseLease:
@@ -70,9 +95,14 @@ class BaseLease:
         self._id = 0
         self._why = ""  # why it was lost; empty while it is held
         self._process = 0
-        self._exiting = False  # its block has ended: never renew, even if cleanup is interrupted
+        self._block: Callable[[], object] = NO_BLOCK  # false once its block has ended
         self._lock: tuple[bytes, int] | None = None  # key and token of the lock that it holds
         self._verified = 0.0  # when that key was last read
+
+    @property
+    def _exiting(self) -> bool:
+        """Whether its block has ended. It is then not renewed, even if cleanup was cut short."""
+        return not self._block()
 
     def _begin(self, id: int, sent: float) -> None:
         self._id, self._sent, self._why, self._process = id, sent, "", os.getpid()
@@ -272,17 +302,20 @@ class Lease(BaseLease):
         if self._id:
             raise RuntimeError(ALREADY_USED)
         sent = now()
+        if self._block is NO_BLOCK:  # otherwise it is that of a lock
+            self._block = block_of(self)
         self._begin(self._backend._grant(self.ttl, self._timeout), sent)
         self._backend._renewer.hold(self._id, self)
         return self
 
+    @BlockExit
     def __exit__(
         self,
         kind: type[BaseException] | None,
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self._exiting = True
+        self._block = ENDED_BLOCK
         if self._process != os.getpid() or self._why == ENDED:
             return
         renewer = self._backend._renewer
@@ -310,7 +343,7 @@ class Lease(BaseLease):
 
 
 class Renewer:
-    """Renews the leases of a Store or Client, in a thread that runs while any lease is held.
+    """Renews the leases of a Store or Client, in a thread that ends a second after the last one.
 
     It refers to that backend only through the leases, and takes no locks, which a KeyboardInterrupt
     could leave held.
@@ -325,17 +358,17 @@ class Renewer:
         self._inbox: queue.SimpleQueue[None] | None = None  # of the active thread
         self._thread: threading.Thread | None = None
         self._wakes_at = 0.0
+        self._may_linger = False  # a lease was held lately, so another may follow
         self._process = os.getpid()
 
     def drop(self, id: int) -> None:
         self.renewals.discard(id)
-        if not self.renewals and (inbox := self._inbox) is not None:
-            inbox.put(None)  # lets the thread exit
 
     def hold(self, id: int, lease: Lease) -> None:
         if self._process != os.getpid():  # uWSGI forks without telling Python
             self._begin()
         self.renewals.add(id, lease)
+        self._may_linger = True
         if self._inbox is None or lease._sent + RENEW_FRACTION * lease.ttl < self._wakes_at:
             self.wake()
 
@@ -350,7 +383,10 @@ class Renewer:
 
     def join(self) -> None:
         """Wait for the thread to exit, unless it still has leases to renew."""
-        if self._thread is not None and not self.renewals:
+        if self._thread is not None and not self.renewals and self._process == os.getpid():
+            self._may_linger = False
+            if (inbox := self._inbox) is not None:
+                inbox.put(None)
             with contextlib.suppress(RuntimeError):  # it is this thread, or has yet to start
                 self._thread.join(RECHECK_S)
 
@@ -360,6 +396,8 @@ class Renewer:
         while self._inbox is inbox:  # if two threads started at once, only the later one continues
             self._wakes_at = float("inf")
             wait = self.renewals.wait()
+            if wait is None and self._may_linger:
+                wait, self._may_linger = RECHECK_S, False
             if wait is None:
                 self._inbox = None
                 if self.renewals:  # a lease was added by a thread that still saw this inbox

@@ -34,12 +34,21 @@ from types import TracebackType
 from typing import Any, NamedTuple, Protocol, Self, TypeVar, cast
 
 from dengine._model.arguments import Duration, as_bytes, check_fence
+from dengine._model.interrupts import ignoring
 from dengine._model.names import WAITERS as WAITERS
 from dengine._model.outcomes import Operations, Outcome, fence_error
 from dengine._model.types import Bytes, public
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.interfaces import Watch
-from dengine._recipes.leases import ENDED, REVOKE_TIMEOUT_S, SIDE_TIMEOUT_S, Lease
+from dengine._recipes.leases import (
+    ENDED,
+    ENDED_BLOCK,
+    REVOKE_TIMEOUT_S,
+    SIDE_TIMEOUT_S,
+    BlockExit,
+    Lease,
+    block_of,
+)
 from dengine._recipes.transact import KeyValue
 from dengine._system.clock import monotonic
 from dengine._system.fork_hooks import call_after_fork
@@ -390,11 +399,14 @@ class Lock(BaseLock):
 
     def __init__(self, backend: Backend, name: Bytes, ttl: Duration, timeout: float | None) -> None:
         super().__init__(backend, name, ttl, timeout)
-        self._in_use = threading.Lock()
+        self._user: dict[str, list[Callable[[], object]]] = {}  # empty unless it is in use
 
     def __enter__(self) -> Self:
-        if not self._in_use.acquire(blocking=False):
-            raise RuntimeError(IN_USE)
+        user = [block_of(self)]
+        if (other := self._user.setdefault("block", user)) is not user:  # atomic
+            if other[0]():
+                raise RuntimeError(IN_USE)
+            self._user["block"] = user  # Ctrl-C kept the last block from leaving
         try:
             run_blocking(self._acquire())
         except BaseException as error:
@@ -402,23 +414,24 @@ class Lock(BaseLock):
                 if not self._lease._exiting:  # Ctrl-C came just after it was acquired
                     self._lease.__exit__(type(error), error, None)
             finally:
-                self._in_use.release()
+                self._user.clear()
             raise
         return self
 
+    @BlockExit
     def __exit__(
         self,
         kind: type[BaseException] | None,
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self._lease._exiting = True
+        self._lease._block = ENDED_BLOCK
         try:
             self._lease.__exit__(kind, error, trace)
         except LeaseLostError:
             raise self._name.lost_error(self._lease.why) from error
         finally:
-            self._in_use.release()
+            self._user.clear()
 
     @property
     def renewed(self) -> float:
@@ -434,6 +447,7 @@ class Lock(BaseLock):
 
     async def _wait_with_lease(self, end: float) -> None:
         try:
+            self._lease._block = self._user["block"][0]
             self._lease.__enter__()  # inside the try: KeyboardInterrupt can arrive at any point
             await self._wait(end, threading.Event())
         except BaseException as error:
@@ -451,7 +465,7 @@ class Lock(BaseLock):
         waits = int(seconds / MAX_WAIT_S) + 1  # between them, see what the renewer has found
         with self._backend._watch_key(key, since, seconds / waits) as watch:
             for _ in range(waits):
-                with suppress(TimeoutError):
+                with ignoring(TimeoutError):
                     next(watch, None)
                     return
                 if self._lease.lost:

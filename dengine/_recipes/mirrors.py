@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, NamedTuple, Self
 from dengine import errors
 from dengine._model.types import Change, Event, public
 from dengine._recipes.interfaces import AsyncWatch, Watch
+from dengine._recipes.sets import TextSet
 
 if TYPE_CHECKING:
     import asyncio
@@ -41,7 +42,7 @@ class State(NamedTuple):
     revision: int
 
 
-class Keys(KeysView[bytes]):
+class Keys(TextSet[bytes], KeysView[bytes]):
     """A keys view whose `in` also accepts str."""
 
     def __contains__(self, key: object) -> bool:
@@ -51,7 +52,7 @@ class Keys(KeysView[bytes]):
         return reversed(list(self))
 
 
-class Items(ItemsView[bytes, bytes]):
+class Items(TextSet[tuple[bytes, bytes]], ItemsView[bytes, bytes]):
     """An items view whose `in` also accepts str keys and values."""
 
     def __contains__(self, item: object) -> bool:
@@ -372,7 +373,7 @@ class AsyncMirror(BaseMirror):
         from asyncio import create_task
 
         self._begin(await self._read())
-        self._task = create_task(self._follow())
+        self._task = create_task(self._follow(self._watch(self.revision)))
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -393,8 +394,7 @@ class AsyncMirror(BaseMirror):
             with suppress(RuntimeError):  # that loop is closed
                 task.get_loop().call_soon_threadsafe(task.cancel)
 
-    async def _follow(self) -> None:
-        events = self._watch(self.revision)
+    async def _follow(self, events: AsyncWatch) -> None:
         ended: errors.Error = errors.ClosedError("the mirror's watch was closed")
         try:
             while self._error is None and (found := await self._next(events)) is not None:

@@ -124,6 +124,11 @@ async def exclusively(
         return await task
 
 
+def is_held(store: Any, name: str) -> bool:
+    """Return whether a computation that has called this one holds the lock."""
+    return [id(store), name] in _held.get()
+
+
 def _note_held(held: list[object]) -> None:
     """Note a lock until the list is cleared, which also reaches tasks that copied the context."""
     if held in _held.get():

@@ -16,7 +16,8 @@ from contextlib import AsyncExitStack, ExitStack
 from contextvars import ContextVar
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
-from dengine._model.arguments import Duration, LeaseOrId, as_bytes, is_empty_range
+from dengine._model.arguments import Duration, LeaseOrId, as_bytes, check_range, is_empty_range
+from dengine._model.interrupts import pass_interrupt
 from dengine._model.types import Bytes, public
 from dengine._system.clock import monotonic
 from dengine._system.fork_hooks import call_after_fork
@@ -25,6 +26,7 @@ from dengine.errors import ConflictError, RequestError, UnavailableError
 RETRY_TIMEOUT_S = 60.0  # default time limit for all retries of one call
 MIN_ATTEMPTS = 5  # before giving up, however short the timeout
 MAX_BACKOFF_S = 1.0
+MAX_KEY_BYTES = 4096
 T = TypeVar("T")
 Bounds = tuple[bytes, bytes, bytes]  # prefix, start, end
 
@@ -45,12 +47,12 @@ class Reader(Protocol):
     """Reads either from one revision or, on each call, from the latest."""
 
     def entry(self, key: bytes) -> KeyValue | None: ...
-    def range(self, prefix: bytes, start: bytes, end: bytes) -> Iterable[KeyValue]: ...
+    def range(self, bounds: Bounds, limit: int | None) -> Iterable[KeyValue]: ...
 
 
 class AsyncReader(Protocol):
     async def entry(self, key: bytes) -> KeyValue | None: ...
-    async def range(self, prefix: bytes, start: bytes, end: bytes) -> Iterable[KeyValue]: ...
+    async def range(self, bounds: Bounds, limit: int | None) -> Iterable[KeyValue]: ...
 
 
 class Record:
@@ -66,9 +68,17 @@ class Record:
         self.in_ranges: dict[bytes, KeyValue] = {}  # these need no comparisons of their own
         self.is_closed = False  # the function has returned
 
-    def add_range(self, bounds: Bounds, items: Iterable[KeyValue]) -> None:
-        for item in self.ranges.setdefault(bounds, list(items)):
+    def to_read(self, limit: int | None) -> int | None:
+        """Return the limit of a read that leaves `limit` keys despite the transaction's deletes."""
+        return None if limit is None else limit + len(self.writes)
+
+    def add_range(self, bounds: Bounds, found: Iterable[KeyValue], limit: int | None) -> Bounds:
+        """Record a range that was read with `limit`, and return the part of it that is known."""
+        if len(items := list(found)) == limit:
+            bounds = *bounds[:2], after(items[-1].key)
+        for item in self.ranges.setdefault(bounds, items):
             self.in_ranges.setdefault(item.key, item)
+        return bounds
 
     def add_write(self, operation: str, key: Bytes, **fields: Any) -> None:
         if self.is_closed:
@@ -107,11 +117,11 @@ class Record:
         read = self.reads[key] if key in self.reads else self.in_ranges[key]
         return default if read is None else read.value
 
-    def needs_range(self, bounds: Bounds) -> bool:
+    def needs_range(self, bounds: Bounds, limit: int | None) -> bool:
         """Return whether the range has yet to be read."""
-        return bounds not in self.ranges and not is_empty_range(*bounds)
+        return limit != 0 and bounds not in self.ranges and not is_empty_range(*bounds)
 
-    def items(self, bounds: Bounds) -> list[tuple[bytes, bytes]]:
+    def items(self, bounds: Bounds, limit: int | None) -> list[tuple[bytes, bytes]]:
         """Return a recorded range, merged with the transaction's own writes."""
         prefix, start, end = bounds
         found = {item.key: item.value for item in self.ranges.get(bounds, ())}
@@ -120,7 +130,7 @@ class Record:
                 found.pop(key, None)
                 if "put" in write:
                     found[key] = write["put"]["value"]
-        return sorted(found.items())
+        return sorted(found.items())[:limit]
 
 
 class BaseTransaction:
@@ -184,13 +194,22 @@ class Transaction(BaseTransaction):
         return self.get(key) is not None
 
     def items(
-        self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Return the (key, value) pairs of a range in key order. See `Database.items`."""
-        bounds = as_bytes(prefix), as_bytes(start), as_bytes(end or b"")
-        if self._record.needs_range(bounds):
-            self._record.add_range(bounds, self._reader.range(*bounds))
-        return iter(self._record.items(bounds))
+        """Return the (key, value) pairs of a range in key order. See `Database.items`.
+
+        With `limit`, changes after the last of those keys cause no conflict.
+        """
+        bounds = check_range(prefix, start, end or b"", limit, False)[:3]
+        if self._record.needs_range(bounds, limit):
+            count = self._record.to_read(limit)
+            bounds = self._record.add_range(bounds, self._reader.range(bounds, count), count)
+        return iter(self._record.items(bounds, limit))
 
 
 @public
@@ -213,13 +232,22 @@ class AsyncTransaction(BaseTransaction):
         return self._record.value(name, default)
 
     async def items(
-        self, prefix: Bytes = b"", start: Bytes = b"", *, end: Bytes | None = None
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
     ) -> list[tuple[bytes, bytes]]:
-        """Return the (key, value) pairs of a range in key order. See `Database.items`."""
-        bounds = as_bytes(prefix), as_bytes(start), as_bytes(end or b"")
-        if self._record.needs_range(bounds):
-            self._record.add_range(bounds, await self._reader.range(*bounds))
-        return self._record.items(bounds)
+        """Return the (key, value) pairs of a range in key order. See `Database.items`.
+
+        With `limit`, changes after the last of those keys cause no conflict.
+        """
+        bounds = check_range(prefix, start, end or b"", limit, False)[:3]
+        if self._record.needs_range(bounds, limit):
+            count = self._record.to_read(limit)
+            bounds = self._record.add_range(bounds, await self._reader.range(bounds, count), count)
+        return self._record.items(bounds, limit)
 
 
 class Attempt(NamedTuple, Generic[T]):
@@ -238,7 +266,7 @@ class Attempt(NamedTuple, Generic[T]):
         """Return whether there are writes, or several reads that may be of different revisions."""
         if self.error is None and self.record.writes:
             return True
-        return not one_revision and len(self.record.compare()) > 1
+        return not one_revision and len(self.record.reads) + len(self.record.ranges) > 1
 
     def txn(self) -> tuple[list[dict[str, Any]], list[dict[str, Any]]]:
         """Return the comparisons and operations to commit. A run that raised writes nothing."""
@@ -270,7 +298,7 @@ class Retries:
         if self.conflicts > 1 or _retrying.get():  # a nested call must not wait for its caller
             return None
         contested = min(record.reads.keys() & record.writes, default=None) or next(
-            iter([*record.reads, *record.ranges]), None
+            iter([*record.reads, *(bounds[:2] for bounds in record.ranges)]), None
         )
         return _key_locks.setdefault((id(self.backend), scope, contested), KeyLock(new_lock()))
 
@@ -287,6 +315,14 @@ class Retries:
                 "changed; read fewer keys, retry later, or use a lock"
             )
         return backoff(now - self.ran_at, self.conflicts)
+
+
+def after(key: bytes) -> bytes:
+    """Return the least key above this one, or an open bound if there is none."""
+    if len(key) < MAX_KEY_BYTES:
+        return key + b"\0"
+    stem = key.rstrip(b"\xff")
+    return stem and stem[:-1] + bytes([stem[-1] + 1])
 
 
 def backoff(attempt_s: float, conflicts: int) -> float:
@@ -353,6 +389,7 @@ async def run_async(
             try:
                 attempt = Attempt(await function(t), None, t._record)
             except Exception as error:
+                pass_interrupt(error)
                 attempt = Attempt(None, error, t._record)
             attempt.record.is_closed = True
             if not attempt.is_interrupted and (
@@ -372,6 +409,7 @@ def _attempt(function: Callable[[Transaction], T], t: Transaction) -> Attempt[T]
     try:
         result = function(t)
     except Exception as error:
+        pass_interrupt(error)
         return Attempt(None, error, t._record)
     if isinstance(result, Awaitable):
         if hasattr(result, "close"):

@@ -103,7 +103,8 @@ class Helper:
             stack.callback(worker.close)
             self.runner = worker.runner
         sys.path[:] = [os.path.join(self.options.cwd, each) for each in sys.path]
-        os.chdir("/")
+        if not self.config.machines:  # they may use relative paths
+            os.chdir("/")
         joining = self.loop.create_task(cluster_to_join(self.config))
         self.loop.add_reader(self.starter, joining.cancel)  # it has given up
         try:
@@ -320,7 +321,7 @@ def main(directory: str) -> Any:
     open_log(files)
     sys.path += [each for each in options.path if each not in sys.path]
     with suppress(OSError):
-        os.chdir(options.cwd)  # until the state machines are loaded
+        os.chdir(options.cwd)
     explainers.append(inherited_limits)
     raise_file_limit()
     gc.freeze()

@@ -17,6 +17,7 @@ from dengine._core.shared.cache import ReadCache
 from dengine._core.shared.channel import Channel
 from dengine._core.shared.link import Disconnected, Link
 from dengine._core.shared.pool import Pool, start_stream
+from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._model.remote_errors import unpack_error
 from dengine._node.datadir import has_node, read_meta
 from dengine._shared.handshake import PROTOCOL, NotListening, Welcome, greet, may_be_busy
@@ -100,7 +101,7 @@ class Attachment(Pool):
         self.process = b""  # the node's process that `cache` belongs to
         self.has_connected = False
         self.links: weakref.WeakSet[Link] = weakref.WeakSet()
-        self.channels: dict[asyncio.AbstractEventLoop, Channel] = {}
+        self.channels = {}
         _attachments.add(self)
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -169,6 +170,7 @@ class Attachment(Pool):
                             time.sleep(LOCKED_DELAY_S)
                         locked, began = True, monotonic() if opening else began
             except OSError as error:
+                pass_interrupt(error)
                 raise unusable(self.directory, error) from None
             check()
             waited = monotonic() - began
@@ -205,6 +207,7 @@ class Attachment(Pool):
         try:
             helper = launch(self.directory, waited_s)
         except OSError as cause:
+            pass_interrupt(cause)
             raise unusable(self.directory, cause) from None
         with helper:
             if not helper.claimed:
@@ -285,10 +288,17 @@ class Attachment(Pool):
             found = self.channels[loop] = Channel(self, loop)
         return found
 
-    def notify(self, body: bytes) -> None:
-        super().notify(body)
-        if self.notices:  # there is no idle connection
-            self._in_loops(Channel.flush)
+    def flush_notices(self) -> None:
+        self._in_loops(Channel.flush)
+
+    async def finish_calls(self) -> None:
+        """Wait for the requests that running event loops have started. Each has a deadline."""
+        import asyncio
+
+        for loop, channel in list(self.channels.items()):
+            for id in list(channel.pending):
+                while id in channel.pending and loop.is_running():  # noqa: ASYNC110
+                    await asyncio.sleep(0.001)
 
     def _in_loops(self, method: Callable[[Channel], object]) -> None:
         for loop, channel in list(self.channels.items()):
@@ -323,7 +333,7 @@ class Attachment(Pool):
         self._in_loops(Channel.close)
         self.channels.clear()
         if was_open and wait and self.has_connected:
-            with suppress(NotListening, OSError, Disconnected, Error):
+            with ignoring(NotListening, OSError, Disconnected, Error):
                 self._leave()
 
     def _leave(self) -> None:

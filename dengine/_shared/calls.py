@@ -128,14 +128,12 @@ class SharedMachine(MachineProxy):
         def call(
             *args: Any, consistency: str | None = None, timeout: float | None = None, **named: Any
         ) -> Any:
-            if method is not None:
-                method.encode(args, named)
+            given = (args, named) if method is None else method.for_node(args, named)
             return self._calls._call(
                 "machine",
                 self._name,
                 name,
-                args,
-                named,
+                *given,
                 consistency=consistency,
                 timeout=timeout,
                 convert=None if method is None else method.result,

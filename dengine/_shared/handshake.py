@@ -17,6 +17,7 @@ import struct
 from collections.abc import Callable
 from typing import NamedTuple
 
+from dengine._model.interrupts import pass_interrupt
 from dengine._model.names import SOCKET_FILE
 from dengine._system.backend import NO_SIGNAL, PORTABLE, peer_user
 from dengine._system.unix import address_of
@@ -68,6 +69,7 @@ def greet(directory: str, handle: bytes, check: Callable[[], object]) -> Welcome
             user = peer_user(connection)
             return Welcome(connection.detach(), fds.pop(), protocol, process, description, user)
         except OSError as error:
+            pass_interrupt(error)
             if error.errno in NO_LISTENER:
                 raise NotListening from None
             if error.errno == errno.ENOTCONN or isinstance(
@@ -99,7 +101,8 @@ def receive(
     while len(data) < size:
         try:
             piece, found, _, _ = socket.recv_fds(connection, size - len(data), 1)
-        except TimeoutError:
+        except TimeoutError as error:
+            pass_interrupt(error)
             check()
             continue
         fds += found

@@ -22,6 +22,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 
+from dengine._model.interrupts import pass_interrupt
 from dengine._model.names import SOCKET_FILE, START_FILE
 from dengine._shared.handshake import WAIT_S
 from dengine._system.backend import NO_SIGNAL
@@ -178,7 +179,13 @@ def reap_if_adopted(pid: int) -> None:
 def spawn(directory: str, channel: int) -> int:
     """Run the helper without fork(), which is unsafe or slow in many applications."""
     python = interpreter()
-    path = os.pathsep.join(each for each in sys.path if isinstance(each, str))
+    # The standard library comes first, or an application's types.py would replace its module.
+    standard = (
+        os.path.dirname(os.__file__),
+        os.path.join(os.path.dirname(os.__file__), "lib-dynload"),
+    )
+    entries = [each for each in sys.path if isinstance(each, str)]
+    path = os.pathsep.join(sorted(entries, key=lambda each: each not in standard))
     try:
         return os.posix_spawn(
             python,
@@ -222,5 +229,6 @@ def exchange(
                     output += piece
                 else:
                     break
-            except TimeoutError:
+            except TimeoutError as error:
+                pass_interrupt(error)
                 check()

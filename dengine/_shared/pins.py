@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec import msgpack
 
+from dengine._core.shared.pool import Notice
 from dengine._core.store.scan import Part
 from dengine._local.ranges import Range
 from dengine._model.types import PAGE_BYTES, PAGE_ITEMS
@@ -28,6 +29,7 @@ class RemotePin:
 
     def __init__(self, calls: SharedCalls, timeout: float | None) -> None:
         self._calls, self._timeout, self._id = calls, timeout, next(_ids)
+        self._unpin = Notice(calls._attachment, msgpack.encode(("unpin", (self._id,))))
         self.revision = self._count = 0
 
     def take(self, consistency: str | None = None) -> Any:
@@ -41,12 +43,9 @@ class RemotePin:
             "pin", self._id, convert=pinned, consistency=consistency, timeout=self._timeout
         )
 
-    def __setstate__(self, state: dict[str, Any]) -> None:
-        vars(self).update(state, _id=next(_ids))  # IDs are unique only within a process
-
-    def __del__(self) -> None:
-        if self._calls._attachment.usable:  # see NodeCalls.__del__
-            self._calls._attachment.notify(msgpack.encode(("unpin", (self._id,))))
+    def __reduce__(self) -> tuple[Any, ...]:
+        state = {"revision": self.revision, "_count": self._count}
+        return RemotePin, (self._calls, self._timeout), state  # IDs are unique only in a process
 
     def __len__(self) -> int:
         return self._count

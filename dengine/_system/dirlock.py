@@ -78,8 +78,9 @@ class Lock:
         """Release the lock. Safe to call more than once."""
         _held.discard(self)
         self.files.close()
-        with contextlib.suppress(IndexError):  # empty, possibly after a concurrent call
-            os.close(self._fd.pop())
+        fds, self._fd = self._fd, []  # without a call, so that no thread or signal intervenes
+        for fd in fds:
+            os.close(fd)
 
     def _locked_error(self, fd: int) -> LockedError:
         """Return an error that identifies the holder. A pid is only valid in its own namespace.

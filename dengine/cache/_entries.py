@@ -21,6 +21,7 @@ from weakref import WeakKeyDictionary
 from dengine._digest import blake2b
 from dengine._model.arguments import Duration, seconds
 from dengine._model.codecs import Codec
+from dengine._model.interrupts import pass_interrupt
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.locks import WAITERS, is_lock_key
 from dengine._recipes.once import is_async
@@ -138,6 +139,7 @@ class Entries:
                 return default
             value = codec.loads(entry[HEADER_BYTES:])
         except Exception as error:  # usually the value's class has changed
+            pass_interrupt(error)
             log.warning("ignoring the cached value of %.200r: %s", key, error)
             return default
         deferred = self.deferred

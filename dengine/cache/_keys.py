@@ -26,6 +26,7 @@ from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any
 from uuid import UUID
 
+from dengine._model.interrupts import pass_interrupt
 from dengine.cache._entries import digest
 from dengine.errors import ArgumentError
 
@@ -73,17 +74,19 @@ class Keys:
                 return f"{prefix}({args[0]!r},)"
             elif PLAIN.issuperset(map(type, args)):
                 return f"{prefix}{args!r}"
-            return prefix + Describer().describe((args, named))
+            return prefix + Describer(self._identity).describe((args, named))
         except (TypeError, ValueError, RecursionError) as error:
+            pass_interrupt(error)
             raise ArgumentError(
                 f"cannot derive a cache key from the arguments: {error}; pass key= to memoize"
             ) from None
 
     def _examine(self, outdated: object) -> str:
         """Hash the function, on its first call and after a captured variable was assigned."""
-        self.is_unique &= not has_opaque_default(unwrap(self.function), self.store)
+        defaults = describe_defaults(unwrap(self.function), self.store) if self.is_unique else None
+        self.is_unique = defaults is not None
         describer = Describer(self._stand_in, self.store)
-        prefix = f"{self.name}#{digest(describer.captured(self.function))[:16]}"
+        prefix = f"{self.name}#{digest(describer.captured(self.function) + (defaults or ''))[:16]}"
         variables = [
             variable for name, variable in describer.variables if name not in describer.assigned
         ]  # such as a counter of its calls
@@ -95,22 +98,33 @@ class Keys:
     def _stand_in(self, value: Any) -> str:
         if self.is_unique and not self.known[0]:
             return type(value).__qualname__
+        return self._identity(value)
+
+    def _identity(self, value: Any) -> str:
         warn_unshared(self.name, type(value).__qualname__)
         return identity(value)
 
 
-def has_opaque_default(function: Any, store: object) -> bool:
-    """Return whether a default may differ between processes unseen, as a connection does."""
-    kinds: set[type] = set()
+def describe_defaults(function: Any, store: object) -> str | None:
+    """Describe the defaults that have no `__eq__` by what pickle would store.
+
+    Return None if one may differ between processes unseen, as a connection does.
+    """
+    found: list[str | None] = []
 
     def note(value: Any) -> str:
-        kinds.add(type(value))
+        if type(value) not in WITHOUT_DATA:
+            try:
+                found.append(repr([class_name(type(value)), describer._pickled(value)]))
+            except TypeError:
+                found.append(None)
         return ""
 
-    Describer(note, store).captured(
+    describer = Describer(note, store)
+    describer.captured(
         [getattr(function, name, None) for name in ("__defaults__", "__kwdefaults__")]
     )
-    return not kinds <= WITHOUT_DATA
+    return None if None in found else "".join(map(str, found))
 
 
 def identity(value: Any) -> str:
@@ -146,6 +160,7 @@ class Describer:
         try:
             text = self._contents(value)
         except Exception as error:  # a lazy proxy may raise anything
+            pass_interrupt(error)
             if not self.is_captured or isinstance(error, RecursionError):
                 raise
             text = self.stand_in(value)
@@ -234,6 +249,7 @@ class Describer:
             reducer = copyreg.dispatch_table.get(type(value))
             reduced: Any = reducer(value) if reducer else value.__reduce_ex__(4)
         except Exception as error:
+            pass_interrupt(error)
             raise TypeError(error) from None
         if isinstance(reduced, str):
             return [f"{getattr(value, '__module__', '')}.{reduced}"]
@@ -356,8 +372,8 @@ def contents(cell: CellType) -> Any:
 @lru_cache(FUNCTIONS)
 def warn_unshared(name: str, kind: str) -> None:
     log.warning(
-        "other processes cannot use the results of %s, as no cache key can be derived from "
-        "the %s that it has captured; pass key= to memoize",
+        "other processes cannot use the results of %s, as its keys depend on the identity of a %s "
+        "that it has captured or was passed; pass key= to memoize",
         name,
         kind,
     )

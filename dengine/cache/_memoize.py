@@ -25,12 +25,13 @@ from zlib import crc32
 from dengine._model.arguments import Duration
 from dengine._model.codecs import Codec, codec_of
 from dengine._recipes.blocking import resolve, run_blocking
-from dengine._recipes.once import Turn, exclusively, is_async, not_async
+from dengine._recipes.once import Turn, exclusively, is_async, is_held, not_async
 from dengine.cache._entries import LONG_KEY, Entries, deadline_after
 from dengine.cache._keys import Keys, examine_code, name_of
 from dengine.cache._layout import HEADER_BYTES, ID_BYTES
 from dengine.errors import (
     ArgumentError,
+    DecodeError,
     Error,
     FatalError,
     NoSpaceError,
@@ -45,7 +46,6 @@ PAUSE_S = 5.0  # how long a function goes without a store that did not respond
 STORE_ERRORS = UnavailableError, FatalError, NoSpaceError, TooLargeError
 MARK_BYTES = 5
 MARK = slice(HEADER_BYTES - 1 - MARK_BYTES, HEADER_BYTES - 1)  # the end of an entry's ID
-_owners: dict[int, str] = {}  # the names of this program's functions with `key=`, by their hashes
 P = ParamSpec("P")
 R = TypeVar("R")
 
@@ -59,11 +59,11 @@ class MemoizeMethod:
         """Return a decorator that caches results. Concurrent callers wait for one computation.
 
         Results are decoded to the function's annotated result type. Exceptions are not cached. If
-        the store is full or unavailable, the function runs without it.
+        a result cannot be encoded, or the store is full or unavailable, it is returned uncached.
 
         The key covers the function's name, code, defaults, captured values and arguments, unless
         you pass a function `key` that maps the arguments to a str. Most methods need that, and it
-        lets you `delete` a result. If two functions use one key, ArgumentError is raised.
+        lets you `delete` a result. A function never gets the result of another with that key.
         """
 
         def decorate(function: Callable[P, R]) -> Callable[P, R]:
@@ -161,9 +161,9 @@ class Results:
             name = name_of(function)
             code = getattr(function, "__code__", None) if name.endswith("<lambda>") else None
             self.owner = crc32(repr((name, code and examine_code(code)[0])).encode()) or 1
-            _owners[self.owner] = name
         self.codec: Codec | None = None
         self.resume_at = 0.0  # after an outage
+        self.has_warned = False  # of a result that cannot be encoded
 
     def __getstate__(self) -> dict[str, Any]:
         return vars(self) | {"codec": None, "resume_at": 0.0}
@@ -172,7 +172,7 @@ class Results:
         """Called on first use, to allow forward references."""
         codec: Codec = self.cache._codec
         if (name := self.cache._codec_name) in ("json", "msgpack"):
-            codec = codec_of(name, result_type(self.__wrapped__))
+            codec = codec_of(name, result_type(self.__wrapped__), for_display=True)
         self.codec = codec
         return codec
 
@@ -191,19 +191,9 @@ class Results:
 
     def if_own(self, key: str, entry: Any, value: Any) -> Any:
         """Return the value, unless another function stored it."""
-        if (
-            value is self
-            or (found := entry[MARK]) == (own := mark(self.owner, key))
-            or (found[:2] != own[:2])
-        ):  # from `set`, or from 0.3
+        if value is self or (found := entry[MARK]) == (own := mark(self.owner, key)):
             return value
-        for owner, name in list(_owners.items()):
-            if found == mark(owner, key):
-                raise ArgumentError(
-                    f"{name} and {name_of(self.__wrapped__)} both use the cache "
-                    f"key {key!r:.200}; give each function keys of its own"
-                )
-        return self  # the function may have been renamed
+        return self if found[:2] == own[:2] else value  # unmarked, it is from `set` or from 0.3
 
     async def set(self, key: str, payload: bytes, token: int) -> None:
         entries: Entries = copy(self.cache._entries)
@@ -237,6 +227,8 @@ class Miss:
         self.token = 0  # of the lock, once it is taken
         self.turn = Turn(self.store, self.lock_name, LOCK_TTL_S)
         self.value: Any = results
+        # A function may call another that has the same `key=`, which must not wait for its lock.
+        self.takes_lock = not (results.owner and is_held(self.store, self.lock_name))
         self.is_awaited = False  # it holds the lock, and has yet to store a result
 
     @property
@@ -245,7 +237,7 @@ class Miss:
 
     def begin(self) -> None:
         try:
-            if not self.results.is_paused():
+            if self.takes_lock and not self.results.is_paused():
                 run_blocking(self.look_again(self.turn.take()))
         except STORE_ERRORS as error:
             self.results.note(self.key, error)
@@ -268,7 +260,7 @@ class Miss:
                 await self.dismiss_waiters()
 
         try:
-            if not self.results.is_paused():
+            if self.takes_lock and not self.results.is_paused():
                 await exclusively(self.store, self.lock_name, run, LOCK_TTL_S)
         except STORE_ERRORS as error:
             if self.is_awaited:  # the function has raised it
@@ -286,10 +278,18 @@ class Miss:
 
     async def save(self, result: Any) -> None:
         codec = self.results.codec or self.results.make_codec()
-        payload = codec.encode(self.key, result)
-        self.value = codec.decode(self.key, payload)  # so that a miss returns the types of a hit
         try:
-            if not self.results.is_paused():
+            payload = codec.encode(self.key, result)
+            self.value = codec.decode(self.key, payload)  # a miss returns the types of a hit
+        except (ArgumentError, DecodeError) as error:
+            self.value = result
+            if not self.results.has_warned:
+                self.results.has_warned = True
+                name = name_of(self.results.__wrapped__)
+                log.warning("a result of %s is not cached: %s", name, error)
+            return
+        try:
+            if self.takes_lock and not self.results.is_paused():
                 await self.results.set(self.key, payload, self.token)
                 self.is_awaited = False
         except STORE_ERRORS as error:

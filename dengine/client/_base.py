@@ -24,7 +24,7 @@ from dengine._recipes import many
 from dengine._recipes.blocking import resolve
 from dengine._recipes.locks import RETRY_DELAY_S, QueuePosition, key_ahead
 from dengine._recipes.mirrors import State
-from dengine._recipes.transact import KeyValue
+from dengine._recipes.transact import Bounds, KeyValue
 from dengine._system.clock import monotonic
 from dengine._system.fork_hooks import call_after_fork
 from dengine.client import _tracing
@@ -192,7 +192,7 @@ class BaseClient(Backend):
     def _read_mirror(self, prefix: Bytes) -> Any:
         async def read() -> State:
             items, revision = await self._read_all(
-                ranges.items(_range(prefix, b"", b"", None)), None
+                ranges.items(ranges.bounds(prefix, b"", b"", None, False, None)), None
             )
             return State(dict(items), revision)
 
@@ -222,16 +222,16 @@ class BaseClient(Backend):
                 return await resolve(
                     self._request_for_lease(leases.lock_position(key, token), seconds)
                 )
-            waiters, revision = await self._read_entries(prefix, b"", b"", seconds)
+            waiters, revision = await self._read_entries((prefix, b"", b""), None, seconds)
             return QueuePosition(key_ahead(waiters, key, token), revision)
 
         return self._run(read(min(timeout, self._timeout)))
 
     async def _read_entries(
-        self, prefix: bytes, start: bytes, end: bytes, timeout: float | None
+        self, bounds: Bounds, limit: int | None, timeout: float | None
     ) -> tuple[list[KeyValue], int]:
         return await self._read_all(
-            ranges.entries(_range(prefix, start, end, "linearizable")), timeout
+            ranges.entries(ranges.bounds(*bounds, limit, False, "linearizable")), timeout
         )
 
 
@@ -248,9 +248,9 @@ class ClientReader:
 
         return self._client._run(read())
 
-    def range(self, prefix: bytes, start: bytes, end: bytes) -> Any:
+    def range(self, bounds: Bounds, limit: int | None) -> Any:
         async def read() -> list[KeyValue]:
-            return (await self._client._read_entries(prefix, start, end, self._timeout))[0]
+            return (await self._client._read_entries(bounds, limit, self._timeout))[0]
 
         return self._client._run(read())
 
@@ -258,12 +258,6 @@ class ClientReader:
 def _bounds(of: RangeArguments, consistency: Consistency | None) -> ranges.Bounds:
     check_consistency(consistency)
     return ranges.Bounds(*of, consistency)
-
-
-def _range(
-    prefix: Bytes, start: bytes, end: bytes, consistency: Consistency | None
-) -> ranges.Bounds:
-    return ranges.bounds(prefix, start, end, None, False, consistency)
 
 
 class BaseClientWatch(ABC):

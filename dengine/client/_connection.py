@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import socket
 import sys
+import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from errno import ENOTCONN
@@ -16,6 +17,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import httptools
 
+from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._system import stdio
 from dengine._system.clock import monotonic
 from dengine._system.unix import address_of
@@ -111,6 +113,7 @@ class Connection:
             stdio.hold()
             sock = self.sock = socket.socket(family, socket.SOCK_STREAM)
         except OSError as error:  # no IPv6 here, or too many open files
+            pass_interrupt(error)
             raise TransportError(error.strerror or str(error)) from None
         self.fd = sock.fileno()
         try:
@@ -123,6 +126,7 @@ class Connection:
                 connect_tcp(sock, address)
         except BaseException as error:
             sock.close()
+            pass_interrupt(error)
             if isinstance(error, OSError):
                 raise TransportError(reason(error)) from None
             raise
@@ -166,6 +170,7 @@ class Connection:
             except BlockingIOError:  # still connecting, or the send buffer is full
                 pass
             except OSError as error:
+                pass_interrupt(error)
                 if not self.sent or getattr(error, "unread", False):
                     raise self.transport_error(error.strerror, error) from None
                 broken = error  # the server may have responded early and closed
@@ -244,6 +249,7 @@ class Connection:
                 raise self.transport_error(broken.strerror) from None
             return False
         except OSError as error:
+            pass_interrupt(error)
             raise self.transport_error(error.strerror, error) from None
         self.last_activity = monotonic()
         if not data:
@@ -258,7 +264,7 @@ class Connection:
             self.parser.feed_data(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
             if isinstance(error, httptools.HttpParserCallbackError) and error.__context__:
-                raise error.__context__ from None  # raised by a signal handler, as on Ctrl-C
+                raise error.__context__ from None  # raised by a callback or a signal handler
             if RAFT in data:
                 raise WrongPort from None
             raise self.transport_error("the response is not HTTP") from None
@@ -270,6 +276,10 @@ class Connection:
         )
 
     # -------------------------------------------------------------------------- httptools callbacks
+    def on_message_begin(self) -> None:
+        if self.complete:
+            raise self.transport_error("the server sent two responses to one request")
+
     def on_header(self, name: bytes, value: bytes) -> None:
         self.headers[name.lower()] = value.decode("latin-1")
 
@@ -288,7 +298,7 @@ class Connection:
     def abort(self) -> None:
         """Reset the connection, so that the kernel discards whatever it has not delivered."""
         if self.process == os.getpid():  # after a fork, the parent still uses the socket
-            with suppress(OSError):
+            with ignoring(OSError):
                 self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, NO_LINGER)
         self.sock.close()
         self.clear()
@@ -302,7 +312,7 @@ class Connection:
 
 def connect_tcp(sock: socket.socket, address: tuple[Any, ...]) -> None:
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    with suppress(OSError):  # not every kernel has it
+    with ignoring(OSError):  # not every kernel has it
         if hasattr(socket, "TCP_USER_TIMEOUT"):
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS)
         elif option := {"win32": TCP_MAXRT, "darwin": TCP_RXT_CONNDROPTIME}.get(sys.platform):
@@ -336,6 +346,9 @@ class ResponseStream:
     def __init__(self, pool: Pool, connection: Connection) -> None:
         self.pool = pool
         self.connection: Connection | None = connection
+        # Unlike `__del__`, which would swallow Ctrl-C, this runs only for an abandoned stream.
+        self.finalizer = weakref.finalize(self, pool.abort, connection)
+        self.finalizer.atexit = False
 
     def read_chunk(self) -> bytes | None:
         """Return the next chunk: None if there is none yet, b"" at the end."""
@@ -345,8 +358,9 @@ class ResponseStream:
             raise ForkedError("this response belongs to the parent process; repeat the request")
         part = self.connection.read_chunk()
         if part == b"":
-            self.pool.release(self.connection)
-            self.connection = None
+            connection, self.connection = self.connection, None
+            self.finalizer.detach()
+            self.pool.release(connection)
         return part
 
     def fileno(self) -> int:
@@ -356,16 +370,12 @@ class ResponseStream:
     def wake(self) -> None:
         """Shut the socket down to wake another thread that is waiting on it."""
         if self.connection is not None:
-            with suppress(OSError):  # it is no longer connected
+            with ignoring(OSError):  # it is no longer connected
                 self.connection.sock.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
-        connection, self.connection = self.connection, None
-        if connection is not None:
-            self.pool.abort(connection)
-
-    def __del__(self) -> None:
-        self.close()
+        self.connection = None
+        self.finalizer()
 
 
 class Lookup:
@@ -384,6 +394,7 @@ class Lookup:
             self.done, self.notify = (end.detach() for end in socket.socketpair())
             threading.Thread(target=self.resolve, name="dengine-name", daemon=True).start()
         except (OSError, RuntimeError) as error:  # too many files or threads
+            pass_interrupt(error)
             raise TransportError(f"cannot start resolving {host}: {reason(error)}") from None
 
     def __del__(self) -> None:
@@ -399,6 +410,7 @@ class Lookup:
         try:
             return socket.dup(self.done)
         except OSError as error:
+            pass_interrupt(error)
             raise TransportError(f"cannot resolve {self.host}: {reason(error)}") from None
 
     def resolve(self) -> None:

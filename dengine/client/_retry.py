@@ -20,6 +20,7 @@ from collections.abc import Collection, Generator, Sequence
 from typing import Generic, TypeVar
 
 from dengine import errors
+from dengine._model.interrupts import pass_interrupt
 from dengine._model.outcomes import OUTCOMES, Action, Data, OutcomeSpec
 from dengine._system.clock import monotonic
 from dengine.client._commands.kv import Request
@@ -368,6 +369,7 @@ def decode(request: Request[T], response: Response) -> T:
     except errors.Error:
         raise
     except MALFORMED as error:
+        pass_interrupt(error)
         row = OUTCOMES["OUTCOME_UNKNOWN" if request.write else "NO_LEADER"]
         raise error_of(
             row, row.message("the response is malformed", "check the proxies in front of the nodes")

@@ -10,6 +10,7 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
+from dengine._model.interrupts import pass_interrupt
 from dengine._system.clock import monotonic
 from dengine.client._commands.kv import Request
 from dengine.client._connection import CHUNK_BYTES, Connection, Response
@@ -68,7 +69,11 @@ class FirstAttempt:
         self.started = monotonic()
         try:
             self.sent = connection.sock.send(data)
-        except OSError:  # the retry loop will get the same error
+        except BlockingIOError:
+            return False
+        except OSError as error:  # it may have gone out, so the retry loop starts afresh
+            pass_interrupt(error)
+            self.abort()
             return False
         return self.sent == len(data)
 
@@ -78,7 +83,8 @@ class FirstAttempt:
         assert connection is not None
         try:
             data = self.received = connection.sock.recv(CHUNK_BYTES)
-        except OSError:  # the retry loop will find the connection closed
+        except OSError as error:  # the retry loop will find the connection closed
+            pass_interrupt(error)
             return None
         if head := KEY_HEAD.match(data):
             missing, tag, revision, kind, length = head.groups()

@@ -85,6 +85,7 @@ class Client(BaseClient, Database):
     def close(self) -> None:
         """Close idle connections now, and the others when their calls end."""
         self._close()
+        self._renewer.join()
 
     # ------------------------------------------------ methods that also accept the spellings of 0.1
     def put(

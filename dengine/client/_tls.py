@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import socket
 import ssl
-from contextlib import suppress
 
+from dengine._model.interrupts import ignoring
 from dengine._system.tls_errors import explain_tls_error
 
 CHUNK_BYTES = 1 << 16  # bytes to encrypt or read at a time
@@ -53,7 +53,7 @@ class TlsSocket:
                 self.reads = True
                 self.fill()
             except ssl.SSLError as error:
-                with suppress(OSError):
+                with ignoring(OSError):
                     self.flush()  # sends the alert to the server
                 raise HandshakeError(0, explain_tls_error(error)) from None
             else:

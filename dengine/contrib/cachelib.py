@@ -16,6 +16,7 @@ from cachelib.serializers import BaseSerializer
 
 from dengine._connect import Url
 from dengine._model.codecs import Codec
+from dengine._model.interrupts import pass_interrupt
 from dengine.cache import MAX_BYTES
 from dengine.contrib._backend import warn_once
 from dengine.contrib._cache import CacheBackend, FrameworkCache
@@ -73,6 +74,7 @@ class DengineCache(CacheBackend, BaseCache):
         try:
             return self._dumps(value)
         except Exception as error:
+            pass_interrupt(error)
             self._call(FrameworkCache.reject, key, error)
             return None
 

@@ -39,6 +39,7 @@ from huey.storage import BaseStorage
 
 from dengine._connect import Url
 from dengine._model.arguments import MAX_KEYS, as_bytes
+from dengine._model.interrupts import ignoring
 from dengine._recipes.leases import Lease
 from dengine.contrib._backend import Backend, segment, sortable
 from dengine.errors import (
@@ -174,7 +175,7 @@ class DengineStorage(Backend, BaseStorage):
             and (left := end - time.monotonic()) > 0
         ):
             with (
-                suppress(TimeoutError, CompactedError),
+                ignoring(TimeoutError, CompactedError),
                 self.store.watch(prefix=self._queue, since=page.revision, timeout=left) as watch,
             ):
                 next(watch, None)
@@ -384,7 +385,7 @@ class DengineStorage(Backend, BaseStorage):
             if (left := end - time.monotonic()) <= 0:
                 return False
             with (
-                suppress(TimeoutError, CompactedError),
+                ignoring(TimeoutError, CompactedError),
                 self.store.watch(self._data + as_bytes(key), timeout=min(left, 60)) as watch,
             ):
                 if not self.has_data_for_key(key):  # it may have arrived before the watch began

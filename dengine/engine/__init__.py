@@ -242,11 +242,18 @@ class Engine(EngineBase, BaseEngine):
                 listener.push(None)
 
     async def close(self) -> None:
-        """Sync pending writes and stop the node. Idempotent, and implied by garbage collection."""
-        self._disable()
-        if self._runner is not None:
-            self._runner.close()
-        await self._engine_thread.close()
+        """Finish and sync the writes that were started, and stop the node.
+
+        Each write keeps its timeout. Idempotent, and implied by garbage collection.
+        """
+        try:
+            if self._runner is not None and self.is_open:
+                await self._runner.finish_calls(self.config.http.request_timeout_ms / 1000)
+        finally:
+            self._disable()
+            if self._runner is not None:
+                self._runner.close()
+            await self._engine_thread.close()
 
     def __repr__(self) -> str:
         if not hasattr(self, "config"):  # __init__ rejected its arguments

@@ -55,7 +55,10 @@ class SharedEngine(NodeCalls, calls.EngineCalls, BaseEngine):
 
     async def close(self) -> None:
         self._attachment.closed = CLOSED
-        await to_thread(self._attachment.close)
+        try:
+            await self._attachment.finish_calls()
+        finally:
+            await to_thread(self._attachment.close)
 
     def __repr__(self) -> str:
         state = (

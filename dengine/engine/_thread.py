@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import uvloop
 
+from dengine._core.node import status
 from dengine._node import ports
 from dengine._node.join import cluster_to_join
 from dengine._node.node import Machines, Node
@@ -170,6 +171,8 @@ class EngineThread:
         _resolve(self._ready, None)
         if not self.closed:  # a stop requested before the loop was known did not set the event
             await self._stop.wait()
+        while status.has_writes(node.driver):  # noqa: ASYNC110 - each has a deadline
+            await asyncio.sleep(0.001)
 
     async def _open(self) -> Node:
         """Create the node, after waiting for the cluster to join and for the directory's lock."""

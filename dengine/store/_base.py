@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import time
 from abc import abstractmethod
 from collections.abc import (
     Callable,
@@ -29,6 +30,7 @@ from dengine._recipes.blocking import run_blocking
 from dengine._recipes.leases import Renewer
 from dengine._recipes.locks import WAITERS, is_lock_key
 from dengine._recipes.mirrors import State
+from dengine._recipes.transact import backoff
 from dengine.errors import (
     BatchFullError,
     ConflictError,
@@ -169,9 +171,13 @@ class BaseStore(Database, CoreBackend, MutableMapping[Any, bytes]):
 
     def popitem(self) -> tuple[bytes, bytes]:
         """Delete the first key and return it with its value. Raise KeyError if there is none."""
+        conflicts, began = 0, time.monotonic()
         while key := next(filterfalse(self._is_lock, self), None):
             if (value := self.pop(key, None)) is not None:
                 return key, value
+            conflicts += 1
+            time.sleep(backoff(time.monotonic() - began, conflicts))
+            began = time.monotonic()
         raise KeyError("the store is empty" + (" except for the keys of locks" if self else ""))
 
     def setdefault(self, key: Bytes, default: Bytes = b"") -> bytes:

@@ -68,6 +68,7 @@ class SharedStore(NodeCalls, calls.StoreCalls, BaseStore):
 
     def close(self) -> None:
         self._attachment.close()
+        self._renewer.join()
 
 
 Store.register(SharedStore)

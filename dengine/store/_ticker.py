@@ -5,6 +5,8 @@ from __future__ import annotations
 import logging
 import threading
 import weakref
+from contextlib import suppress
+from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING
 
 from dengine._core.calls.leases import is_expiring
@@ -23,7 +25,7 @@ class Ticker:
 
     def __init__(self, store: LocalStore, downtime: Downtime) -> None:
         """Raise RuntimeError if the thread cannot be started."""
-        self._stop = threading.Event()
+        self._stop: SimpleQueue[None] = SimpleQueue()  # Ctrl-C can leave an Event locked
         self._thread = threading.Thread(
             target=_run,
             name="dengine-time",
@@ -34,17 +36,19 @@ class Ticker:
 
     def end(self) -> None:
         """Stop the thread and wait for it to exit."""
-        self._stop.set()
+        self._stop.put(None)
         if self._thread is not threading.current_thread():  # it may have dropped the last reference
             self._thread.join()
 
 
-def _run(reference: weakref.ref[LocalStore], downtime: Downtime, stop: threading.Event) -> None:
+def _run(reference: weakref.ref[LocalStore], downtime: Downtime, stop: SimpleQueue[None]) -> None:
     pause = TICK_S
-    while not stop.wait(pause):
+    while True:
+        with suppress(Empty):
+            return stop.get(timeout=pause)
         store = reference()
         if store is None or not store._tick():
-            return
+            return None
         downtime.update(store._driver)
         pause = BACKLOG_TICK_S if is_expiring(store) else TICK_S
         del store

@@ -194,36 +194,37 @@ class Store(LocalStore, BaseStore):
 
     def _start_ticking(self) -> None:
         """Start the thread that expires keys and leases. Called by the core."""
-        self._ticking = True
-        self._ticker = start_ticker(self, self._directory.downtime)
-        self._ticking = self._ticker is not None
+        self._ticking, ticker = True, None
+        try:
+            self._ticker = ticker = start_ticker(self, self._directory.downtime)
+        finally:
+            self._ticking = ticker is not None
 
     def close(self) -> None:
         """Sync pending writes and close the store. Idempotent."""
         self._leave_parent()
         if self._closed:
             return
-        self._closed = True
         try:
-            self._stop_using_node()
-        except KeyboardInterrupt:  # no later call would sync or unlock the directory
-            self._stop_using_node()
+            self._closed = True
+            self._shut_down()
+        except BaseException:  # after Ctrl-C, no later call would sync or unlock the directory
+            with contextlib.suppress(Error):
+                self._shut_down()
+            self._directory.close()
             raise
-        finally:
-            try:
-                control.close(self._driver)
-                self._directory.downtime.update(self._driver)
-            finally:
-                self._directory.close()
         self._renewer.join()
 
-    def _stop_using_node(self) -> None:
+    def _shut_down(self) -> None:
         self._disable()
         _open.discard(self)
         if self._ticker is not None:
             self._ticker.end()
         if self._runner is not None:
             self._runner.close()
+        control.close(self._driver)
+        self._directory.downtime.update(self._driver)
+        self._directory.close()
 
     def _leave_parent(self) -> None:
         if self._process == os.getpid():

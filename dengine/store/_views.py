@@ -1,18 +1,19 @@
 """The views that `keys`, `values` and `items` of a Store return.
 
-Each is both an iterator and a view of one revision. `next()` and `for` consume it; `in` and `len()`
-cover the whole range and consume nothing.
+Each is both an iterator and a view of one revision. `next()` and `for` consume it; `in`, `len()`
+and the set operators cover the whole range and consume nothing.
 """
 
 from __future__ import annotations
 
-from collections.abc import ItemsView, Iterator, KeysView, ValuesView
+from collections.abc import ItemsView, Iterable, Iterator, KeysView, ValuesView
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from dengine._core.calls.store import as_bytes
 from dengine._core.store.scan import Part
 from dengine._local.ranges import Range
 from dengine._recipes.interfaces import RangeIterator
+from dengine._recipes.sets import TextSet
 
 if TYPE_CHECKING:
     from dengine._core.store.batch import _Bytes as Bytes
@@ -71,6 +72,9 @@ class View(RangeIterator[T]):
     def __len__(self) -> int:
         return 0 if self._range is None else len(self._range)
 
+    def _members(self) -> Iterable[T]:
+        return () if self._range is None else self._range.scan(self._part)
+
     def close(self) -> None:
         self._iterator.close()
         self._range = None
@@ -79,7 +83,7 @@ class View(RangeIterator[T]):
         return f"<{len(self)} {self._noun} of a store>"
 
 
-class Keys(View[bytes], KeysView[Bytes]):
+class Keys(View[bytes], TextSet[Any], KeysView[Bytes]):
     """The keys of a range."""
 
     __slots__ = ("_iterator", "_range")
@@ -99,7 +103,7 @@ class Values(View[bytes], ValuesView[bytes]):
         return self._range is not None and as_bytes(value) in self._range.scan(Part.VALUES)
 
 
-class Items(View[tuple[bytes, bytes]], ItemsView[Bytes, bytes]):
+class Items(View[tuple[bytes, bytes]], TextSet[Any], ItemsView[Bytes, bytes]):
     """The (key, value) pairs of a range."""
 
     __slots__ = ("_iterator", "_range")

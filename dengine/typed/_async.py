@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
 
@@ -11,13 +12,14 @@ from dengine._model.arguments import Duration, Fence, LeaseOrId, pairs_of
 from dengine._model.codecs import decode_error
 from dengine._model.types import public
 from dengine._recipes.interfaces import AsyncRangeIterator, AsyncWatch
-from dengine.errors import ArgumentError
+from dengine.errors import ArgumentError, ConflictError
 from dengine.typed._base import (
     NO_DEFAULT,
     AsyncTransactionBase,
     AsyncTypedBase,
     TypedEvent,
     View,
+    allows_none,
     key_error,
 )
 
@@ -107,7 +109,8 @@ class AsyncTyped(AsyncTypedBase[T]):
 
         async def change(t: AsyncTypedTransaction[T]) -> T:
             new = function(old := await read(t))
-            if new is None and self._encode(key, old) != self._encode(key, await read(t)):
+            is_suspect = new is None and old and not allows_none(self._arguments[1])
+            if is_suspect and self._encode(key, old) != self._encode(key, await read(t)):
                 raise ArgumentError(
                     "the function changed its argument but returned None, so nothing was "
                     "written; return the new value"
@@ -210,17 +213,12 @@ class AsyncTyped(AsyncTypedBase[T]):
 
     async def popitem(self) -> tuple[str, T]:
         """Delete the first key and return it with its value. Raise KeyError if there is none."""
-        missing = object()
-        tried: list[str] = []
         while True:
-            before, tried = tried, []
-            async for key in self.keys():
-                value: Any = await self.pop(key, missing)
-                if value is not missing:
-                    return key, value
-                tried.append(key)
-            if tried == before:  # otherwise others took those keys, and may have added more
-                raise KeyError("the view is empty")
+            with suppress(ConflictError):  # other callers were faster for a whole minute
+                item: tuple[str, T] = await self.transact(
+                    lambda t: self._store._run(t._pop_first())
+                )
+                return item
 
     async def setdefault(self, key: str, default: T) -> T:
         """Return the key's value, after atomically setting it to `default` if it has none."""

@@ -9,7 +9,8 @@ from collections.abc import Callable, Iterable, Iterator, KeysView, MutableMappi
 from functools import partial
 from itertools import chain, compress, filterfalse, islice, repeat
 from operator import length_hint
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+from types import NoneType
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, get_args
 
 from dengine._model.arguments import check_key_list
 from dengine._model.codecs import CodecName, checked_codec
@@ -295,6 +296,19 @@ class TransactionView(Generic[T]):
     def __init__(self, view: View[T], transaction: Any) -> None:
         self._view, self._transaction = view, transaction
 
+    async def _rows(self, prefix: str, start: str, end: str | None, limit: int | None) -> list[Any]:
+        """Return the stored pairs of a range, without the keys of locks."""
+        read = partial(self._transaction.items, **self._view._range(prefix, start, end))
+        found = read(limit=limit)
+        rows = await (resolve(found) if limit is None else fill_up(found, read, limit))
+        return [*filterfalse(is_lock_row, rows)][:limit]
+
+    async def _pop_first(self) -> tuple[str, T]:
+        for row in await self._rows("", "", None, 1):
+            del self._transaction[row[0]]
+            return self._view._item(row)
+        raise KeyError("the view is empty")
+
 
 class TransactionBase(TransactionView[T]):
     """The operators and ranges of TypedTransaction."""
@@ -303,11 +317,10 @@ class TransactionBase(TransactionView[T]):
         get: Any
 
     def items(
-        self, prefix: str = "", start: str = "", *, end: str | None = None
+        self, prefix: str = "", start: str = "", *, end: str | None = None, limit: int | None = None
     ) -> Iterator[tuple[str, T]]:
-        """Return the (key, value) pairs of a range in key order."""
-        found = self._transaction.items(**self._view._range(prefix, start, end))
-        return map(self._view._item, (item for item in found if not is_lock(item[0])))
+        """Return the (key, value) pairs of a range in key order. See `Transaction.items`."""
+        return map(self._view._item, run_blocking(self._rows(prefix, start, end, limit)))
 
     def __getitem__(self, key: str) -> T:
         if key not in self:
@@ -323,11 +336,15 @@ class AsyncTransactionBase(TransactionView[T]):
     """The ranges of AsyncTypedTransaction."""
 
     async def items(
-        self, prefix: str = "", start: str = "", *, end: str | None = None
+        self, prefix: str = "", start: str = "", *, end: str | None = None, limit: int | None = None
     ) -> list[tuple[str, T]]:
-        """Return the (key, value) pairs of a range in key order."""
-        found = await self._transaction.items(**self._view._range(prefix, start, end))
-        return [self._view._item(item) for item in found if not is_lock(item[0])]
+        """Return the (key, value) pairs of a range in key order. See `Transaction.items`."""
+        return [*map(self._view._item, await self._rows(prefix, start, end, limit))]
+
+
+def allows_none(kind: Any) -> bool:
+    """Return whether a type names None as a value, which `Any` does not."""
+    return NoneType in get_args(kind)
 
 
 def key_error(key: object) -> TypeError:

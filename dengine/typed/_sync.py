@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
 
@@ -10,13 +11,14 @@ from dengine._model.arguments import Duration, Fence, LeaseOrId, pairs_of
 from dengine._model.codecs import decode_error
 from dengine._model.types import public
 from dengine._recipes.interfaces import RangeIterator, Watch
-from dengine.errors import ArgumentError
+from dengine.errors import ArgumentError, ConflictError
 from dengine.typed._base import (
     NO_DEFAULT,
     TransactionBase,
     TypedBase,
     TypedEvent,
     View,
+    allows_none,
     key_error,
 )
 
@@ -104,7 +106,8 @@ class Typed(TypedBase[T]):
 
         def change(t: TypedTransaction[T]) -> T:
             new = function(old := read(t))
-            if new is None and self._encode(key, old) != self._encode(key, read(t)):
+            is_suspect = new is None and old and not allows_none(self._arguments[1])
+            if is_suspect and self._encode(key, old) != self._encode(key, read(t)):
                 raise ArgumentError(
                     "the function changed its argument but returned None, so nothing was "
                     "written; return the new value"
@@ -207,17 +210,10 @@ class Typed(TypedBase[T]):
 
     def popitem(self) -> tuple[str, T]:
         """Delete the first key and return it with its value. Raise KeyError if there is none."""
-        missing = object()
-        tried: list[str] = []
         while True:
-            before, tried = tried, []
-            for key in self.keys():
-                value: Any = self.pop(key, missing)
-                if value is not missing:
-                    return key, value
-                tried.append(key)
-            if tried == before:  # otherwise others took those keys, and may have added more
-                raise KeyError("the view is empty")
+            with suppress(ConflictError):  # other callers were faster for a whole minute
+                item: tuple[str, T] = self.transact(lambda t: self._store._run(t._pop_first()))
+                return item
 
     def setdefault(self, key: str, default: T) -> T:
         """Return the key's value, after atomically setting it to `default` if it has none."""

@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 
+import numpy
 import pytest
 
 import dengine
@@ -131,13 +132,13 @@ def test_popitem_does_not_call_a_busy_queue_empty(db, typed):
     queue = db.typed() if typed else db
     db["a"] = "1"
 
-    def pop_after_another_worker(*args):
-        del queue.pop
+    def write_after_another_worker(*args, **named):
+        delattr(db, write)
         db["b"] = "2"
         del db["a"]
-        return queue.pop(*args)
+        return getattr(db, write)(*args, **named)
 
-    queue.pop = pop_after_another_worker
+    setattr(db, write := "txn" if typed else "delete", write_after_another_worker)
     assert queue.popitem() in [(b"b", b"2"), ("b", 2)]
 
 
@@ -153,3 +154,37 @@ def test_in_does_not_consume_a_typed_range(db):
     ):
         assert [each in found for each in (c, None, b, a)] == [False, False, True, True]
         assert (list(found), a in found) == ([a, b], True)
+
+
+@pytest.mark.parametrize("db", ["Store", "Store-shared"], indirect=True)
+def test_set_operators_agree_with_in(db):
+    db.update(a="1", b="2", old="3")
+    with db.mirror() as mirror:
+        for view in (db.keys(), mirror.keys()):
+            list(view)
+            files = {"a", b"b", "new"}
+            assert (files - view, view - files, view & files) == ({"new"}, {b"old"}, {"a", b"b"})
+            assert (view | files, view ^ files) == ({b"a", b"b", b"old", "new"}, {b"old", "new"})
+            assert view == {"a", "b", "old"} == view == db.keys() >= {"a"}
+            assert not view.isdisjoint(files)
+        assert db.items() - {("a", "1"), ("b", "1")} == {(b"b", b"2"), (b"old", b"3")}
+
+
+def test_a_limit_may_be_any_integer(db):
+    db.put("a", "1")
+    assert db.count(limit=numpy.int64(1)) == len(db.scan(limit=numpy.int64(1)).items) == 1
+
+
+@pytest.mark.parametrize("db", BLOCKING, indirect=True)
+@pytest.mark.parametrize("last", ["c", "c" * 4094])
+def test_a_limited_range_of_a_transaction_ignores_later_keys(db, last):
+    def claim(t):
+        del t["q/a"]
+        runs.append([key for key, _ in t.items("q/", limit=1)])
+        db.put(next(intruders), "")
+
+    for key in ("a", last, "x"):
+        db.put(f"q/{key}", "")
+    runs, intruders = [], iter(["q/b", "q/y"])
+    db.transact(claim)
+    assert runs == [[f"q/{last}".encode()], [b"q/b"]]

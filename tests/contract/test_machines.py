@@ -76,8 +76,7 @@ def test_unknown_field_of_an_argument_is_rejected(db, account):
         db.machine("bank", Bank).pay(account, Discounted(Decimal(1), DAY))
 
 
-def test_an_untyped_argument_arrives_as_it_was_or_is_rejected(db):
+def test_an_untyped_argument_arrives_as_plain_data(db):
     bank = db.machine("bank", Bank)
     assert bank.show({1: (2.5, None)}) == "{1: [2.5, None]}"
-    with pytest.raises(errors.RequestError, match="`Decimal` would be read as `str`"):
-        bank.show({"ann": Decimal("9.50")})
+    assert bank.show({"ann": Decimal("9.50")}) == "{'ann': '9.50'}"

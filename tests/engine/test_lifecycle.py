@@ -485,3 +485,17 @@ async def main():
 uvloop.run(main())
 """
     assert finish(child(program, tmp_path))[:2] == (0, "Too many open files\n")
+
+
+@pytest.mark.parametrize("shared", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_close_finishes_the_writes_that_were_started(tmp_path: Path, shared: bool) -> None:
+    async def main() -> None:
+        async with Engine.open(tmp_path / "n", shared=shared) as e:
+            mirror = await e.mirror().__aenter__()
+            puts = [e.put(str(n), "v") for n in range(2000)]
+        assert sorted(await asyncio.gather(*puts)) == [*range(1, 2001)]
+        with pytest.raises(ClosedError):
+            await mirror.wait(3000)
+        await mirror.aclose()
+
+    run(main())

@@ -3,7 +3,7 @@
     python -m tests.mutants.plant TREE
 
 The shipped code contains no mutants. They are patches: `patches/PACKAGE/MODULE.diff` for a module
-of the core, and `patches/_PACKAGE/MODULE.diff` for a Python module of `dengine/_PACKAGE`. Each hunk
+of the core, and the same for a Python module of `dengine/_PACKAGE` or `dengine/client`. Each hunk
 begins with a line `@@`. Its lines begin with a space, a minus or a plus, as in a diff, and there
 are no line numbers. A hunk must match exactly once; comments are ignored. A mutant is active only
 where `MUTANT(n)` is true: see mutant.h.
@@ -55,7 +55,8 @@ def module_of(patch: Path) -> Path:
 
 
 def is_python(patch: Path) -> bool:
-    return patch.is_relative_to(PATCHES) and patch.relative_to(PATCHES).parts[0].startswith("_")
+    package = patch.relative_to(PATCHES).parts[0] if patch.is_relative_to(PATCHES) else ""
+    return package.startswith("_") or package == "client"
 
 
 def code(lines: list[str], marker: int = 0) -> list[str]:

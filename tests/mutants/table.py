@@ -1280,4 +1280,19 @@ MUTANTS = {
         "Watches",
         ("tests/etcd/test_resuming.py::test_only_watches_that_missed_nothing_survive_restarts",),
     ),
+    600: Mutant(
+        "a command gets the unset fields of a model as None",
+        "State machines",
+        ("tests/machines/test_models.py::test_a_partial_update_erases_nothing",),
+    ),
+    601: Mutant(
+        "unset fields are omitted although a union needs them",
+        "State machines",
+        ("tests/machines/test_models.py::test_unset_fields_stay_if_a_union_needs_them",),
+    ),
+    602: Mutant(
+        "a client sends a request again on a connection after an interrupted send",
+        "Clients",
+        ("tests/contract/test_interrupts.py::test_every_point_of_a_call",),
+    ),
 }

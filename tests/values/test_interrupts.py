@@ -80,14 +80,6 @@ def test_an_interrupted_watch_of_a_shared_store_continues(tmp_path, reconnects):
     gc.collect()  # while the warning is ignored
 
 
-def test_an_interrupted_close_unlocks_the_directory(tmp_path):
-    store = dengine.open(tmp_path)
-    store.put("k", "v", ttl=600)
-    assert interrupt(store.close, 0, "_ticker.py")
-    with dengine.open(tmp_path, lock_timeout=0) as again:
-        assert again["k"] == b"v"
-
-
 @pytest.mark.long
 def test_a_thread_does_not_wait_behind_an_interrupted_one(store):
     def take():

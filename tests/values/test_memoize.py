@@ -302,13 +302,16 @@ with dengine.open("data") as store:
     ] == ["ran True A", "ran True a", "ran True B", "A"]
 
 
-def test_two_functions_cannot_use_one_key(store):
+def test_two_functions_with_one_key_get_their_own_results(store):
     cache = dengine.Cache(store)
     lower, upper = map(cache.memoize(key=str), (str.lower, str.upper))
     cache.set("Primed", "by hand")
     assert (lower("Ab"), cache.get("Ab"), upper("Primed")) == ("ab", "ab", "by hand")
-    with pytest.raises(errors.ArgumentError, match=r"lower and .*upper both use the cache key"):
-        upper("Ab")
+    assert (upper("Ab"), lower("Ab"), cache.memoize(key=str)(lambda t: upper(t) * 2)("c")) == (
+        "AB",
+        "ab",
+        "CC",
+    )
     assert (cache.delete("Ab"), upper("Ab")) == (True, "AB")
 
 

@@ -1,12 +1,10 @@
-"""What is read is what was written, or the write is refused with a codec that can store it."""
+"""msgspec and pydantic convert values, and a write is refused only if it would destroy one."""
 
-import re
-from collections import OrderedDict, deque
+from collections import OrderedDict
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime
-from decimal import Decimal
 from math import inf, isnan, nan
-from typing import Any
+from typing import Annotated, Any
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
@@ -20,7 +18,6 @@ from hypothesis import strategies as st
 import dengine
 from dengine import errors
 from tests.values.strategies import (
-    SIMILAR,
     Color,
     Data,
     Model,
@@ -62,6 +59,16 @@ class Login(pydantic.BaseModel):
     password: pydantic.SecretStr
 
 
+class Measurement(pydantic.BaseModel):
+    value: Any = None
+    error: float | None = None
+
+
+class Draft(pydantic.BaseModel):
+    notes: str = pydantic.Field("", exclude=True)
+    card: Annotated[str, pydantic.PlainSerializer(lambda text: "x" * len(text))] = ""
+
+
 class TwoArguments(Exception):
     def __init__(self, first, second):
         super().__init__(first)
@@ -91,21 +98,14 @@ def test_a_value_of_the_declared_type_comes_back(store, codec, containers, scala
     assert repr(stored(store, kind, value, codec)) == repr(value)
 
 
-@codecs
 @quickly
 @given(
     containers=nestings,
-    kind=st.sampled_from([str, bytes, int, float, float | None]),
-    value=st.sampled_from(SIMILAR),
+    pair=st.sampled_from([(str, b"Rex"), (Any, bytearray(b"1")), (bytes, "MQ==")]),
 )
-@pytest.mark.long
-def test_any_value_comes_back_equal_or_names_a_codec(store, codec, containers, kind, value):
-    kind, value = nest(containers, kind, value)
-    try:
-        read = stored(store, kind, value, codec)
-    except errors.ArgumentError as error:
-        read = stored(store, kind, value, re.search(r"codec='(\w+)'", str(error))[1])
-    assert read == value
+def test_json_never_turns_bytes_into_other_text(store, containers, pair):
+    with pytest.raises(errors.ArgumentError, match="would be read as"):
+        stored(store, *nest(containers, *pair), "json")
 
 
 @codecs
@@ -114,31 +114,26 @@ def test_any_value_comes_back_equal_or_names_a_codec(store, codec, containers, k
     [
         (Pet, Pet(1, b"Rex")),
         (set[Pet], {Pet(1, b"Rex")}),
-        (Pet, Dog(1)),
-        (Pet, {"id": 1, "age": 3}),
-        (Private, Private(5)),
-        (Price, Price(1)),
+        (list[Private], [Private(5)]),
         (Login, Login(password="secret")),
-        (Pet, Pet(1, date.min)),
-        (Any, {1}),
-        (Any, [Decimal(1)]),
-        (dict, {"id": UUID(int=1)}),
-        (Any, Color.RED),
-        (Data, Data(Decimal(1))),
-        (Any, Private(5)),
+        (dict, {"login": Login(password="secret")}),
+        (Data[Draft], Data(Draft(notes="urgent"))),
+        (Draft, Draft(card="4111")),
+        (Measurement, Measurement(value=[nan])),
+        (list[Measurement], [Measurement(error=inf)]),
     ],
 )
-def test_a_value_that_would_change_is_refused_everywhere(store, codec, kind, value):
+def test_a_value_that_would_be_destroyed_is_never_stored(store, caplog, codec, kind, value):
     def compute() -> kind:
         return value
 
-    for write in (
-        lambda: stored(store, kind, value, codec),
-        lambda: store.once("v/k", compute, kind, codec=codec),
-        dengine.Cache(store, codec=codec).memoize(key=str)(compute),
-    ):
-        with pytest.raises(errors.ArgumentError, match="use codec='pickle'"):
-            write()
+    with pytest.raises(errors.ArgumentError, match="use codec='pickle'"):
+        stored(store, kind, value, codec)
+    with pytest.raises(errors.ArgumentError, match="use codec='pickle'"):
+        store.once("v/k", compute, kind, codec=codec)
+    memoized = dengine.Cache(store, codec=codec).memoize(key=str)(compute)
+    assert memoized() is memoized() is value
+    assert caplog.text.count("is not cached") == 1
     assert store.count("v/") == store.count("cache/k/") == 0
 
 
@@ -156,6 +151,14 @@ def test_a_value_that_would_change_is_refused_everywhere(store, codec, kind, val
         (set[Color], ["blue"], {Color.BLUE}),
         (tuple[float, ...], [1], (1.0,)),
         (Model | None, None, None),
+        (dict, {"id": UUID(int=1), "set": {Color.RED}}, {"id": str(UUID(int=1)), "set": ["1"]}),
+        (Pet, Dog(1), Pet(1)),
+        (Pet, {"id": 1, "age": 3}, Pet(1)),
+        (Price, {"cents": 1}, Price(1)),
+        (Private, Private(), Private()),
+        (Draft, Draft(), Draft()),
+        (Any, Model(userName="Ada"), {"name": "Ada", "born": None}),
+        (list[Person | Measurement], [Measurement(value=1)], [Measurement(value=1)]),
         (
             datetime,
             datetime(2025, 10, 26, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin")),
@@ -167,53 +170,16 @@ def test_the_documented_conversions(store, codec, kind, value, read):
     assert stored(store, kind, value, codec) == read
 
 
-def test_only_untyped_json_turns_nan_into_none(store):
-    assert stored(store, Any, [nan, inf], "json") == [None, None]
+def test_only_json_turns_nan_into_none(store):
+    assert stored(store, list[float | None], [nan, inf], "json") == [None, None]
     assert isnan(stored(store, float, nan, "msgpack"))
-    with pytest.raises(errors.ArgumentError, match=r"`\$\.a\[0\]`; codec='msgpack' can"):
-        stored(store, dict[str, list[float | None]], {"a": [nan]}, "json")
-
-
-class Measurement(pydantic.BaseModel):
-    value: Any
-
-
-@pytest.mark.parametrize("kind", [Measurement, Any])
-def test_msgpack_refuses_a_model_that_would_lose_nan(store, kind):
-    with pytest.raises(errors.ArgumentError, match=r"`\$\.value`; .*use codec='pickle'"):
-        stored(store, kind, Measurement(value=nan), "msgpack")
 
 
 @codecs
-@pytest.mark.parametrize(
-    ("kind", "refused", "accepted"),
-    [
-        (Any, nan, 1.5),
-        (Decimal | str, "007", "seven"),
-        (list[date | str], ["2000-01-02"], [date.min, "soon"]),
-        (dict | Pet, Pet(1), {"a": 1}),
-        (deque[int], deque([1], 2), deque([1])),
-    ],
-)
-def test_a_model_whose_field_would_change_is_refused(store, codec, kind, refused, accepted):
-    model = pydantic.create_model("Box", value=(kind, ...))
-    assert stored(store, model, model(value=accepted), codec).value == accepted
-    with pytest.raises(errors.ArgumentError, match=r"at `\$\.value"):
-        stored(store, model, model(value=refused), codec)
-
-
-@codecs
-def test_an_ordered_dict_keeps_its_order_or_is_refused(store, codec):
+def test_an_ordered_dict_keeps_its_order(store, codec):
     recent = OrderedDict(a=1, b=2)
-    assert stored(store, Data, Data(recent), codec) == Data(recent)
     recent.move_to_end("a")
     assert list(stored(store, Any, recent, codec)) == ["b", "a"]
-    with pytest.raises(errors.ArgumentError, match="another order"):
-        stored(store, Data, Data(recent), codec)
-    for nested in ([recent], {"a": [1, {"b": recent}]}):
-        with pytest.raises(errors.ArgumentError, match="another order"):
-            stored(store, Any, nested, codec)
-    assert list(stored(store, Any, [OrderedDict(recent)], codec)[0]) == ["b", "a"]
 
 
 @codecs
@@ -233,11 +199,18 @@ def test_plain_data_gets_its_defaults_once(store, codec, kind):
 
 
 @codecs
-def test_a_model_with_aliases_must_be_declared(store, codec):
-    ada = Model(userName="Ada", born=date(1815, 12, 10))
-    assert stored(store, Model, ada, codec) == ada
-    with pytest.raises(errors.ArgumentError, match="`Model` would be read as `dict`"):
-        stored(store, Any, ada, codec)
+def test_a_memoized_result_shows_an_undeclared_model_with_its_aliases(store, codec):
+    def page() -> tuple[Person, dict]:
+        return Person(name="Ada"), {"user": Model(userName="Ada")}
+
+    found = dengine.Cache(store, codec=codec).memoize()(page)()
+    assert found == (Person(name="Ada"), {"user": {"userName": "Ada", "born": None}})
+
+
+def test_modify_may_return_a_declared_none_after_changing_its_argument(store):
+    view = store.typed("v/", list[int] | None)
+    view["k"] = [1, 2]
+    assert view.modify("k", lambda jobs: None if jobs.pop() else jobs) is view["k"] is None
 
 
 def test_a_pickle_that_cannot_be_loaded_is_refused(store):

@@ -54,14 +54,18 @@ cdef int decode_base64_fields(object data, int depth) except -1:
 
 cdef bytes decode_field(dict data, str name):
     cdef str short = name.removesuffix("_base64")
-    if data.get(short) is not None:
-        raise RequestError(f"both {short[:60]} and {name[:60]} are given; nothing was changed. "
-                           "Send only one")
+    cdef object text = data.get(short)
+    cdef bytes decoded
     try:
-        return from_base64(data[name])
+        decoded = from_base64(data[name])
     except (AttributeError, ValueError):
         raise RequestError(f"{name[:60]} is not valid base64; nothing was changed. Encode it, or "
                            f"send {short[:60]} as text") from None
+    if text is None or text == "":              # some languages send every field of a struct
+        return decoded
+    if type(text) is str and decoded in (b"", text.encode()):
+        return text.encode()
+    raise RequestError(f"{short[:60]} and {name[:60]} differ; nothing was changed. Send only one")
 
 
 def response_parts(then, otherwise, bint succeeded, revision, uint64_t number,

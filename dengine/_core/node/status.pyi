@@ -17,6 +17,7 @@ def has_replayed(driver: Driver) -> bool:
     """Return whether all entries known to be committed at startup have been applied."""
 
 def is_starting(driver: Driver) -> bool: ...
+def has_writes(driver: Driver) -> bool: ...
 def is_primary(driver: Driver) -> bool:
     """Return whether this node is the leader, with a valid lease and its no-op committed."""
 

@@ -152,6 +152,14 @@ def is_starting(Driver driver not None) -> bool:
     return core.checkpoint.writer is not None and core.checkpoint.taken == 0
 
 
+def has_writes(Driver driver not None) -> bool:
+    """Return whether a write that was submitted to this node still has no outcome."""
+    cdef Core core = driver.core
+    return core.failed is None and (core.writes.next != core.writes.floor
+                                    or driver.requests.inbox.count != 0
+                                    or driver.requests.backlog.count != 0)
+
+
 def is_primary(Driver driver not None) -> bool:
     """Return whether this node is the leader, with a valid lease and its no-op committed."""
     cdef Core core = driver.core

@@ -22,10 +22,10 @@ from dengine._core.store.command cimport (DELETE, DELETE_IF, encode_grant, encod
 
 from msgspec import msgpack
 
+from dengine._model.models import encode_argument
 from dengine._model.outcomes import failure
-from dengine._model.records import encode_model
 
-cdef object pack = msgpack.Encoder(enc_hook=encode_model).encode
+cdef object pack = msgpack.Encoder(enc_hook=encode_argument).encode
 
 
 cdef class SharedCalls(WriteCalls):

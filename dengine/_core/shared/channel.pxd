@@ -22,7 +22,7 @@ cdef class Channel:
     cdef LoopState loop_state
     cdef Link link              # None while there is no connection
     cdef bint connecting
-    cdef dict pending           # ID -> Request, oldest first
+    cdef readonly dict pending  # ID -> Request, oldest first
     cdef uint32_t last_id
     cdef uint32_t encoded_id    # the requests after this one wait for room in the window
     cdef uint32_t in_flight     # encoded for this connection, and without a response

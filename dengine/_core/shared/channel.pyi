@@ -5,6 +5,7 @@ from dengine._core.shared.pool import Pool
 class Channel:
     """The connection of one event loop to the node."""
 
+    pending: dict[int, object]
     def __init__(self, pool: Pool, loop: asyncio.AbstractEventLoop) -> None: ...
     def flush(self) -> None:
         """Send the requests and notices that are waiting. Call this in the channel's loop."""

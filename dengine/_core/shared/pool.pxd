@@ -15,6 +15,7 @@ cdef class Pool:
     cdef public list idle           # Links
     cdef public list sessions       # idle Sessions
     cdef public list notices        # bodies of calls that need no response, yet to be sent
+    cdef public dict channels       # event loop -> Channel
     cdef public bint usable
     cdef public bint read_only      # the directory is mounted so
     cdef public long pid            # of the process that owns the connections and sessions

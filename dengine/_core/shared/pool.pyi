@@ -1,3 +1,6 @@
+import asyncio
+from typing import Any
+
 from dengine._core.shared.cache import ReadCache
 from dengine._core.shared.link import Link
 
@@ -8,13 +11,17 @@ class Pool:
     idle: list[Link]
     sessions: list[object]
     notices: list[bytes]
+    channels: dict[asyncio.AbstractEventLoop, Any]
     usable: bool
     read_only: bool
     pid: int
     def check(self) -> None:
         """Raise ClosedError unless the handle is open."""
-    def notify(self, body: bytes) -> None:
-        """Make a call that needs no response. Never waits, and is safe in a finalizer."""
+
+class Notice:
+    """A call that needs no response, made once this object is no longer referenced."""
+
+    def __init__(self, pool: Pool, body: bytes) -> None: ...
 
 def start_stream(link: Link, body: bytes, timeout: float) -> None:
     """Send a small call on a new connection. `Link.receive` returns its messages."""

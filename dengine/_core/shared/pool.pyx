@@ -41,6 +41,7 @@ cdef class Pool:
         self.idle = []
         self.sessions = []
         self.notices = []
+        self.channels = {}
         self.pid = own_pid
 
     def check(self):
@@ -130,12 +131,27 @@ cdef class Pool:
             self.idle.append(link)
         return 0
 
-    def notify(self, bytes body not None):
-        """Make a call that needs no response. Never waits, and is safe in a finalizer."""
-        if self.usable and self.pid == own_pid:
-            self.notices.append(body)
-            if self.idle and (<Link>self.idle[len(self.idle) - 1]).is_open():
-                self.release(self.idle.pop())
+
+cdef class Notice:
+    """A call that needs no response, made once this object is no longer referenced.
+
+    A finalizer in Python would swallow Ctrl-C.
+    """
+    cdef Pool pool
+    cdef bytes body
+
+    def __cinit__(self, Pool pool not None, bytes body not None):
+        self.pool = pool
+        self.body = body
+
+    def __del__(self):
+        cdef Pool pool = self.pool
+        if pool is not None and pool.usable and pool.pid == own_pid:
+            pool.notices.append(self.body)
+            if pool.idle and (<Link>pool.idle[len(pool.idle) - 1]).is_open():
+                pool.release(pool.idle.pop())
+            if pool.notices and pool.channels:
+                pool.flush_notices()
 
 
 cdef bytes encode_call(bytes body, unsigned int id, uint64_t timeout_ms):

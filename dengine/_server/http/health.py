@@ -51,6 +51,7 @@ PUBLIC = (
     "version",
 )
 CHANGES = ("add", "promote", "remove", "replace")  # membership changes
+BOOLEANS = {"": "0", "false": "0", "no": "0", "true": "1", "yes": "1"}
 
 
 class Node(Status, Protocol):
@@ -236,7 +237,8 @@ class Health:
             return Problem.NO_CHECK
         try:
             fields = request.parameters("id", "address", "promote")
-            promote = flag("promote", {"promote": fields.get("promote", "").encode() or b"0"})
+            given = fields.get("promote", "").lower()
+            promote = flag("promote", {"promote": BOOLEANS.get(given, given).encode()})
             await self.node.change_members(
                 action,
                 parse_node_id("id", fields.get("id", "")),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
@@ -25,8 +25,8 @@ Send = Callable[[Request[Any], float | None], Any]
 def call(
     machine: str,
     name: str,
-    args: tuple[Any, ...],
-    named: dict[str, Any],
+    args: Sequence[Any],
+    named: Mapping[str, Any],
     consistency: Consistency | None,
     method: Method[Any, Any] | None = None,
 ) -> Request[Any]:
@@ -47,13 +47,17 @@ def call(
     check_consistency(consistency)
     headers = idempotency_header()
     if method is not None:
-        method.encode(args, named)
+        args, named = method.for_node(args, named)
         headers += f"Accept: {MSGPACK}\r\n"
     arguments = {"*": args, **named} if args and named else named or args
     try:
         body = json.dumps(arguments, allow_nan=False).encode()
-        if method and (untyped := [each for each in method.round_trips if each.is_untyped]):
-            untyped[0].check(arguments, json.loads(body))  # JSON turns the keys of dicts into text
+        if (
+            method
+            and method.is_untyped
+            and encode_msgpack(json.loads(body)) != encode_msgpack(arguments)
+        ):
+            raise ValueError  # JSON turns the keys of dicts into text
     except (TypeError, ValueError, RecursionError):  # a Decimal, a dataclass, bytes, a date
         body, headers = encode_msgpack(arguments), f"{headers}Content-Type: {MSGPACK}\r\n"
     query = f"?consistency={consistency}" if consistency else ""
@@ -69,10 +73,10 @@ def call(
 def encode_msgpack(arguments: Any) -> bytes:
     import msgspec
 
-    from dengine._model.records import encode_model
+    from dengine._model.models import encode_argument
 
     try:
-        return msgspec.msgpack.encode(arguments, enc_hook=encode_model)
+        return msgspec.msgpack.encode(arguments, enc_hook=encode_argument)
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise RequestError(
             f"the arguments cannot be encoded as JSON or MessagePack ({error}); use plain data"

@@ -12,6 +12,7 @@ from urllib.parse import quote
 
 from dengine import errors
 from dengine._model.arguments import check_consistency, check_range, is_empty_range
+from dengine._model.interrupts import pass_interrupt
 from dengine._model.types import Bytes, Consistency, Page
 from dengine._recipes.transact import KeyValue
 from dengine.client._commands.kv import Request
@@ -148,7 +149,8 @@ class Rows(Generic[T]):
         self._complete = False  # the last line has arrived
         self.has_items = False  # known once `ready` is true
         self.revision = 0  # known once the stream is complete
-        self._aborted = ""  # why the node ended the stream early
+        self._refusal = ""  # why the node ended the stream early
+        self._aborted = ""  # why no more rows can be read
         self.fileno, self.put_back = stream.fileno, self._items.extend
         self.has_pairs = decode is _pair
 
@@ -156,19 +158,24 @@ class Rows(Generic[T]):
         """Return whether `next` can be called. If not, wait until `fileno` is readable."""
         while not self._items and not self._complete:
             if self._aborted:
-                raise self.fail(self._aborted, "read it faster, or in pages with scan()")
+                advice = (
+                    "read it faster, or in pages with scan()" if self._refusal else "read it again"
+                )
+                raise self.fail(self._aborted, advice)
+            self._aborted = "an exception ended the last read"  # which may have taken rows with it
             try:
-                part = self._stream.read_chunk()
+                if (part := self._stream.read_chunk()) is not None:
+                    self._parse(part)
             except (TransportError, WrongPort) as lost:
                 raise self.fail(str(lost)) from None
+            except MALFORMED as error:
+                pass_interrupt(error)
+                raise self.fail("the response is malformed") from error
+            self._aborted = self._refusal
             if part is None:
                 return False
             if not part:
                 raise self.fail("the response is truncated")
-            try:
-                self._parse(part)
-            except MALFORMED as error:
-                raise self.fail("the response is malformed") from error
         if self._complete and self._stream.connection is not None:
             # The end of the body may lag behind. Reading it makes the connection reusable.
             with suppress(TransportError, WrongPort):
@@ -193,7 +200,7 @@ class Rows(Generic[T]):
             self._items.append(self._decode(data))
             self.has_items = True
         elif "code" in data:  # the node no longer keeps this revision
-            self._aborted = str(data.get("detail", data["code"])).partition(". ")[0]
+            self._refusal = str(data.get("detail", data["code"])).partition(". ")[0]
         else:
             self._complete = True
             self.revision = int(data["revision"])

@@ -10,6 +10,7 @@ from urllib.parse import quote
 
 from dengine import errors
 from dengine._model.arguments import as_bytes
+from dengine._model.interrupts import pass_interrupt
 from dengine._model.types import Bytes, Change, Event
 from dengine._system.clock import monotonic
 from dengine.client._commands.kv import Request
@@ -87,9 +88,8 @@ class WatchState:
 
     def begin(self, stream: ResponseStream) -> None:
         """Start reading from a new stream. Raises CompactedError."""
-        self.stream = stream
         self.last_data = monotonic()
-        self._partial, self._fields = [], {}
+        self.stream, self._partial, self._fields = stream, [], {}
         self.read()  # poll does not report data that arrived with the headers
 
     # ------------------------------------------------------------------------------------- events
@@ -114,6 +114,13 @@ class WatchState:
     # ------------------------------------------------------------------------------------ parsing
     def read(self) -> None:
         """Parse the data that is available now. Raises CompactedError."""
+        try:
+            self._read()
+        except BaseException:  # Ctrl-C may have taken data with it, so resume on a new stream
+            self.disconnect()
+            raise
+
+    def _read(self) -> None:
         assert self.stream is not None
         try:
             part = self.stream.read_chunk()
@@ -136,7 +143,8 @@ class WatchState:
                     break
         except errors.Error:
             raise
-        except MALFORMED:  # the next node resumes after the last complete event
+        except MALFORMED as error:  # the next node resumes after the last complete event
+            pass_interrupt(error)
             self.disconnect()
 
     def silent_s(self) -> float:
@@ -150,9 +158,9 @@ class WatchState:
     def disconnect(self) -> None:
         """Drop the stream and prefer another node next time. Buffered events are kept."""
         if self.stream is not None:
-            address = self.stream.pool
-            self.stream.close()
-            self.stream = None
+            stream, self.stream = self.stream, None
+            stream.close()
+            address = stream.pool
             address.mark_failed()
             self.next_at = address.failed + self._backoff
             self._backoff = min(max(2 * self._backoff, FIRST_BACKOFF_S), MAX_BACKOFF_S)

@@ -1,0 +1,39 @@
+"""Lets the exceptions of signal handlers pass through code that catches errors of its own.
+
+Ctrl-C and the time limits of task queues raise at any point of a call, and with any class. An
+`except` clause that could take one for an error of a socket or a validator calls `pass_interrupt`.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from traceback import walk_tb
+from types import FrameType
+from typing import Any
+
+
+def pass_interrupt(error: BaseException) -> None:
+    """Raise the exception of a signal handler, if `error` is one or was converted from one."""
+    for each in (error, error.__cause__):
+        if each is not None and any(_is_handler(frame) for frame, _ in walk_tb(each.__traceback__)):
+            raise each
+
+
+class ignoring(suppress):
+    """Like `contextlib.suppress`, but never for the exception of a signal handler."""
+
+    def __exit__(self, kind: Any, error: Any, trace: Any) -> bool:
+        if error is not None:
+            pass_interrupt(error)
+        return super().__exit__(kind, error, trace)
+
+
+def _is_handler(frame: FrameType) -> bool:
+    """Python passes a handler the frame that it has interrupted, which no ordinary call does."""
+    code = frame.f_code
+    names = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount + 1]  # with any *args
+    return frame.f_back is not None and any(
+        each is frame.f_back
+        for value in map(frame.f_locals.get, names)
+        for each in (value[:4] if type(value) is tuple else (value,))
+    )

@@ -1,0 +1,99 @@
+"""pydantic models as the arguments and results of commands."""
+
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+
+import pytest
+from pydantic import BaseModel, FutureDatetime, SecretStr
+
+import dengine
+from dengine import errors
+from dengine._machines.base import ENCODER, methods_of
+from tests.support.cluster import Cluster
+
+
+class Name(BaseModel):
+    name: str | None = None
+
+
+class Contact(BaseModel):
+    name: str | None = None
+    email: str | None = None
+
+
+class Changes(BaseModel):
+    contacts: list[Contact] = []
+    owner: Name | Contact | None = None
+    start: FutureDatetime | None = None
+
+
+class Login(BaseModel):
+    password: SecretStr
+
+
+class Profile(dengine.Machine):
+    @dengine.command
+    def change(self, changes: Changes) -> str:
+        self.last = changes
+        return f"{type(changes.owner).__name__} {changes.model_dump(exclude_unset=True)}"
+
+    @dengine.command
+    def login(self) -> Login:
+        return Login(password="4711")
+
+    @dengine.command
+    def rank(self, bids: dict) -> None: ...
+
+
+@pytest.fixture(
+    params=["embedded", *(pytest.param(way, marks=pytest.mark.long) for way in ("shared", "http"))]
+)
+def db(request, tmp_path):
+    if request.param == "http":
+        machines = {"machines": {"m": f"{__name__}:Profile"}}
+        with (
+            Cluster(tmp_path, 1, settings=machines) as cluster,
+            dengine.Client(f"127.0.0.1:{cluster.nodes[1].http}") as client,
+        ):
+            yield client
+    else:
+        shared = request.param == "shared"
+        machines = {"m": Profile if shared else Profile()}
+        with dengine.open(tmp_path, shared=shared, machines=machines) as store:
+            yield store
+
+
+@pytest.mark.parametrize("kind", [Profile, None])
+def test_a_partial_update_erases_nothing(db, kind):
+    given = {"contacts": [{"name": "Eve"}, {"email": None}]}
+    for changes in (Changes(**given), given):
+        assert db.machine("m", kind).change(changes) == f"NoneType {given}"
+
+
+def test_unset_fields_stay_if_a_union_needs_them(db):
+    assert db.machine("m", Profile).change(Changes(owner=Contact(name="a"))).startswith("Contact")
+
+
+def test_a_secret_in_a_result_is_not_masked(db):
+    with pytest.raises(errors.RequestError, match=r"command was done.*\$\.password"):
+        db.machine("m", Profile).login()
+
+
+def test_a_time_is_checked_only_before_it_is_logged():
+    method, past = methods_of(Profile)["change"], datetime.now(UTC) - timedelta(1)
+    with pytest.raises(errors.RequestError, match="future"):
+        method.encode([{"start": past}], {})
+    [changes] = method.decode(ENCODER.encode([{"start": past, "owner": {"name": "a"}}]))
+    assert changes == Changes.model_construct(start=past, owner=Name(name="a"))
+    saved, loaded = Profile(), Profile()
+    saved.change(changes)
+    loaded.load(saved.save())
+    assert (loaded.last, loaded.save()[:8]) == (changes, saved.save()[:8])
+
+
+def test_an_undeclared_argument_that_changes_its_type_is_logged_once(caplog):
+    for bids in ({"ann": (1, "a")}, {"ann": Decimal(1)}, {"bob": Decimal(2)}):
+        methods_of(Profile)["rank"].encode([bids], {})
+    assert caplog.messages == [
+        "rank gets a str in place of the Decimal in its argument bids.ann; annotate that type"
+    ]
