@@ -3,6 +3,7 @@
 - In JSON, undeclared bytes become base64 text, and text is read as base64 if bytes are declared.
 - A field is omitted or masked: a private one of attrs, or a private, excluded or secret one of
   pydantic, which also turns NaN and infinity into None.
+- A member of a union of models is read as another member that has the same fields.
 
 Comparing two values in Python is slow, so the type and the encoded data decide when it is needed.
 """
@@ -42,8 +43,13 @@ def loss_check(kind: Any, is_json: bool = False) -> Callable[[Any, bytes, Any], 
     loses_nan = any(is_model(each) and watched_fields(each) for each in types)
     compares_bytes = is_json and not is_model(kind)  # pydantic writes bytes as their own text
     declares_bytes = any(each in BINARY for each in types)
+    unions = [{*filter(is_model, get_args(each))} for each in types]
+    alternatives = {member for union in unions if len(union) > 1 for member in union}
 
     def check(written: Any, data: bytes, read: Any) -> None:
+        for path, given, found, _ in parts(written, read) if alternatives else ():
+            if {type(given), type(found)} <= alternatives and not isinstance(given, type(found)):
+                raise changed(given, found, path)
         is_masked = MASK[0] in data and MASK in data  # one byte is found much faster
         if is_masked or (compares_bytes and may_differ_in_bytes(written, read)):
             refuse_losses(parts(written, read))
@@ -72,16 +78,19 @@ def refuse_losses(found: Iterator[Part]) -> None:
         else:
             is_lost = is_secret(type(written)) and written != read
         if is_lost:
-            other = "a different " if type(written) is type(read) else ""
-            raise ValueError(
-                f"`{type(written).__name__}` would be read as {other}`{type(read).__name__}`"
-                f" - at `${path}`"
-            )
+            raise changed(written, read, path)
         if (omitted := omitted_fields(read.__class__)) and (given := fields_of(written)):
             kept = fields_of(read) or {}
             for name in omitted:
                 if name in given and (name not in kept or given[name] != kept[name]):
                     raise ValueError(f"the encoding omits or alters the field `${path}.{name}`")
+
+
+def changed(written: Any, read: Any, path: str) -> ValueError:
+    other = "a different " if type(written) is type(read) else ""
+    return ValueError(
+        f"`{type(written).__name__}` would be read as {other}`{type(read).__name__}` - at `${path}`"
+    )
 
 
 def parts(
@@ -140,7 +149,7 @@ def omitted_fields(kind: Any) -> frozenset[str]:
         return frozenset(private if hasattr(kind, "__attrs_attrs__") else ())
     decorators = kind.__pydantic_decorators__
     serialized = {n for each in decorators.field_serializers.values() for n in each.info.fields}
-    return frozenset(kind.__private_attributes__) | {
+    return frozenset(getattr(kind, "__private_attributes__", ())) | {
         name
         for name, field in kind.model_fields.items()
         if field.exclude

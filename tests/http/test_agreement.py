@@ -102,6 +102,6 @@ def test_options_are_refused_rather_than_ignored(node: Node) -> None:
     added = request(
         node.health,
         "POST",
-        f"/admin/member/add?id=2&address=127.0.0.1:{free_ports(1)[0]}&promote=true",
+        f"/admin/member/add?id=2&address=127.0.0.1:{free_ports(1)[0]}&promote=maybe",
     )
     assert (added.status, "must be 1 or 0" in added.json["detail"]) == (400, True)

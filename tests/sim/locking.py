@@ -190,7 +190,7 @@ class Contender:
             if read.status <= MISSING and here.alive and here.life == self.node_life:
                 pin = here.driver.core.kv.pin()
                 self.seen = pin.revision
-                return [*PinReader(pin).range(self.lock.name.waiters, b"", b"")]
+                return [*PinReader(pin).range((self.lock.name.waiters, b"", b""), None)]
             yield from self._renew()
 
     def _wait_for(self, ahead: KeyValue) -> Wait:

@@ -230,3 +230,26 @@ def test_a_machine_takes_keeps_and_returns_pydantic_models(tmp_path, shared):
     club.join(ada)
     restored.load(club.save())
     assert restored.members == [ada]
+
+
+class Created(pydantic.BaseModel):
+    id: int
+
+
+class Deleted(pydantic.BaseModel):
+    id: int
+
+
+@pytest.mark.parametrize("codec", ["json", "msgpack"])
+def test_a_model_is_not_stored_as_another_member_of_its_union(store, codec):
+    assert stored(store, list[Created | Deleted], [Created(id=1)], codec) == [Created(id=1)]
+    with pytest.raises(errors.ArgumentError, match="`Deleted` would be read as `Created`"):
+        stored(store, list[Created | Deleted], [Deleted(id=1)], codec)
+
+
+def test_a_memoized_function_may_declare_the_base_class_of_models(store):
+    @dengine.Cache(store).memoize()
+    def latest() -> pydantic.BaseModel:
+        return Created(id=1)
+
+    assert latest() == Created(id=1)

@@ -2,6 +2,7 @@
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport INT64_MAX, INT64_MIN
+from libc.stdio cimport snprintf
 from libc.string cimport memcpy
 
 from dengine._core.base.fields cimport read_from
@@ -84,6 +85,7 @@ cdef class AddValidator:
         cdef bytes value
         cdef const Item *item
         cdef int64_t sum
+        cdef char digits[DIGITS]
         cdef bint valid
         if key in self.values:
             value = self.values[key]
@@ -93,8 +95,8 @@ cdef class AddValidator:
             item = self.kv.get(op.key, op.head.key_size)
             valid = add_up(NULL, 0, op, &sum) if item == NULL else add_up(
                 item.data + item.key_size, item.value_size, op, &sum)
-        if valid:
-            self.values[key] = b"%d" % sum
+        if valid:                               # Python's formatting would run signal handlers
+            self.values[key] = digits[:snprintf(digits, DIGITS, "%lld", <long long>sum)]
         return valid
 
     cdef int clear(self, const Operation *op) except -1:
