@@ -45,10 +45,12 @@ def loss_check(kind: Any, is_json: bool = False) -> Callable[[Any, bytes, Any], 
     declares_bytes = any(each in BINARY for each in types)
     unions = [{*filter(is_model, get_args(each))} for each in types]
     alternatives = {member for union in unions if len(union) > 1 for member in union}
+    checks_classes = alternatives or any(map(is_base_model, types))
 
     def check(written: Any, data: bytes, read: Any) -> None:
-        for path, given, found, _ in parts(written, read) if alternatives else ():
-            if {type(given), type(found)} <= alternatives and not isinstance(given, type(found)):
+        for path, given, found, _ in parts(written, read) if checks_classes else ():
+            is_other = {type(given), type(found)} <= alternatives
+            if (is_other and not isinstance(given, type(found))) or is_base_model(type(found)):
                 raise changed(given, found, path)
         is_masked = MASK[0] in data and MASK in data  # one byte is found much faster
         if is_masked or (compares_bytes and may_differ_in_bytes(written, read)):
@@ -137,6 +139,11 @@ def classes(types: list[Any]) -> Iterator[Any]:
     return (each for each in types if isinstance(each, type))
 
 
+def is_base_model(kind: Any) -> bool:
+    """Return whether this is pydantic's BaseModel itself, which keeps no field."""
+    return is_model(kind) and not hasattr(kind, "__private_attributes__")
+
+
 def is_secret(kind: Any) -> bool:
     return hasattr(kind, "get_secret_value")
 
@@ -144,12 +151,12 @@ def is_secret(kind: Any) -> bool:
 @lru_cache(CLASSES)
 def omitted_fields(kind: Any) -> frozenset[str]:
     """Return the fields that a class does not encode, or encodes by code of its own."""
-    if not is_model(kind):
+    if not is_model(kind) or is_base_model(kind):
         private = (name for name in field_names(kind) or () if name[0] == "_")
         return frozenset(private if hasattr(kind, "__attrs_attrs__") else ())
     decorators = kind.__pydantic_decorators__
     serialized = {n for each in decorators.field_serializers.values() for n in each.info.fields}
-    return frozenset(getattr(kind, "__private_attributes__", ())) | {
+    return frozenset(kind.__private_attributes__) | {
         name
         for name, field in kind.model_fields.items()
         if field.exclude

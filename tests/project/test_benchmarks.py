@@ -187,7 +187,7 @@ def test_replicated_measures_its_figures_and_skips_missing_peers(tmp_path: Path)
     files = "--json", tmp_path / "json", "--plot", tmp_path / "plot.svg"
     done = program("replicated --rounds 1 --seconds 0.01 --keys 10", *files)
     assert done.returncode == 0, done.stderr
-    assert "skipped: NATS, Redis" in done.stdout
+    assert "SKIPPED NATS, Redis" in done.stdout
     results = json.loads((tmp_path / "json").read_text())["measurements"]
     assert set(results) > {f.measurement for f in FIGURES if "replicated" in f.measurement}
 

@@ -36,6 +36,11 @@ def client_of(stack, kind, **login):
     return stack.enter_context(Blocking(dengine.AsyncClient(**login), loop))
 
 
+def pytest_configure(config):
+    for marker in ("long", "needs", "timing"):  # pyproject.toml is not here
+        config.addinivalue_line("markers", marker)
+
+
 @pytest.fixture(params=[f"{kind}-{transport}" for transport in LOGINS for kind in KINDS])
 def db(request):
     kind, _, transport = request.param.partition("-")
