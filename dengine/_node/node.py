@@ -613,7 +613,7 @@ class Node:
     def is_ready(self) -> bool:
         """Return whether this node can serve reads with its default read policy."""
         if self.config.raft.read_consistency.default_policy == "EventualRead":
-            return self.driver.core.failed is None
+            return self.driver.core.failed is None and not self.driver.core.is_empty
         return self.driver.core.unavailable is None and (self.is_primary() or self.is_replica())
 
     def status(self) -> dict[str, Any]:

@@ -92,9 +92,7 @@ class HealthPort:
         drop_sockets([*listening, *self.health.server.sockets()])
 
 
-def create_engine(
-    node: Node, config: Config, max_timeout_s: float = 1e6, *, can_fail_over: bool = False
-) -> EngineBase:
+def create_engine(node: Node, config: Config, *, can_fail_over: bool = False) -> EngineBase:
     """Return the interface through which handlers call the node, as an Engine's tasks do.
 
     If its callers `can_fail_over` to another node, an unavailable node refuses their calls at once.
@@ -103,7 +101,7 @@ def create_engine(
     engine._attach(
         node.driver,
         asyncio.get_running_loop(),
-        min(config.http.request_timeout_ms / 1000, max_timeout_s),
+        min(config.http.request_timeout_ms / 1000, 1e6),
         config.raft.read_consistency.default_consistency,
         can_fail_over,
     )

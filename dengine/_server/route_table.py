@@ -17,6 +17,7 @@ from dengine._core.http.response import Problem
 from dengine._server.http import ranges, txn, watch
 from dengine._server.http.admission import ANY_TOKEN, BY_OPERATION, PUBLIC, Admission, Rule
 from dengine._server.http.handler import Handler, Request, Response, with_problems
+from dengine._server.http.leader import NodeRole, role
 from dengine._server.http.leases import LeaseInfo, LeasePage, Leases, Renewal, Revocation, only_post
 from dengine._server.http.limits import Limits, NodeLimits
 from dengine._server.http.locks import QueuePosition, Waiters
@@ -76,7 +77,7 @@ def describe(_: Request) -> Response:
     return Response(description())
 
 
-STRUCTS = Post, LeaseInfo, LeasePage, Renewal, Revocation, NodeLimits, QueuePosition
+STRUCTS = Post, LeaseInfo, LeasePage, Renewal, Revocation, NodeLimits, NodeRole, QueuePosition
 NO_KEY, NO_MACHINES = "The key does not exist.", "This node has no state machines."
 ROUTES: tuple[Route, ...] = (
     Route(
@@ -301,6 +302,18 @@ ROUTES: tuple[Route, ...] = (
             "Read this node's size limits",
             "The limits and the cluster version.",
             {JSON: ref("NodeLimits")},
+        ),
+    ),
+    Route(
+        CLIENT,
+        "GET /leader",
+        ANY_TOKEN,
+        lambda node: partial(role, node.engine, node.config),
+        Operation(
+            "getLeader",
+            "Ask whether this node is the leader",
+            "The node's ID and role.",
+            {JSON: ref("NodeRole")},
         ),
     ),
     Route(

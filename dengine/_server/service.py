@@ -49,7 +49,6 @@ if TYPE_CHECKING:
 
 KEEPALIVE_S = 15  # idle time before the first TCP keep-alive probe, and between probes
 KEEPALIVES = 2  # unanswered probes that end a connection
-ETCD_S = 2.0  # wait for a leader this long; etcd clients then try another node
 DRAIN_S = 1.0  # added to the request timeout, for the last response to arrive
 CLOSE_S = 10.0  # for the node to flush; the log is safe even if this is exceeded
 UNSENT = 128 << 10  # unsent bytes that the kernel buffers for a slow client
@@ -260,7 +259,7 @@ class Service:
 
                 servers.append(
                     port.EtcdPort(
-                        create_engine(self.node, self.config, ETCD_S, can_fail_over=True),
+                        remote,
                         self.node,
                         self.config,
                         partial(http_server, self.config, limit, guard=guard),

@@ -5,7 +5,9 @@ and when one in C returns.
 """
 
 import gc
+import signal
 import sys
+import traceback
 from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
@@ -18,6 +20,7 @@ from tests.contract.bank import Bank, Payment
 
 pytestmark = pytest.mark.filterwarnings(
     "ignore:coroutine .* was never awaited",
+    "ignore:Exception ignored in. <coroutine",  # that warning fails inside a NamedTuple's `__new__`
     "ignore::ResourceWarning",  # an interrupt can come between opening a socket and keeping it
 )
 BLOCKING = ["Store", "Store-shared", "Client-plain"]
@@ -199,3 +202,30 @@ def test_a_lock_that_is_held_without_a_block_is_renewed(db):
     [lease] = db._renewer.renewals._held.values()
     assert not lease._exiting
     lock.__exit__(None, None, None)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(120, method="thread")  # the default method needs SIGALRM itself
+@pytest.mark.parametrize("strategy", ["MemFirst", "DiskFirst"])
+def test_no_signal_handler_runs_within_a_step(tmp_path, strategy):
+    """Its exception would stop the store. Some of Python's C functions run pending handlers."""
+
+    def handler(_, frame):
+        if db._driver.in_step:  # without a TTL, no other thread runs one
+            places.add("".join(traceback.format_stack(frame, 2)))
+
+    places = set()
+    with dengine.open(tmp_path, strategy=strategy) as db:
+        previous = signal.signal(signal.SIGALRM, handler)
+        signal.setitimer(signal.ITIMER_REAL, 1e-4, 1e-4)
+        try:
+            for n in range(150):  # enough for new segments and snapshots
+                db.put("large", bytes(2 << 20))
+                db.txn(then=[{"add": {"key": "n"}}, {"delete_range": {"prefix": "b"}}] * 100)
+                batch(db, n)
+                if n % 30 == 0:
+                    db.snapshot()
+        finally:
+            signal.setitimer(signal.ITIMER_REAL, 0)
+            signal.signal(signal.SIGALRM, previous)
+    assert not places, "\n".join(places)

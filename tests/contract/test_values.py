@@ -198,3 +198,13 @@ def test_a_reused_buffer_is_copied(db):
         for chunk in chunks():
             batch[chunk] = memoryview(chunk)
     assert db.get_many(chunks()) == [b"aa", b"bb"]
+
+
+def test_a_transaction_that_only_reads_has_its_results_and_limits(db):
+    revision = db.put("a", "1")
+    read = [{"txn": {"compare": [{"key": "a", "value": "1"}], "then": [{"items": {}}]}}]
+    found = db.txn([{"key": "a", "exists": False}], [], read)
+    assert found == (False, revision, [(True, revision, [[(b"a", b"1")]])])
+    db.put("large", bytes(100_000))
+    with pytest.raises(errors.TooLargeError):
+        db.txn(then=[{"get": {"key": "large"}}] * 400)

@@ -107,7 +107,7 @@ def test_full_followers_reclaim_space(make, small):
     keys = [b"k%d" % n for n in range(12)]
     for key in keys:
         assert wait_for(c, c.put(leader, key, rng.randbytes(900_000))) in ([OK], [NO_SPACE])
-    assert any(state["disk_full"] for state in c.states())
+    assert c.run_until(lambda: any(state["disk_full"] for state in c.states()), SECOND)
     assert set(wait_for(c, *(c.delete(leader, key) for key in keys))) <= {OK, Status.MISSING}
     assert c.run_until(lambda: not any(state["disk_full"] for state in c.states()), 30 * SECOND)
     c.run_for(SECOND)

@@ -243,6 +243,7 @@ def test_returning_node_accepts_a_leader_that_was_replaced_meanwhile(make):
     c.boot(new)
     assert c.run_until(lambda: c.change(c.leader(), "replace", new), 5 * SECOND)
     assert c.run_until(lambda: len(voters(c)) == 5 and c.seats(new), 20 * SECOND)
+    c.run_for(2 * SECOND)  # until the others have connected to it
     c.ask_hand_over(c.leader(), new + 1)
     assert c.run_until(lambda: c.leader() == new, 5 * SECOND)
     write(c, new, 10)

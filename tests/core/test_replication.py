@@ -226,12 +226,16 @@ def test_window_is_bounded_in_bytes():
     assert [m.count for m in sent] == [1, 1, 1, 1]
 
 
-def test_heartbeats_are_sent_despite_a_full_window():
+def test_heartbeats_take_entries_along_despite_a_full_window():
     raft = serving()
     for _ in range(40):
         raft.propose()
     beat = [m for m in raft.tick(HEARTBEAT_MS) if m.to == 2]
-    assert [(m.count, m.round) for m in beat] == [(0, raft.round)]
+    assert [(m.count, m.round) for m in beat] == [(24, raft.round)]
+    raft.entry_bytes = 1 << 20
+    raft.propose(40)
+    counts = [m.count for _ in range(6) for m in raft.tick(HEARTBEAT_MS) if m.to == 2]
+    assert counts == [1, 1, 1, 1, 0, 0], "the limit in bytes still holds"
 
 
 def test_acknowledgement_opens_the_window():

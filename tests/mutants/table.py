@@ -1295,4 +1295,14 @@ MUTANTS = {
         "Clients",
         ("tests/contract/test_interrupts.py::test_every_point_of_a_call",),
     ),
+    610: Mutant(
+        "a read-only transaction skips the read index",
+        "Reads and the leader lease",
+        ("tests/node/test_remote_reads.py",),
+    ),
+    611: Mutant(
+        "a node that has never held the data serves eventual reads",
+        "Reads and the leader lease",
+        ("tests/node/test_remote_reads.py",),
+    ),
 }

@@ -24,6 +24,7 @@ INTERNAL = {
     "Mailboxes",
     "AsyncCall",
     "PinCall",
+    "TxnRead",
     "Failure",
     "ReadGroup",
     "run_callbacks",

@@ -6,6 +6,7 @@ import datetime
 import random
 import socket
 import ssl
+import time
 import tracemalloc
 from collections.abc import Iterator
 from contextlib import suppress
@@ -384,3 +385,15 @@ def test_tls_13_is_negotiated(node: Cluster, certs: Path) -> None:
         context.wrap_socket(plain, server_hostname=HOST) as secure,
     ):
         assert secure.version() == "TLSv1.3"
+
+
+@pytest.mark.long
+@pytest.mark.timing
+def test_idle_client_does_not_delay_a_shutdown(tmp_path: Path, certs: Path) -> None:
+    cluster = Cluster(tmp_path, n=1)
+    cluster.encrypt(certs)
+    with cluster, Client(f"https://{HOST}:{cluster.nodes[1].http}", ca=certs / "ca.crt") as client:
+        client.put("k", "v")
+        began = time.monotonic()
+        assert cluster.terminate(1) == 0
+        assert time.monotonic() - began < 4, "it has waited for the whole request timeout"

@@ -84,6 +84,7 @@ cdef class EngineBase(WriteCalls):
     cdef bint can_fail_over     # its callers can go to another node; see Core.unavailable
     cdef bint usable            # False if not started, closed or forked; see `_closed_error`
 
+    cdef int begin_read(self, object consistency) except -1
     cdef Mailbox mailbox(self)
     cdef int check(self) except -1
     cdef int submit(self, Waiter waiter, uint64_t timeout_us) except -1

@@ -17,6 +17,7 @@ from dengine._core.calls.writes cimport check_fork
 from dengine._core.node.queue cimport Queue, newest
 from dengine._core.store.command cimport DELETE, DELETE_IF, GET, TXN, UPGRADE, encode_upgrade, text
 from dengine._core.store.kv cimport KV, Lookup, Pin, value_of
+from dengine._core.store.txn cimport evaluate, is_read_only
 
 from dengine._core.base.interfaces import Status
 from dengine._core.calls.future import run_callbacks
@@ -210,6 +211,16 @@ cdef class PinCall(AsyncCall):
         return kv.pin()
 
 
+cdef class TxnRead(AsyncCall):
+    """A transaction that only reads. `key` is its command."""
+
+    cdef object read(self, KV kv):
+        try:
+            return self.argument(txn_result(*evaluate(kv, self.key)))
+        except (Error, MemoryError) as error:
+            return Failure(error)
+
+
 cdef class Mailboxes:
     def __init__(self, Driver driver, node_loop):
         self.lock = Lock()
@@ -281,6 +292,12 @@ cdef class EngineBase(WriteCalls):
             raise error_of(self.core, NOT_PROPOSED) if self.is_open else self._closed_error()
         return 0
 
+    cdef int begin_read(self, object consistency) except -1:
+        """Check that the engine is usable, and return the read's policy."""
+        cdef uint8_t policy = self.policy if consistency is None else parse_policy(consistency)
+        self.check()
+        return self.core.remote_policy(policy) if self.can_fail_over else policy
+
     cdef Mailbox mailbox(self):
         cdef Mailbox box = self.last
         cdef object marker = running_loop_marker()
@@ -351,9 +368,14 @@ cdef class EngineBase(WriteCalls):
 
     def _commit(self, write, timeout=None):
         """Submit a Write built by calls.writes. The future resolves to its result."""
-        cdef AsyncCall call = AsyncCall.__new__(AsyncCall)
-        call.op = TXN
-        call.command = write.command
+        cdef AsyncCall call
+        cdef bytes command = write.command
+        if is_read_only(command):
+            call = TxnRead.__new__(TxnRead)
+            call.op, call.policy, call.key = GET, LINEARIZABLE, command
+        else:
+            call = AsyncCall.__new__(AsyncCall)
+            call.op, call.command = TXN, command
         call.argument = write.result
         return self.begin(call, timeout)
 
@@ -370,14 +392,12 @@ cdef class EngineBase(WriteCalls):
 
     cdef object read(self, bytes k, object default, bint as_entry, object consistency,
                      object timeout):
-        cdef uint8_t policy = self.policy
+        cdef uint8_t policy
         cdef const Item *item
         cdef object value = default
         cdef uint64_t mod_revision = 0, revision
         cdef AsyncCall call
-        if consistency is not None:
-            policy = parse_policy(consistency)
-        self.check()
+        policy = self.begin_read(consistency)
         if policy != LINEARIZABLE or self.core.single_node:
             item = self.core.kv.get(PyBytes_AS_STRING(k), <uint32_t>PyBytes_GET_SIZE(k))
             if item != NULL:
@@ -401,12 +421,10 @@ cdef class EngineBase(WriteCalls):
 
     def _pin(self, *, consistency=None, timeout=None):
         """Wait like `get`, then resolve to an immutable view of the store for multi-key reads."""
-        cdef uint8_t policy = self.policy
+        cdef uint8_t policy
         cdef PinCall pin_call
         cdef Pin pin
-        if consistency is not None:
-            policy = parse_policy(consistency)
-        self.check()
+        policy = self.begin_read(consistency)
         if self.core.may_read(policy):
             pin = self.core.kv.pin()
             if self.core.may_read(policy):      # the process may have been paused meanwhile

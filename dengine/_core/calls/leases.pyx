@@ -7,7 +7,7 @@ from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memcpy
 
 from dengine._core.base.interfaces cimport CONFLICT, OK, RENEWAL, Item, Outcome
-from dengine._core.calls.arguments cimport check_read, parse_policy
+from dengine._core.calls.arguments cimport check_read
 from dengine._core.calls.engine cimport AsyncCall, EngineBase, Failure
 from dengine._core.calls.future cimport done_future
 from dengine._core.calls.store cimport Call, LocalStore
@@ -167,8 +167,7 @@ cdef object submit_read(EngineBase engine, StateRead call, object consistency, o
     """Serve `call` with the same guarantees as a `get` of that consistency."""
     cdef Core core
     call.op = GET
-    call.policy = engine.policy if consistency is None else parse_policy(consistency)
-    engine.check()
+    call.policy = engine.begin_read(consistency)
     core = engine.core
     if core.may_read(call.policy):
         value = call.reader(call, core.state)

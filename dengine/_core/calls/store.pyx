@@ -13,6 +13,7 @@ from dengine._core.calls.writes cimport check_fork
 from dengine._core.store.command cimport (DELETE, DELETE_IF, PUT, TXN, UPGRADE, encode_put,
                                           encode_upgrade, only_deletes, text)
 from dengine._core.store.kv cimport value_of
+from dengine._core.store.txn cimport evaluate, is_read_only
 
 import time
 
@@ -193,6 +194,10 @@ cdef class LocalStore(WriteCalls):
     def _commit(self, write, timeout=None):
         """Apply a Write built by calls.writes, and return its result."""
         command, convert = <tuple>write         # the attributes of a NamedTuple are slow
+        if is_read_only(command):
+            check_read(None, timeout)
+            check_usable(self)
+            return convert(txn_result(*evaluate(self.core.kv, command)))
         cdef Call call = self.write(TXN, command, timeout)
         return convert(txn_result(call.outcome.status == OK, call.outcome.revision,
                                   call.outcome.number, call.results))

@@ -35,6 +35,7 @@ Post = msgspec.defstruct("Post", [
     ("lease", documented(int, "Attach the key to this lease.", minimum=1, maximum=2**63 - 1)
      | None, None)], forbid_unknown_fields=True, gc=False)
 decode = msgspec.json.Decoder(Post).decode
+cdef object convert = msgspec.convert
 
 
 cdef object read_post(object body):
@@ -59,6 +60,11 @@ def without_bom(bytes body not None) -> bytes:
 
 def from_base64(text) -> bytes:
     """Decode base64, ignoring line breaks. Raise ValueError for other invalid characters."""
+    if type(text) is str and not text.endswith("==="):
+        try:
+            return convert(text, bytes)         # four times as fast, but stricter
+        except ValueError:
+            pass
     return a2b_base64(text.replace("\r", "").replace("\n", ""), strict_mode=True)
 
 

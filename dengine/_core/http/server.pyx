@@ -57,6 +57,7 @@ cdef extern from "system.h" nogil:
 
 logger = logging.getLogger("dengine.http")
 
+TLS_CLOSE_S = 0.1
 KIND_NAMES = ("other", "get", "post", "put", "delete")
 
 
@@ -463,7 +464,16 @@ cdef class Connection(RequestSink):
             self.transport.write_eof()
         else:
             self.transport.close()
+            if self.secure and self.server.drained is not None:
+                self.server.loop.call_later(TLS_CLOSE_S, self.end_tls)
         return 0
+
+    def end_tls(self):
+        """Do not let a shutdown wait for the close_notify of an idle client, which never comes."""
+        if self.transport is not None and self.unacked_bytes():
+            self.server.loop.call_later(TLS_CLOSE_S, self.end_tls)
+        elif self.transport is not None:
+            self.transport.abort()
 
     # ------------------------------------------------------------------ requests
     cdef int on_request(self) except -1:
@@ -495,6 +505,7 @@ cdef class Connection(RequestSink):
         cdef Request *r = &self.reader.request
         cdef Slot slot
         cdef tuple conditions = None
+        r.policy = self.server.core.remote_policy(r.policy)
         if unlikely(self.reader.match is not None or self.reader.none_match is not None):
             conditions = self.reader.match, self.reader.none_match
         if (likely(self.first is None and not self.paused and self.server.out.size <= MAX_BUFFERED)

@@ -1,11 +1,12 @@
 """Converts the JSON of POST /txn to and from Python values. store/txn_builder validates them."""
-from msgspec.json import decode
+from msgspec import defstruct
+from msgspec.json import Decoder, decode
 
 from libc.stdint cimport int64_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport strlen
 
-from dengine._core.http.response cimport Out, pop_since, put, put_number
+from dengine._core.http.response cimport LARGE, Out, pop_since, put, put_field, put_number
 
 from dengine._core.http.body import from_base64
 from dengine.errors import RequestError
@@ -15,12 +16,29 @@ cdef enum:
 
 EXAMPLE = '{"compare": [{"key": "a", "revision": 5}], "then": [{"delete": {"key": "a"}}]}'
 cdef frozenset LISTS = frozenset(("compare", "then", "otherwise"))
+cdef dict SHORT_NAMES = {"key_base64": "key", "value_base64": "value"}     # saves making them
 # The start of each result that has a single field.
 cdef dict FIELDS = {"put": b'{"revision":', "delete": b'{"deleted":', "count": b'{"count":',
                     "delete_range": b'{"deleted":', "add": b'{"value":', "touch": b'{"touched":'}
 
 
+def exact(name, *fields):
+    return defstruct(name, fields, forbid_unknown_fields=True, gc=False)
+
+
+# A client's batch of puts. With these types, it is decoded three times as fast.
+cdef bytes PUTS = b'{"then":[{"put":{"key_base64":'
+Put = exact("Put", ("put", exact("Pair", ("key_base64", bytes), ("value_base64", bytes))))
+cdef object decode_puts = Decoder(exact("Puts", ("then", list[Put]))).decode
+
+
 def read_txn(bytes body not None) -> tuple:
+    if body.startswith(PUTS):
+        try:
+            pairs = [each.put for each in decode_puts(body).then]
+            return (), [{"put": {"key": p.key_base64, "value": p.value_base64}} for p in pairs], ()
+        except ValueError:                      # it has more, or an error to be explained
+            pass
     cdef object data = decode(body)
     if type(data) is not dict or not LISTS.issuperset(data):
         raise RequestError("the body must be an object with only compare, then and otherwise; "
@@ -32,32 +50,28 @@ def read_txn(bytes body not None) -> tuple:
 
 cdef int decode_base64_fields(object data, int depth) except -1:
     """Replace NAME_base64 fields with decoded NAME fields. Excess nesting is rejected later."""
-    cdef dict decoded = None
-    cdef str name
+    cdef list encoded = []
+    cdef str name, short
     if depth <= DEPTH and type(data) is list:
         for value in <list>data:
             decode_base64_fields(value, depth + 1)
     elif depth <= DEPTH and type(data) is dict:
         for name, value in (<dict>data).items():
             if name.endswith("_base64"):
-                decoded = decoded or {}
-                decoded[name] = None if value is None else decode_field(data, name)
-            else:
+                encoded.append(name)
+            elif type(value) is not str:
                 decode_base64_fields(value, depth + 1)
-        if decoded is not None:
-            for name, value in decoded.items():
-                del data[name]
-                if value is not None:
-                    data[name.removesuffix("_base64")] = value
+        for name in encoded:
+            if (value := (<dict>data).pop(name)) is not None:
+                short = SHORT_NAMES.get(name) or name.removesuffix("_base64")
+                (<dict>data)[short] = decode_field(name, short, value, (<dict>data).get(short))
     return 0
 
 
-cdef bytes decode_field(dict data, str name):
-    cdef str short = name.removesuffix("_base64")
-    cdef object text = data.get(short)
+cdef bytes decode_field(str name, str short, object encoded, object text):
     cdef bytes decoded
     try:
-        decoded = from_base64(data[name])
+        decoded = from_base64(encoded)
     except (AttributeError, ValueError):
         raise RequestError(f"{name[:60]} is not valid base64; nothing was changed. Encode it, or "
                            f"send {short[:60]} as text") from None
@@ -107,14 +121,30 @@ cdef int put_result(Out *out, list parts, str name, dict fields, result, revisio
     if name == "items" or name == "keys":
         put_text(out, b'{"items":[')
         for i, row in enumerate(result):
-            parts += b"," if i else pop_since(out, 0), row
+            if i:
+                put_text(out, b",")
+            put_row(out, parts, row)
         return put_text(out, b"]}")
     if name == "get" or name == "entry":
-        if result is None:
-            return put_text(out, b"null")
-        parts += pop_since(out, 0), result
-        return 0
+        return put_text(out, b"null") if result is None else put_row(out, parts, result)
     put_scalar(out, FIELDS[name], revision if name == "put" else result)
+    return put_text(out, b"}")
+
+
+cdef int put_row(Out *out, list parts, tuple row) except -1:
+    """Write a row of a short response. Leave others to be encoded as the client reads."""
+    cdef bytes key = row[0], value = row[1]
+    if parts or out.size + (0 if value is None else <size_t>len(value)) > LARGE // 2:
+        parts += pop_since(out, 0), row
+        return 0
+    put_field(out, b'{"key', key, len(key))
+    if value is not None:
+        put_field(out, b',"value', value, len(value))
+    put_scalar(out, b',"revision":', row[2])
+    put_scalar(out, b',"created":', row[3])
+    put_scalar(out, b',"version":', row[4])
+    if row[5]:
+        put_scalar(out, b',"lease":', row[5])
     return put_text(out, b"}")
 
 

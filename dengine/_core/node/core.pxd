@@ -62,6 +62,7 @@ cdef class Core:
     # Why the node cannot serve writes and consistent reads, or None if it can. Requests that can
     # fail over are refused meanwhile. Readiness checks, metrics and the log report it too.
     cdef readonly str unavailable
+    cdef readonly bint is_empty             # it started without data, and has not caught up yet
     cdef uint64_t current_us                # it has applied all that a leader had committed by then
     cdef uint64_t target                    # the commit index that a leader had at target_us
     cdef uint64_t target_us
@@ -80,6 +81,8 @@ cdef class Core:
     # EVENTUAL: always. LEASE: on a leader with a valid lease that has committed its no-op and
     # applied all committed entries. LINEARIZABLE: likewise, but only in a single-node cluster.
     cdef bint may_read(self, uint8_t policy) noexcept
+    # Return the policy for a read over the network. An empty node has no stale data to offer.
+    cdef uint8_t remote_policy(self, uint8_t policy) noexcept
     # Return a more specific error message than the default for `status`, or "".
     cdef str error_detail(self, int status)
     cdef int slot_by_id(self, uint64_t node) noexcept           # -1: not found

@@ -21,6 +21,9 @@ class Core:
     def single_node(self) -> bool:
         """Whether this is a single-node cluster."""
     @property
+    def is_empty(self) -> bool:
+        """Whether the node started without data, and has not caught up yet."""
+    @property
     def failed(self) -> Exception | None:
         """The error that stopped the node, if any."""
     @property

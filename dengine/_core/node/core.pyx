@@ -36,6 +36,7 @@ cdef class Core:
         cdef uint64_t contact_us = self.raft.last_contact_us(now_us)
         cdef bint was_available = self.unavailable is None
         if self.state.applied >= min(commit, self.target):
+            self.is_empty &= not 0 < (self.target or commit) <= self.state.applied
             self.current_us = max(self.current_us or now_us,
                                   contact_us if self.state.applied >= commit else self.target_us)
             self.target, self.target_us = commit, contact_us
@@ -69,6 +70,9 @@ cdef class Core:
         if self.state.applied < self.raft.commit:
             return False
         return self.raft.has_valid_lease(self.io.now_us(self.io.ctx))
+
+    cdef uint8_t remote_policy(self, uint8_t policy) noexcept:
+        return LEASE if unlikely(self.is_empty) and policy == EVENTUAL else policy
 
     cdef str error_detail(self, int status):
         if status == UNKNOWN and self.prealloc is not None and self.prealloc.full:

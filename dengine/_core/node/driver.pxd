@@ -38,9 +38,14 @@ cdef class Driver:
     cdef uint64_t tick_due_us               # single-node cluster only; others tick in every step
     cdef uint64_t saved                     # version of the hard state that is on disk
     cdef uint64_t saved_us                  # when the hard state was last current or made progress
+    # While the leader's disk is slow: the entry that it waits for the others to store, since when,
+    # and the longest that they have taken.
+    cdef uint64_t awaited_index
+    cdef uint64_t awaited_us
+    cdef uint64_t lag_us
     cdef uint64_t full_us                   # when the disk last became full
     cdef bint full_reported                 # the full disk has been logged
-    cdef bint in_step
+    cdef readonly bint in_step
     cdef bint scheduled
     cdef int skip_ticks                     # steps without a tick after a pause, to read input
     cdef public object loop                 # asyncio loop that runs steps; None: the caller does
@@ -90,6 +95,7 @@ cdef class Driver:
     cdef int end_snapshot(self, uint64_t now_us) except -1
     cdef int count_durable(self, uint64_t now_us) except -1
     cdef int tick(self, uint64_t now_us) except -1
+    cdef bint is_stalled(self, uint64_t now_us, uint64_t since_us) noexcept
     cdef int check_disk_space(self, uint64_t now_us) except -1
     cdef int stop(self, object error) except -1
     cdef int record_disk_failure(self) except -1

@@ -9,9 +9,9 @@ from os import fsdecode
 
 from dengine._core.base.fault cimport FAILPOINT
 from dengine._core.base.histogram cimport count_instant, count as count_time
-from dengine._core.base.interfaces cimport (JOB_META, JOB_READ, JOB_WRITE, JOB_ZEROS, NO_SPACE,
-                                            PAGE, SPACE_AMPLE, SPACE_NONE, SPACE_RESERVE, STOPPED,
-                                            DiskSpace, Link, likely, unlikely)
+from dengine._core.base.interfaces cimport (DISK_FIRST, JOB_META, JOB_READ, JOB_WRITE, JOB_ZEROS,
+                                            NO_SPACE, PAGE, SPACE_AMPLE, SPACE_NONE, SPACE_RESERVE,
+                                            STOPPED, DiskSpace, Link, likely, unlikely)
 from dengine._core.base.stopwatch cimport start_stopwatch, stop_stopwatch
 from dengine._core.disk.budget cimport is_due
 from dengine._core.disk.jobs cimport fail, load_acquire
@@ -43,6 +43,7 @@ cdef enum:
     PIECES = 8                  # maximum borrowed buffers in one append frame
     APPLY_RUN = 64 << 10        # bytes of records applied between clock checks
     MAX_WARNINGS = 100          # maximum unread warnings
+    MAX_LAG = 3                 # election timeouts; followers that took longer were probably away
     SKIP_TICKS = 2              # two, as the next step may run before the loop reads its sockets
     TICK_US = 1000              # minimum tick interval of a single node, which sends no heartbeats
 
@@ -333,8 +334,8 @@ cdef class Driver:
             self.saved = saved
             self.saved_us = now_us
         if not core.single_node:
-            core.raft.stalled = now_us > core.raft.opt.timeout_us + min(
-                core.log.unsynced_us or now_us, core.prealloc.stalled_us or now_us, self.saved_us)
+            core.raft.stalled = self.is_stalled(now_us, min(
+                core.log.unsynced_us or now_us, core.prealloc.stalled_us or now_us, self.saved_us))
         elif core.raft.role == LEADER:
             self.tick_due_us = now_us + TICK_US
         if unlikely(core.prealloc.full or core.raft.disk_space != SPACE_AMPLE):
@@ -344,6 +345,28 @@ cdef class Driver:
             self.snapshots.help_full_followers(now_us)
         self.requests.advance_clock(now_us)
         return self.requests.expire(now_us)
+
+    @cython.final
+    cdef bint is_stalled(self, uint64_t now_us, uint64_t since_us) noexcept:
+        """Return whether a disk that has been busy since then rules this node out as the leader.
+
+        A leader stays unless the others commit without it, and in less than half its time. With
+        equal disks, an entry waits for one sync on some nodes and for two on others.
+        """
+        cdef Raft raft = self.core.raft
+        cdef uint64_t timeout_us = raft.opt.timeout_us
+        if likely(raft.role != LEADER or now_us < since_us + raft.opt.heartbeat_us):
+            self.awaited_index = 0
+            # In MemFirst, a slow follower goes on acknowledging for this long.
+            self.lag_us = 0 if self.core.log.strategy == DISK_FIRST else (
+                self.core.log.max_unflushed_us)
+            return now_us > since_us + timeout_us
+        cdef uint64_t stored = raft.stored_by_others()
+        if stored >= self.awaited_index:
+            self.awaited_index, self.awaited_us = raft.last, now_us
+        self.lag_us = min(max(self.lag_us, now_us - self.awaited_us), MAX_LAG * timeout_us)
+        return (now_us > since_us + timeout_us + 2 * self.lag_us
+                and now_us < self.awaited_us + timeout_us and stored != 0)
 
     cdef int check_disk_space(self, uint64_t now_us) except -1:
         """Update Raft and the warnings when the disk is full or has just recovered."""

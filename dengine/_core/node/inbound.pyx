@@ -18,7 +18,7 @@ from dengine._core.node.cluster_version cimport WAITING, version_in
 from dengine._core.node.core cimport Core
 from dengine._core.node.queue cimport oldest
 from dengine._core.node.reads cimport TICKET_BITS
-from dengine._core.node.requests cimport RETRY_DELAY_US, is_delete
+from dengine._core.node.requests cimport RETRY_DELAY_US, has_piled_up, is_delete
 from dengine._core.raft.members cimport VOTER
 from dengine._core.raft.messages cimport DIVERGED, LEADER, REJECTED, RUNS, TERM_MAX, Message, Run
 from dengine._core.raft.progress cimport SNAPSHOT
@@ -405,7 +405,7 @@ cdef object on_forward(Driver driver, int slot, const Frame *f, uint64_t now):
     cdef uint32_t n, _, size
     cdef const char *command
     cdef bint accepts = (core.raft.role == LEADER and not core.raft.begin
-                         and not core.raft.transfer_target
+                         and not core.raft.transfer_target and not has_piled_up(core)
                          and (core.raft.commit < core.raft.noop or core.raft.accepts_writes(now)))
     cdef list refused = []
     cdef size_t total = 0

@@ -172,6 +172,7 @@ cdef int identify(Driver driver, RecoveredLog found, bytes directory, object set
         core.single_node = is_single_node(driver, directory, setup.from_directory)
         core.writes.ready = core.single_node
         core.writes.after = core.log.last if core.single_node else 0
+    core.is_empty = core.log.last == 0 and not core.single_node
     if ((core.single_node or not driver.membership.configs) and setup.cluster_named
             and core.meta.state.cluster != setup.cluster):
         kind = " (single-node)" if core.single_node else ""

@@ -22,6 +22,7 @@ cdef enum:
     LOCAL_SLOT = 0xFF           # the request originated on this node
 
 
+cdef bint has_piled_up(Core core) noexcept
 cdef bint is_delete(Waiter waiter) except -1
 
 
@@ -81,6 +82,7 @@ cdef class Requests:
     cdef int propose_backlog(self, uint64_t now_us) except -1
     cdef int leader_slot(self, uint64_t now_us) noexcept        # -1: no connected leader
     cdef bint replay_result(self, Waiter waiter) except -1
+    cdef int replay_results(self, uint64_t now_us) except -1
     cdef int admit(self, Waiter waiter) noexcept
     cdef bint has_next(self) noexcept
     cdef int propose_own(self) except -1

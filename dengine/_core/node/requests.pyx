@@ -1,7 +1,7 @@
 """Queues client requests until a leader accepts them. See requests.pxd."""
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
-from cpython.ref cimport Py_INCREF, PyObject
+from cpython.ref cimport Py_DECREF, Py_INCREF, PyObject
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
@@ -29,6 +29,7 @@ from dengine._core.store.command cimport (GET, IN_SESSION, KEYED, MACHINE_COMMAN
 cdef enum:
     UNCOMMITTED_BYTES = 64 << 20    # twice what the writes in flight can take
     EXPIRE_US = 50000           # interval between deadline checks
+    SLOW_US = 500000            # a write that waits this long may be a retry
     REGISTER_US = 500000        # retry interval for session registration
     READ_US = 1000000           # time allowed for draining the sockets after a pause
     HISTORY_SHARE = 8           # the history takes at most this fraction of a memory limit
@@ -138,6 +139,19 @@ cdef class Requests:
         self.core.results.add_outcome(<PyObject *>waiter, &outcome)
         return True
 
+    cdef int replay_results(self, uint64_t now_us) except -1:
+        """Complete the slow retries whose first attempt has been applied since they arrived."""
+        cdef uint64_t sequence
+        cdef PyObject *write
+        for sequence in range(self.core.writes.floor, self.core.writes.next):
+            if (write := self.core.writes.waiting(sequence)) == NULL:
+                continue
+            if now_us < (<Waiter>write).begun_us + SLOW_US:
+                break
+            if is_keyed(<Waiter>write) and self.replay_result(<Waiter>write):
+                Py_DECREF(<object>self.core.writes.withdraw(sequence))
+        return 0
+
     cdef int admit(self, Waiter waiter) noexcept:
         """Validate a write and set the cluster version that it needs. Return OK or an error Status.
 
@@ -200,6 +214,7 @@ cdef class Requests:
         self.expire_due_us = now_us + EXPIRE_US
         if unlikely(core.unavailable is not None):
             self.end_deadlines()
+        self.replay_results(now_us)
         core.writes.expire(now_us, UNKNOWN, core.results)
         if core.reads.count:
             core.reads.expire(now_us, UNAVAILABLE, core.results)
@@ -619,7 +634,7 @@ cdef bint has_keyed_write(Requests self) noexcept:
 cdef bint has_piled_up(Core core) noexcept:
     """Return whether a hung disk has left so much in memory that no new segment should begin.
 
-    A write that times out stays in the log. In a cluster, such a leader steps down instead.
+    A write that times out stays in the log.
     """
-    return (core.single_node and core.raft.commit < core.raft.last
+    return (core.raft.commit < core.raft.last
             and core.log.segments.bytes_after(core.raft.commit) > UNCOMMITTED_BYTES)

@@ -12,7 +12,7 @@
 from libc.stdint cimport uint32_t, uint64_t
 
 cdef enum:
-    WINDOW_FRAMES = 16          # maximum append frames in flight to one peer
+    WINDOW_FRAMES = 16          # maximum append frames in flight to one peer, besides heartbeats
 
 cdef enum ProgressState:
     PROBE = 0                   # where the logs agree is unknown: send one append at a time

@@ -22,15 +22,17 @@ cdef bint has_window(const Progress *p) noexcept:
         return False
     if p.state == PROBE:
         return p.frames == 0
-    return p.frames < WINDOW_FRAMES and p.bytes < WINDOW_BYTES
+    # A heartbeat takes entries along, or on a slow disk they would wait for a third sync.
+    return (p.frames < WINDOW_FRAMES or p.due) and p.bytes < WINDOW_BYTES
 
 
 cdef void in_flight(Progress *p, uint64_t count, uint64_t size) noexcept:
-    cdef uint32_t at = (p.frame_first + p.frames) % WINDOW_FRAMES
+    cdef bint joins_last = p.frames == WINDOW_FRAMES
+    cdef uint32_t at = (p.frame_first + p.frames - joins_last) % WINDOW_FRAMES
     p.next += count
     p.frame_last[at] = p.next - 1
-    p.frame_bytes[at] = <uint32_t>size
-    p.frames += 1
+    p.frame_bytes[at] = <uint32_t>size + (p.frame_bytes[at] if joins_last else 0)
+    p.frames += not joins_last
     p.bytes += size
 
 

@@ -94,7 +94,9 @@ cdef class Raft:
     # Elections
     cdef uint64_t random
     cdef uint64_t election_due_us
-    cdef uint64_t vote_version              # a candidate's own vote counts once this is saved
+    cdef uint64_t vote_version              # the vote counts, and the timer runs, once it is saved
+    cdef uint64_t voted_us
+    cdef int candidacies                    # since it last knew a leader; they back off
     cdef uint32_t votes                     # slots that granted their vote
     cdef uint32_t recovering_votes          # the subset of `votes` from recovering nodes
     cdef uint64_t leader_lost               # the leader whose connection was reset, or 0
@@ -169,6 +171,7 @@ cdef class Raft:
     # Return whether this disk is full, or too many nodes are for a quorum. Proposals then stop.
     cdef bint no_space(self) noexcept
     cdef bint is_majority_full(self) noexcept               # so no other leader would have space
+    cdef uint64_t stored_by_others(self) noexcept           # by a quorum without this leader
     cdef uint64_t best_transfer_target(self) noexcept       # 0: none
     cdef bint is_removed(self) noexcept                     # this node's removal is committed
     cdef bint conflicts(self, const Message *m) noexcept    # accepting m would truncate the log

@@ -26,6 +26,7 @@ cdef extern from * nogil:
 
 cdef enum:
     FIRST = 16                  # initial capacity of the growable arrays
+    MAX_DOUBLINGS = 3           # of the time that a candidate waits for votes
 
 
 @cython.final
@@ -110,7 +111,7 @@ cdef class Raft:
             elif now_us >= self.heartbeat_due_us:
                 self.mark_due()
             return 0
-        if (now_us >= self.election_due_us
+        if (now_us >= self.election_due_us and self.saved >= self.vote_version
                 and not (self.stalled or self.diverged or self.disk_space >= SPACE_SPENT)
                 and self.is_promotable()):
             self.campaign(0 if sole_voter(&self.config, self.opt.id) else PRE, now_us)
@@ -165,6 +166,11 @@ cdef class Raft:
     cdef int persisted(self, uint64_t version, uint64_t term, uint64_t index,
                        uint64_t now_us) except -1:
         if version > self.saved:
+            if self.saved < self.vote_version <= version:
+                # Saving a vote takes none of the timeout. A candidate allows its voters two more
+                # syncs, as theirs may queue behind another.
+                self.election_due_us += (now_us - self.voted_us) * (
+                    3 if self.role == CANDIDATE else 1)
             self.saved = version
             if version == self.version:
                 self.saved_term = self.term
@@ -286,7 +292,7 @@ cdef class Raft:
             self.recovering_votes = <uint32_t>self.recovering << self_slot
             self.target = 0
             self.version += 1
-            self.vote_version = self.version
+            self.vote_version, self.voted_us = self.version, now_us
             self.save = True
             self.verified = 0
             self.announced = 0
@@ -297,6 +303,10 @@ cdef class Raft:
             if self.config_index == 0:          # bootstrap: all nodes are connected, so retry soon
                 self.election_due_us = now_us + self.opt.heartbeat_us + self.random_below(
                     self.opt.heartbeat_us)
+            elif not pre:                       # one split vote is no sign of slow voters
+                self.election_due_us += self.opt.timeout_us * (
+                    (1 << max(self.candidacies - 1, 0)) - 1)
+                self.candidacies = min(self.candidacies, <int>MAX_DOUBLINGS) + 1
         for i in range(self.config.count):
             if i == self_slot or not (self.config.voters | self.config.outgoing) >> i & 1:
                 continue
@@ -327,7 +337,7 @@ cdef class Raft:
             "became leader before saving its own vote")
         self.elected_by_all = not quorum_has(&self.config, reliable)
         self.leader = self.opt.id
-        self.leader_lost = 0
+        self.leader_lost = self.candidacies = 0
         self.become_leader(now_us)
         return 0
 
@@ -351,6 +361,7 @@ cdef class Raft:
             if granted and self.vote == 0:
                 self.vote = m.peer
                 self.version += 1
+                self.vote_version, self.voted_us = self.version, now_us
                 self.save = True
             if granted:
                 self.reset_election(now_us)
@@ -426,7 +437,7 @@ cdef class Raft:
         self.become_follower(m.term, m.peer, now_us)
         if self.target == 0:
             self.target = m.last
-        self.leader_lost = 0
+        self.leader_lost = self.candidacies = 0
         self.leader_commit = m.commit
         self.no_vote_until_us = now_us + self.opt.min_timeout_us
         self.reset_election(now_us)
@@ -653,6 +664,13 @@ cdef class Raft:
             if self.peers[i].sent_commit < self.peers[i].want <= index:
                 self.peers[i].due = True
         return 0
+
+    cdef uint64_t stored_by_others(self) noexcept:
+        cdef uint64_t match[MAX_MEMBERS]
+        cdef int i
+        for i in range(self.config.count):
+            match[i] = self.peers[i].match * (self.peers[i].up and self.config.id[i] != self.opt.id)
+        return quorum_value(&self.config, match)
 
     # ------------------------------------------------------------------------------------ reads
     cdef int read(self, uint64_t ticket, bint lease, uint64_t now_us) except -1:
@@ -1000,7 +1018,10 @@ cdef class Raft:
         cdef size_t i = 0
         assert m.kind != MSG_VOTED or m.flags & RECOVERING or not self.recovering, (
             "vote from a recovering node is not flagged")
-        if after_save and self.version > self.saved:
+        # A heartbeat's response relies only on the term. If it waited for other saves, slow disks
+        # would look like a lost quorum.
+        cdef bint is_safe = m.kind == MSG_HEARD and self.term == self.saved_term
+        if after_save and self.version > self.saved and not is_safe:
             while i < self.deferred_count and (self.deferred[i].message.peer != m.peer
                                                or self.deferred[i].message.kind != m.kind):
                 i += 1
@@ -1011,7 +1032,7 @@ cdef class Raft:
             self.deferred[i].message = m[0]
             self.deferred[i].version = self.version
             return 0
-        assert self.version == self.saved or self.role == LEADER or m.flags & PRE, (
+        assert self.version == self.saved or self.role == LEADER or m.flags & PRE or is_safe, (
             "sent a term or vote that is not saved")
         return self.enqueue(m)
 

@@ -21,12 +21,14 @@ from dengine._core.store.clock cimport TICK_US, Clock
 from dengine._core.store.command cimport COMMAND_HEADER, GET, PUT, REVOKE, TXN, encode_in_session
 from dengine._core.store.kv cimport Lookup
 from dengine._core.store.leases cimport deadline_of
+from dengine._core.store.txn cimport evaluate, is_read_only
 
 from msgspec import msgpack
 
 from dengine._core.store.txn import estimate_results
 from dengine._model.records import encode_model
 from dengine._model.remote_errors import pack_error
+from dengine.errors import Error
 
 cdef enum:
     MAX_IN_FLIGHT = 4096        # requests of one connection
@@ -43,6 +45,7 @@ cdef class Pending(Waiter):
     cdef Connection connection
     cdef uint32_t id
     cdef uint32_t weight                # in the connection's `in_flight`
+    cdef bint is_txn                    # a read whose `key` is a transaction
     cdef object hold                    # the memory for large results, or None
 
     cdef int done(self, const Outcome *outcome) except -1:
@@ -154,10 +157,14 @@ cdef class Connection:
             pending.key = body[:head.size]
         else:
             pending.op = body[0]
-            pending.command = encode_in_session(body, head.size, <const char *>&head.session)
+            if pending.op == TXN and is_read_only(command := body[:head.size]):
+                pending.op, pending.policy, pending.key, pending.is_txn = (
+                    GET, LINEARIZABLE, command, True)
+            else:
+                pending.command = encode_in_session(body, head.size, <const char *>&head.session)
         pending.weight = 1
-        if pending.op == TXN:
-            size = estimate_results(self.core.kv, pending.command)
+        if pending.op == TXN or pending.is_txn:
+            size = estimate_results(self.core.kv, pending.command or pending.key)
             pending.weight = HEAVY + size // WEIGHT_BYTES
             if size > LARGE:
                 if self.calls.backlog.must_wait():
@@ -176,6 +183,8 @@ cdef class Connection:
         self.in_flight -= pending.weight
         if self.transport is None:
             return 0
+        if pending.is_txn and outcome.status == OK:
+            return self.respond_to_txn(pending)
         if pending.op == GET and outcome.status == OK:
             if self.paused:                     # a later value is at least as fresh
                 self.confirmed.append((pending.id, pending.key))
@@ -190,6 +199,17 @@ cdef class Connection:
                 body = b""
         head = ResponseHead(len(body), pending.id, outcome.revision, outcome.number,
                             outcome.status, False, 0, 0, 0)
+        return self.add(&head, body)
+
+    cdef int respond_to_txn(self, Pending pending) except -1:
+        cdef ResponseHead head
+        cdef bytes body
+        try:
+            succeeded, revision, number, results = evaluate(self.core.kv, pending.key)
+            body, status = pack(results), OK if succeeded else CONFLICT
+        except Error as error:
+            body, status, revision, number = pack_error(error), CALL_FAILED, 0, 0
+        head = ResponseHead(len(body), pending.id, revision, number, status, False, 0, 0, 0)
         return self.add(&head, body)
 
     def send_value(self, uint32_t id, bytes key):

@@ -78,3 +78,8 @@ cdef class Txn:
     cdef bint touch(self, const Operation *op) except -1
     cdef uint64_t clear(self, const Operation *op) except? 0
     cdef bint apply_change(self, const Command *c) except -1
+
+
+# See txn.pyi.
+cpdef bint is_read_only(bytes command) noexcept
+cpdef tuple evaluate(KV kv, bytes command)

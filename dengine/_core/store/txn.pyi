@@ -8,11 +8,13 @@ MAX_READ_KEYS: int
 MAX_READ_BYTES: int
 ROW_BYTES: int  # the memory of a row, without its key and value
 
-def evaluate(kv: KV, command: bytes) -> tuple[bool, int, int, list[Any]]:
-    """Run a transaction without writes or nesting on this node's current state.
+def is_read_only(command: bytes) -> bool:
+    """Return whether this is a transaction without a write in any branch, and without a key."""
 
-    Must be called in the thread that applies entries. Returns the fields of a TxnResult. Raises
-    TooLargeError.
+def evaluate(kv: KV, command: bytes) -> tuple[bool, int, int, list[Any]]:
+    """Run a read-only transaction on this node's current state.
+
+    Returns the fields of a TxnResult. Raises TooLargeError or UnavailableError.
     """
 
 def estimate_results(kv: KV, command: bytes) -> int:

@@ -8,7 +8,7 @@ from libc.string cimport memcmp, memcpy, memset
 from dengine._core.base.fields cimport read_from
 from dengine._core.base.interfaces cimport (CONFLICT, LEASE_GONE, LOCK_KEY, MAX_KEY, NO_NUMBER, OK,
                                             TOO_MUCH, Item, unlikely)
-from dengine._core.store.command cimport DELETE, PUT, TXN, command_decode
+from dengine._core.store.command cimport COMMAND_HEADER, DELETE, PUT, TXN, command_decode
 from dengine._core.store.leases cimport is_lock_key
 from dengine._core.store.numbers cimport DIGITS, AddValidator, add_up
 from dengine._core.store.tree cimport (Cursor, item_drop, item_new, tree_drop, tree_hold,
@@ -22,6 +22,10 @@ from dengine._core.store.txn_codec cimport (ADD, CLEAR, COUNT, CREATED, EQUAL, G
 
 from dengine._model.outcomes import failure
 from dengine.errors import InvariantError
+
+cdef extern from "Python.h":
+    int PyGC_Disable()
+    int PyGC_Enable()
 
 MAX_READ_KEYS, MAX_READ_BYTES = MAX_SCANNED_KEYS, V3_RESULT_BYTES
 
@@ -74,7 +78,7 @@ cdef class Txn:
             self.number = 0
             self.nested_count = 0
             self.results = [] if want_results else None
-            kv.torn = True                              # stays set if memory runs out partway
+            kv.torn = change != NULL                    # stays set if memory runs out partway
             self.run_operations(operations, self.results)
             kv.revision = self.before + self.changed
             kv.torn = False
@@ -415,23 +419,34 @@ cdef class Txn:
         return count
 
 
-def evaluate(KV kv not None, bytes command not None):
+cpdef bint is_read_only(bytes command) noexcept:
+    cdef const char *start = command
+    cdef Reader r
+    if len(command) <= COMMAND_HEADER or start[0] != TXN:
+        return False
+    read_from(&r, start + COMMAND_HEADER, len(command) - COMMAND_HEADER)
+    return only_reads(r, False)
+
+
+cpdef tuple evaluate(KV kv, bytes command):
     cdef Txn txn = Txn.__new__(Txn)
     cdef Command c
     cdef Outcome out
-    cdef Reader r
-    cdef Parts parts
-    if command_decode(command, len(command), &c) or c.op != TXN:
-        raise InvariantError("the command is not a transaction")
-    r = c.changes
-    take_parts(&r, &parts)
-    if not (only_reads(parts.then) and only_reads(parts.otherwise)):
+    cdef bint gc_was_enabled
+    if command_decode(command, len(command), &c) or not is_read_only(command):
         raise InvariantError("a transaction that may write must go through the log")
+    if kv.torn:                                 # a snapshot is being loaded in its place
+        raise failure("NO_LEADER")
     txn.max_result_bytes = V3_RESULT_BYTES
-    txn.run(None, NULL, NULL, kv, &c, True, &out)
+    gc_was_enabled = PyGC_Disable()             # a finalizer would let other threads write
+    try:
+        txn.run(None, NULL, NULL, kv, &c, True, &out)
+    finally:
+        if gc_was_enabled:
+            PyGC_Enable()
     if out.status == TOO_MUCH:
         raise failure("TOO_MUCH_AT_ONCE")
-    return out.status == OK, kv.revision, out.number, txn.results
+    return out.status == OK, out.revision, out.number, txn.results
 
 
 cdef inline bint is_below_end(const Item *item, const Operation *op) noexcept:
@@ -440,10 +455,17 @@ cdef inline bint is_below_end(const Item *item, const Operation *op) noexcept:
         or compare_bytes(item.data, item.key_size, op.end, op.head.end_size) < 0)
 
 
-cdef bint only_reads(Reader r) noexcept:
+cdef bint only_reads(Reader r, bint nested) noexcept:
+    cdef Parts parts
+    cdef Reader inner
     cdef Operation op
-    while take_operation(&r, &op):
-        if op.head.kind != READ and op.head.kind != LIST:
+    take_parts(&r, &parts)
+    while take_operation(&parts.then, &op) or take_operation(&parts.otherwise, &op):
+        if op.head.kind == NEST and not nested:
+            read_from(&inner, op.value, op.head.value_size)
+            if not only_reads(inner, True):
+                return False
+        elif op.head.kind != READ and op.head.kind != LIST:
             return False
     return True
 

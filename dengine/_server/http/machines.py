@@ -72,9 +72,10 @@ class Machines:
             authorize(request.caller, "command" if changes else "query")
             require_room()
             current_hold().reserve(self.sizes.get((machine, name), 0))
-            if self.engine._driver.core.unavailable:  # the runner would wait, as in an Engine
-                if changes:
-                    raise failure("PROPOSED_NOTHING")
+            core = self.engine._driver.core  # the runner would go on, as in an Engine
+            if changes and core.unavailable:
+                raise failure("PROPOSED_NOTHING")
+            if not changes and (core.unavailable or core.is_empty):
                 await self.engine._pin(consistency=policy)
             args, named = arguments(request.body, request.headers.get("content-type") == MSGPACK)
             key = idempotency_key(request)

@@ -1,4 +1,4 @@
-"""Multi-key writes: POST /txn, and DELETE /kv for a range."""
+"""Calls with several keys: POST /txn, and DELETE /kv for a range."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from dengine._core.calls.writes import TxnResult, Write
 from dengine._core.http.access import UNRESTRICTED
 from dengine._core.http.body import without_bom
 from dengine._core.http.txn_json import EXAMPLE, read_txn, response_parts
+from dengine._core.store.txn import estimate_results, evaluate, is_read_only
 from dengine._core.store.txn_builder import (
     build_delete_range,
     build_txn,
@@ -33,7 +34,7 @@ from dengine._server.http.handler import (
     problem_response,
 )
 from dengine._server.http.ranges import number, text_of
-from dengine._server.response_memory import reserve_results
+from dengine._server.response_memory import current_hold, reserve_results
 from dengine.errors import Error, RequestError, TooLargeError
 
 if TYPE_CHECKING:
@@ -58,7 +59,8 @@ class Transactions:
                 then, otherwise, command = self.parse(request)
             else:
                 then, otherwise, command = await asyncio.to_thread(self.parse, request)
-            result = await commit(self.engine, request, command)
+            run = read if is_read_only(command) else commit
+            result = await run(self.engine, request, command)
         except Error as error:
             if isinstance(error, TooLargeError) and error.outcome not in OUTCOMES:
                 return problem_response(f"{sentence(str(error))}.", "transaction_too_large", 413)
@@ -142,6 +144,16 @@ def check_conditions(request: Request, instead: str) -> None:
     for name in ("if-match", "if-none-match"):
         if name in request.headers:
             raise RequestError(f"{name.title()} applies only to a single key; {instead}")
+
+
+async def read(engine: EngineBase, request: Request, command: bytes) -> TxnResult:
+    """Run a read-only transaction. Unlike a write, it can wait for memory when its turn comes."""
+    idempotency_key(request)  # a retry reads again, but the key must be valid
+    await engine._pin(consistency="linearizable")
+    kv, hold = engine._driver.core.kv, current_hold()
+    hold.reserve(estimate_results(kv, command))
+    hold.is_final = True
+    return writes.txn_result(*evaluate(kv, command))
 
 
 async def commit(engine: EngineBase, request: Request, command: bytes, index: int = 0) -> TxnResult:
