@@ -170,7 +170,7 @@ class AsyncClient(BaseClient, Coroutines):
         try:
             if (
                 not _tracing.is_active()
-                and first.send(self._endpoints, request, timeout)
+                and first.send(self._leader.before(request), request, timeout)
                 and await responses.wait(first.fd)
                 and (response := first.receive(request))
             ):

@@ -17,6 +17,7 @@ from dengine._api.backend import Backend, RangePart, WatchedKeys
 from dengine._model.arguments import (
     RangeArguments,
     check_consistency,
+    check_keys,
     check_timeout,
 )
 from dengine._model.types import Bytes, Consistency, Event
@@ -35,6 +36,7 @@ from dengine.client._commands.machines import RemoteMachine
 from dengine.client._commands.watch import WatchState
 from dengine.client._connection import ResponseStream
 from dengine.client._endpoint import Endpoint, split_endpoints
+from dengine.client._leader import LeaderSearch
 from dengine.client._retry import Latency, RetryLoop, Steps
 from dengine.client._short_path import FirstAttempt
 
@@ -74,7 +76,7 @@ class BaseClient(Backend):
                 f"{silence!r}; use more than 3, the nodes' keep-alive period"
             )
         self._timeout, self._silence = timeout, silence
-        self._latency = Latency()
+        self._latency, self._leader = Latency(), LeaderSearch(self._endpoints)
         _clients.add(self)
 
     def __getstate__(self) -> dict[str, Any]:
@@ -120,14 +122,18 @@ class BaseClient(Backend):
         return self._timeout if timeout is None else check_timeout(timeout)
 
     def _steps(self, first: FirstAttempt, request: Request[T], timeout: float) -> Steps[T]:
-        return _tracing.steps(RetryLoop(self._endpoints, timeout, self._latency, request, first))
+        return _tracing.steps(
+            RetryLoop(self._leader.endpoints, timeout, self._latency, request, first)
+        )
 
     def _close(self) -> None:
+        self._leader.close()
         for endpoint in self._endpoints:
             endpoint.close()
 
     def _after_fork(self) -> None:
         """Leave the existing connections to the parent process."""
+        self._leader.probes = []
         for endpoint in self._endpoints:
             endpoint.after_fork()
 
@@ -144,8 +150,14 @@ class BaseClient(Backend):
         return self._request(leases.item(key, consistency), timeout)
 
     def _get_many(self, keys: Iterable[Bytes], timeout: float | None) -> Any:
-        public: Any = self  # a subclass may override `txn`
-        return self._run(many.from_txn(lambda reads: public.txn((), reads, timeout=timeout), keys))
+        public: Any = self
+        if not public.txn.__module__.startswith("dengine."):  # a subclass has overridden it
+            return self._run(
+                many.from_txn(lambda reads: public.txn((), reads, timeout=timeout), keys)
+            )
+        if names := check_keys(keys):
+            return self._request(txn.get_many(names), timeout)
+        return self._run(resolve([]))
 
     def _iterate(
         self,

@@ -343,9 +343,10 @@ class Pool(Protocol):
 class ResponseStream:
     """A streamed response body. It owns its connection, and aborts it if garbage collected."""
 
+    connection: Connection | None = None
+
     def __init__(self, pool: Pool, connection: Connection) -> None:
-        self.pool = pool
-        self.connection: Connection | None = connection
+        self.pool, self.connection = pool, connection
         # Unlike `__del__`, which would swallow Ctrl-C, this runs only for an abandoned stream.
         self.finalizer = weakref.finalize(self, pool.abort, connection)
         self.finalizer.atexit = False
@@ -363,6 +364,10 @@ class ResponseStream:
             self.pool.release(connection)
         return part
 
+    def has_ended(self) -> bool:
+        """Return whether the last chunk has been read. The connection may stay open."""
+        return self.connection is None or self.connection.complete
+
     def fileno(self) -> int:
         """Return the descriptor to poll, or -1 after the end."""
         return -1 if self.connection is None else self.connection.sock.fileno()
@@ -374,8 +379,12 @@ class ResponseStream:
                 self.connection.sock.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
-        self.connection = None
-        self.finalizer()
+        if self.connection is not None:
+            self.connection = None
+            self.finalizer()
+
+
+ENDED = ResponseStream.__new__(ResponseStream)  # what remains of a body that came with its headers
 
 
 class Lookup:

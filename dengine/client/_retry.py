@@ -3,8 +3,11 @@
 - If a node fails or rejects the request with a retryable outcome, the next node is tried at once.
   The table in _model/outcomes.py says which outcomes are retryable.
 - If a node is slow to respond, the next one is tried as well, and the first final response wins.
-- If all attempts stay silent for longer, an address is tried again. It may be a proxy that chose a
-  frozen node, or its host name may have moved.
+  A transaction's response without results does not, while an attempt that has them is alive.
+- Every copy of a large write is replicated, so it is repeated only if its node ignores a small
+  probe, or near the timeout.
+- If all attempts stay silent for longer, the remaining addresses are tried, or else one again. It
+  may be a proxy that chose a frozen node, or its host name may have moved.
 - When all nodes have failed, a new round starts after an exponential backoff, until the timeout.
 - All attempts of a write carry the same Idempotency-Key, so it is applied at most once. Nodes
   remember the key for 55 s, and no retry is sent later than RETRY_WINDOW_S after the first attempt.
@@ -16,7 +19,7 @@ do not need it: see _short_path.py.
 from __future__ import annotations
 
 import socket
-from collections.abc import Collection, Generator, Sequence
+from collections.abc import Callable, Collection, Generator, Sequence
 from typing import Generic, TypeVar
 
 from dengine import errors
@@ -35,6 +38,7 @@ from dengine.client._connection import (
     WrongPort,
 )
 from dengine.client._endpoint import Address, Endpoint
+from dengine.client._leader import start_probe
 from dengine.client._response import HTTP_PORT, error_of, parse_error, retry_after
 from dengine.client._short_path import FirstAttempt
 
@@ -45,6 +49,8 @@ HEDGE_DELAY_S = 0.4
 HEDGE_LATENCY_FACTOR = 4.0  # wait at least this many average latencies, to spare a busy cluster
 SILENCE_S = 2.0  # an attempt that is silent for this long no longer holds back others ...
 MAX_SILENT = 3  # ... unless this many are in flight
+LARGE_BYTES = 100_000  # of a large write's body; as in nginx.conf
+PATIENCE_S = 6.0  # for a large write; a node responds within 5 s
 FIRST_BACKOFF_S = 0.05  # first backoff between rounds; doubles each time
 MAX_BACKOFF_S = 1.0
 MAX_TIMEOUT_S = 1e9  # an infinite timeout is capped to this
@@ -99,6 +105,9 @@ class RetryLoop(Generic[T]):
         # Reported if no node accepts the request. A response may replace it with a specific one.
         self.outcome = OUTCOMES["PROPOSED_NOTHING" if self.write else "NO_LEADER"]
         self.responded: tuple[Endpoint, int] | None = None  # last endpoint and its status
+        self.fallback: Response | None = None  # it has the outcome, but not the results
+        self.probed: Connection | None = None  # the last attempt whose node got a probe
+        self.probes: dict[int, tuple[Address, Connection]] = {}
         self.rejection_s = 0.0  # the longest that a node took to reject the request
 
     def steps(self) -> Steps[T]:
@@ -110,23 +119,18 @@ class RetryLoop(Generic[T]):
                 until = min(self.next_attempt_at(), self.deadline) if more else self.deadline
                 if now >= until:
                     response = self.start_attempt(now)
-                elif more or self.in_flight or self.lookups:
-                    writers = [
-                        fd
-                        for fd, (_, connection) in self.in_flight.items()
-                        if connection.waits_to_send
-                    ]
-                    response = self.on_ready(
-                        (yield [*self.in_flight, *self.lookups], writers, until - now)
-                    )
+                elif more or self.in_flight or (self.lookups and not self.fallback):
+                    active = self.in_flight | self.probes
+                    writers = [fd for fd, (_, each) in active.items() if each.waits_to_send]
+                    response = self.on_ready((yield [*active, *self.lookups], writers, until - now))
                 else:
                     break
-            if response is None:
+            if (response := response or self.fallback) is None:
                 raise self.failure()
         except errors.RequestError as error:
             raise self.request.explain(error) from None
         finally:
-            for address, connection in self.in_flight.values():
+            for address, connection in (self.in_flight | self.probes).values():
                 address.abort(connection)
             for fd in self.lookups:
                 socket.close(fd)
@@ -134,7 +138,7 @@ class RetryLoop(Generic[T]):
 
     def can_attempt(self, now: float) -> bool:
         """Return whether another attempt may start, now or later."""
-        if self.rejection or now > self.last_attempt_at:
+        if self.rejection or self.fallback or now > self.last_attempt_at:
             return False
         if not self.write or self.attempts.count == 0:
             return True
@@ -146,20 +150,21 @@ class RetryLoop(Generic[T]):
     def next_attempt_at(self) -> float:
         """Return when the next attempt may start.
 
-        A majority of the nodes is tried at once: if the cluster is up, so is one of them. One or
-        two addresses may be proxies, so they get further attempts once those in flight are silent.
+        A majority of the nodes is tried at once: if the cluster is up, so is one of them. But the
+        cluster may have other members, so the rest follow once an attempt is silent. One or two
+        addresses may be proxies, so they get further attempts once all in flight are silent.
         """
         count = sum(max(1, len(endpoint.addresses)) for endpoint in self.endpoints)
         busy = len(self.in_flight) + sum(not each.addresses for each, _ in self.lookups.values())
         if busy <= count // 2:
             return self.next_at
-        if count <= 2 and busy < MAX_SILENT:
-            return max(self.next_at, self.silent_at())
+        if busy < max(count, MAX_SILENT):
+            return max(self.next_at, self.silent_at(max if count <= 2 else min))
         return self.deadline
 
-    def silent_at(self) -> float:
-        """Return when all attempts in flight will count as silent."""
-        return self.silence + max(
+    def silent_at(self, which: Callable[..., float] = max) -> float:
+        """Return when the last, or the first, of the attempts in flight will count as silent."""
+        return self.silence + which(
             (connection.last_activity for _, connection in self.in_flight.values()),
             default=self.deadline,
         )
@@ -170,7 +175,7 @@ class RetryLoop(Generic[T]):
         connection = first.connection
         if connection is None:
             return None
-        connection.start(first.data, self.attempts)
+        connection.start(first.data, self.attempts, streamed=self.request.streamed)
         connection.resume(first.started, first.sent, first.received)
         self.in_flight[first.fd], first.connection = (first.address, connection), None
         self.pending = self.next_round()
@@ -179,6 +184,8 @@ class RetryLoop(Generic[T]):
 
     def start_attempt(self, now: float) -> Response | None:
         """Start an attempt on the next address, or the lookup of the next host name."""
+        if len(self.request.body) >= LARGE_BYTES and self.write and self.probe(now):
+            return None
         if not self.pending and now >= self.silent_at():
             for address, _ in self.in_flight.values():
                 address.mark_failed()
@@ -210,6 +217,35 @@ class RetryLoop(Generic[T]):
             streamed=self.request.streamed,
         )
         return self.advance(connection.fd)
+
+    def probe(self, now: float) -> bool:
+        """Ask whether the node of the last attempt is alive. Return False if that has been done."""
+        address, connection = next(reversed(self.in_flight.values()), (None, self.probed))
+        if address is None or connection is self.probed:
+            return False
+        self.probed = connection
+        try:
+            probe = start_probe(address)
+        except TransportError:
+            return False
+        self.probes[probe.fd] = address, probe
+        self.next_at = now + self.hedge_delay()
+        return True
+
+    def advance_probe(self, fd: int) -> None:
+        address, probe = self.probes[fd]
+        try:
+            if probe.advance() is None:
+                return
+        except (TransportError, WrongPort):
+            address.abort(self.probes.pop(fd)[1])
+            return
+        address.release(self.probes.pop(fd)[1])
+        # Behind a proxy, another node may have responded, so leave time for a second attempt.
+        for _, connection in self.in_flight.values():
+            if connection is self.probed:
+                patience = min(PATIENCE_S, 2 / 3 * self.timeout)
+                self.next_at = max(self.next_at, connection.last_activity + patience)
 
     def next_round(self, *, again: bool = False) -> list[Address | Endpoint]:
         """Return the targets of a new round, healthy ones first, in the configured order.
@@ -255,6 +291,8 @@ class RetryLoop(Generic[T]):
         for fd in ready:
             if fd in self.lookups:
                 self.on_resolved(fd)
+            elif fd in self.probes:
+                self.advance_probe(fd)
             elif fd in self.in_flight and (response := self.advance(fd)) is not None:
                 return response
         return None
@@ -308,6 +346,8 @@ class RetryLoop(Generic[T]):
         self.responded = address.endpoint, response.status
         rejection = parse_error(response, self.write, address.url)
         if rejection is not None:
+            if self.fallback is not None:  # the outcome is known
+                return None
             if rejection.spec.action is Action.RAISE:
                 address.failed = 0.0
                 raise rejection.error
@@ -317,11 +357,17 @@ class RetryLoop(Generic[T]):
             self.record_outcome(rejection.spec, now - connection.started)
             self.record_failure(address, rejection.reason, retry_after(response))
             return None
+        if self.request.lacks_results(response.body) and not self.write:  # from a node before 0.5
+            self.record_failure(address, "the response has no results")
+            return None
         self.latency.record(now - connection.started)
         address.failed = 0.0
         for other, slower in self.in_flight.values():
             if slower.started < connection.started and other is not address:
                 other.mark_failed()
+        if self.request.lacks_results(response.body):
+            self.fallback = response
+            return None
         return response
 
     def record_outcome(self, spec: OutcomeSpec, seconds: float) -> None:

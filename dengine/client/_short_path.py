@@ -27,7 +27,8 @@ KEY_HEAD = re.compile(
 )
 OTHER_HEAD = re.compile(
     rb"HTTP/1\.1 200 OK\r\nDate: [^\r]*\r\nContent-Type: ([ -~]*)\r\nCache-Control: no-store\r\n"
-    rb"Content-Length: ([0-9]{1,9})\r\n(?:Vary: Accept\r\n)?Dengine-Revision: ([0-9]+)\r\n\r\n"
+    rb"Content-Length: ([0-9]{1,9})\r\n(?:Vary: Accept\r\n)?Dengine-Revision: ([0-9]+)\r\n"
+    rb"(?:X-Accel-Buffering: no\r\n)?\r\n"
 )
 
 
@@ -49,7 +50,7 @@ class FirstAttempt:
     def send(self, endpoints: Sequence[Endpoint], request: Request[Any], timeout: float) -> bool:
         """Send the request if this is the common case. Return whether all of it went out."""
         # With a short timeout, the attempt on the next node is due before WAIT_S has passed.
-        if request.streamed or timeout < WAIT_S * (len(endpoints) + 1):
+        if timeout < WAIT_S * (len(endpoints) + 1):
             return False
         for endpoint in endpoints:
             for address in endpoint.addresses:
@@ -93,7 +94,9 @@ class FirstAttempt:
         else:
             return None
         body = data[head.end() :]
-        if len(body) != int(length) or (missing and request.write):
+        if len(body) != int(length) or (missing and request.method != "GET"):
+            return None
+        if request.needs_results and request.lacks_results(body):
             return None
         headers = {b"dengine-revision": revision.decode(), b"content-type": kind.decode()}
         if tag:

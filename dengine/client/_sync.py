@@ -166,7 +166,7 @@ class Client(BaseClient, Database):
         try:
             if (
                 not _tracing.is_active()
-                and first.send(self._endpoints, request, seconds)
+                and first.send(self._leader.before(request), request, seconds)
                 and is_readable(first.fd, WAIT_S)
                 and (response := first.receive(request))
             ):
@@ -208,8 +208,10 @@ class Items(RangeIterator[T]):
     def __next__(self) -> T:
         self._begun = True
         while True:
-            for item in self._rows:
-                return item
+            try:
+                return self._rows.take()
+            except IndexError:  # also if another thread has taken the last one
+                pass
             with self._lock:
                 while not self._rows.ready():
                     self._wait()

@@ -351,6 +351,7 @@ def test_no_hedged_requests_to_a_cluster_that_is_usually_slow(
 def test_write_without_a_leader_is_known_to_have_failed(kind, peer, monkeypatch, client_clock):
     """Nodes report this at their deadline. No attempt starts whose response would be too late."""
     monkeypatch.setattr("dengine.client._retry.HEDGE_DELAY_S", 0.05)
+    monkeypatch.setattr("dengine.client._retry.MAX_SILENT", 1)  # they respond before that
     started, both_asked = client_clock.now, threading.Barrier(2)
     client_clock.silent = lambda _: client_clock.now == started
 

@@ -13,6 +13,7 @@ from dengine._model.types import Bytes
 from dengine._recipes.interfaces import AsyncBatch, BaseBatch, Batch
 from dengine.client._commands import txn
 from dengine.client._commands.kv import Request
+from dengine.client._commands.ranges import messages
 from dengine.errors import BatchFullError, RequestError, TooLargeError
 
 MAX_CHANGES = 10_000
@@ -20,6 +21,9 @@ MAX_KEY_BYTES = 4096
 MIB = 1 << 20
 MAX_DATA_BYTES = 16 * MIB + MAX_KEY_BYTES  # total size of keys and values
 RESERVED_BYTES = 72_864  # bytes of the request body reserved for everything but the changes
+
+CHANGE_BYTES = 100  # more than the JSON around a change
+ROOM = MAX_CHANGES * CHANGE_BYTES  # a batch of this size is within every limit
 
 
 class Limits(NamedTuple):
@@ -45,8 +49,10 @@ class Changes(BaseBatch):
 
     def __init__(self, if_revisions: Mapping[Bytes, int] | None, fence: Any) -> None:
         self._revision = 0
-        self._operations: list[str] = []
-        self._size = 0  # of the operations as JSON
+        # Dicts that are encoded at the end, in base64. Near a limit they become their exact JSON.
+        self._operations: list[Any] = []
+        self._size = 0  # of the operations as JSON; an upper bound until they are encoded
+        self._room = 0  # up to this size, changes are added as dicts
         self._data = 0
         self._limits: Limits | None = None  # fetched only once the defaults are exceeded
         self._large = False  # it has a value above 1 MiB
@@ -58,15 +64,31 @@ class Changes(BaseBatch):
         return self._revision
 
     def __setitem__(self, key: Bytes, value: Bytes) -> None:
-        self._add("put", {"key": as_bytes(key), "value": as_bytes(value)})
+        k = key if type(key) is bytes else as_bytes(key)
+        v = value if type(value) is bytes else as_bytes(value)
+        size = self._size + (len(k) + len(v)) * 4 // 3 + CHANGE_BYTES
+        if size <= self._room and 0 < len(k) <= MAX_KEY_BYTES:
+            self._operations.append({"put": {"key_base64": k, "value_base64": v}})
+            self._size = size
+        else:
+            self._add("put", {"key": k, "value": v})
 
     def __delitem__(self, key: Bytes) -> None:
-        self._add("delete", {"key": as_bytes(key)})
+        k = as_bytes(key)
+        size = self._size + len(k) * 4 // 3 + CHANGE_BYTES
+        if size <= self._room and 0 < len(k) <= MAX_KEY_BYTES:
+            self._operations.append({"delete": {"key_base64": k}})
+            self._size = size
+        else:
+            self._add("delete", {"key": k})
 
     def __len__(self) -> int:
         return len(self._operations)
 
     def _add(self, name: str, fields: dict[str, bytes]) -> None:
+        """Add a change in its shortest JSON, if it is within all limits."""
+        if self._room:
+            self._encode_all()
         key, value = len(fields["key"]), len(fields.get("value", b""))
         max_value = MIB if value <= MIB else max(MIB, self._node_limits().value_bytes)
         if not 0 < key <= MAX_KEY_BYTES or value > max_value:
@@ -78,7 +100,7 @@ class Changes(BaseBatch):
             raise RuntimeError(
                 "a batch accepts changes only inside its `with` block; this change was not written"
             )
-        operation = json.dumps({name: txn.to_json(fields)})
+        operation = messages().Raw(json.dumps({name: txn.to_json(fields)}).encode())
         large = self._large or value > MIB
         if (
             len(self._operations) == MAX_CHANGES
@@ -96,6 +118,16 @@ class Changes(BaseBatch):
         self._data += key + value
         self._large = large
 
+    def _encode_all(self) -> None:
+        changes, self._operations, self._size, self._room = self._operations, [], 0, 0
+        try:
+            for change in changes:
+                for name, fields in change.items():
+                    self._add(name, {each.removesuffix("_base64"): fields[each] for each in fields})
+        except BaseException:  # Ctrl-C must not drop a part of the batch
+            self._operations, self._size, self._room, self._data = changes, ROOM, ROOM, 0
+            raise
+
     def _fits(self, size: int, large: bool) -> bool:
         """Return whether the body fits. Below cluster version 3, only a `large` batch may grow."""
         if size + RESERVED_BYTES <= DEFAULTS.body_bytes:
@@ -112,11 +144,11 @@ class Changes(BaseBatch):
                 "a batch is written once, at the end of its `with` block; create "
                 "another with batch()"
             )
-        self._open = True
+        self._open, self._room = True, ROOM
 
     def _end(self, failed: bool) -> Request[Outcome] | None:
         """Close the batch and return its request, or None if there is nothing to write."""
-        self._open = False
+        self._open, self._room = False, 0
         if failed or not self._operations:
             return None
         request = txn.batch(self._operations, self._if_revisions, self._fence)

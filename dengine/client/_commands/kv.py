@@ -25,6 +25,7 @@ from dengine.client._response import NOT_FROM_NODE, revision_in
 
 T = TypeVar("T")
 ESCAPES = [quote(bytes([byte]), safe="") for byte in range(256)]  # faster than quote on each key
+RESULTS_WITHIN = 120  # bytes of a transaction's response, before its results begin
 WRITTEN = b'{"revision":'  # how a node's response to a put begins
 
 
@@ -46,10 +47,15 @@ class Request(NamedTuple, Generic[T]):
     condition: Condition | None = None
     fence: tuple[bytes, int] | None = None  # lock name and token, unless the write has a lease
     streamed: bool = False  # `result` is called after the headers, and streams the body
+    needs_results: bool = False  # a transaction; a deduplicated attempt has none
+    reads_only: bool = False  # although it is a POST
 
     @property
     def write(self) -> bool:
-        return self.method != "GET"
+        return self.method != "GET" and not self.reads_only
+
+    def lacks_results(self, body: bytes) -> bool:
+        return self.needs_results and b'"results":null' in body[:RESULTS_WITHIN]
 
     def encode(self, host: str, headers: str = "") -> bytes:
         """Return the bytes to send to `host`, with extra `headers` that each end in CRLF."""
@@ -80,6 +86,9 @@ class Request(NamedTuple, Generic[T]):
                     "changed; use txn() for such keys, or connect to the nodes directly"
                 )
         return error
+
+
+LEADER = Request("GET", "/leader", "", b"", lambda response: response)
 
 
 def idempotency_header() -> str:
@@ -183,7 +192,7 @@ def _write(
             else ("If-None-Match: *\r\n")
         )
     query = "&".join(
-        f"{name}={quote(value if isinstance(value, bytes) else str(value), safe='')}"
+        f"{name}={escaped(value if isinstance(value, bytes) else str(value).encode())}"
         for name, value in params.items()
     )
     path = _path(key) + (query and f"?{query}")
@@ -204,6 +213,10 @@ def _json(response: Response) -> Any:
     return json.loads(response.body)
 
 
+def escaped(data: bytes) -> str:
+    return data.decode("latin-1").translate(ESCAPES)
+
+
 def _path(key: Bytes) -> str:
     name = key if type(key) is bytes and key else check_key(key)
-    return "/kv/" + name.decode("latin-1").translate(ESCAPES)
+    return "/kv/" + escaped(name)

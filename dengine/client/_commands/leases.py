@@ -6,23 +6,29 @@ import json
 from binascii import a2b_base64
 from collections.abc import Collection
 from typing import Any
-from urllib.parse import quote, unquote_to_bytes
+from urllib.parse import unquote_to_bytes
 
 from dengine._model.arguments import check_consistency, check_key
 from dengine._model.types import Bytes, Consistency, Item
 from dengine._recipes.locks import QueuePosition
-from dengine.client._commands.kv import Request, idempotency_header
+from dengine.client._commands.kv import Request, escaped, idempotency_header
 from dengine.client._connection import Response
+
+PATIENT = "Prefer: wait=6\r\n"
 
 
 def grant(ttl: float) -> Request[int]:
     """Create a lease. The result is its id."""
-    return _post("/leases", {"ttl": ttl}, lambda data: int(data["id"]), once=True)
+    return _post("/leases", {"ttl": ttl}, lambda data: int(data["id"]), idempotency_header())
 
 
 def renew(ids: Collection[int]) -> Request[list[int]]:
-    """Renew leases. The result lists those that no longer exist."""
-    return _post("/leases/renew", {"ids": list(ids)}, lambda data: list(data["gone"]), once=False)
+    """Renew leases. The result lists those that no longer exist.
+
+    A proxy that gave up on a slow renewal would waste the lease's time, so it is asked to wait. The
+    retry loop sends another attempt beside a silent one.
+    """
+    return _post("/leases/renew", {"ids": list(ids)}, lambda data: list(data["gone"]), PATIENT)
 
 
 def revoke(id: int) -> Request[bool]:
@@ -69,7 +75,7 @@ def lock_position(key: bytes, token: int) -> Request[QueuePosition]:
             bool(data["orphan"]),
         )
 
-    return Request("GET", f"/waiter?key={quote(key, safe='')}&token={token}", "", b"", found)
+    return Request("GET", f"/waiter?key={escaped(key)}&token={token}", "", b"", found)
 
 
 def page(start: int) -> Request[tuple[list[dict[str, Any]], int | None]]:
@@ -101,14 +107,11 @@ def item(key: Bytes, consistency: Consistency | None) -> Request[Item | None]:
 
     check_consistency(consistency)
     name = check_key(key)
-    path = f"/item/{quote(name, safe='')}" + (f"?consistency={consistency}" if consistency else "")
+    path = f"/item/{escaped(name)}" + (f"?consistency={consistency}" if consistency else "")
     return Request("GET", path, "", b"", found)
 
 
-def _post(path: str, data: dict[str, Any], result: Any, *, once: bool) -> Request[Any]:
-    """Build a JSON POST. If `once`, it carries an Idempotency-Key."""
+def _post(path: str, data: dict[str, Any], result: Any, header: str) -> Request[Any]:
     body = json.dumps(data).encode()
-    headers = f"Content-Length: {len(body)}\r\n"
-    if once:
-        headers += idempotency_header()
+    headers = f"Content-Length: {len(body)}\r\n{header}"
     return Request("POST", path, headers, body, lambda response: result(json.loads(response.body)))

@@ -7,22 +7,25 @@ from binascii import a2b_base64
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from typing import Any, Generic, NamedTuple, TypeVar
-from urllib.parse import quote
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from dengine import errors
 from dengine._model.arguments import check_consistency, check_range, is_empty_range
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.types import Bytes, Consistency, Page
 from dengine._recipes.transact import KeyValue
-from dengine.client._commands.kv import Request
+from dengine.client._commands.kv import Request, escaped
 from dengine.client._connection import (
+    ENDED,
     MALFORMED,
     Response,
-    ResponseStream,
     TransportError,
     WrongPort,
 )
+
+if TYPE_CHECKING:
+    from dengine.client._commands.messages import Row
 
 T = TypeVar("T")
 Pair = tuple[bytes, bytes]
@@ -58,7 +61,7 @@ class Bounds(NamedTuple):
             **more,
         }
         fields = [
-            f"{name}={quote(value if isinstance(value, bytes) else str(value), safe='')}"
+            f"{name}={escaped(value) if isinstance(value, bytes) else value}"
             for name, value in data.items()
             if value
         ]
@@ -95,42 +98,46 @@ def count(selected: Bounds) -> Request[int]:
 
 
 def items(selected: Bounds) -> Request[Rows[Pair]]:
-    return _rows(selected.path(), _pair)
+    return _rows(selected.path(), _pairs)
 
 
 def keys(selected: Bounds) -> Request[Rows[bytes]]:
-    return _rows(selected.path(keys=1), lambda item: bytes_in(item, "key"))
+    return _rows(selected.path(keys=1), lambda rows: [r.key_base64 or r.key.encode() for r in rows])
 
 
 def values(selected: Bounds) -> Request[Rows[bytes]]:
-    return _rows(selected.path(), lambda item: bytes_in(item, "value"))
+    return _rows(selected.path(), lambda rows: [r.value_base64 or r.value.encode() for r in rows])
 
 
 def entries(selected: Bounds) -> Request[Rows[KeyValue]]:
-    return _rows(selected.path(), lambda item: KeyValue(*_pair(item), item["revision"]))
+    def convert(rows: list[Row]) -> list[KeyValue]:
+        pairs = zip(_pairs(rows), rows, strict=True)
+        return [KeyValue(*pair, int(row.revision)) for pair, row in pairs]
+
+    return _rows(selected.path(), convert)
 
 
-def _rows(path: str, decode: Callable[[Any], T]) -> Request[Rows[T]]:
-    def rows(response: Response) -> Rows[T]:
-        assert response.stream is not None  # the request is streamed
-        return Rows(response.stream, decode)
-
-    return Request("GET", path, "Accept: application/x-ndjson\r\n", b"", rows, streamed=True)
+def _rows(path: str, convert: Callable[[list[Row]], list[T]]) -> Request[Rows[T]]:
+    headers = "Accept: application/x-ndjson\r\n"
+    return Request("GET", path, headers, b"", partial(Rows, convert), streamed=True)
 
 
 # ------------------------------------------------------------------------------------ responses
+@cache
+def messages() -> Any:
+    from dengine.client._commands import messages
+
+    return messages
+
+
 def _page(response: Response) -> Page:
-    data = json.loads(response.body)
-    more = data.get("next") is not None or "next_base64" in data
-    return Page(
-        [_pair(item) for item in data["items"]],
-        int(data["revision"]),
-        bytes_in(data, "next") if more else None,
-    )
+    page = messages().decode_page(response.body)
+    rest = page.next_base64 if page.next is None else page.next.encode()
+    return Page(_pairs(page.items), page.revision, rest)
 
 
-def _pair(item: Any) -> Pair:
-    return bytes_in(item, "key"), bytes_in(item, "value")
+def _pairs(rows: list[Row]) -> list[Pair]:
+    return [(r.key_base64 or r.key.encode(), r.value_base64 or r.value.encode()) for r in rows]
 
 
 def bytes_in(item: Any, name: str) -> bytes:
@@ -142,8 +149,9 @@ def bytes_in(item: Any, name: str) -> bytes:
 class Rows(Generic[T]):
     """Decodes a streamed range without blocking: one line per key, then one with the revision."""
 
-    def __init__(self, stream: ResponseStream, decode: Callable[[Any], T]) -> None:
-        self._stream, self._decode = stream, decode
+    def __init__(self, convert: Callable[[list[Row]], list[T]], response: Response) -> None:
+        """A response without a stream has its whole body."""
+        self._stream, self._convert = response.stream or ENDED, convert
         self._items: deque[T] = deque()
         self._partial: list[bytes] = []  # the start of an incomplete line
         self._complete = False  # the last line has arrived
@@ -151,8 +159,11 @@ class Rows(Generic[T]):
         self.revision = 0  # known once the stream is complete
         self._refusal = ""  # why the node ended the stream early
         self._aborted = ""  # why no more rows can be read
-        self.fileno, self.put_back = stream.fileno, self._items.extend
-        self.has_pairs = decode is _pair
+        self.fileno, self.put_back = self._stream.fileno, self._items.extend
+        self.take = self._items.popleft
+        self.has_pairs = convert is _pairs
+        if response.body:
+            self._parse(response.body)
 
     def ready(self) -> bool:
         """Return whether `next` can be called. If not, wait until `fileno` is readable."""
@@ -188,22 +199,18 @@ class Rows(Generic[T]):
         return self._complete and not self._items
 
     def _parse(self, part: bytes) -> None:
-        first, *lines = part.split(b"\n")
-        self._partial.append(first)
-        for line in lines:
-            self._parse_line(b"".join(self._partial))
-            self._partial = [line]
-
-    def _parse_line(self, line: bytes) -> None:
-        data = json.loads(line)
-        if "key" in data or "key_base64" in data:
-            self._items.append(self._decode(data))
-            self.has_items = True
-        elif "code" in data:  # the node no longer keeps this revision
-            self._refusal = str(data.get("detail", data["code"])).partition(". ")[0]
-        else:
-            self._complete = True
-            self.revision = int(data["revision"])
+        lines, newline, rest = part.rpartition(b"\n")
+        if newline:
+            rows = messages().decode_rows(b"".join([*self._partial, lines]))
+            self._partial.clear()
+            last = rows.pop() if rows[-1].key is None and not rows[-1].key_base64 else None
+            self._items.extend(self._convert(rows))
+            self.has_items |= bool(rows)
+            if last is not None and last.code is not None:  # the node no longer keeps this revision
+                self._refusal = str(last.detail or last.code).partition(". ")[0]
+            elif last is not None:
+                self.revision, self._complete = int(last.revision), True
+        self._partial.append(rest)
 
     def fail(self, why: str, advice: str = "read it again") -> errors.UnavailableError:
         self.close()

@@ -5,12 +5,12 @@ In JSON, bytes are sent as text if they are UTF-8, and otherwise in a field name
 
 from __future__ import annotations
 
-import contextlib
 import json
+import re
 from base64 import b64encode
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping
 from reprlib import repr as shortened
-from typing import Any, cast
+from typing import Any, TypeVar
 from urllib.parse import quote
 
 from dengine._model.arguments import Duration, as_bytes, check_delete_limit, check_fence, seconds
@@ -18,25 +18,21 @@ from dengine._model.outcomes import Operations, Outcome, conflict, fence_error
 from dengine._model.types import Bytes, Entry
 from dengine._recipes.locks import WAITERS, failed_comparison
 from dengine.client._commands.kv import Request, idempotency_header
-from dengine.client._commands.ranges import bytes_in
+from dengine.client._commands.ranges import bytes_in, messages
 from dengine.client._connection import Response
 from dengine.errors import ConflictError, RequestError
 
+T = TypeVar("T")
+READS = {"get", "entry", "items", "keys", "count", "txn"}  # the last if its branches are
+SUCCEEDED = re.compile(rb'\{"succeeded":true,"revision":([0-9]+),')
 LONG_VALUE_BYTES = 4096  # longer values may be more compact in base64; keys are never longer
 
 
-def request(
-    compare: Operations,
-    then: Operations | Sequence[str],
-    otherwise: Operations,
-    encoded: bool = False,
-) -> Request[Outcome]:
-    """Build POST /txn. If `encoded`, `then` is already JSON and its results are not decoded."""
+def request(compare: Operations, then: Operations, otherwise: Operations) -> Request[Outcome]:
+    """Build POST /txn."""
 
     def result(response: Response) -> Outcome:
         data = json.loads(response.body)
-        if encoded and data["succeeded"]:
-            return Outcome(True, int(data["revision"]), None)
         return outcome(data, int(data["revision"]), sent.get("then", ()), sent.get("otherwise", ()))
 
     parts = {"compare": compare, "then": then, "otherwise": otherwise}
@@ -46,39 +42,53 @@ def request(
                 f"{name} must be a list of dicts, not {shortened(operations)}; nothing was changed"
             )
     try:
-        sent: dict[str, Any] = {}  # copies, as the caller may reuse its lists before the response
-        fields = ", ".join(
-            [
-                f'"{name}": [{", ".join(cast("Sequence[str]", part))}]'
-                if part is then and encoded
-                else f'"{name}": {json.dumps(sent.setdefault(name, to_json(part)))}'
-                for name, part in parts.items()
-                if part
-            ]
-        )
-        body = f"{{{fields}}}"
+        # Copies, as the caller may reuse its lists before the response.
+        sent = {name: to_json(part) for name, part in parts.items() if part}
+        body, names = json.dumps(sent).encode(), operation_names(sent)
     except (TypeError, ValueError, RecursionError) as error:
         raise RequestError(
             f"the transaction cannot be encoded as JSON ({error}); use only numbers, str and bytes"
         ) from None
+    return post(body, result, needs_results=not names <= {"put"}, reads_only=names <= READS)
+
+
+def post(
+    body: bytes, result: Callable[[Response], T], *, needs_results: bool, reads_only: bool = False
+) -> Request[T]:
+    headers = f"Content-Length: {len(body)}\r\n{'' if reads_only else idempotency_header()}"
     return Request(
-        "POST",
-        "/txn",
-        f"Content-Length: {len(body)}\r\n{idempotency_header()}",
-        body.encode(),
-        result,
+        "POST", "/txn", headers, body, result, None, None, False, needs_results, reads_only
     )
+
+
+def operation_names(txn: Any) -> set[str]:
+    """Return the kinds of operations in all branches. The node reports malformed ones."""
+    names = set()
+    for branch in (txn.get("then"), txn.get("otherwise")) if type(txn) is dict else ():
+        for operation in branch if type(branch) is list else ():
+            for name in operation if type(operation) is dict else ():
+                names.add(name)
+                if name == "txn":
+                    names |= operation_names(operation[name])
+    return names
+
+
+def get_many(keys: list[bytes]) -> Request[list[bytes | None]]:
+    def values(response: Response) -> list[bytes | None]:
+        rows = messages().decode_reads(response.body).results
+        if len(rows) != len(keys):
+            raise ValueError("the response has another number of results")
+        return [row and (row.value_base64 or row.value.encode()) for row in rows]
+
+    reads = [{"get": {"key": k.decode()} if k.isascii() else field("key", k)} for k in keys]
+    return post(messages().encode({"then": reads}), values, needs_results=True, reads_only=True)
 
 
 def add(key: Bytes, n: int, ttl: Duration | None) -> Request[int]:
     """Build a single-operation transaction. Even a deduplicated retry returns the new number."""
-    inner = request((), [{"add": {"key": key, "n": n, "ttl": ttl}}], ())
-    return Request(
-        inner.method,
-        inner.path,
-        inner.headers,
-        inner.body,
-        lambda response: int(json.loads(response.body)["number"]),
+    body = request((), [{"add": {"key": key, "n": n, "ttl": ttl}}], ()).body
+    return post(
+        body, lambda response: int(json.loads(response.body)["number"]), needs_results=False
     )
 
 
@@ -112,10 +122,12 @@ def clear(
 # ----------------------------------------------------------------------------------------- to JSON
 def to_json(x: Any) -> Any:
     """Return `x` in a form that JSON can encode: bytes as text or base64, leases as their ids."""
-    if isinstance(x, Mapping):
+    if type(x) is dict or isinstance(x, Mapping):
         found: dict[str, Any] = {}
         for name, value in x.items():
-            if isinstance(value, (bytes, bytearray, memoryview)):
+            if type(value) is int:
+                found[name] = value
+            elif isinstance(value, (bytes, bytearray, memoryview)):
                 found |= field(name, bytes(value))
             elif isinstance(value, str) and len(value) > LONG_VALUE_BYTES:
                 found |= field(name, value.encode())
@@ -127,18 +139,21 @@ def to_json(x: Any) -> Any:
 
 def field(name: str, value: bytes) -> dict[str, str]:
     """Encode a value as text if it is UTF-8, unless it is long and base64 would be shorter."""
-    with contextlib.suppress(UnicodeDecodeError):
+    try:
         text = value.decode()
         if len(value) <= LONG_VALUE_BYTES or 3 * len(json.dumps(text)) <= 4 * len(value):
             return {name: text}
+    except UnicodeDecodeError:
+        pass
     return {f"{name}_base64": b64encode(value).decode()}
 
 
 # --------------------------------------------------------------------------------------- from JSON
 def outcome(data: Any, revision: int, then: Operations, otherwise: Operations) -> Outcome:
-    results = data["results"]
-    if results is not None:
-        ran = then if data["succeeded"] else otherwise
+    results, ran = data["results"], then if data["succeeded"] else otherwise
+    if all("put" in operation for operation in ran):  # known even after a deduplicated retry
+        results = [revision] * len(ran)
+    elif results is not None:
         results = [
             operation_result(*next(iter(operation.items())), result, revision)
             for operation, result in zip(ran, results, strict=True)
@@ -169,7 +184,7 @@ def operation_result(name: str, fields: Any, data: Any, revision: int) -> Any:
 
 # ----------------------------------------------------------------------------------------- batches
 def batch(
-    operations: Sequence[str], if_revisions: Mapping[Bytes, int] | None, fence: Any
+    operations: list[Any], if_revisions: Mapping[Bytes, int] | None, fence: Any
 ) -> Request[Outcome]:
     """Build the transaction of a batch. Its `otherwise` reads the revisions for a ConflictError."""
     compare: list[Mapping[str, Any]] = []
@@ -184,15 +199,19 @@ def batch(
     for key, revision in (if_revisions or {}).items():
         compare.append({"key": key, "revision": revision})
         otherwise.append({"entry": {"key": key}})
-    inner = request(compare, operations, otherwise, encoded=True)
+    conditions = request(compare, (), otherwise)
+    rest = b"," + conditions.body[1:] if compare else b"}"
 
     def result(response: Response) -> Outcome:
-        found = inner.result(response)
+        if written := SUCCEEDED.match(response.body):  # its results say nothing more
+            return Outcome(True, int(written[1]), None)
+        found = conditions.result(response)
         if not found.succeeded and fence is not None and failed_comparison(response) == 0:
             raise fence_error(name, token)
         return found
 
-    return inner._replace(result=result)
+    body = b'{"then":%b%b' % (messages().encode(operations), rest)
+    return post(body, result, needs_results=False)
 
 
 def check(outcome: Outcome, if_revisions: Mapping[Bytes, int] | None) -> None:

@@ -146,6 +146,8 @@ class WatchState:
         except MALFORMED as error:  # the next node resumes after the last complete event
             pass_interrupt(error)
             self.disconnect()
+        if self.stream is not None and self.stream.has_ended():  # poll would not report that
+            self.disconnect()
 
     def silent_s(self) -> float:
         """Return the seconds left before a silent node is abandoned."""
