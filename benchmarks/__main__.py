@@ -37,6 +37,8 @@ PROGRAMS = {
     "store": ("--rounds 1 --seconds 0.03 --keys 300 --new-keys 10000", "--rounds 3 --seconds 0.2"),
     "tls": ("--rounds 1 --seconds 0.1 --keys 1000", "--rounds 3 --seconds 0.5"),
     "processes": ("--rounds 1 --seconds 0.03 --keys 300 --store-mb 5", "--rounds 3 --seconds 0.25"),
+    "remote": ("--rounds 1 --seconds 0.02 --keys 2000", "--rounds 3 --seconds 0.15 --keys 100000"),
+    "proxied": ("--rounds 1 --seconds 0.1 --keys 300", "--rounds 3 --seconds 0.7 --keys 3000"),
     "replicated": ("--rounds 1 --seconds 0.2 --keys 1000", "--rounds 3 --seconds 1"),
 }
 # These have no published figure, and run only if --only names them.

@@ -18,12 +18,12 @@ http {{
     client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .;
     uwsgi_temp_path .; scgi_temp_path .;
     server {{
-        listen {host}:{plain}; listen {host}:{secure} ssl;
-        ssl_protocols TLSv1.3; ssl_certificate n1.crt; ssl_certificate_key n1.key;
+        listen {host}:{plain}; {tls}
         return 200 {body};
     }}
 }}
 """
+TLS = "listen {}:{} ssl; ssl_protocols TLSv1.3; ssl_certificate n1.crt; ssl_certificate_key n1.key;"
 
 
 def binary() -> str | None:
@@ -32,10 +32,11 @@ def binary() -> str | None:
 
 @contextmanager
 def running(program: str, certificates: Path, body: str) -> Iterator[tuple[int, int, int]]:
-    """Yield the plain port, the TLS port and the process ID. The certificate is n1.crt."""
+    """Yield the plain port, the TLS port and the process ID. TLS is on if there is an n1.crt."""
     plain, secure = free_ports(2)
     config = certificates / "nginx.conf"
-    config.write_text(CONFIG.format(host=HOST, plain=plain, secure=secure, body=body))
+    tls = TLS.format(HOST, secure) if (certificates / "n1.crt").exists() else ""
+    config.write_text(CONFIG.format(host=HOST, plain=plain, tls=tls, body=body))
     with subprocess.Popen([program, "-p", certificates, "-c", config, "-e", "stderr"]) as process:
         try:
             eventually("Nginx starts", lambda: request(plain, "GET", "/").status, WAIT_S)

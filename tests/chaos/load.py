@@ -12,6 +12,7 @@ import json
 import signal
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 from random import Random
 
@@ -27,6 +28,7 @@ AWAY = 0.25  # fraction of operations sent to a random node, not the client's ow
 HOT_KEYS = 8
 ONCE = 0.15  # fraction of puts whose key is never written again
 KINDS = {"put": 34, "cas": 12, "delete": 5, "get": 49}
+IN_TXN = 0.5  # fraction of linearizable reads that are sent as a read-only transaction
 POLICIES = ("linearizable", "lease", "eventual")
 
 
@@ -47,7 +49,9 @@ class Client:
     async def run(self, end: asyncio.Event) -> None:
         while not end.is_set():
             operation = self.choose()
-            await perform(self.connections[operation.node], operation, self.give_up_s)
+            in_txn = operation.policy == "linearizable" and self.rng.random() < IN_TXN
+            send = read_in_txn if in_txn else perform
+            await send(self.connections[operation.node], operation, self.give_up_s)
             self.out.add(operation)
             self.learn(operation)
             if operation.outcome == "unknown":
@@ -104,6 +108,24 @@ async def perform(connection: Connection, op: Operation, within_s: float) -> Non
         pass
     else:
         record_outcome(op, response)
+    op.end = time.monotonic_ns()
+
+
+async def read_in_txn(connection: Connection, op: Operation, within_s: float) -> None:
+    """Read the key with another, as `get_many` does, or in a branch of a nested transaction."""
+    reads = [{"get": {"key": key}} for key in (op.key, "k0")]
+    nested = {"compare": [{"key": "k1", "exists": True}], "then": reads, "otherwise": reads}
+    body = {"then": [{"txn": nested}] if op.process % 2 else reads}
+    op.start, op.outcome = time.monotonic_ns(), "refused"
+    with suppress(NotSent, OSError, TimeoutError):
+        response = await connection.request(
+            "POST", "/txn", json.dumps(body).encode(), within_s=within_s
+        )
+        if response.status == 200 and (data := json.loads(response.body))["results"]:
+            found = (data["results"][0] if op.process % 2 else data)["results"][0]
+            op.outcome, op.revision = "ok" if found else "missing", data["revision"]
+            if found:
+                op.value, op.mod = found["value"], found["revision"]
     op.end = time.monotonic_ns()
 
 

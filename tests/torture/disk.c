@@ -1,6 +1,7 @@
 /* An LD_PRELOAD library that injects disk faults. The first 4 bytes of the file $TORTURE_DISK hold
    the mode, which may change at any time: 0 no faults, 1 segment syncs fail, 2 all syncs fail,
-   3 syncs hang until the mode changes, 4 no file can grow, 5 syncs are slow. Built by disks.py. */
+   3 syncs hang until the mode changes, 4 no file can grow, 5 syncs are slow, and above that
+   the milliseconds that each takes. Built by disks.py. */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -43,8 +44,8 @@ int fdatasync(int fd)
 {
     while (*mode == ALL_HANG)
         usleep(LOOK_US);
-    if (*mode == SLOW)
-        usleep(SLOW_US);
+    if (*mode >= SLOW)
+        usleep(*mode == SLOW ? SLOW_US : *mode * 1000);
     if (*mode == ALL_FAIL || (*mode == SEGMENTS_FAIL && is_segment(fd))) {
         errno = EIO;
         return -1;

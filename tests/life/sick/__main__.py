@@ -6,9 +6,9 @@
 
 Each cell is one fault on the leader or a follower of a new cluster. Its goal: no failed request,
 no lost lock or lease, no missed event, a linearizable history, no request longer than 4 s, and from
-10 s after the fault at most 1 % slower than 100 ms. Two further scenarios are overload and the loss
-of the majority. Logs of cells that miss their goal or are void are kept under logs/sick. The exit
-status is 1 if a cell missed its goal, and otherwise 2 if one was void.
+10 s after the fault at most 1 % slower than 100 ms. Further scenarios are overload, the loss of the
+majority and those of slow.py. Logs of cells that miss their goal or are void are kept under
+logs/sick. The exit status is 1 if a cell missed its goal, and otherwise 2 if one was void.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from tests.life.sick.cells import Result, majority_lost, sick_node
 from tests.life.sick.deployment import Deployment, deploy
 from tests.life.sick.etcd_client import on_frozen_etcd
 from tests.life.sick.faults import FAULTS
+from tests.life.sick.slow import SLOW, slow_cluster, slow_election
 from tests.support import evidence
 from tests.support.cluster import ROOT
 
@@ -69,6 +70,11 @@ def all_cells(strategy: str, seconds: float) -> dict[str, Cell]:
     cells |= {
         f"only {role} left": Cell(partial(majority_lost, role=role), strategy) for role in ROLES
     }
+    cells |= {
+        name: Cell(partial(slow_cluster, fault=fault, seconds=seconds), strategy, fault.needs_root)
+        for name, fault in SLOW.items()
+    }
+    cells["election, all disks 0.8 s"] = Cell(partial(slow_election, ms=800), strategy)
     cells["overload"] = Cell(overload.overload, overload.STRATEGY, settings=overload.SETTINGS)
     return cells
 

@@ -45,17 +45,18 @@ class Result:
         return "MISS" if self.wrong or (timed and self.late) else "VOID" if self.void else "ok"
 
 
-def sick_node(cluster: Deployment, fault: Fault, role: str, seconds: float) -> Result:
+def sick_node(
+    cluster: Deployment, fault: Fault, role: str, seconds: float, rate: int = RATE
+) -> Result:
     fault.prepare(cluster)
     victim = cluster.choose(role)
-    callers = Callers(cluster, victim, RATE)
+    callers = Callers(cluster, victim, rate)
     with callers.running():
         time.sleep(WARM_S)
         in_role = (cluster.leader() is victim) == (role == "leader")
         struck = time.monotonic()
         took_effect = fault.inject(cluster, victim)
-        if fault.needs_data:
-            callers.write_large_values(struck + seconds)
+        fault.load(callers, struck + seconds)
         time.sleep(max(0.0, struck + seconds - time.monotonic()))
     requests = callers.traffic.requests
     result = judge_requests(requests, struck)

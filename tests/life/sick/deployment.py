@@ -119,7 +119,8 @@ def proxy(name: str, cluster: Deployment, folder: Path) -> Iterator[None]:
             process.wait()
 
 
-def set_disk(node: Node, mode: Mode) -> None:
+def set_disk(node: Node, mode: int) -> None:
+    """Set a Mode, or the milliseconds that each sync takes."""
     switch = node.directory / "disk-mode"
     switch.touch()
     with switch.open("r+b") as file:  # the node has it mapped, so never truncate it

@@ -18,6 +18,7 @@ from typing import NamedTuple
 from dengine import Client
 from tests.chaos.disk import stopped
 from tests.chaos.nodes import Node
+from tests.life.sick.callers import Callers
 from tests.life.sick.deployment import Deployment, ask, check, health, set_disk, url
 from tests.support.cluster import START_S, eventually
 from tests.torture.disks import Mode
@@ -35,7 +36,7 @@ class Fault(NamedTuple):
     inject: Callable[[Deployment, Node], Proof]
     needs_root: bool = False
     silent: bool = False  # the node neither responds nor closes its connections
-    needs_data: bool = False  # it shows only once the node has used up what it had in reserve
+    load: Callable[[Callers, float], None] = lambda *_: None  # further requests, until that time
     prepare: Callable[[Deployment], None] = lambda _: None
 
 
@@ -147,9 +148,9 @@ FAULTS = {
     "cannot send": Fault(partial(cut, sending=True, receiving=False), needs_root=True),
     "cannot receive": Fault(partial(cut, sending=False, receiving=True), needs_root=True),
     "unreachable": Fault(unplug, needs_root=True, silent=True),
-    "disk full": Fault(fill_disk, needs_root=True, needs_data=True),
+    "disk full": Fault(fill_disk, needs_root=True, load=Callers.write_large_values),
     "disk stalled": Fault(stall_disk),
-    "out of memory": Fault(limit_memory, needs_data=True),
+    "out of memory": Fault(limit_memory, load=Callers.write_large_values),
     "directory removed": Fault(remove_directory),
     "restarted empty": Fault(restart_empty),
     "restarting": Fault(restart, prepare=store_many_keys),

@@ -1,0 +1,88 @@
+"""Three servers behind the shipped Nginx, with 64 clients.
+
+MemFirst is compared with the same Nginx in front of a fixed response, which is the most that any
+store could reach. DiskFirst is compared with etcd's JSON gateway behind the same Nginx.
+"""
+
+import json
+from base64 import b64encode
+from contextlib import ExitStack
+from functools import partial
+
+from benchmarks.harness import program, servers
+from benchmarks.harness.load import HOST, Connection, Load, measure, preload
+from benchmarks.harness.sample import COLUMNS, Sample, report
+from benchmarks.rivals import etcd, nginx
+from tests.support.proxies import proxy
+
+CLIENTS = 64
+TITLE = f"Through Nginx, {CLIENTS} clients"
+Target = tuple[int, type[Connection]]
+
+
+class DefaultReads(Connection):
+    """Reads as the shipped configuration does: from the leader's lease."""
+
+    @staticmethod
+    def encode_get(key: str) -> bytes:
+        return f"GET /kv/{key} HTTP/1.1\r\nHost: {HOST}\r\n\r\n".encode()
+
+
+class Gateway(Connection):
+    @staticmethod
+    def encode_put(key: str, value: bytes) -> bytes:
+        return post("put", key=key.encode(), value=value)
+
+    @staticmethod
+    def encode_get(key: str) -> bytes:
+        return post("range", key=key.encode())
+
+
+def post(method: str, **fields: bytes) -> bytes:
+    body = json.dumps({name: b64encode(value).decode() for name, value in fields.items()})
+    head = f"POST /v3/kv/{method} HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: {len(body)}"
+    return f"{head}\r\n\r\n{body}".encode()
+
+
+def main() -> None:
+    parser = program.argument_parser(__doc__, rounds=5, seconds=2.0, keys=10_000, value_bytes=256)
+    program.add_against(parser)
+    options = parser.parse_args()
+    if not program.present({"Nginx": (binary := nginx.binary())}) or binary is None:
+        return program.save(options, {})
+    loads = [
+        Load(operation, CLIENTS, options.seconds, options.keys, options.value_bytes)
+        for operation in ("put", "get")
+    ]
+    samples: dict[str, dict[str, list[Sample]]] = {}
+    for strategy, protocol in (("MemFirst", DefaultReads), ("DiskFirst", Connection)):
+        with program.scratch(options) as directory, ExitStack() as stack:
+            backends: dict[str, tuple[list[int], type[Connection]]] = {}
+            for i, (name, tree) in enumerate(program.trees(options).items()):
+                cluster = stack.enter_context(
+                    servers.Dengine(directory / str(i), 3, strategy, tree)
+                )
+                backends[name] = [node.http for node in cluster.nodes.values()], protocol
+            if strategy == "MemFirst":
+                fixed = nginx.running(binary, directory, loads[0].value.decode())
+                backends["fixed response"] = [stack.enter_context(fixed)[0]] * 3, protocol
+            elif servers.versions():
+                peer = stack.enter_context(etcd.Etcd(directory / "etcd"))
+                backends["etcd"] = [*peer.ports.values()], Gateway
+            targets: dict[str, Target] = {}
+            for i, (name, (ports, kind)) in enumerate(backends.items()):
+                (folder := directory / f"proxy{i}").mkdir()
+                targets[name] = stack.enter_context(proxy("nginx", ports * 2, folder)), kind
+                preload(*targets[name], ((key, loads[0].value) for key in loads[0].keys))
+            for load in loads:
+                label = f"Nginx, {strategy} {load.operation}"
+                systems = {name: partial(measure, *each, load) for name, each in targets.items()}
+                samples[label] = program.in_turns(label, options.rounds, systems)
+    results = report(servers.title(TITLE), samples)
+    rates = {name: each for name, each in results.items() if name.endswith("rate")}
+    program.print_ratios(TITLE, rates, lambda _: COLUMNS["rate"])
+    return program.save(options, results, servers.versions())
+
+
+if __name__ == "__main__":
+    main()
