@@ -164,13 +164,13 @@ class AsyncClient(BaseClient, Coroutines):
         return monotonic() - started
 
     async def _drive(self, request: Request[T], timeout: float) -> T:
-        first, responses = FirstAttempt(), self._responses
+        first, responses, endpoints = FirstAttempt(), self._responses, self._leader.before(request)
         if responses is None or responses.loop is not asyncio.get_running_loop():
             responses = self._responses = Responses(asyncio.get_running_loop())
         try:
             if (
                 not _tracing.is_active()
-                and first.send(self._leader.before(request), request, timeout)
+                and first.send(endpoints, request, timeout)
                 and await responses.wait(first.fd)
                 and (response := first.receive(request))
             ):

@@ -47,6 +47,7 @@ class LeaderSearch:
         """
         self.countdown -= 1
         if self.countdown <= 0 and "consistency=eventual" not in request.path:
+            self.countdown = CALLS  # for other threads
             if self.probes:
                 self.poll(request)
             elif monotonic() >= self.due:
@@ -64,7 +65,8 @@ class LeaderSearch:
         for address in addresses:
             if address is not current:
                 with suppress(TransportError):
-                    self.probes.append((address, start_probe(address)))
+                    probe = start_probe(address)  # another thread may replace the list meanwhile
+                    self.probes.append((address, probe))
 
     def resolve(self, endpoint: Endpoint) -> None:
         """Look up a host name that no request has needed yet."""

@@ -50,7 +50,7 @@ HEDGE_LATENCY_FACTOR = 4.0  # wait at least this many average latencies, to spar
 SILENCE_S = 2.0  # an attempt that is silent for this long no longer holds back others ...
 MAX_SILENT = 3  # ... unless this many are in flight
 LARGE_BYTES = 100_000  # of a large write's body; as in nginx.conf
-PATIENCE_S = 6.0  # for a large write; a node responds within 5 s
+PATIENCE_S = 6.0  # for an attempt that is worth waiting for; a node responds within 5 s
 FIRST_BACKOFF_S = 0.05  # first backoff between rounds; doubles each time
 MAX_BACKOFF_S = 1.0
 MAX_TIMEOUT_S = 1e9  # an infinite timeout is capped to this
@@ -158,6 +158,8 @@ class RetryLoop(Generic[T]):
         busy = len(self.in_flight) + sum(not each.addresses for each, _ in self.lookups.values())
         if busy <= count // 2:
             return self.next_at
+        if busy < count and not self.in_flight:  # only lookups
+            return self.next_at + self.silence
         if busy < max(count, MAX_SILENT):
             return max(self.next_at, self.silent_at(max if count <= 2 else min))
         return self.deadline
@@ -366,7 +368,7 @@ class RetryLoop(Generic[T]):
             if slower.started < connection.started and other is not address:
                 other.mark_failed()
         if self.request.lacks_results(response.body):
-            self.fallback = response
+            self.fallback, self.deadline = response, min(self.deadline, now + PATIENCE_S)
             return None
         return response
 

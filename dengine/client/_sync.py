@@ -162,11 +162,11 @@ class Client(BaseClient, Database):
 
     def _request(self, request: Request[T], timeout: float | None) -> T:
         seconds = self._timeout if timeout is None else self._seconds(timeout)
-        first = FirstAttempt()
+        first, endpoints = FirstAttempt(), self._leader.before(request)
         try:
             if (
                 not _tracing.is_active()
-                and first.send(self._leader.before(request), request, seconds)
+                and first.send(endpoints, request, seconds)
                 and is_readable(first.fd, WAIT_S)
                 and (response := first.receive(request))
             ):

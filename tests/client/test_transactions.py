@@ -6,6 +6,7 @@ from contextlib import suppress
 import pytest
 
 from dengine import AsyncClient, Client, errors
+from tests.support.cluster import Cluster
 from tests.support.engines import run
 
 
@@ -78,3 +79,15 @@ def test_retried_batch_tells_a_lost_lock_from_a_conflict(url):
                 write(1)
         with pytest.raises(errors.LeaseLostError):
             write(0)
+
+
+@pytest.mark.long
+def test_batch_of_text_fits_a_low_limit_on_bodies(tmp_path):
+    with Cluster(
+        tmp_path, 1, settings=dict.fromkeys(("http.max_body_bytes", "limits.value_bytes"), 100_000)
+    ) as cluster:
+        cluster.wait_leader()
+        with Client(f"127.0.0.1:{cluster.nodes[1].http}") as db:
+            with db.batch() as batch:
+                batch["text"] = "x" * 90_000
+            assert db.get("text") == b"x" * 90_000

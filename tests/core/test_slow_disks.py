@@ -91,3 +91,12 @@ def test_retry_completes_when_its_first_attempt_is_applied(stage):
     second = c.put(1, b"k", b"v", idempotency=b"k" * 16, repeated=True)
     assert wait_for(c, first) == wait_for(c, second, within_us=SECOND // 4) == [0]
     assert first.revision == second.revision
+
+
+def test_leader_with_a_hung_disk_steps_down_in_the_end(stage):
+    """The others may need entries that it cannot read, or reach only each other."""
+    c = stage(3, strategy=DISK_FIRST)
+    c.kill(2)
+    c.stall(0, 60 * SECOND)
+    c.put(0, b"k", b"v")
+    assert c.run_until(lambda: c.leader() != 0, 11 * SECOND)

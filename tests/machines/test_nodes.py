@@ -154,6 +154,7 @@ def test_earlier_divergence_is_not_blamed_on_later_commands() -> None:
         assert len(searches) == expected, number
 
 
+@pytest.mark.long
 def test_command_that_did_not_run_before_close_has_an_unknown_outcome(tmp_path: Path) -> None:
     async def main() -> None:
         async with Engine.open(tmp_path / "e", machines={"ledger": Ledger()}) as engine:

@@ -43,6 +43,7 @@ cdef enum:
     PIECES = 8                  # maximum borrowed buffers in one append frame
     APPLY_RUN = 64 << 10        # bytes of records applied between clock checks
     MAX_WARNINGS = 100          # maximum unread warnings
+    MAX_STALL = 8               # election timeouts; a leader then steps down in any case
     MAX_LAG = 3                 # election timeouts; followers that took longer were probably away
     SKIP_TICKS = 2              # two, as the next step may run before the loop reads its sockets
     TICK_US = 1000              # minimum tick interval of a single node, which sends no heartbeats
@@ -361,6 +362,8 @@ cdef class Driver:
             self.lag_us = 0 if self.core.log.strategy == DISK_FIRST else (
                 self.core.log.max_unflushed_us)
             return now_us > since_us + timeout_us
+        if now_us > since_us + MAX_STALL * timeout_us:  # it may be why a follower cannot catch up
+            return True
         cdef uint64_t stored = raft.stored_by_others()
         if stored >= self.awaited_index:
             self.awaited_index, self.awaited_us = raft.last, now_us

@@ -100,7 +100,7 @@ class Changes(BaseBatch):
             raise RuntimeError(
                 "a batch accepts changes only inside its `with` block; this change was not written"
             )
-        operation = messages().Raw(json.dumps({name: txn.to_json(fields)}).encode())
+        operation = shortest(name, fields)
         large = self._large or value > MIB
         if (
             len(self._operations) == MAX_CHANGES
@@ -122,8 +122,7 @@ class Changes(BaseBatch):
         changes, self._operations, self._size, self._room = self._operations, [], 0, 0
         try:
             for change in changes:
-                for name, fields in change.items():
-                    self._add(name, {each.removesuffix("_base64"): fields[each] for each in fields})
+                self._add(*parts_of(change))
         except BaseException:  # Ctrl-C must not drop a part of the batch
             self._operations, self._size, self._room, self._data = changes, ROOM, ROOM, 0
             raise
@@ -155,9 +154,27 @@ class Changes(BaseBatch):
         self._if_revisions = dict(self._if_revisions or {})  # the caller may change its own
         return request
 
+    def _shorten(self, request: Request[Outcome], error: TooLargeError) -> Request[Outcome]:
+        """Return the same request with text as text, for a node with a low http.max_body_bytes."""
+        if type(self._operations[0]) is not dict:
+            raise error
+        operations = [shortest(*parts_of(change)) for change in self._operations]
+        body = txn.batch(operations, self._if_revisions, self._fence).body
+        headers = request.headers.replace(str(len(request.body)), str(len(body)), 1)
+        return request._replace(headers=headers, body=body)
+
     def _finish(self, outcome: Outcome) -> None:
         txn.check(outcome, self._if_revisions)
         self._revision = outcome.revision
+
+
+def parts_of(change: dict[str, dict[str, bytes]]) -> tuple[str, dict[str, bytes]]:
+    ((name, fields),) = change.items()
+    return name, {each.removesuffix("_base64"): fields[each] for each in fields}
+
+
+def shortest(name: str, fields: dict[str, bytes]) -> Any:
+    return messages().Raw(json.dumps({name: txn.to_json(fields)}).encode())
 
 
 class ClientBatch(Changes, Batch):
@@ -191,7 +208,11 @@ class ClientBatch(Changes, Batch):
         trace: TracebackType | None,
     ) -> None:
         if (request := self._end(kind is not None)) is not None:
-            self._finish(self._request(request))
+            try:
+                outcome = self._request(request)
+            except TooLargeError as large:
+                outcome = self._request(self._shorten(request, large))
+            self._finish(outcome)
 
 
 class AsyncClientBatch(Changes, AsyncBatch):
@@ -220,4 +241,8 @@ class AsyncClientBatch(Changes, AsyncBatch):
         trace: TracebackType | None,
     ) -> None:
         if (request := self._end(kind is not None)) is not None:
-            self._finish(await self._request(request))
+            try:
+                outcome = await self._request(request)
+            except TooLargeError as large:
+                outcome = await self._request(self._shorten(request, large))
+            self._finish(outcome)
