@@ -140,6 +140,7 @@ def interrupt(call, point, error):
 @pytest.mark.parametrize(
     "name", [pytest.param(name, marks=[pytest.mark.long] * (name not in QUICK)) for name in CALLS]
 )
+@pytest.mark.timeout(600)  # thousands of points, each with two calls
 def test_every_point_of_a_call(db, name, record_property):
     for key, value in DATA.items():
         db.put(key, value)

@@ -47,7 +47,11 @@ def add(key, *session):
 
 
 def read_in_txn(key, *session):
-    return frame(WRITE, writes.txn(then=[{"get": {"key": key}}]).command, *session)
+    return frame(
+        WRITE,
+        writes.txn(then=[{"get": {"key": key}}, {"delete": {"key": "missing"}}]).command,
+        *session,
+    )
 
 
 class Wire:

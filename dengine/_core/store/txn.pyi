@@ -9,7 +9,7 @@ MAX_READ_BYTES: int
 ROW_BYTES: int  # the memory of a row, without its key and value
 
 def is_read_only(command: bytes) -> bool:
-    """Return whether this is a transaction without a write in any branch, and without a key."""
+    """Return whether this is a valid transaction without any write or idempotency key."""
 
 def evaluate(kv: KV, command: bytes) -> tuple[bool, int, int, list[Any]]:
     """Run a read-only transaction on this node's current state.

@@ -421,11 +421,12 @@ cdef class Txn:
 
 cpdef bint is_read_only(bytes command) noexcept:
     cdef const char *start = command
+    cdef Command c
     cdef Reader r
     if len(command) <= COMMAND_HEADER or start[0] != TXN:
         return False
     read_from(&r, start + COMMAND_HEADER, len(command) - COMMAND_HEADER)
-    return only_reads(r, False)
+    return only_reads(r, False) and command_decode(start, len(command), &c) == 0
 
 
 cpdef tuple evaluate(KV kv, bytes command):

@@ -151,7 +151,7 @@ def field(name: str, value: bytes) -> dict[str, str]:
 # --------------------------------------------------------------------------------------- from JSON
 def outcome(data: Any, revision: int, then: Operations, otherwise: Operations) -> Outcome:
     results, ran = data["results"], then if data["succeeded"] else otherwise
-    if all("put" in operation for operation in ran):  # known even after a deduplicated retry
+    if {name for operation in ran for name in operation} <= {"put"}:  # known even after a retry
         results = [revision] * len(ran)
     elif results is not None:
         results = [
