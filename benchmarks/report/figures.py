@@ -150,8 +150,8 @@ FIGURES = [
             ("Client put, 1 process", 1, "Client puts, 1 process, no fsync"),
             ("Client get, 4 processes", 1.2),
             ("Client put, 4 processes", 1.2),
-            ("AsyncClient get, 100 tasks", 1.5),
-            ("AsyncClient put, 100 tasks", 1.5),
+            ("AsyncClient get, 100 tasks", 2),
+            ("AsyncClient put, 100 tasks", 2),
         )
     ),
     Figure(PROCESSES, "attach to a shared store", "shared attach", "s", LIMIT),

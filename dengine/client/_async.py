@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import Any, Self, TypeVar
 
 from dengine._model.arguments import Fence
 from dengine._model.types import (
@@ -30,9 +30,6 @@ from dengine.client._retry import MAX_TIMEOUT_S, Steps, decode
 from dengine.client._short_path import FirstAttempt
 from dengine.client._wait import wait
 from dengine.errors import Error, OverloadedError, RequestError
-
-if TYPE_CHECKING:
-    pass
 
 LIMITS_CACHE_S = 60.0  # how long the nodes' size limits are cached
 T = TypeVar("T")
@@ -171,7 +168,8 @@ class AsyncClient(BaseClient, Coroutines):
             if (
                 not _tracing.is_active()
                 and first.send(endpoints, request, timeout)
-                and await responses.wait(first.fd)
+                and first.connection
+                and await responses.wait(first.connection)
                 and (response := first.receive(request))
             ):
                 self._latency.record(monotonic() - first.started)

@@ -1,12 +1,14 @@
-"""Suspends an asyncio task until sockets are ready. Nothing stays registered after a wait."""
+"""Suspends an asyncio task until sockets are ready. The last wait leaves nothing registered."""
 
 from __future__ import annotations
 
 import asyncio
 import selectors
 from collections.abc import Collection
+from contextlib import suppress
 from functools import partial
 
+from dengine.client._connection import Connection
 from dengine.client._poller import polled
 from dengine.client._short_path import WAIT_S
 from dengine.client._wait import is_readable
@@ -50,6 +52,7 @@ class Responses:
 
     A reader and a timer in the loop cost as much as the rest of a call. Concurrent calls therefore
     share one of each, for a selector of their own, on systems where a loop can watch a selector.
+    A connection stays registered there after its response, since another call usually follows.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -58,9 +61,11 @@ class Responses:
         self.alone = 0  # calls that wait without the selector
         self.selector: selectors.DefaultSelector | None = None  # open while it has waiters
         self.waiters: dict[int, asyncio.Future[bool]] = {}
+        self.registered: dict[int, Connection] = {}
 
-    async def wait(self, fd: int) -> bool:
-        """Wait for at most WAIT_S, and return whether `fd` became readable."""
+    async def wait(self, connection: Connection) -> bool:
+        """Wait for at most WAIT_S, and return whether the connection became readable."""
+        fd = connection.fd
         selector = self.selector or (self.alone and self.can_share and self.open())
         if not selector:
             self.alone += 1
@@ -70,15 +75,20 @@ class Responses:
                 self.alone -= 1
         future = self.waiters[fd] = self.loop.create_future()
         try:
-            selector.register(fd, selectors.EVENT_READ)
+            if self.registered.get(fd) is not connection:
+                self.unregister(selector, fd)  # a closed connection may have had this number
+                selector.register(fd, selectors.EVENT_READ)
+                self.registered[fd] = connection
             return await future  # type: ignore[no-any-return]
         finally:
             del self.waiters[fd]
-            if self.selector is selector:  # not after a fork
-                if self.waiters:
-                    selector.unregister(fd)
-                else:
-                    self.close()
+            if not self.waiters:
+                self.close()
+
+    def unregister(self, selector: selectors.DefaultSelector, fd: int) -> None:
+        self.registered.pop(fd, None)
+        with suppress(KeyError):
+            selector.unregister(fd)
 
     def open(self) -> selectors.DefaultSelector | None:
         try:
@@ -97,7 +107,10 @@ class Responses:
 
     def on_readable(self, selector: selectors.DefaultSelector) -> None:
         for key, _ in selector.select(0):
-            _set_result(self.waiters[key.fd], True)
+            if (future := self.waiters.get(key.fd)) is None:
+                self.unregister(selector, key.fd)
+            elif not future.done():
+                future.set_result(True)
 
     def expire(self, overdue: list[asyncio.Future[bool]]) -> None:
         """End the waits that began before the previous call of this method."""
@@ -113,7 +126,7 @@ class Responses:
 
     def close_selector(self) -> None:
         """Close the descriptor without touching the loop, which is all that a forked child may."""
-        selector, self.selector = self.selector, None
+        selector, self.selector, self.registered = self.selector, None, {}
         if selector is not None:
             selector.close()
 

@@ -154,7 +154,7 @@ class RetryLoop(Generic[T]):
         cluster may have other members, so the rest follow once an attempt is silent. One or two
         addresses may be proxies, so they get further attempts once all in flight are silent.
         """
-        count = sum(max(1, len(endpoint.addresses)) for endpoint in self.endpoints)
+        count = self.address_count()
         busy = len(self.in_flight) + sum(not each.addresses for each, _ in self.lookups.values())
         if busy <= count // 2:
             return self.next_at
@@ -163,6 +163,13 @@ class RetryLoop(Generic[T]):
         if busy < max(count, MAX_SILENT):
             return max(self.next_at, self.silent_at(max if count <= 2 else min))
         return self.deadline
+
+    def address_count(self) -> int:
+        return sum(max(1, len(endpoint.addresses)) for endpoint in self.endpoints)
+
+    def has_majority(self) -> bool:
+        """Return whether most addresses, but not all, have an attempt in flight."""
+        return len(self.in_flight) < self.address_count() < 2 * len(self.in_flight)
 
     def silent_at(self, which: Callable[..., float] = max) -> float:
         """Return when the last, or the first, of the attempts in flight will count as silent."""
@@ -186,7 +193,8 @@ class RetryLoop(Generic[T]):
 
     def start_attempt(self, now: float) -> Response | None:
         """Start an attempt on the next address, or the lookup of the next host name."""
-        if len(self.request.body) >= LARGE_BYTES and self.write and self.probe(now):
+        is_large = len(self.request.body) >= LARGE_BYTES
+        if self.write and (is_large or self.has_majority()) and self.probe(now):
             return None
         if not self.pending and now >= self.silent_at():
             for address, _ in self.in_flight.values():
@@ -243,10 +251,11 @@ class RetryLoop(Generic[T]):
             address.abort(self.probes.pop(fd)[1])
             return
         address.release(self.probes.pop(fd)[1])
-        # Behind a proxy, another node may have responded, so leave time for a second attempt.
+        # Behind a proxy, another node may have responded, so leave time for a second attempt. One
+        # beyond a majority could only turn a slow refusal into an unknown outcome.
+        patience = PATIENCE_S if self.has_majority() else min(PATIENCE_S, 2 / 3 * self.timeout)
         for _, connection in self.in_flight.values():
             if connection is self.probed:
-                patience = min(PATIENCE_S, 2 / 3 * self.timeout)
                 self.next_at = max(self.next_at, connection.last_activity + patience)
 
     def next_round(self, *, again: bool = False) -> list[Address | Endpoint]:

@@ -351,13 +351,13 @@ def test_no_hedged_requests_to_a_cluster_that_is_usually_slow(
 def test_write_without_a_leader_is_known_to_have_failed(kind, peer, monkeypatch, client_clock):
     """Nodes report this at their deadline. No attempt starts whose response would be too late."""
     monkeypatch.setattr("dengine.client._retry.HEDGE_DELAY_S", 0.05)
-    monkeypatch.setattr("dengine.client._retry.MAX_SILENT", 1)  # they respond before that
     started, both_asked = client_clock.now, threading.Barrier(2)
     client_clock.silent = lambda _: client_clock.now == started
 
     def no_leader(handler: Handler) -> bool:
-        both_asked.wait(20)
-        client_clock.now = started + 0.6
+        if handler.command == "PUT":  # and not a probe
+            both_asked.wait(20)
+            client_clock.now = started + 0.6
         handler.problem(503, "not_proposed")
         return True
 
@@ -370,7 +370,7 @@ def test_write_without_a_leader_is_known_to_have_failed(kind, peer, monkeypatch,
             pytest.raises(errors.NotProposedError, match="nothing was changed"),
         ):
             client.put("k", "v")
-        assert sum(len(node.requests) for node in nodes) == 2
+        assert sum(node.requests.count("PUT /kv/k") for node in nodes) == 2
 
 
 def test_threads_do_not_wait_for_each_other(silent, client_clock):

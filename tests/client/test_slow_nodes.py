@@ -7,6 +7,7 @@ from contextlib import ExitStack
 import pytest
 
 from dengine import Client
+from dengine.errors import NotProposedError
 from tests.support.fake_node import serving
 
 TAKE = [{"get": {"key": "job"}}, {"delete": {"key": "job"}}]
@@ -64,6 +65,21 @@ def test_every_address_is_tried(peers):
     nodes[0].fail = nodes[1].fail = lambda _: release.wait()
     with Client([node.url for node in nodes]) as db:
         assert db.put("k", "v") == 1
+
+
+@pytest.mark.long
+def test_slow_refusal_by_a_majority_is_a_known_outcome(peers):
+    *nodes, release = peers
+
+    def refuse(handler):
+        release.wait(2.5 if handler.command == "PUT" else 0)
+        return handler.problem(503, "not_proposed") or True
+
+    for node in nodes:
+        node.fail = refuse
+    with Client([node.url for node in nodes], timeout=3.2) as db, pytest.raises(NotProposedError):
+        db.put("k", "v")
+    assert nodes[2].requests == []
 
 
 @pytest.mark.long

@@ -2,8 +2,6 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
-import pytest
-
 import dengine
 from dengine.contrib import cachelib
 from tests.frameworks.upstream import cluster_url
@@ -11,11 +9,6 @@ from tests.released import caches, versions
 from tests.values.test_cache import listed_bytes
 
 NEW = versions.THIS
-
-
-@pytest.fixture(params=versions.releases(since=3))
-def old(request):
-    return versions.RELEASED[request.param]
 
 
 def run(tree, *arguments):

@@ -3,19 +3,12 @@
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import pytest
-
 from tests.frameworks.upstream import cluster_url
 from tests.released import versions
 
 NEW = versions.THIS
 RUNS = sorted(map(str, ["claimed", "scheduled", *range(40), [*range(40)]]))
 LEFT = ["0 0 43 [('renamed', 'active', True), ('echo', 'paused', False)]"]
-
-
-@pytest.fixture(params=versions.releases(since=3))
-def old(request):
-    return versions.RELEASED[request.param]
 
 
 def run(tree, *words):

@@ -4,8 +4,6 @@ import json
 import re
 from pathlib import Path
 
-import pytest
-
 from tests.released import versions
 
 # What 0.3 destroyed in silence.
@@ -13,11 +11,6 @@ DESTROYED = re.compile(
     r"`(bytes|bytearray)` would be read as `str`|`str` would be read as `bytes`"
     r"|omits or alters the field `\S*_value`"
 )
-
-
-@pytest.fixture(params=versions.releases(since=3))
-def old(request):
-    return versions.RELEASED[request.param]
 
 
 def run(tree, *arguments):

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import random
 from collections.abc import Callable
 from typing import Any
 from urllib.parse import urlencode
+
+from dengine.client._commands import txn as commands
 
 OWN, OTHERS = ["app/", "app/1", "app/2"], ["0", "ap", "app.", "app0", "b/1"]
 OWN_RANGES = [("app/", "app0"), ("app/1", "app/3")]
@@ -62,6 +65,12 @@ def txn(name: str) -> Build:
     return build
 
 
+def get_many(d: Draw) -> tuple[str, Any]:
+    """The client's own request, with the key in question among permitted ones."""
+    keys = d.rng.sample([*OWN, d.key()], len(OWN) + 1)
+    return "/txn", json.loads(commands.get_many([key.encode() for key in keys]).body)
+
+
 def etcd_range(d: Draw) -> dict[str, Any]:
     return {**d.span(), "limit": d.flag(), "sort_order": 2 * d.flag(), "revision": 8 * d.flag()}
 
@@ -93,7 +102,7 @@ REQUESTS: dict[str, list[Build]] = {
     "POST /kv": [lambda d: ("/kv", STEPS["put"](d))],
     "GET /kv": [lambda d: (f"/kv?{urlencode(d.range())}&reverse={d.flag()}", None)],
     "DELETE /kv": [lambda d: (f"/kv?{urlencode(d.range())}", None)],
-    "POST /txn": [txn(name) for name in STEPS],
+    "POST /txn": [*map(txn, STEPS), get_many],
     "POST /leases": [lambda d: ("/leases", {"ttl": 600})],
     "POST /leases/renew": [lambda d: ("/leases/renew", {"ids": [d.lease()]})],
     "GET /leases/{id}": [lambda d: (f"/leases/{d.lease()}", None)],

@@ -1,0 +1,58 @@
+"""Clients and proxy files of one version, with the nodes of another."""
+
+import pytest
+
+from tests.released import versions
+from tests.support.proxies import proxies, proxy
+
+# Long enough for a client to look for the leader.
+CALLS = """
+import asyncio, sys, dengine
+db = dengine.Client(sys.argv[1], timeout=20)
+rows = {b"row/%03d" % i: bytes([i, 255]) for i in range(200)} | {b"row/\\xff": b"text"}
+with db.batch() as batch:
+    for key, value in rows.items():
+        batch[key] = value
+assert dict(db.items("row/")) == rows
+assert list(db.keys("row/", limit=10)) == [*rows][:10]
+
+def move(txn):
+    txn["a"], txn["b"] = str(int(txn.get("a", b"0")) - 1), str(int(txn.get("b", b"0")) + 1)
+
+for i, key in enumerate([*rows][-30:], 1):
+    assert db.get_many([key, "missing"]) == [rows[key], None]
+    assert db.txn(then=[{"get": {"key": key}}]).results == [rows[key]]
+    with db.lock("lock"):
+        db.transact(move)
+    assert (db.add("n"), db.get("b", consistency="linearizable")) == (i, b"%d" % i)
+
+async def main():
+    async with dengine.AsyncClient(sys.argv[1], timeout=20) as db:
+        found = await asyncio.gather(*(db.get_many([key]) for key in rows))
+        assert found == [[value] for value in rows.values()]
+asyncio.run(main())
+"""
+
+
+def run(tree, *ports):
+    done = versions.run(tree, "-c", CALLS, ",".join(f"127.0.0.1:{port}" for port in ports))
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.parametrize("old_nodes", [(), (1, 3), (1, 2, 3)], ids=["new", "mixed", "old"])
+def test_client_with_the_nodes_of_another_version(tmp_path, old, old_nodes):
+    with versions.Mixed(tmp_path, dict.fromkeys(old_nodes, old)) as cluster:
+        leader = cluster.wait_leader()
+        ports = [cluster.nodes[i].http for i in sorted(cluster.nodes, key=leader.__eq__)]
+        run(versions.THIS if old_nodes else old, *ports)
+
+
+@proxies
+@pytest.mark.parametrize("client", ["old", "new"])
+def test_old_proxy_file_with_new_nodes(tmp_path, old, name, client, monkeypatch):
+    monkeypatch.setattr("tests.support.proxies.ROOT", old)
+    with versions.Mixed(tmp_path) as cluster:
+        nodes = cluster.nodes.values()
+        ports = [*(node.http for node in nodes), *(node.health for node in nodes)]
+        with proxy(name, ports, tmp_path) as front:
+            run(old if client == "old" else versions.THIS, front)
