@@ -38,6 +38,7 @@ PROGRAMS = {
     "tls": ("--rounds 1 --seconds 0.1 --keys 1000", "--rounds 3 --seconds 0.5"),
     "processes": ("--rounds 1 --seconds 0.03 --keys 300 --store-mb 5", "--rounds 3 --seconds 0.25"),
     "remote": ("--rounds 1 --seconds 0.02 --keys 2000", "--rounds 3 --seconds 0.15 --keys 100000"),
+    "local": ("--rounds 1 --seconds 0.01 --keys 2000", "--rounds 3 --seconds 0.08 --keys 200000"),
     "proxied": ("--rounds 1 --seconds 0.1 --keys 300", "--rounds 3 --seconds 0.7 --keys 3000"),
     "replicated": ("--rounds 1 --seconds 0.2 --keys 1000", "--rounds 3 --seconds 1"),
 }

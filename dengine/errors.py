@@ -208,6 +208,13 @@ def forked(what: str) -> ForkedError:
     )
 
 
+def read_only() -> RequestError:
+    return RequestError(
+        "the store was opened with readonly=True, so it has no writes, leases, locks, watches, "
+        "snapshots or state machines: nothing was changed; open it with dengine.connect for those"
+    )
+
+
 def without_machines(directory: str) -> FormatError:
     """Return the error for opening state machine data without any state machines."""
     return FormatError(

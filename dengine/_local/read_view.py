@@ -9,7 +9,7 @@ from dengine._core.store.kv import Pin
 from dengine._core.store.scan import Part
 from dengine._model.types import PAGE_BYTES, PAGE_ITEMS
 from dengine._recipes.blocking import resolve
-from dengine._recipes.transact import Bounds, KeyValue
+from dengine._recipes.transact import Bounds, KeyValue, Read
 
 
 class PinReader:
@@ -18,9 +18,8 @@ class PinReader:
     def __init__(self, pin: Pin) -> None:
         self.pin = pin
 
-    def entry(self, key: bytes) -> KeyValue | None:
-        found = self.pin.entry(key)
-        return None if found is None else KeyValue(*found)
+    def entry(self, key: bytes) -> Read | None:
+        return self.pin.entry(key)
 
     def range(self, bounds: Bounds, limit: int | None) -> Iterable[KeyValue]:
         return starmap(KeyValue, self.pin.scan(*bounds, limit=limit, part=Part.ENTRIES))
@@ -32,9 +31,9 @@ class AsyncPinReader:
     def __init__(self, pin: Pin) -> None:
         self.pin = pin
 
-    async def entry(self, key: bytes) -> KeyValue | None:
-        found = await resolve(self.pin.entry(key))
-        return None if found is None else KeyValue(*found)
+    async def entry(self, key: bytes) -> Read | None:
+        found: Read | None = await resolve(self.pin.entry(key))
+        return found
 
     async def range(self, bounds: Bounds, limit: int | None) -> Iterable[KeyValue]:
         scan, found = self.pin.scan(*bounds, limit=limit, part=Part.ENTRIES), []

@@ -43,6 +43,8 @@ Fence = HeldLock | tuple[Bytes, int]  # the pair is a lock's name and fencing to
 
 def as_bytes(data: Bytes) -> bytes:
     """Return a key or value as bytes. Raise TypeError if it is neither bytes-like nor str."""
+    if type(data) is bytes:
+        return data
     if isinstance(data, str):
         return data.encode()
     if isinstance(data, (bytes, bytearray, memoryview)):
@@ -70,7 +72,7 @@ def check_key_list(keys: Iterable[T]) -> Iterable[T]:
 
 def check_keys(keys: Iterable[Bytes]) -> list[bytes]:
     """Return the keys of `get_many` as bytes, or raise TypeError or TooLargeError."""
-    names = [check_key(key) for key in check_key_list(keys)]
+    names = [key if type(key) is bytes and key else check_key(key) for key in check_key_list(keys)]
     if len(names) > MAX_KEYS:
         raise TooLargeError(f"cannot read {len(names)} keys at once, the limit is {MAX_KEYS}")
     return names

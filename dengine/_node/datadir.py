@@ -203,6 +203,20 @@ def read_meta(directory: str | Files) -> dict[str, Any]:
     return {}
 
 
+def refuse_empty_member(path: str, meta: dict[str, Any]) -> None:
+    """Raise FormatError if a node whose log lists no members is still waiting for its cluster.
+
+    It would elect itself and serve next to the real leader. Only a single node that was stopped in
+    its first start may go on. Since 0.4, its cluster id equals its incarnation.
+    """
+    if meta and meta["incarnation"] != meta["cluster"]:
+        raise FormatError(
+            f"{printable(path)} belongs to node {meta['node']}, which has not joined its cluster "
+            "yet and has no data; open it with Engine or dengine serve, using that node's "
+            "configuration, or delete it if it was never part of a cluster"
+        )
+
+
 def kernel_boot_id() -> bytes:
     """Return the kernel's boot id. If it has none, a random id makes each start a reboot."""
     if PORTABLE:  # unused, as that backend never trusts the page cache
@@ -354,7 +368,11 @@ class Directory:
         except MemoryError as error:
             raise out_of_memory() from error
         if setup.from_directory and not status.report(driver)["formed"]:
-            self._refuse_empty_member(driver, setup)
+            try:
+                refuse_empty_member(self.path, read_meta(self.files))
+            except FormatError:
+                control.close(driver)
+                raise
         self.downtime = Downtime(
             driver, self.files, setup.boot_id, setup.count_downtime, default=setup.from_directory
         )
@@ -367,22 +385,6 @@ class Directory:
                 setup.memory_bytes, cgroups.memory_files(), os.fsencode(f"{cgroups.PROC}/meminfo")
             )
         return driver
-
-    def _refuse_empty_member(self, driver: Driver, setup: Setup) -> None:
-        """Close the driver and raise FormatError if this node is still waiting for its cluster.
-
-        Its log lists no members yet, so it would elect itself and serve next to the real leader.
-        Only a single node that was stopped in its first start may go on. Since 0.4, its cluster id
-        equals its incarnation.
-        """
-        meta = read_meta(self.files)
-        if meta and meta["incarnation"] != meta["cluster"]:
-            control.close(driver)
-            raise FormatError(
-                f"{self._name} belongs to node {meta['node']}, which has not joined its cluster "
-                "yet and has no data; open it with Engine or dengine serve, using that node's "
-                "configuration, or delete it if it was never part of a cluster"
-            )
 
     def last_intact_index(self, setup: Setup) -> int:
         """Return the last index that a repair would keep."""

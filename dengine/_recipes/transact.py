@@ -14,7 +14,7 @@ import weakref
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import AsyncExitStack, ExitStack
 from contextvars import ContextVar
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 from dengine._model.arguments import Duration, LeaseOrId, as_bytes, check_range, is_empty_range
 from dengine._model.interrupts import pass_interrupt
@@ -29,6 +29,7 @@ MAX_BACKOFF_S = 1.0
 MAX_KEY_BYTES = 4096
 T = TypeVar("T")
 Bounds = tuple[bytes, bytes, bytes]  # prefix, start, end
+Read = tuple[bytes, bytes, int]  # the fields of a KeyValue, which takes longer to create
 
 
 class RevisionGoneError(UnavailableError):
@@ -46,27 +47,29 @@ class KeyValue(NamedTuple):
 class Reader(Protocol):
     """Reads either from one revision or, on each call, from the latest."""
 
-    def entry(self, key: bytes) -> KeyValue | None: ...
+    def entry(self, key: bytes) -> Read | None: ...
     def range(self, bounds: Bounds, limit: int | None) -> Iterable[KeyValue]: ...
 
 
 class AsyncReader(Protocol):
-    async def entry(self, key: bytes) -> KeyValue | None: ...
+    async def entry(self, key: bytes) -> Read | None: ...
     async def range(self, bounds: Bounds, limit: int | None) -> Iterable[KeyValue]: ...
 
 
 class Record:
-    """The read set and the write set of one run of the function.
+    """The read set, the write set and the outcome of one run of the function.
 
     A read is never replaced by one that overlapped it, as the function may have used its value.
     """
 
     def __init__(self) -> None:
-        self.reads: dict[bytes, KeyValue | None] = {}
+        self.reads: dict[bytes, Read | None] = {}
         self.ranges: dict[Bounds, list[KeyValue]] = {}
         self.writes: dict[bytes, dict[str, Any]] = {}  # the last operation on each key
         self.in_ranges: dict[bytes, KeyValue] = {}  # these need no comparisons of their own
         self.is_closed = False  # the function has returned
+        self.result: Any = None  # this or its exception counts only if the reads are still valid
+        self.error: Exception | None = None
 
     def to_read(self, limit: int | None) -> int | None:
         """Return the limit of a read that leaves `limit` keys despite the transaction's deletes."""
@@ -80,14 +83,13 @@ class Record:
             self.in_ranges.setdefault(item.key, item)
         return bounds
 
-    def add_write(self, operation: str, key: Bytes, **fields: Any) -> None:
+    def add_write(self, operation: str, fields: dict[str, Any]) -> None:
         if self.is_closed:
             raise RuntimeError(
                 "a transaction accepts changes only until its function returns; this change was "
                 "not written"
             )
-        name = as_bytes(key)
-        self.writes[name] = {operation: {"key": name, **fields}}
+        self.writes[fields["key"]] = {operation: fields}
 
     def compare(self) -> list[dict[str, Any]]:
         """Return the comparisons that validate the read set.
@@ -95,7 +97,7 @@ class Record:
         A range needs both its count and its newest revision to detect added and deleted keys.
         """
         comparisons: list[dict[str, Any]] = [
-            {"key": key, "revision": 0 if read is None else read.revision}
+            {"key": key, "revision": 0 if read is None else read[2]}
             for key, read in self.reads.items()
         ]
         for (prefix, start, end), items in self.ranges.items():
@@ -115,7 +117,7 @@ class Record:
         if (write := self.writes.get(key)) is not None:
             return write["put"]["value"] if "put" in write else default
         read = self.reads[key] if key in self.reads else self.in_ranges[key]
-        return default if read is None else read.value
+        return default if read is None else read[1]
 
     def needs_range(self, bounds: Bounds, limit: int | None) -> bool:
         """Return whether the range has yet to be read."""
@@ -132,12 +134,28 @@ class Record:
                     found[key] = write["put"]["value"]
         return sorted(found.items())[:limit]
 
+    def txn(self, one_revision: bool) -> tuple[list[Any], list[Any]] | None:
+        """Return the comparisons and operations to commit, if any.
+
+        A run that raised writes nothing. Reads need comparing unless they were of one revision.
+        """
+        if self.error is None and self.writes:
+            return self.compare(), [*self.writes.values()]
+        if not one_revision and len(self.reads) + len(self.ranges) > 1:
+            return self.compare(), []
+        return None
+
+    def finish(self) -> Any:
+        if self.error is not None:
+            raise self.error
+        return self.result
+
 
 class BaseTransaction:
     """The buffered writes of Transaction and AsyncTransaction."""
 
-    def __init__(self) -> None:
-        self._record = Record()
+    def __init__(self, reader: Any, record: Record) -> None:
+        self._reader, self._record = reader, record
 
     def put(
         self,
@@ -148,20 +166,19 @@ class BaseTransaction:
         lease: LeaseOrId | None = None,
     ) -> None:
         """Set a key when the transaction commits. `ttl` and `lease` are as in `Database.put`."""
-        self._record.add_write(
-            "put",
-            key,
-            value=as_bytes(value),
-            **({} if ttl is None else {"ttl": ttl}),
-            **({} if lease is None else {"lease": lease}),
-        )
+        fields: dict[str, Any] = {"key": as_bytes(key), "value": as_bytes(value)}
+        if ttl is not None:
+            fields["ttl"] = ttl
+        if lease is not None:
+            fields["lease"] = lease
+        self._record.add_write("put", fields)
 
     def __setitem__(self, key: Bytes, value: Bytes) -> None:
         self.put(key, value)
 
     def __delitem__(self, key: Bytes) -> None:
         """Delete a key when the transaction commits. Deleting a missing key is not an error."""
-        self._record.add_write("delete", key)
+        self._record.add_write("delete", {"key": as_bytes(key)})
 
 
 @public
@@ -173,9 +190,7 @@ class Transaction(BaseTransaction):
     nothing it read has changed.
     """
 
-    def __init__(self, reader: Reader) -> None:
-        super().__init__()
-        self._reader = reader
+    _reader: Reader
 
     def get(self, key: Bytes, default: Any = None) -> Any:
         """Return the key's value as bytes, or `default` if the key does not exist."""
@@ -220,9 +235,7 @@ class AsyncTransaction(BaseTransaction):
     `del t[key]`. See `Transaction`.
     """
 
-    def __init__(self, reader: AsyncReader) -> None:
-        super().__init__()
-        self._reader = reader
+    _reader: AsyncReader
 
     async def get(self, key: Bytes, default: Any = None) -> Any:
         """Return the key's value as bytes, or `default` if the key does not exist."""
@@ -248,34 +261,6 @@ class AsyncTransaction(BaseTransaction):
             count = self._record.to_read(limit)
             bounds = self._record.add_range(bounds, await self._reader.range(bounds, count), count)
         return self._record.items(bounds, limit)
-
-
-class Attempt(NamedTuple, Generic[T]):
-    """One run of the function. Its result or exception counts only if its reads are still valid."""
-
-    result: T | None
-    error: Exception | None
-    record: Record
-
-    @property
-    def is_interrupted(self) -> bool:
-        """Whether a restart of the node interrupted a read. That counts as a conflict."""
-        return isinstance(self.error, RevisionGoneError)
-
-    def needs_commit(self, one_revision: bool) -> bool:
-        """Return whether there are writes, or several reads that may be of different revisions."""
-        if self.error is None and self.record.writes:
-            return True
-        return not one_revision and len(self.record.reads) + len(self.record.ranges) > 1
-
-    def txn(self) -> tuple[list[dict[str, Any]], list[dict[str, Any]]]:
-        """Return the comparisons and operations to commit. A run that raised writes nothing."""
-        return self.record.compare(), [*self.record.writes.values()] if self.error is None else []
-
-    def finish(self) -> T:
-        if self.error is not None:
-            raise self.error
-        return self.result  # type: ignore[return-value]
 
 
 class Retries:
@@ -353,23 +338,27 @@ def run(
 
     `begin` returns a reader and whether it reads from a single revision. `commit` returns whether
     the comparisons held. Only a conflict causes a retry. Other errors propagate, because
-    retrying after an unknown outcome could apply the writes twice.
+    retrying after an unknown outcome could apply the writes twice. A restart of the node during a
+    read counts as a conflict.
     """
-    with ExitStack() as held:
+    held = None
+    try:
         while True:
-            retries.ran_at = monotonic()
-            reader, one_revision = begin()
-            attempt = _attempt(function, Transaction(reader))
-            attempt.record.is_closed = True
-            if not attempt.is_interrupted and (
-                not attempt.needs_commit(one_revision) or commit(*attempt.txn())
+            retries.ran_at, record = monotonic(), Record()
+            one_revision = _attempt(function, begin, record)
+            if not isinstance(record.error, RevisionGoneError) and (
+                (txn := record.txn(one_revision)) is None or commit(*txn)
             ):
-                return attempt.finish()
-            if key_lock := retries.on_conflict(attempt.record, threading.Lock, None):
-                held.enter_context(key_lock.lock)
+                result: T = record.finish()
+                return result
+            if key_lock := retries.on_conflict(record, threading.Lock, None):
+                (held := ExitStack()).enter_context(key_lock.lock)
                 held.callback(lambda _: _retrying.set(False), key_lock)
                 _retrying.set(True)
             time.sleep(retries.pause())
+    finally:
+        if held is not None:
+            held.close()
 
 
 async def run_async(
@@ -383,38 +372,47 @@ async def run_async(
 
     async with AsyncExitStack() as held:
         while True:
-            retries.ran_at = monotonic()
+            retries.ran_at, record = monotonic(), Record()
             reader, one_revision = await begin()
-            t = AsyncTransaction(reader)
             try:
-                attempt = Attempt(await function(t), None, t._record)
+                record.result = await function(AsyncTransaction(reader, record))
             except Exception as error:
                 pass_interrupt(error)
-                attempt = Attempt(None, error, t._record)
-            attempt.record.is_closed = True
-            if not attempt.is_interrupted and (
-                not attempt.needs_commit(one_revision) or await commit(*attempt.txn())
+                record.error = error
+            record.is_closed = True
+            del reader  # see `_attempt`
+            if not isinstance(record.error, RevisionGoneError) and (
+                (txn := record.txn(one_revision)) is None or await commit(*txn)
             ):
-                return attempt.finish()
-            if key_lock := retries.on_conflict(
-                attempt.record, asyncio.Lock, asyncio.get_running_loop()
-            ):
+                result: T = record.finish()
+                return result
+            if key_lock := retries.on_conflict(record, asyncio.Lock, asyncio.get_running_loop()):
                 await held.enter_async_context(key_lock.lock)
                 held.callback(lambda _: _retrying.set(False), key_lock)
                 _retrying.set(True)
             await asyncio.sleep(retries.pause())
 
 
-def _attempt(function: Callable[[Transaction], T], t: Transaction) -> Attempt[T]:
+def _attempt(
+    function: Callable[[Transaction], object],
+    begin: Callable[[], tuple[Reader, bool]],
+    record: Record,
+) -> bool:
+    """Run the function once, and return whether it read a single revision.
+
+    The reader's pin ends with this call, so that the commit need not copy what it changes.
+    """
+    reader, one_revision = begin()
     try:
-        result = function(t)
+        result = record.result = function(Transaction(reader, record))
     except Exception as error:
         pass_interrupt(error)
-        return Attempt(None, error, t._record)
-    if isinstance(result, Awaitable):
+        result, record.error = None, error
+    record.is_closed = True
+    if result is not None and isinstance(result, Awaitable):
         if hasattr(result, "close"):
             result.close()
         raise RequestError(
             "the function is async, but this transact is blocking; pass a plain function"
         )
-    return Attempt(result, None, t._record)
+    return one_revision

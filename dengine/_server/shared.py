@@ -65,6 +65,7 @@ class SharedServer(ServerState):
                 "cluster": node.status()["cluster_id"],
                 "options": options,
                 "served": on_last_close is None,
+                "pins_with_reads": True,
             }
         ).encode()
         self._welcome = WELCOME.pack(MAGIC, PROTOCOL, os.urandom(16), len(description))
@@ -93,7 +94,7 @@ class SharedServer(ServerState):
             transport.abort()
             return
         handle = self.handles.setdefault(handle_id, Handle(handle_id))
-        connection = Connection(self.node.driver, transport)
+        connection = Connection(self.node.driver, transport, handle.pins, bool(self.on_last_close))
         connection.calls = Calls(self, connection, handle)
         transport.set_protocol(connection)  # type: ignore[arg-type]
         transport.write(self._welcome[sent:])

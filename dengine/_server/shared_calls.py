@@ -1,4 +1,4 @@
-"""The calls of attached processes, other than single-key reads and writes."""
+"""The calls of attached processes, other than writes and reads of the current revision."""
 
 from __future__ import annotations
 
@@ -6,22 +6,19 @@ import asyncio
 import fcntl
 import os
 import termios
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from msgspec import msgpack
-
 from dengine._core.calls import leases
 from dengine._core.node import status
 from dengine._core.shared.past import pin_at
+from dengine._core.shared.reads import page
 from dengine._local.ranges import Range
 from dengine._local.watches import EngineWatch
 from dengine._model.arguments import CONSISTENCIES
-from dengine._model.types import MAX_PAGE_ITEMS, PAGE_BYTES, Event
-from dengine._recipes import many
-from dengine._recipes.blocking import run_blocking
+from dengine._model.types import Event
 from dengine._recipes.transact import RevisionGoneError
 from dengine._server.response_memory import Backlog
 from dengine.errors import Error, RequestError
@@ -80,9 +77,10 @@ class Calls:
         self.on_close: Callable[[], object] = lambda: None
         handle.connections += 1
 
-    def start(self, id: int, body: bytes, policy: int, timeout: float, session: bytes) -> None:
+    def start(
+        self, id: int, name: str, args: tuple[Any, ...], policy: int, timeout: float, session: bytes
+    ) -> None:
         try:
-            name, args = msgpack.decode(body)
             result = getattr(self, f"do_{name}")(
                 Call(id, CONSISTENCIES[policy], timeout, session), *args
             )
@@ -125,69 +123,26 @@ class Calls:
         return True
 
     # -------------------------------------------------------------------------------------- reads
-    async def do_state(self, call: Call) -> tuple[int, int]:
-        await leases.item(self.engine, b"", consistency=call.consistency, timeout=call.timeout)
-        return self.node.driver.core.kv.revision, self.node.driver.core.kv.count
-
-    def do_item(self, call: Call, key: bytes) -> Any:
-        return self.read_once(
-            call, lambda _: leases.item(self.engine, key, consistency="eventual").result()
-        )
-
-    def do_get_many(self, call: Call, keys: list[bytes]) -> Any:
-        return self.read_once(call, partial(many.from_pin, keys=keys))
-
-    def do_scan(self, call: Call, of: list[Any]) -> Any:
-        return self.read_once(call, lambda pin: run_blocking(Range(*of).page(pin)))
-
-    def read_once(self, call: Call, read: Callable[[Pin], Any]) -> Any:
-        """Read from the current revision. Use a task only if the read must wait."""
-
-        async def pin_later() -> Pin:
-            await self.backlog.memory.room()  # first, since a waiting pin keeps replaced values
-            return await self.engine._pin(consistency=call.consistency, timeout=call.timeout)
-
-        if self.backlog.memory.is_full():
-            return self.read_later(call, asyncio.create_task(pin_later()), read)
-        pinned: Any = self.engine._pin(consistency=call.consistency, timeout=call.timeout)
-        if pinned.done():
-            return read(pinned.result())
-        return self.read_later(call, pinned, read)
-
-    async def read_later(
-        self, call: Call, pinned: Awaitable[Pin], read: Callable[[Pin], Any]
-    ) -> object:
-        """Read once there is memory, and respond at once so that the result is counted."""
-        pin = await pinned
-        await self.backlog.memory.room()
-        self.connection.respond(call.id, read(pin))
-        return STREAM
-
-    async def do_pin(self, call: Call, id: int) -> tuple[int, int]:
-        pin = await self.engine._pin(consistency=call.consistency, timeout=call.timeout)
-        self.handle.pins[id] = pin
-        return pin.revision, len(pin)
-
-    def do_unpin(self, _: Call, id: int) -> None:
-        self.handle.pins.pop(id, None)
-
     def read_pin(self, call: Call, id: int, revision: int, read: Callable[[Pin], Any]) -> Any:
         """Read from a pin. Rebuild it first if it was taken in another process."""
+        pins = self.handle.pins
 
-        async def find() -> Pin:
-            if id in self.handle.pins:
-                return self.handle.pins[id]
-            await self.engine._pin(consistency="linearizable", timeout=call.timeout)
-            if (pin := pin_at(self.node.driver, revision)) is None:
-                raise RevisionGoneError(
-                    f"the node was restarted during a read of revision "
-                    f"{revision}, which it no longer has; read again"
-                )
-            return self.handle.pins.setdefault(id, pin)
+        async def read_later(pin: Pin | None) -> object:
+            if pin is None:
+                await self.engine._pin(consistency="linearizable", timeout=call.timeout)
+                if (pin := pin_at(self.node.driver, revision)) is None:
+                    raise RevisionGoneError(
+                        f"the node was restarted during a read of revision "
+                        f"{revision}, which it no longer has; read again"
+                    )
+                pins[id] = pin
+            await self.backlog.memory.room()
+            self.connection.respond(call.id, read(pin))  # at once, so that the result is counted
+            return STREAM
 
-        if id in self.handle.pins and not self.backlog.memory.is_full():
-            return read(self.handle.pins[id])
-        return self.read_later(call, asyncio.create_task(find()), read)
+        if (pin := pins.get(id)) is None or pin.revision != revision:
+            return read_later(None)
+        return read_later(pin) if self.backlog.memory.is_full() else read(pin)
 
     def do_pinned_entry(self, call: Call, id: int, revision: int, key: bytes) -> Any:
         return self.read_pin(call, id, revision, lambda pin: pin.entry(key))
@@ -195,37 +150,12 @@ class Calls:
     def do_count(self, call: Call, id: int, revision: int, of: list[Any]) -> Any:
         return self.read_pin(call, id, revision, Range(*of).count)
 
-    def do_page(
-        self,
-        call: Call,
-        id: int,
-        revision: int,
-        of: list[Any],
-        part: int,
-        limit: int,
-        max_bytes: int,
-    ) -> Any:
-        def read(pin: Pin) -> tuple[list[Any], bytes | None, bool]:
-            scan = Range(*of).scan(pin, part)
-            items = scan.take(min(limit, MAX_PAGE_ITEMS), min(max_bytes, PAGE_BYTES))
-            return items, scan.bound(), scan.ended
-
-        return self.read_pin(call, id, revision, read)
+    def do_page(self, call: Call, id: int, revision: int, *arguments: Any) -> Any:
+        return self.read_pin(call, id, revision, lambda pin: page(pin, *arguments))
 
     # ------------------------------------------------------------------ leases, locks and machines
     def do_renew(self, call: Call, ids: list[int]) -> Any:
         return leases.renew(self.engine, ids, timeout=call.timeout)
-
-    def do_lease_keys(self, call: Call, id: int) -> Any:
-        def read(_: Pin) -> list[bytes]:
-            found = leases.lease(self.engine, id, consistency="eventual").result()
-            return [] if found is None else found[3]
-
-        return self.read_once(call._replace(consistency=None), read)
-
-    async def do_lock_position(self, call: Call, prefix: bytes, key: bytes, token: int) -> Any:
-        pin = await self.engine._pin(consistency="linearizable", timeout=call.timeout)
-        return leases.predecessor(self.node.driver, pin, prefix, key, token)
 
     def do_machine(
         self, call: Call, machine: str, name: str, args: list[Any], named: dict[str, Any]

@@ -254,7 +254,7 @@ class Attachment(Pool):
             raise self._replaced_error()
         options = Options(*node["options"])._replace(user=welcome.user)
         check_agreement(self.directory, self.wanted, options)
-        cache = ReadCache(welcome.table, self.cache_bytes)
+        cache = ReadCache(welcome.table, self.cache_bytes, "pins_with_reads" in node)
         if not self.cluster:
             self.cluster, self.is_served = node["cluster"], node["served"]
         if self.is_served == node["served"]:

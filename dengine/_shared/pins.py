@@ -5,32 +5,60 @@ The classes stand in for the core's Pin and Scan. For an Engine, their reads ret
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Awaitable, Iterator
+from collections.abc import Awaitable, Iterable
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from msgspec import msgpack
+from msgspec import Struct, msgpack
 
-from dengine._core.shared.pool import Notice
+from dengine._core.shared.pool import Buffered, Notice
 from dengine._core.store.scan import Part
 from dengine._local.ranges import Range
+from dengine._local.read_view import AsyncPinReader, PinReader
+from dengine._model.arguments import RangeArguments, as_bytes
 from dengine._model.types import PAGE_BYTES, PAGE_ITEMS
+from dengine._recipes.transact import Bounds, KeyValue, Read
 
 if TYPE_CHECKING:
     from dengine._core.shared.calls import SharedCalls
 
-FIRST_PAGE_ITEMS = 100  # an iterator's pages grow from here, since many are abandoned early
+FIRST_PAGE = 100, 64 << 10  # items and bytes; small, since many iterators are abandoned early
+Page = tuple[list[Any], bytes | None, bool]  # items, the bound of the rest, and whether it is last
+T = TypeVar("T")
 _ids = count(1)
+
+
+class FirstPage(Struct, Generic[T], array_like=True):
+    revision: int
+    count: int
+    page: tuple[list[T], bytes | None, bool] | None = None  # a node of 0.4 only takes the pin
+
+
+ROWS: dict[int, Any] = {
+    Part.KEYS: bytes,
+    Part.VALUES: bytes,
+    Part.PAIRS: tuple[bytes, bytes],
+    Part.ENTRIES: tuple[bytes, bytes, int],
+}
+DECODE = {
+    part: msgpack.Decoder(tuple[list[row], bytes | None, bool]).decode  # type: ignore[valid-type]
+    for part, row in ROWS.items()
+}
+DECODE_FIRST = {
+    part: msgpack.Decoder(FirstPage[row]).decode  # type: ignore[valid-type]
+    for part, row in ROWS.items()
+}
 
 
 class RemotePin:
     """One revision of the store. A restarted node rebuilds it from its history."""
 
+    revision = _count = 0
+    page: Page | None = None  # that came with the pin, for its first scan
+
     def __init__(self, calls: SharedCalls, timeout: float | None) -> None:
-        self._calls, self._timeout, self._id = calls, timeout, next(_ids)
-        self._unpin = Notice(calls._attachment, msgpack.encode(("unpin", (self._id,))))
-        self.revision = self._count = 0
+        self._calls, self._timeout, self.id = calls, timeout, next(_ids)
+        self._unpin = Notice(calls._attachment, msgpack.encode(("unpin", (self.id,))))
 
     def take(self, consistency: str | None = None) -> Any:
         """Pin the current revision, and return self."""
@@ -40,7 +68,22 @@ class RemotePin:
             return self
 
         return self._calls._call(
-            "pin", self._id, convert=pinned, consistency=consistency, timeout=self._timeout
+            "pin", self.id, convert=pinned, consistency=consistency, timeout=self._timeout
+        )
+
+    def take_with_page(self, of: RangeArguments, part: int, consistency: str | None) -> Any:
+        """The same, with the first page of a range. If that is the last too, nothing is pinned."""
+
+        def pinned(data: bytes) -> RemotePin:
+            first = DECODE_FIRST[part](data)
+            self.revision, self._count, self.page = first.revision, first.count, first.page
+            if first.page is not None and first.page[2]:
+                self._unpin.cancel()
+            return self
+
+        arguments, fallback = (self.id, of, part, *FIRST_PAGE), ("pin", (self.id,))
+        return self._calls._read_page(
+            "first_page", arguments, pinned, consistency, self._timeout, fallback
         )
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -51,7 +94,11 @@ class RemotePin:
         return self._count
 
     def read(self, name: str, *args: Any) -> Any:
-        return self._calls._call(name, self._id, self.revision, *args, timeout=self._timeout)
+        return self._calls._call(name, self.id, self.revision, *args, timeout=self._timeout)
+
+    def read_page(self, of: Range, part: int, limit: int, max_bytes: int) -> Any:
+        arguments = self.id, self.revision, of, part, limit, max_bytes
+        return self._calls._read_page("page", arguments, DECODE[part], None, self._timeout)
 
     def entry(self, key: bytes) -> Any:
         return self.read("pinned_entry", key)
@@ -66,68 +113,134 @@ class RemotePin:
         reverse: bool = False,
         part: int = Part.PAIRS,
     ) -> RemoteScan:
-        return RemoteScan(self, Range(prefix, start, end or b"", limit, reverse), int(part))
+        scan = RemoteScan(self, Range(prefix, start, end or b"", limit, reverse), int(part))
+        if (page := self.page) is not None:
+            self.page = None
+            scan.advance(scan.range, page, scan.buffer)
+        return scan
 
 
-class RemoteScan(Iterator[Any]):
+class RemoteScan(Buffered):
     """Reads a range of a pin, one page per request."""
 
     def __init__(self, pin: RemotePin, of: Range, part: int) -> None:
-        self._pin: RemotePin | None = pin  # None once the scan has ended
-        self._range, self._part = of, part
-        self._bound: bytes | None = None
-        self._buffer: deque[Any] = deque()  # for `next`
-        self._page_items = FIRST_PAGE_ITEMS
+        self._pin: RemotePin | None = pin  # None once the last page has arrived
+        self.range, self._part = of, part  # what remains to be requested
+        self._sizes = FIRST_PAGE
 
     @property
     def ended(self) -> bool:
-        return self._pin is None
+        return self._pin is None and not self.buffer
 
     def take(self, limit: int, max_bytes: int) -> Any:
-        return self._read(limit, max_bytes, [])
+        items = [*self.buffer]  # the page that came with the pin
+        self.buffer.clear()
+        return items or self._read(limit, max_bytes, [])
 
     def _read(self, limit: int, max_bytes: int, into: Any) -> Any:
         """Append the next page to `into`, and return that."""
-        pin, rest = self._pin, self._range
+        pin, rest = self._pin, self.range
         if pin is None:
             return into
-        page = pin.read("page", rest, self._part, limit, max_bytes)
-        advance = self._advance if isinstance(page, list) else self._advance_later
-        return advance(rest, page, into)
+        page = pin.read_page(rest, self._part, limit, max_bytes)
+        return (self.advance if isinstance(page, tuple) else self._advance_later)(rest, page, into)
 
-    async def _advance_later(self, read: Range, page: Awaitable[Any], into: Any) -> Any:
-        return self._advance(read, await page, into)  # a cancelled task leaves the page unread
+    async def _advance_later(self, read: Range, page: Awaitable[Page], into: Any) -> Any:
+        return self.advance(read, await page, into)  # a cancelled task leaves the page unread
 
-    def _advance(self, read: Range, page: Any, into: Any) -> Any:
+    def advance(self, read: Range, page: Any, into: Any) -> Any:
         items, bound, ended = page
-        if self._part not in (Part.KEYS, Part.VALUES):
-            items = [*map(tuple, items)]
         start, end = (read.start, bound) if read.reverse else (bound, read.end)
         rest = Range(read.prefix, start, end, read.limit and read.limit - len(items), read.reverse)
         # Another thread may have been faster. Without a call, nothing can interrupt this block.
-        if self._range is read and self._pin is not None:
-            self._range, self._bound = rest, bound
+        if self.range is read and self._pin is not None:
+            self.range, self._sizes = rest, (PAGE_ITEMS, PAGE_BYTES)
             into += items
             if ended or bound is None:
                 self._pin = None
         return into
 
-    def __next__(self) -> Any:
-        while True:
-            if self._buffer:
-                return self._buffer.popleft()
-            if self._pin is None:
-                raise StopIteration
-            self._read(self._page_items, PAGE_BYTES, self._buffer)
-            self._page_items = PAGE_ITEMS
+    def refill(self) -> bool:
+        self._read(*self._sizes, self.buffer)
+        return self._pin is not None
 
     def count(self) -> Any:
         assert self._pin is not None
-        return self._pin.read("count", self._range)
-
-    def bound(self) -> bytes | None:
-        return self._bound
+        return self._pin.read("count", self.range)
 
     def close(self) -> None:
         self._pin = None
-        self._buffer.clear()
+        self.buffer.clear()
+
+
+class WholeRange:
+    """Stands in for a PinnedRange whose first page was its last."""
+
+    __slots__ = ("_rows",)
+
+    def __init__(self, rows: list[Any]) -> None:
+        self._rows = rows
+
+    def scan(self, part: int) -> Buffered:
+        (rows := Buffered()).buffer.extend(self._rows)
+        return rows
+
+    def __len__(self) -> int:
+        return len(self._rows)
+
+    def get(self, key: Any) -> bytes | None:
+        """Return the key's value, or the key itself if the range has only keys."""
+        key = as_bytes(key)
+        pairs = (row if isinstance(row, tuple) else (row, row) for row in self._rows)
+        return next((value for name, value in pairs if name == key), None)
+
+
+class LazyReader:
+    """The reads of `transact`. The first takes a pin, which the others need only after a write."""
+
+    def __init__(self, calls: SharedCalls, timeout: float | None) -> None:
+        self._calls, self._timeout = calls, timeout
+        self._pins: list[Any] = []  # of concurrent first reads, the one that ended first counts
+
+    def _is_pinned(self, changed: int, revision: int) -> bool:
+        """Return whether a key that was read at `revision` was the same at the pin's."""
+        pinned: int = self._pins[0].revision
+        return revision == pinned or 0 < changed <= pinned < revision
+
+
+class SharedReader(LazyReader):
+    def entry(self, key: bytes) -> Read | None:
+        pin = None if self._pins else RemotePin(self._calls, self._timeout)
+        value, changed, revision = self._calls._read(
+            key, 0 if pin is None else pin.id, self._timeout
+        )
+        if pin is not None:
+            pin.revision = revision
+            self._pins.append(pin)
+        if self._is_pinned(changed, revision):
+            return None if value is None else (key, value, changed)
+        return PinReader(self._pins[0]).entry(key)
+
+    def range(self, bounds: Bounds, limit: int | None) -> Iterable[KeyValue]:
+        if not self._pins:
+            self._pins.append(RemotePin(self._calls, self._timeout).take())
+        return PinReader(self._pins[0]).range(bounds, limit)
+
+
+class AsyncSharedReader(LazyReader):
+    async def entry(self, key: bytes) -> Read | None:
+        pin = None if self._pins else RemotePin(self._calls, self._timeout)
+        value, changed, revision = await self._calls._read(
+            key, 0 if pin is None else pin.id, self._timeout
+        )
+        if pin is not None:
+            pin.revision = revision
+            self._pins.append(pin)
+        if self._is_pinned(changed, revision):
+            return None if value is None else (key, value, changed)
+        return await AsyncPinReader(self._pins[0]).entry(key)
+
+    async def range(self, bounds: Bounds, limit: int | None) -> Iterable[KeyValue]:
+        if not self._pins:
+            self._pins.append(await RemotePin(self._calls, self._timeout).take())
+        return await AsyncPinReader(self._pins[0]).range(bounds, limit)

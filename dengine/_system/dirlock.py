@@ -1,6 +1,7 @@
 """Creates data directories, and locks them so that only one process has each open.
 
-DIR/lock    held with flock while a process has the directory open; contains its pid
+DIR/lock    held with flock while a process has the directory open; contains its pid.
+            A read-only open shares the lock while it loads, and writers wait for that.
 """
 
 from __future__ import annotations
@@ -11,7 +12,10 @@ import fcntl
 import logging
 import os
 import re
+import time
+from collections.abc import Iterator
 
+from dengine._model.interrupts import pass_interrupt
 from dengine._system.backend import PORTABLE
 from dengine._system.clock import monotonic
 from dengine._system.files import DIRECTORY_MODE, UNSUPPORTED, Files
@@ -21,6 +25,7 @@ log = logging.getLogger("dengine.lock")
 
 RETRY_S = 0.05  # interval between attempts to acquire a lock
 MAX_TIMEOUT_S = 1_000_000
+READERS_S = 300.0  # the longest wait for read-only opens, which may load many gigabytes
 PID = rb"(\d+\n)+\n?\Z"  # the lock file; a crash may leave the end of a longer pid
 _held: set[Lock] = set()  # by this process
 
@@ -41,7 +46,7 @@ class Lock:
         file = os.fstat(fd)
         self._file = file.st_dev, file.st_ino
         try:
-            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            lock_after_readers(fd, self.path)
         except BlockingIOError:
             locked = self._locked_error(fd)
             self.release()
@@ -64,7 +69,7 @@ class Lock:
     def _lock_directory(self) -> None:
         """Lock the directory itself too, because the lock file can be deleted while it is held."""
         try:
-            fcntl.flock(self.files.fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            lock_after_readers(self.files.fd, self.path)
         except BlockingIOError:
             self.release()
             raise LockedError(
@@ -111,6 +116,43 @@ class Lock:
         )
 
 
+def lock_after_readers(fd: int, path: str) -> None:
+    """Lock a file exclusively. Raise BlockingIOError at once if a writer has it."""
+    end = monotonic() + READERS_S
+    while monotonic() < end:
+        with contextlib.suppress(BlockingIOError):
+            return fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        fcntl.flock(fd, fcntl.LOCK_UN)
+        time.sleep(RETRY_S / 10)
+    raise LockedError(
+        f"other processes have been loading {printable(path)} with readonly=True for "
+        f"{READERS_S:g} s; check whether one is paused"
+    )
+
+
+@contextlib.contextmanager
+def shared_lock(files: Files) -> Iterator[None]:
+    """Keep writers out of a directory without changing it. Raise LockedError or OSError."""
+    with contextlib.ExitStack() as held:
+        fds = [files.fd]
+        with contextlib.suppress(FileNotFoundError):  # a copy may lack it
+            fds.insert(0, held.enter_context(files.opened("lock", os.O_RDONLY | os.O_NONBLOCK)))
+        for fd in fds:
+            try:
+                fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError:
+                raise LockedError(
+                    f"{printable(files.path)} is open for writing, and readonly=True needs a "
+                    "closed store; close it first, or use dengine.connect in every process"
+                ) from None
+            except OSError as error:  # no writer can lock it here either
+                pass_interrupt(error)
+            else:
+                held.callback(fcntl.flock, fd, fcntl.LOCK_UN)  # a fork may have a copy by then
+        yield
+
+
 def own_lock_error(path: str) -> LockedError | None:
     """Return the error for a directory that this process has locked, or None if it has not."""
     try:
@@ -147,7 +189,7 @@ def flock_holder(file: tuple[int, int], written: str) -> int:
     the pid `written` in the file. Raises OSError if /proc/locks cannot be read.
     """
     with open("/proc/locks") as locks:
-        flocks = [words for line in locks if (words := line.split())[1] == "FLOCK"]
+        flocks = [words for line in locks if (words := line.split())[1:4:2] == ["FLOCK", "WRITE"]]
     device = f"{os.major(file[0]):02x}:{os.minor(file[0]):02x}"
     for _, _, _, _, pid, location, *_ in flocks:
         other, _, inode = location.rpartition(":")

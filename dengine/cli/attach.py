@@ -26,16 +26,22 @@ directory_option = click.option(
 )
 
 
-@contextmanager
-def attached(directory: str, instead_of: str = "") -> Iterator[Any]:
-    """Open an existing store with shared=True. `instead_of` is an option that must not be given."""
+def check_directory(directory: str, instead_of: str) -> None:
+    """Raise unless it has a store. `instead_of` is an option that must not be given."""
     require_core("--dir")
-    from dengine._shared.launch import early_helper  # the pure Python wheel lacks these
-    from dengine.cli.paths import require_data_directory
+    from dengine.cli.paths import require_data_directory  # the pure Python wheel lacks it
 
     if click.get_current_context().get_parameter_source(instead_of) is ParameterSource.COMMANDLINE:
         raise click.UsageError(f"--dir cannot be combined with --{instead_of}.")
     require_data_directory(directory)
+
+
+@contextmanager
+def attached(directory: str, instead_of: str = "") -> Iterator[Any]:
+    """Open an existing store with shared=True."""
+    check_directory(directory, instead_of)
+    from dengine._shared.launch import early_helper
+
     with early_helper(directory):
         import dengine.client  # noqa: F401 - for the command, while the helper is still loading
         from dengine.store import open_store
@@ -45,13 +51,28 @@ def attached(directory: str, instead_of: str = "") -> Iterator[Any]:
         yield store
 
 
+def load_if_closed(directory: str) -> Any:
+    """Return the store in read-only mode, or None if a process has it open for writing."""
+    check_directory(directory, "endpoint")
+    from dengine.store import open_store
+
+    with suppress(errors.LockedError):
+        return open_store(directory, readonly=True)
+    return None
+
+
 def with_directory(command: Callable[..., Any]) -> Any:
-    """Add --dir to a command with an `endpoint`, which it replaces with the directory's socket."""
+    """Add --dir to a command with an `endpoint`, which it replaces with the directory's socket.
+
+    A command that only reads gets a closed store itself, so that it starts no helper.
+    """
 
     @wraps(command)
     def run(directory: str | None, **arguments: Any) -> Any:
         if directory is None:
             return command(**arguments)
+        if command.__name__ in ("get", "list") and (store := load_if_closed(directory)) is not None:
+            return command(**{**arguments, "endpoint": store})
         with attached(directory, "endpoint") as store:
             if store._attachment.read_only and command.__name__ != "get":
                 raise store._attachment.read_only_error()

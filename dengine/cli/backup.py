@@ -21,7 +21,7 @@ from dengine import errors
 from dengine._core.calls.machines import attach_runner, get_machine_log
 from dengine._core.calls.store import LocalStore
 from dengine._core.inspect.reader import Reader
-from dengine._core.node import control
+from dengine._core.node import control, readonly
 from dengine._core.node.restore import restore as restore_snapshot
 from dengine._core.snapshot.file import has_foreign_header
 from dengine._fsck.scan import lock_holder
@@ -36,7 +36,7 @@ from dengine._system.paths import user_path
 from dengine._system.unix import address_of
 from dengine.cli.admin import open_response, refuse_password, urls_of
 from dengine.cli.arguments import SECONDS
-from dengine.cli.attach import attached, directory_option
+from dengine.cli.attach import attached, directory_option, load_if_closed
 from dengine.cli.directory import signals_raise, writable
 from dengine.cli.output import discard_output, print_error
 from dengine.cli.paths import require_data_directory
@@ -180,7 +180,19 @@ def publish(new: str, file: str) -> None:
         os.rename(new, file)
 
 
+def save_if_closed(directory: str, scratch: str) -> str | None:
+    """Write a snapshot of a closed store into `scratch` and return its path. Else return None."""
+    if (store := load_if_closed(directory)) is None or not readonly.is_formed(store._driver):
+        return None
+    readonly.save(store._driver, os.fsencode(scratch))
+    return os.path.join(scratch, *os.listdir(scratch))
+
+
 def from_directory(directory: str, new: str) -> None:
+    with tempfile.TemporaryDirectory(".new", "snapshot.", os.path.dirname(new)) as scratch:
+        if saved := save_if_closed(directory, scratch):
+            os.replace(saved, new)
+            return
     with open_snapshot(directory) as snapshot, open(new, "wb") as out:
         shutil.copyfileobj(snapshot, out, CHUNK_BYTES)
     fsync_file(new)
@@ -254,7 +266,12 @@ def chunks_of(source: str, timeout: float) -> Iterator[bytes]:
     if not os.path.isdir(source):
         yield from download(source, timeout)
         return
-    with open_snapshot(source) as file:
+    file = None
+    # Without space for a temporary file, take the snapshot in the store's own directory.
+    with suppress(OSError, errors.StorageError), tempfile.TemporaryDirectory() as scratch:
+        if saved := save_if_closed(source, scratch):
+            file = open(saved, "rb")  # noqa: SIM115
+    with file or open_snapshot(source) as file:
         while chunk := file.read(CHUNK_BYTES):
             yield chunk
 

@@ -131,8 +131,11 @@ def delete(key: str, if_match: int | None, prefix: bool, endpoint: str, timeout:
 
 
 @contextmanager
-def open_client(endpoint: str, timeout: float, *, write: bool) -> Iterator[Client]:
+def open_client(endpoint: Any, timeout: float, *, write: bool) -> Iterator[Client]:
     """Yield a Client. Report a slow request on a terminal, and an interrupted write as unknown."""
+    if not isinstance(endpoint, str):  # a store; see `with_directory`
+        yield endpoint
+        return
     from dengine.client import Client  # not before --dir has started its helper
 
     waiting = threading.Timer(

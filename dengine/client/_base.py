@@ -25,7 +25,7 @@ from dengine._recipes import many
 from dengine._recipes.blocking import resolve
 from dengine._recipes.locks import RETRY_DELAY_S, QueuePosition, key_ahead
 from dengine._recipes.mirrors import State
-from dengine._recipes.transact import Bounds, KeyValue
+from dengine._recipes.transact import Bounds, KeyValue, Read
 from dengine._system.clock import monotonic
 from dengine._system.fork_hooks import call_after_fork
 from dengine.client import _tracing
@@ -254,9 +254,9 @@ class ClientReader:
         self._client, self._timeout = client, timeout
 
     def entry(self, key: bytes) -> Any:
-        async def read() -> KeyValue | None:
+        async def read() -> Read | None:
             found = await resolve(self._client._entry(key, None, self._timeout))
-            return None if found is None else KeyValue(key, found.value, found.mod_revision)
+            return None if found is None else (key, found.value, found.mod_revision)
 
         return self._client._run(read())
 

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 else:
     Bytes = bytes
 
-PARTS = {"items": Part.PAIRS, "keys": Part.KEYS, "values": Part.VALUES}
+PARTS = {"items": int(Part.PAIRS), "keys": int(Part.KEYS), "values": int(Part.VALUES)}
 
 
 @public
@@ -105,7 +105,7 @@ class BaseEngine(AsyncDatabase, CoreBackend):
     ) -> Awaitable[Page]:
         return _read_pinned(Range(*of).page, self._pin(consistency=consistency, timeout=timeout))
 
-    async def _reader(self, timeout: float | None) -> tuple[AsyncPinReader, bool]:
+    async def _reader(self, timeout: float | None) -> tuple[Any, bool]:
         return AsyncPinReader(await self._pin(timeout=timeout)), True
 
     async def _read_mirror(self, prefix: Bytes) -> State:

@@ -8,14 +8,18 @@ from copy import copy
 from typing import Any
 
 from dengine import config as configuration
-from dengine._api.backend import WatchedKeys
+from dengine._api.backend import RangePart, WatchedKeys
 from dengine._core.shared import calls
-from dengine._model.types import Bytes
-from dengine._recipes.interfaces import AsyncWatch
+from dengine._local.iterators import EngineRangeIterator
+from dengine._local.ranges import Range
+from dengine._model.arguments import RangeArguments
+from dengine._model.types import Bytes, Consistency
+from dengine._recipes.interfaces import AsyncRangeIterator, AsyncWatch
 from dengine._shared.async_streams import AsyncSharedWatch, AsyncStream, to_thread
 from dengine._shared.attachment import Attachment
 from dengine._shared.calls import NodeCalls
-from dengine.engine._base import BaseEngine, Leadership
+from dengine._shared.pins import AsyncSharedReader, RemotePin
+from dengine.engine._base import PARTS, BaseEngine, Leadership
 from dengine.errors import CLOSED, ClosedError, Error
 
 NOT_STARTED = "the engine is not started; use `async with`"
@@ -82,6 +86,21 @@ class SharedEngine(NodeCalls, calls.EngineCalls, BaseEngine):
 
     def get_many(self, keys: Iterable[Bytes], *, timeout: float | None = None) -> Any:
         return self._get_many(keys, timeout)  # a future, which needs no task
+
+    def _iterate(
+        self,
+        part: RangePart,
+        of: RangeArguments,
+        consistency: Consistency | None,
+        timeout: float | None,
+    ) -> AsyncRangeIterator[Any]:
+        pinned = RemotePin(self, timeout).take_with_page(of, PARTS[part], consistency)
+        return EngineRangeIterator(Range(*of), PARTS[part], pinned)
+
+    async def _reader(self, timeout: float | None) -> tuple[Any, bool]:  # noqa: ASYNC109
+        if self._attachment.cache.pins_with_reads:
+            return AsyncSharedReader(self, timeout), True
+        return await super()._reader(timeout)
 
     def _watch(
         self, keys: WatchedKeys, since: int | None, previous: bool, timeout: float | None

@@ -6,7 +6,8 @@
 
 The common methods are in dengine/_api/, with compiled overrides in _core/calls/. _base.py adds
 those of a dict, and _unshared.py the life cycle: open, close, fork and interpreter exit. With
-`shared=True`, the node runs in another process instead; see _shared.py.
+`shared=True`, the node runs in another process instead; see _shared.py. With `readonly=True`
+there is no node at all; see _readonly.py.
 """
 
 from __future__ import annotations
@@ -41,6 +42,7 @@ def open_store(
     health_port: int | None = None,
     health_host: str = "127.0.0.1",
     memory_bytes: int | None = None,
+    readonly: bool = False,
 ) -> Store:
     """Open the single-node store in `directory`, creating it if necessary.
 
@@ -62,9 +64,19 @@ def open_store(
     Instead of a directory, a shared store also accepts the .toml file of a cluster member. Its
     helper can serve `health_port`, as described for `Engine.open`.
 
+    With `readonly=True`, an existing store that is closed is loaded without writing to its
+    directory. Its data never changes, and forked processes share its memory. It waits for a writer
+    to close only if `lock_timeout` is given, and the options for writing have no effect.
+
     Raises LockedError, FormatError, CorruptionError, StorageError or ConfigError.
     """
     path = user_path(directory, "store")
+    if readonly:
+        if shared or health_port is not None:
+            raise ConfigError("readonly=True cannot be combined with shared=True or health_port")
+        from dengine.store._readonly import ReadOnlyStore
+
+        return ReadOnlyStore(path, lock_timeout or 0)
     is_member = shared and path.endswith(".toml") and not os.path.isdir(path)
     given = {
         "log.mmap": None if mmap == "Auto" else mmap,

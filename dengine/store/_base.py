@@ -6,7 +6,6 @@ import contextlib
 import time
 from abc import abstractmethod
 from collections.abc import (
-    Callable,
     Iterable,
     Iterator,
     Mapping,
@@ -25,7 +24,6 @@ from dengine._local.ranges import Range
 from dengine._local.read_view import PinReader
 from dengine._model.arguments import RangeArguments, pairs_of
 from dengine._model.types import PAGE_BYTES, PAGE_ITEMS, Consistency, Page
-from dengine._recipes import many
 from dengine._recipes.blocking import run_blocking
 from dengine._recipes.leases import Renewer
 from dengine._recipes.locks import WAITERS, is_lock_key
@@ -46,7 +44,7 @@ else:
     Bytes = bytes
 
 CLEAR_BATCH_KEYS = 10_000  # keys per batch in `clear`
-VIEWS: dict[str, Callable[[PinnedRange], Any]] = {"items": Items, "keys": Keys, "values": Values}
+VIEWS: dict[str, Any] = {"items": Items, "keys": Keys, "values": Values}
 T = TypeVar("T")
 _NONE: Any = object()  # no default was given
 
@@ -97,9 +95,6 @@ class BaseStore(Database, CoreBackend, MutableMapping[Any, bytes]):
     def check(self) -> None: ...
 
     # ------------------------------------------------------------------------------------ backend
-    def _get_many(self, keys: Iterable[Bytes], timeout: float | None) -> list[bytes | None]:
-        return many.from_pin(self._pin(timeout=timeout), keys)
-
     def _iterate(
         self,
         part: RangePart,
@@ -120,7 +115,7 @@ class BaseStore(Database, CoreBackend, MutableMapping[Any, bytes]):
     ) -> Page:
         return run_blocking(Range(*of).page(self._pin(consistency=consistency, timeout=timeout)))
 
-    def _reader(self, timeout: float | None) -> tuple[PinReader, bool]:
+    def _reader(self, timeout: float | None) -> tuple[Any, bool]:
         return PinReader(self._pin(timeout=timeout)), True
 
     def _transact_timeout(self, timeout: float | None) -> None:

@@ -6,17 +6,22 @@ import os
 from collections.abc import Mapping
 from typing import Any, cast
 
-from dengine._api.backend import WatchedKeys, copy_docstrings
+from dengine._api.backend import RangePart, WatchedKeys, copy_docstrings
 from dengine._core.shared import calls
+from dengine._local.ranges import Range
+from dengine._model.arguments import RangeArguments
+from dengine._model.types import Consistency
 from dengine._recipes.interfaces import Watch
 from dengine._recipes.leases import Renewer
 from dengine._shared.attachment import Attachment
 from dengine._shared.calls import NodeCalls
 from dengine._shared.options import options_of, required
+from dengine._shared.pins import RemotePin, SharedReader, WholeRange
 from dengine._shared.streams import SharedWatch
 from dengine.config import Config
-from dengine.store._base import BaseStore
+from dengine.store._base import VIEWS, BaseStore
 from dengine.store._unshared import Store
+from dengine.store._views import PinnedRange
 
 TIMEOUT_S = 60.0  # of a request without a configuration, as for an unshared store
 SNAPSHOT_S = 86_400.0
@@ -55,6 +60,23 @@ class SharedStore(NodeCalls, calls.StoreCalls, BaseStore):
     @property
     def revision(self) -> int:
         return int(self._call("state")[0])
+
+    def _iterate(
+        self,
+        part: RangePart,
+        of: RangeArguments,
+        consistency: Consistency | None,
+        timeout: float | None,
+    ) -> Any:
+        view = VIEWS[part]
+        pin = RemotePin(self, timeout).take_with_page(of, view._part, consistency)
+        is_whole = pin.page is not None and pin.page[2]
+        return view(WholeRange(pin.page[0]) if is_whole else PinnedRange(pin, Range(*of)))
+
+    def _reader(self, timeout: float | None) -> tuple[Any, bool]:
+        if self._attachment.cache.pins_with_reads:
+            return SharedReader(self, timeout), True
+        return super()._reader(timeout)
 
     def _watch(
         self, keys: WatchedKeys, since: int | None, previous: bool, timeout: float | None

@@ -87,7 +87,7 @@ class Keys(View[bytes], TextSet[Any], KeysView[Bytes]):
     """The keys of a range."""
 
     __slots__ = ("_iterator", "_range")
-    _part, _noun = Part.KEYS, "keys"
+    _part, _noun = int(Part.KEYS), "keys"
 
     def __contains__(self, key: object) -> bool:
         return self._range is not None and self._range.get(key) is not None
@@ -97,7 +97,7 @@ class Values(View[bytes], ValuesView[bytes]):
     """The values of a range, in key order."""
 
     __slots__ = ("_iterator", "_range")
-    _part, _noun = Part.VALUES, "values"
+    _part, _noun = int(Part.VALUES), "values"
 
     def __contains__(self, value: object) -> bool:
         return self._range is not None and as_bytes(value) in self._range.scan(Part.VALUES)
@@ -107,7 +107,7 @@ class Items(View[tuple[bytes, bytes]], TextSet[Any], ItemsView[Bytes, bytes]):
     """The (key, value) pairs of a range."""
 
     __slots__ = ("_iterator", "_range")
-    _part, _noun = Part.PAIRS, "items"
+    _part, _noun = int(Part.PAIRS), "items"
 
     def __contains__(self, item: object) -> bool:
         if not isinstance(item, tuple) or len(item) != 2:

@@ -3,16 +3,17 @@
 # ruff: noqa: ASYNC109 - `timeout` is passed on to the store
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
 
-from dengine._model.arguments import Duration, Fence, LeaseOrId, pairs_of
+from dengine._model.arguments import MAX_KEYS, Duration, Fence, LeaseOrId, pairs_of
 from dengine._model.codecs import decode_error
+from dengine._model.interrupts import pass_interrupt
 from dengine._model.types import public
 from dengine._recipes.interfaces import AsyncRangeIterator, AsyncWatch
-from dengine.errors import ArgumentError, ConflictError
+from dengine.errors import ArgumentError, ConflictError, RequestError
 from dengine.typed._base import (
     NO_DEFAULT,
     AsyncTransactionBase,
@@ -235,9 +236,36 @@ class AsyncTyped(AsyncTypedBase[T]):
     async def update(
         self, other: SupportsKeysAndGetItem[str, T] | Iterable[tuple[str, T]] = (), /, **more: T
     ) -> None:
-        """Set keys as `dict.update` does, with one write for each."""
-        for key, value in chain(pairs_of(other), more.items()):
-            await self.put(key, value)
+        """Set keys as `dict.update` does. If a pair fails, those before it stay written.
+
+        A mapping, list or tuple is written in batches. Other iterables may read what they have
+        yielded, so they get one write for each pair.
+        """
+        is_batched, pairs = isinstance(other, (Mapping, list, tuple)), []
+        try:
+            for key, value in chain(pairs_of(other), more.items()):
+                pairs.append(self._encode(key, value))
+                if not is_batched or len(pairs) == MAX_KEYS:
+                    pairs, full = [], pairs
+                    await self._write(full)
+        except Exception as error:
+            pass_interrupt(error)
+            await self._write(pairs)
+            raise
+        await self._write(pairs)
+
+    async def _write(self, pairs: list[tuple[str, bytes]]) -> None:
+        """Write in one batch. If that is refused, find the limit or the bad pair by halving."""
+        if len(pairs) == 1:
+            await self._store.put(*pairs[0])
+        elif pairs:
+            with suppress(RequestError):
+                async with self._store.batch() as batch:
+                    for key, value in pairs:
+                        batch[key] = value
+                return
+            await self._write(pairs[: len(pairs) // 2])
+            await self._write(pairs[len(pairs) // 2 :])
 
     async def clear(self) -> None:
         """Delete all keys under the prefix, except those of locks."""

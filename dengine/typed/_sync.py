@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
 
-from dengine._model.arguments import Duration, Fence, LeaseOrId, pairs_of
+from dengine._model.arguments import MAX_KEYS, Duration, Fence, LeaseOrId, pairs_of
 from dengine._model.codecs import decode_error
+from dengine._model.interrupts import pass_interrupt
 from dengine._model.types import public
 from dengine._recipes.interfaces import RangeIterator, Watch
-from dengine.errors import ArgumentError, ConflictError
+from dengine.errors import ArgumentError, ConflictError, RequestError
 from dengine.typed._base import (
     NO_DEFAULT,
     TransactionBase,
@@ -230,9 +231,36 @@ class Typed(TypedBase[T]):
     def update(
         self, other: SupportsKeysAndGetItem[str, T] | Iterable[tuple[str, T]] = (), /, **more: T
     ) -> None:
-        """Set keys as `dict.update` does, with one write for each."""
-        for key, value in chain(pairs_of(other), more.items()):
-            self.put(key, value)
+        """Set keys as `dict.update` does. If a pair fails, those before it stay written.
+
+        A mapping, list or tuple is written in batches. Other iterables may read what they have
+        yielded, so they get one write for each pair.
+        """
+        is_batched, pairs = isinstance(other, (Mapping, list, tuple)), []
+        try:
+            for key, value in chain(pairs_of(other), more.items()):
+                pairs.append(self._encode(key, value))
+                if not is_batched or len(pairs) == MAX_KEYS:
+                    pairs, full = [], pairs
+                    self._write(full)
+        except Exception as error:
+            pass_interrupt(error)
+            self._write(pairs)
+            raise
+        self._write(pairs)
+
+    def _write(self, pairs: list[tuple[str, bytes]]) -> None:
+        """Write in one batch. If that is refused, find the limit or the bad pair by halving."""
+        if len(pairs) == 1:
+            self._store.put(*pairs[0])
+        elif pairs:
+            with suppress(RequestError):
+                with self._store.batch() as batch:
+                    for key, value in pairs:
+                        batch[key] = value
+                return
+            self._write(pairs[: len(pairs) // 2])
+            self._write(pairs[len(pairs) // 2 :])
 
     def clear(self) -> None:
         """Delete all keys under the prefix, except those of locks."""

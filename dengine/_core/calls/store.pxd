@@ -28,6 +28,7 @@ cdef class LocalStore(WriteCalls):
     cdef Core core              # the driver's core
     cdef bint usable            # False if closed, failed or forked; see `raise_unusable`
     cdef bint forked
+    cdef bint is_read_only
     cdef bint syncs             # DiskFirst: each write waits for the disk
     cdef public bint _ticking   # a background thread runs steps; see `needs_ticks`
     cdef object active_call     # the Call whose thread drives and waits for the flusher

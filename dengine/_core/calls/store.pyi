@@ -1,4 +1,4 @@
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from dengine._core.calls.writes import Write
 from dengine._core.node.driver import Driver
@@ -41,6 +41,8 @@ class LocalStore:
 
         A subclass sets `_ticking`, then calls `_tick` every 100 ms until it returns False.
         """
+    def _take_loaded(self, driver: Driver) -> None: ...
+    def _get_many(self, keys: Any, timeout: float | None) -> list[bytes | None]: ...
     def _disable(self) -> None:
         """Reject all later calls."""
     def _after_fork(self) -> None:

@@ -19,10 +19,11 @@ import time
 
 from dengine._core.base.interfaces import Status
 from dengine._core.calls.writes import txn_result
+from dengine._model.arguments import check_keys
 from dengine._model.outcomes import conflict, failure, names_by_status
 from dengine._model.types import Entry
 from dengine._system.backend import PORTABLE
-from dengine.errors import ClosedError, NoSpaceError, forked
+from dengine.errors import ClosedError, NoSpaceError, forked, read_only
 
 cdef extern from "system.h" nogil:
     int sem_init(sem_t *, int, unsigned int)
@@ -110,6 +111,11 @@ cdef class LocalStore(WriteCalls):
                                        "and try again")
                 self.pause()
 
+    def _take_loaded(self, Driver driver not None):
+        """In place of `__init__`, take over a driver from node/readonly."""
+        self.driver, self.core = driver, driver.core
+        self.usable = self.blocking = self.is_read_only = True
+
     cdef int pause(self) except -1:
         """Sleep briefly so that other threads and signal handlers can run."""
         with nogil:
@@ -159,6 +165,12 @@ cdef class LocalStore(WriteCalls):
         """The revision of the latest change, or 0 for a new store."""
         check_usable(self)
         return self.core.kv.revision
+
+    def _get_many(self, keys, timeout):
+        cdef list names = check_keys(keys)
+        check_read(None, timeout)
+        check_usable(self)
+        return self.core.kv.values(names)
 
     def _pin(self, *, consistency=None, timeout=None):
         """Return an immutable view of the current keys and values, for multi-key reads."""
@@ -399,6 +411,8 @@ cdef inline Call run_write(LocalStore store, uint8_t op, bytes command, uint64_t
     call.op = op
     call.command = command
     check_usable(store)
+    if unlikely(store.is_read_only):
+        raise read_only()
     if unlikely(store.core.prealloc.full) and not only_deletes(command, len(command), True):
         store.wait_for_space(min(timeout_us, <uint64_t>DISK_FULL_TIMEOUT_US))
     store.driver.submit(call)

@@ -37,6 +37,7 @@ cdef class ReadCache(MappedTable):
     cdef dict values            # key -> CachedValue, oldest first
     cdef readonly size_t size   # estimated bytes of memory
     cdef size_t limit
+    cdef readonly bint pins_with_reads      # the node is of 0.5 or later; see wire.pxd
 
     # `sent_us` is a time before the request was sent.
     cdef int add(self, bytes key, bytes value, const ResponseHead *head, uint64_t sent_us) except -1

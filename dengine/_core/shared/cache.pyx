@@ -18,7 +18,8 @@ cdef class CachedValue:
 
 @cython.final
 cdef class ReadCache(MappedTable):
-    def __cinit__(self, int fd=-1, size_t limit=0):
+    def __cinit__(self, int fd=-1, size_t limit=0, bint pins_with_reads=False):
+        self.pins_with_reads = pins_with_reads
         self.values = {}
         self.limit = limit
         if fd >= 0:

@@ -13,6 +13,21 @@ class SharedCalls:
     def _commit(self, write: Any, timeout: float | None = None) -> Any: ...
     def _grant(self, ttl: float, timeout: float | None) -> Any: ...
     def _revoke(self, id: int, timeout: float | None) -> Any: ...
+    def _read(self, key: bytes, pin: int, timeout: float | None) -> Any:
+        """Return a key's value or None, its mod_revision, and the store's revision.
+
+        The node pins that revision under the ID `pin`. With 0, the read is eventual instead.
+        """
+    def _read_page(
+        self,
+        name: str,
+        args: tuple[Any, ...],
+        decode: Callable[[bytes], Any],
+        consistency: str | None,
+        timeout: float | None,
+        fallback: tuple[str, tuple[Any, ...]] | None = None,
+    ) -> Any:
+        """Like `_call`, but `decode` gets MessagePack. A node of 0.4 gets the call `fallback`."""
     def _call(
         self,
         name: str,

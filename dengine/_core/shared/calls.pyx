@@ -14,8 +14,8 @@ from dengine._core.calls.writes cimport WriteCalls
 from dengine._core.shared.cache cimport lookup, now_us
 from dengine._core.shared.channel cimport Channel
 from dengine._core.shared.pool cimport Pool
-from dengine._core.shared.request cimport (ALWAYS, CONVERTED, ENTRY, EXISTED, IN_SESSION, NEVER,
-                                           NUMBER, REVISION, VALUE, Request, Result)
+from dengine._core.shared.request cimport (ALWAYS, CONVERTED, ENCODED, ENTRY, EXISTED, IN_SESSION,
+                                           NEVER, NUMBER, PINNED, REVISION, VALUE, Request, Result)
 from dengine._core.shared.wire cimport CALL, READ, WRITE
 from dengine._core.store.command cimport (DELETE, DELETE_IF, encode_grant, encode_put,
                                           encode_revoke, text)
@@ -97,6 +97,9 @@ cdef class SharedCalls(WriteCalls):
         cdef uint8_t policy = self.policy if consistency is None else parse_policy(consistency)
         return self.submit(self.read(text(key), ENTRY, None, policy, timeout))
 
+    def _read(self, bytes key not None, uint64_t pin, timeout):
+        return self.submit(self.read(key, PINNED, pin, self.policy if pin else EVENTUAL, timeout))
+
     # ----------------------------------------------------------------------------------- writes
     cdef object write(self, bytes command, Result result, object timeout):
         return self.submit(self.request(WRITE, command, result, None, timeout))
@@ -125,6 +128,12 @@ cdef class SharedCalls(WriteCalls):
         return self.write(encode_revoke(id), EXISTED, timeout)
 
     # ------------------------------------------------------------------------------ other calls
+    def _read_page(self, str name, tuple args, decode, consistency, timeout, tuple fallback=None):
+        cdef Request request = self.request(CALL, pack((name, args)), ENCODED, decode, timeout)
+        request.fallback = fallback
+        request.policy = self.policy if consistency is None else parse_policy(consistency)
+        return self.submit(request)
+
     def _call(self, str name, *args, convert=None, consistency=None, timeout=None,
               str retry="always", bint blocking=False):
         cdef Request request = self.request(CALL, pack((name, args)), CONVERTED, convert, timeout)

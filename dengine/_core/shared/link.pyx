@@ -12,6 +12,7 @@ from posix.unistd cimport close
 from dengine._core.base.interfaces cimport CONFLICT, unlikely
 from dengine._core.base.memory cimport grown
 from dengine._core.shared.cache cimport now_us
+from dengine._core.shared.polling cimport POLL_US, count_poll, may_poll
 
 import os
 from sys import modules
@@ -59,6 +60,14 @@ cdef inline bint uses_gevent() except -1:
 cdef uint64_t socket_inode(int fd) noexcept:
     cdef struct_stat found
     return found.st_ino if fstat(fd, &found) == 0 and S_ISSOCK(found.st_mode) else UINT64_MAX
+
+
+cdef Py_ssize_t receive_until(int fd, char *to, size_t n, uint64_t until_us) noexcept:
+    cdef Py_ssize_t got
+    with nogil:
+        while (got := recv(fd, to, n, MSG_DONTWAIT)) < 0 and now_us() < until_us:
+            pass
+    return got
 
 
 @cython.final
@@ -117,6 +126,14 @@ cdef class Link:
             return self.not_ready(error, wait, False)
         self.end += n
         return n
+
+    cdef int poll(self, Polling *polling) except -1:
+        cdef Py_ssize_t n
+        if self.start == self.end and self.capacity and may_poll(polling) and not uses_gevent():
+            n = receive_until(self.fd, self.buffer, self.capacity, now_us() + POLL_US)
+            self.start, self.end = 0, max(n, 0)
+            count_poll(polling, n > 0)
+        return 0
 
     cdef int not_ready(self, int error, bint wait, bint sending) except -1:
         cdef pollfd wanted = pollfd(self.fd, POLLOUT if sending else POLLIN, 0)

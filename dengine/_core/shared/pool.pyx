@@ -5,10 +5,13 @@ from posix.unistd cimport getpid
 
 from dengine._core.base.interfaces cimport LINEARIZABLE, OVERLOADED, unlikely
 from dengine._core.shared.cache cimport now_us
+from dengine._core.shared.polling cimport POLL_US
 from dengine._core.shared.request cimport GRACE_US, NEVER
-from dengine._core.shared.wire cimport CALL, RequestHead, ResponseHead, SessionFields
+from dengine._core.shared.wire cimport CALL, WRITE, RequestHead, ResponseHead, SessionFields
 
 import time
+from collections import deque
+from copyreg import __newobj__
 
 from dengine._core.shared.link import Disconnected
 from dengine.errors import Error, UnavailableError
@@ -64,6 +67,8 @@ cdef class Pool:
             link = self.take_link(request)
             try:
                 self.send(link, request)
+                if request.begun_us < link.used_us + POLL_US:
+                    link.poll(&link.polling[<int>(request.kind == WRITE)])
                 head = link.next_response(request.deadline_us + GRACE_US)
             except Disconnected:
                 if request.retry == NEVER and request.attempts:
@@ -116,6 +121,7 @@ cdef class Pool:
         cdef bytes frame
         cdef Py_ssize_t sent
         link.shrink()
+        link.used_us = now_us()
         while unlikely(len(self.notices) != 0):
             frame = encode_call(self.notices[0], 0, 0)
             try:
@@ -144,6 +150,9 @@ cdef class Notice:
         self.pool = pool
         self.body = body
 
+    def cancel(self):
+        self.pool = None
+
     def __del__(self):
         cdef Pool pool = self.pool
         if pool is not None and pool.usable and pool.pid == own_pid:
@@ -152,6 +161,38 @@ cdef class Notice:
                 pool.release(pool.idle.pop())
             if pool.notices and pool.channels:
                 pool.flush_notices()
+
+
+cdef class Buffered:
+    """An iterator over `buffer`. When that is empty, a subclass's `refill` may add to it."""
+    cdef readonly object buffer
+    cdef object popleft
+
+    def __cinit__(self):
+        self.buffer = deque()
+        self.popleft = self.buffer.popleft
+
+    def __reduce__(self):
+        return __newobj__, (type(self),), getattr(self, "__dict__", None), iter(self.buffer)
+
+    def append(self, item):                     # for pickle
+        self.buffer.append(item)
+
+    def refill(self):
+        """Return False at the end."""
+        return False
+
+    def __iter__(self):
+        return self
+
+    def __next__(self):
+        while not self.buffer:
+            if not self.refill() and not self.buffer:       # another thread may have filled it
+                raise StopIteration
+        return self.popleft()
+
+    def close(self):
+        self.buffer.clear()
 
 
 cdef bytes encode_call(bytes body, unsigned int id, uint64_t timeout_ms):

@@ -12,6 +12,8 @@ cdef enum:
 cdef enum Result:               # what the caller gets
     VALUE                       # of a read, or `argument` if the key is missing
     ENTRY
+    PINNED                      # (value or None, mod_revision, revision); `argument` is a pin's ID
+    ENCODED                     # the result of a call, which `argument` decodes
     REVISION                    # `argument` is the expected revision of a conditional write
     EXISTED                     # likewise
     NUMBER
@@ -39,6 +41,7 @@ cdef class Request:
     cdef bytes body
     cdef bytes key              # of a conditional write
     cdef object argument
+    cdef tuple fallback         # the call to make instead if the node has no `first_page`, or None
     cdef uint64_t begun_us
     cdef uint64_t deadline_us
     cdef list sessions          # the process's idle sessions

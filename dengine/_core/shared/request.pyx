@@ -34,6 +34,8 @@ cdef class Session:
 @cython.final
 cdef class Request:
     cdef bytes encode(self, uint32_t id, ReadCache cache):
+        if unlikely(not cache.pins_with_reads) and self.fallback is not None:
+            self.body = msgpack.encode(self.fallback)
         cdef size_t n = len(self.body)
         cdef bytes frame = PyBytes_FromStringAndSize(NULL, sizeof(RequestHead) + n)
         cdef RequestHead *head = <RequestHead *>PyBytes_AS_STRING(frame)
@@ -41,6 +43,8 @@ cdef class Request:
         head[0] = RequestHead(n, id, (max(self.deadline_us, now) - now) // 1000, self.kind,
                               self.policy, SessionFields(0, 0, 0))
         memcpy(head + 1, PyBytes_AS_STRING(self.body), n)
+        if self.result == PINNED:
+            head.session.id = self.argument
         if self.retry == IN_SESSION:
             if self.session is None:
                 self.session = self.sessions.pop() if self.sessions else Session()
@@ -67,10 +71,14 @@ cdef class Request:
             raise error
         if self.kind == READ:
             value = body_of(head) if head.status == OK else None
+            if self.result == PINNED:
+                return value, head.number, head.revision
             cache.add(self.body, value, head, self.begun_us)
             if value is None:
                 return self.argument
             return value if self.result == VALUE else Entry(value, head.number, head.revision)
+        if self.result == ENCODED:
+            return self.argument(body_of(head))
         if self.kind == CALL:
             result = unpack(body_of(head))
             return result if self.argument is None else self.argument(result)

@@ -8,7 +8,9 @@ class Connection:
     transport: Any
     calls: Any
     paused: bool
-    def __init__(self, driver: Driver, transport: Any) -> None: ...
+    def __init__(
+        self, driver: Driver, transport: Any, pins: dict[int, Any], in_helper: bool
+    ) -> None: ...
     def respond(self, id: int, result: object, last: bool = True) -> None:
         """Send the result of a call or its exception. A stream's other messages are not `last`."""
     def resume(self) -> None:

@@ -1,7 +1,8 @@
 """The node's side of a connection from an attached process. See wire.pxd for the protocol.
 
-Reads and writes are served here, and calls are passed to _server/shared_calls.py. A process that
-stops reading its responses stops being served, and holds up no other.
+Reads, writes and the calls of reads.pyx are served here. Other calls are passed to
+_server/shared_calls.py. A process that stops reading its responses stops being served, and holds
+up no other.
 """
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
@@ -14,6 +15,9 @@ from dengine._core.base.interfaces cimport (CONFLICT, EVENTUAL, LINEARIZABLE, MA
 from dengine._core.calls.engine cimport error_of
 from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Driver
+from dengine._core.shared.cache cimport now_us
+from dengine._core.shared.link cimport receive_until
+from dengine._core.shared.polling cimport POLL_US, Polling, count_poll, may_poll
 from dengine._core.shared.wire cimport (CALL, CALL_FAILED, READ, WRITE, RequestHead, ResponseHead,
                                         SessionFields)
 from dengine._core.store.changes cimport COUNTERS
@@ -25,10 +29,15 @@ from dengine._core.store.txn cimport evaluate, is_read_only
 
 from msgspec import msgpack
 
+from dengine._core.shared import reads
 from dengine._core.store.txn import estimate_results
 from dengine._model.records import encode_model
 from dengine._model.remote_errors import pack_error
 from dengine.errors import Error
+
+cdef extern from "<sys/socket.h>" nogil:
+    int MSG_NOSIGNAL
+    ssize_t send(int fd, const void *data, size_t n, int flags)
 
 cdef enum:
     MAX_IN_FLIGHT = 4096        # requests of one connection
@@ -36,8 +45,14 @@ cdef enum:
     WEIGHT_BYTES = 4096         # of a transaction's expected results, per further unit of weight
     LARGE = 64 << 10            # bytes; a larger value or result waits for memory
     FLUSH_BYTES = 64 << 10      # of responses, after which the transport's backpressure is checked
+    POLL_BYTES = 16 << 10       # received at once while polling
+    TURN_US = 200               # of polling and serving, before the event loop gets a turn
 
 cdef object pack = msgpack.Encoder(enc_hook=encode_model).encode
+cdef object unpack = msgpack.Decoder(tuple[str, tuple]).decode
+cdef dict READS = reads.READS
+cdef frozenset LARGE_READS = reads.LARGE_READS
+cdef int last_fd = -1           # of the connection that was served last
 
 
 @cython.final
@@ -46,6 +61,8 @@ cdef class Pending(Waiter):
     cdef uint32_t id
     cdef uint32_t weight                # in the connection's `in_flight`
     cdef bint is_txn                    # a read whose `key` is a transaction
+    cdef uint64_t pin                   # the ID under which a read pins its revision, or 0
+    cdef tuple call                     # for a read, a function of reads.pyx and its arguments
     cdef object hold                    # the memory for large results, or None
 
     cdef int done(self, const Outcome *outcome) except -1:
@@ -62,13 +79,23 @@ cdef class Connection:
     cdef bytearray received             # not yet handled
     cdef list responses                 # not yet passed to the transport
     cdef size_t response_bytes
+    cdef dict pins                      # of the handle, by ID
     cdef list confirmed                 # reads that may be served once the process reads again
     cdef uint32_t in_flight
     cdef readonly bint paused           # the process is not reading its responses
     cdef bint reading
     cdef bint scheduled                 # `process` is running or about to
+    cdef int fd
+    cdef bint in_helper                 # so the event loop has little else to do, and may poll
+    cdef bint is_busy                   # its last request closely followed its last one
+    cdef bint polls                     # `poll` is running or about to
+    cdef uint64_t served_us
+    cdef Polling polling
 
-    def __cinit__(self, Driver driver not None, transport):
+    def __cinit__(self, Driver driver not None, transport, dict pins not None, bint in_helper):
+        self.fd = transport.get_extra_info("socket").fileno()
+        self.pins = pins
+        self.in_helper = in_helper
         self.driver = driver
         self.core = driver.core
         self.transport = transport
@@ -78,14 +105,49 @@ cdef class Connection:
         self.reading = True
 
     def data_received(self, data):
+        global last_fd
+        self.is_busy = self.in_helper and last_fd == self.fd and now_us() < self.served_us + POLL_US
+        last_fd = self.fd
         self.received += data
         self.process()
+
+    def poll(self):
+        """Serve the only busy connection without waiting in the event loop. See polling.pxd."""
+        cdef char data[POLL_BYTES]
+        cdef uint64_t end_us = now_us() + TURN_US
+        cdef Py_ssize_t n
+        try:
+            while (self.is_idle() and last_fd == self.fd and self.reading
+                   and self.served_us < end_us):
+                n = receive_until(self.fd, data, sizeof(data), self.served_us + POLL_US)
+                count_poll(&self.polling, n > 0)
+                if n <= 0:
+                    self.is_busy = False
+                    break
+                self.received += data[:n]
+                self.process()
+                if self.in_flight:
+                    self.driver.run()
+        finally:
+            self.polls = False
+        if self.served_us >= end_us:
+            self.start_polling()
+
+    cdef bint is_idle(self) except -1:
+        return not (self.in_flight or self.transport is None or self.transport.is_closing())
+
+    cdef int start_polling(self) except -1:
+        if (self.is_busy and not self.polls and self.core.single_node and self.is_idle()
+                and self.driver.loop is not None and may_poll(&self.polling)):
+            self.polls = True
+            self.driver.loop.call_soon(self.poll)
+        return 0
 
     def eof_received(self):
         self.transport.abort()
 
     def connection_lost(self, error):
-        self.transport = None
+        self.transport = self.pins = None
         self.received.clear()
         self.calls.backlog.count()
         self.calls.close()
@@ -105,7 +167,7 @@ cdef class Connection:
         if self.calls is not None:
             self.calls.resume()
 
-    def process(self):
+    cpdef process(self):
         """Handle the complete requests, and send the responses that are ready."""
         cdef const RequestHead *head
         cdef size_t at = 0, end = len(self.received)
@@ -114,7 +176,7 @@ cdef class Connection:
             return
         self.scheduled = True
         while self.confirmed and not self.paused and not self.calls.backlog.must_wait():
-            self.send_value(*self.confirmed.pop())
+            self.respond_to_read(self.confirmed.pop())
         while not (blocked := self.paused or self.in_flight + len(self.confirmed) >= MAX_IN_FLIGHT):
             head = <const RequestHead *>(<const char *>self.received + at)
             if end - at < sizeof(RequestHead):
@@ -141,20 +203,19 @@ cdef class Connection:
         cdef Pending pending
         if head.kind == READ and self.core.may_read(head.policy):
             count_instant(&self.core.results.reads)
-            self.respond_with_value(head.id, body, head.size)
-            return True
-        if head.kind == CALL:
-            self.in_flight += HEAVY * (head.id != 0)
-            self.calls.start(head.id, body[:head.size], head.policy, head.timeout_ms / 1000.0,
-                             (<const char *>&head.session)[:sizeof(SessionFields)])
+            self.respond_with_value(head.id, body, head.size, head.session.id)
             return True
         pending = Pending.__new__(Pending)
         pending.connection = self
         pending.id = head.id
-        if head.kind == READ:
+        if head.kind == CALL:
+            if not self.start_call(head, pending):
+                return True
+        elif head.kind == READ:
             pending.op = GET
             pending.policy = head.policy
             pending.key = body[:head.size]
+            pending.pin = head.session.id
         else:
             pending.op = body[0]
             if pending.op == TXN and is_read_only(command := body[:head.size]):
@@ -162,7 +223,7 @@ cdef class Connection:
                     GET, LINEARIZABLE, command, True)
             else:
                 pending.command = encode_in_session(body, head.size, <const char *>&head.session)
-        pending.weight = 1
+        pending.weight = 1 if pending.call is None else HEAVY
         if pending.op == TXN or pending.is_txn:
             size = estimate_results(self.core.kv, pending.command or pending.key)
             pending.weight = HEAVY + size // WEIGHT_BYTES
@@ -176,6 +237,27 @@ cdef class Connection:
         self.driver.submit(pending)
         return True
 
+    cdef bint start_call(self, const RequestHead *head, Pending pending) except -1:
+        """Return whether it is a read that has to wait for its consistency."""
+        try:
+            name, args = <tuple>unpack((<const char *>(head + 1))[:head.size])
+            if name == "unpin":
+                self.pins.pop(args[0], None)
+                return self.send_result(head.id, None)
+        except Exception as error:
+            return self.send_result(head.id, error)
+        if (read := READS.get(name)) is None:
+            self.in_flight += HEAVY * (head.id != 0)
+            self.calls.start(head.id, name, args, head.policy, head.timeout_ms / 1000.0,
+                             (<const char *>&head.session)[:sizeof(SessionFields)])
+            return False
+        pending.op, pending.call = GET, (read, args)
+        pending.policy = LINEARIZABLE if name == "lock_position" else head.policy
+        if not self.core.may_read(pending.policy):
+            return True
+        count_instant(&self.core.results.reads)
+        return self.respond_to_read(pending)
+
     # -------------------------------------------------------------------------------- responses
     cdef int finish(self, Pending pending, const Outcome *outcome) except -1:
         cdef ResponseHead head
@@ -186,10 +268,7 @@ cdef class Connection:
         if pending.is_txn and outcome.status == OK:
             return self.respond_to_txn(pending)
         if pending.op == GET and outcome.status == OK:
-            if self.paused:                     # a later value is at least as fresh
-                self.confirmed.append((pending.id, pending.key))
-                return 0
-            return self.respond_with_value(pending.id, pending.key, len(pending.key))
+            return self.respond_to_read(pending)
         if unlikely(outcome.status > CONFLICT):
             body = pack_error(error_of(self.core, outcome.status))
         elif pending.results is not None:
@@ -212,11 +291,34 @@ cdef class Connection:
         head = ResponseHead(len(body), pending.id, revision, number, status, False, 0, 0, 0)
         return self.add(&head, body)
 
-    def send_value(self, uint32_t id, bytes key):
-        self.respond_with_value(id, key, len(key))
+    cdef int respond_to_read(self, Pending pending) except -1:
+        if pending.call is None:
+            if self.paused:                     # a later value is at least as fresh
+                return self.defer(pending)
+            return self.respond_with_value(pending.id, pending.key, len(pending.key), pending.pin)
+        if unlikely(self.core.state.changes == NULL or self.core.kv.torn):  # the node is stopping
+            return 0
+        read, args = pending.call
+        if self.paused or self.calls.backlog.must_wait():
+            if read in LARGE_READS:
+                return self.defer(pending)
+            if read is reads.first_page:        # its revision must not wait
+                args = (*args[:len(args) - 1], 0)
+        try:
+            result = read(self.driver, self.pins, *args)
+        except Exception as error:
+            result = error
+        return self.send_result(pending.id, result)
 
-    cdef int respond_with_value(self, uint32_t id, const char *key, uint32_t size) except -1:
+    cdef int defer(self, Pending pending) except -1:
+        pending.connection = None               # avoids a reference cycle
+        self.confirmed.append(pending)
+        return 0
+
+    cdef int respond_with_value(self, uint32_t id, const char *key, uint32_t size,
+                                uint64_t pin) except -1:
         cdef Core core = self.core
+        cdef Pending pending
         cdef ResponseHead head
         cdef Lookup at
         cdef const Item *item
@@ -227,11 +329,14 @@ cdef class Connection:
         head = ResponseHead(0, id, core.kv.revision, 0, MISSING,
                             core.single_node and core.may_read(LINEARIZABLE), at.hash % COUNTERS,
                             core.state.changes.counters[at.hash % COUNTERS], UINT64_MAX)
+        if item != NULL and unlikely(item.value_size > LARGE) and self.calls.backlog.must_wait():
+            pending = Pending.__new__(Pending)
+            pending.id, pending.key, pending.pin = id, key[:size], pin
+            return self.defer(pending)
+        if pin:
+            self.pins[pin] = core.kv.pin()
         if item == NULL:
             return self.add(&head, b"")
-        if unlikely(item.value_size > LARGE) and self.calls.backlog.must_wait():
-            self.confirmed.append((id, key[:size]))
-            return 0
         head.size = item.value_size
         head.number = item.mod_revision
         head.status = OK
@@ -241,14 +346,18 @@ cdef class Connection:
 
     def respond(self, uint32_t id, result, bint last=True):
         """Send the result of a call or its exception. A stream's other messages are not `last`."""
+        self.send_result(id, result, HEAVY * last)
+
+    cdef int send_result(self, uint32_t id, object result, uint32_t weight=0) except -1:
+        if id == 0:
+            return 0
         cdef bint failed = isinstance(result, BaseException)
         cdef bytes body = pack_error(result) if failed else pack(result)
         cdef ResponseHead head
-        if id:
-            memset(&head, 0, sizeof(head))
-            head.size, head.id, head.status = len(body), id, CALL_FAILED if failed else OK
-            self.in_flight -= HEAVY * last
-            self.add(&head, body)
+        memset(&head, 0, sizeof(head))
+        head.size, head.id, head.status = len(body), id, CALL_FAILED if failed else OK
+        self.in_flight -= weight
+        return self.add(&head, body)
 
     cdef int add(self, const ResponseHead *head, const char *body) except -1:
         cdef bytes frame
@@ -268,13 +377,20 @@ cdef class Connection:
 
     cpdef int flush(self) except -1:
         cdef list responses = self.responses
+        cdef bytes data
+        cdef Py_ssize_t sent = 0
         if responses:
             self.responses, self.response_bytes = [], 0
             if self.transport is not None and not self.transport.is_closing():
-                self.transport.write(responses[0] if len(responses) == 1 else b"".join(responses))
+                data = responses[0] if len(responses) == 1 else b"".join(responses)
+                if not self.transport.get_write_buffer_size():      # uvloop would send it later
+                    sent = max(0, send(self.fd, PyBytes_AS_STRING(data), len(data), MSG_NOSIGNAL))
+                if sent < len(data):
+                    self.transport.write(memoryview(data)[sent:])
                 if unlikely(self.paused):
                     self.calls.backlog.count()
-        return 0
+        self.served_us = now_us()
+        return self.start_polling()
 
 
 cdef inline bint is_valid(const RequestHead *head, size_t available) noexcept:

@@ -8,6 +8,9 @@
 #
 # The body of a response with a status above CONFLICT is an exception (_model/remote_errors.py).
 # Responses may arrive in any order. A CALL with ID 0 gets none, and a stream gets many.
+#
+# Since 0.5, a READ whose `session.id` is not 0 also pins its revision under that ID, and there is
+# the call `first_page`. A node announces both with "pins_with_reads" in its description.
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 cdef enum Kind:

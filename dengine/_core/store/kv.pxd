@@ -58,7 +58,7 @@ cdef class KV:
     cdef readonly uint64_t revision     # of the latest change; +1 per command that changes a key
     cdef readonly size_t count          # keys
     cdef uint64_t bytes                 # total size of keys and values
-    cdef uint64_t pinned                # revision of the newest pin
+    cdef uint64_t pinned                # revision of the newest pin that may still be in use
     cdef uint64_t previous_lease        # lease of the key before the latest change, or 0
     cdef bint torn                      # a batch is partly applied, so reads are not allowed
     cdef Node *root
@@ -100,6 +100,8 @@ cdef class KV:
     # and lease, and finally `revision`. On MemoryError the store is unchanged.
     cdef Item *append(self, const Lookup *at, const char *key, uint32_t key_size,
                       const char *value, uint32_t value_size) except NULL
+    # Return the values of `get_many`, or raise TooLargeError. The keys must be bytes.
+    cdef list values(self, list keys)
     cpdef Pin pin(self)
     # Move the contents to a malloc'ed struct for `free_detached_kv`. The store is then unusable.
     cdef DetachedKV *detach_storage(self) except NULL
@@ -114,11 +116,15 @@ cdef inline bytes value_of(const Item *item):
     return PyBytes_FromStringAndSize(item.data + item.key_size, item.value_size)
 
 
+@cython.final
+@cython.no_gc
 cdef class Pin:
     # An immutable generation of the tree, unaffected by later changes. While the Pin is alive, any
     # thread may traverse `root` without the GIL.
     cdef Node *root
     cdef readonly uint64_t revision
     cdef readonly size_t count
+    cdef KV kv
+    cdef uint64_t pinned        # the store's before this pin
 
     cpdef uint64_t digest(self) except? 0

@@ -15,11 +15,17 @@ from dengine._core.store.tree cimport (Cursor, allocate, item_bytes, item_drop, 
                                        release, tree_drop, tree_hold, tree_insert, tree_next,
                                        tree_remove, tree_seek)
 
+from dengine._model.outcomes import failure
 from dengine.errors import TooLargeError, out_of_memory
 
 cdef extern from "native.h" nogil:
     void prefetch(const void *at)
     void prefetch_all(const void *at, size_t n)
+
+cdef enum:
+    GROUP = 32                  # keys whose cache misses overlap in `values`
+    TYPICAL_BYTES = 256         # of an item, to prefetch
+    MAX_VALUES_BYTES = 33 << 20     # as in a transaction
 
 
 @cython.final
@@ -201,11 +207,33 @@ cdef class KV:
         self.bytes += <uint64_t>key_size + value_size
         return item
 
+    cdef list values(self, list keys):
+        cdef Lookup lookups[GROUP]
+        cdef const Item *item
+        cdef list found = []
+        cdef bytes key
+        cdef size_t size = 0
+        cdef Py_ssize_t i, n
+        while (n := min(len(keys) - len(found), <Py_ssize_t>GROUP)):
+            for i in range(n):
+                key = keys[len(found) + i]
+                self.seek(PyBytes_AS_STRING(key), len(key), &lookups[i])
+            for i in range(n):
+                self.prefetch_item(&lookups[i], TYPICAL_BYTES)
+            for i in range(n):
+                key = keys[len(found)]
+                item = self.find(&lookups[i], PyBytes_AS_STRING(key), len(key))
+                if item != NULL and (size := size + item.value_size) > MAX_VALUES_BYTES:
+                    raise failure("TOO_MUCH_AT_ONCE")
+                found.append(None if item == NULL else value_of(item))
+        return found
+
     cpdef Pin pin(self):
         """Return an immutable view of the current state."""
         cdef Pin pin = Pin.__new__(Pin)
         tree_hold(self.root)
         pin.root = self.root
+        pin.kv, pin.pinned = self, self.pinned
         pin.revision = self.pinned = self.revision
         pin.count = self.count
         return pin
@@ -287,10 +315,13 @@ cdef class KV:
 
 
 @cython.final
+@cython.no_gc
 cdef class Pin:
     """An immutable generation of a store. Dropping it frees the memory that only it references."""
 
     def __dealloc__(self):
+        if self.root != NULL and self.root == self.kv.root and refs_of(&self.root.refs) == 2:
+            self.kv.pinned = self.pinned        # only the store has these items, as before the pin
         tree_drop(self.root)
 
     def __len__(self) -> int:
@@ -299,8 +330,10 @@ cdef class Pin:
     def entry(self, bytes key not None) -> tuple[bytes, bytes, int] | None:
         """Return (key, value, mod_revision), or None for a missing key."""
         cdef Cursor at
-        cdef const Item *item = tree_seek(self.root, &at, PyBytes_AS_STRING(key),
-                                          PyBytes_GET_SIZE(key))
+        cdef const Item *item = (
+            self.kv.get(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))      # nothing has changed
+            if self.root != NULL and self.root == self.kv.root
+            else tree_seek(self.root, &at, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key)))
         if item == NULL or item.key_size != <uint32_t>PyBytes_GET_SIZE(key) or memcmp(
                 item.data, PyBytes_AS_STRING(key), item.key_size) != 0:
             return None

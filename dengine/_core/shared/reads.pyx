@@ -1,0 +1,122 @@
+"""The calls of attached processes that read the current revision.
+
+The connection waits for their consistency, and then calls them with the node, the handle's pins
+and their arguments.
+"""
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
+from libc.string cimport memcpy
+
+from dengine._core.base.interfaces cimport Item
+from dengine._core.calls.leases cimport item_of
+from dengine._core.node.driver cimport Driver
+from dengine._core.store.kv cimport Pin
+from dengine._core.store.scan cimport KEYS, PAIRS, VALUES, Scan, scan_of
+
+from msgspec import Raw
+
+from dengine._core.calls.leases import predecessor
+from dengine._model.types import MAX_PAGE_ITEMS, PAGE_BYTES, PAGE_ITEMS
+
+cdef enum:
+    MAX_ITEMS = 10000           # the same as MAX_PAGE_ITEMS
+    ARRAY_OF_TWO = 0x92         # three tags of MessagePack
+    BIN32 = 0xC6
+    ARRAY32 = 0xDD
+    HEAD = 5                    # bytes of a tag and a length
+
+
+def state(Driver driver, dict pins):
+    return driver.core.kv.revision, driver.core.kv.count
+
+
+def pin(Driver driver, dict pins, uint64_t id):
+    pins[id] = driver.core.kv.pin()
+    return state(driver, pins)
+
+
+def item(Driver driver, dict pins, bytes key not None):
+    return item_of(driver.core.state, key)
+
+
+def get_many(Driver driver, dict pins, list keys not None):
+    return driver.core.kv.values(keys)
+
+
+def lease_keys(Driver driver, dict pins, uint64_t id):
+    cdef bint exists = driver.core.state.leases.find(id) != NULL
+    return driver.core.state.leases.list_keys(id, b"", -1) if exists else []
+
+
+def lock_position(Driver driver, dict pins, prefix, key, token):
+    return predecessor(driver, driver.core.kv.pin(), prefix, key, token)
+
+
+def scan(Driver driver, dict pins, list of not None):
+    prefix, start, end, limit, reverse = of
+    items, bound, _ = page(driver.core.kv.pin(), [prefix, start, end, None, reverse], PAIRS,
+                           PAGE_ITEMS if limit is None else limit, PAGE_BYTES)
+    return items, driver.core.kv.revision, bound
+
+
+def first_page(Driver driver, dict pins, uint64_t id, of, part, limit, max_bytes):
+    """Return `state` and a page. Keep a pin only if that is not the whole range."""
+    cdef Pin pinned = driver.core.kv.pin()
+    cdef tuple found = page(pinned, of, part, limit, max_bytes)
+    if not found[2]:
+        pins[id] = pinned
+    return pinned.revision, pinned.count, found
+
+
+cpdef tuple page(Pin pin, list of, uint8_t part, size_t limit, size_t max_bytes):
+    """Return the items of a page, the bound that resumes the range, and whether it has ended."""
+    prefix, start, end, total, reverse = of
+    cdef Scan rest = scan_of(pin.root, prefix, start, end, total, reverse, part)
+    limit, max_bytes = min(limit, MAX_PAGE_ITEMS), min(max_bytes, PAGE_BYTES)
+    items = rest.take(limit, max_bytes) if part > PAIRS else encode_items(rest, limit, max_bytes)
+    return items, rest.bound(), rest.ended
+
+
+cdef object encode_items(Scan rest, size_t limit, size_t max_bytes):
+    """Encode what `rest.take` would return, without creating its objects."""
+    cdef const Item *items[MAX_ITEMS]
+    cdef const Item *each
+    cdef size_t i, count = 0, size = 0
+    cdef bint keys = rest.part != VALUES, values = rest.part != KEYS
+    while count < min(limit, <size_t>MAX_ITEMS) and size < max_bytes:
+        if (each := rest.step()) == NULL:
+            break
+        items[count] = each
+        count += 1
+        size += keys * each.key_size + values * each.value_size
+    cdef bytes encoded = PyBytes_FromStringAndSize(
+        NULL, HEAD + size + count * (2 * HEAD + 1 if keys and values else HEAD))
+    cdef char *to = put_head(PyBytes_AS_STRING(encoded), ARRAY32, count)
+    for i in range(count):
+        each = items[i]
+        if keys and values:
+            to[0] = <char>ARRAY_OF_TWO
+            to += 1
+        if keys:
+            to = put_bytes(to, each.data, each.key_size)
+        if values:
+            to = put_bytes(to, each.data + each.key_size, each.value_size)
+    return Raw(encoded)
+
+
+cdef inline char *put_head(char *to, uint8_t tag, uint32_t n) noexcept:
+    cdef int i
+    to[0] = <char>tag
+    for i in range(4):
+        to[4 - i] = <char>(n >> 8 * i)
+    return to + HEAD
+
+
+cdef inline char *put_bytes(char *to, const char *data, uint32_t n) noexcept:
+    memcpy(put_head(to, BIN32, n), data, n)
+    return to + HEAD + n
+
+
+READS = {each.__name__: each for each in (state, pin, item, get_many, lease_keys, lock_position,
+                                          scan, first_page)}
+LARGE_READS = frozenset((item, get_many, lease_keys, scan))     # these wait for memory

@@ -1,0 +1,100 @@
+"""ReadOnlyStore: the data of a closed store, loaded into this process."""
+
+from __future__ import annotations
+
+import logging
+import os
+import time
+from typing import TYPE_CHECKING, Any, NoReturn, Self
+
+from dengine import config as configuration
+from dengine._core.calls.store import LocalStore
+from dengine._core.node import downtime, readonly
+from dengine._model.interrupts import pass_interrupt
+from dengine._node.datadir import read_meta, refuse_empty_member, setup_of
+from dengine._node.downtime import Downtime
+from dengine._recipes.leases import Renewer
+from dengine._system.dirlock import LockTimeout, printable, shared_lock
+from dengine._system.files import Files
+from dengine._system.ownership import SUBDIRECTORIES
+from dengine.errors import LockedError, StorageError, out_of_memory, read_only
+from dengine.store._unshared import Store
+
+if TYPE_CHECKING:
+    from dengine._core.node.driver import Driver
+
+log = logging.getLogger("dengine.store")
+
+
+class ReadOnlyStore(Store):
+    """What `dengine.open(directory, readonly=True)` returns. See `Store` for its methods."""
+
+    _path: str
+
+    def __new__(cls, path: str, lock_timeout: float) -> Self:
+        driver = load(path, lock_timeout)
+        for note in driver.core.warnings:
+            log.warning("%s", note)
+        self = LocalStore.__new__(cls)
+        self._take_loaded(driver)
+        self._path, self._renewer = os.path.abspath(path), Renewer()
+        return self
+
+    def __init__(self, path: str, lock_timeout: float) -> None:
+        """Do nothing: `__new__` has loaded the store."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        self.check()
+        return ReadOnlyStore, (self._path, 0)
+
+    def __repr__(self) -> str:
+        return f"<dengine.Store {self._path!r}: read-only>"
+
+    def _refuse(self, *_: object, **__: object) -> NoReturn:
+        self.check()
+        raise read_only()
+
+    _watch = _read_mirror = _machine = _refuse
+
+    def snapshot(self) -> str:
+        self._refuse()
+
+    def close(self) -> None:
+        self._disable()
+
+
+def load(path: str, lock_timeout: float) -> Driver:
+    """Load a store under a shared lock. Raise LockedError, or another StorageError."""
+    lock_wait = LockTimeout(lock_timeout)
+    while True:
+        try:
+            with Files(os.path.abspath(path)) as files, shared_lock(files):
+                return load_locked(files)
+        except LockedError as error:
+            time.sleep(lock_wait.next_delay(error))
+        except MemoryError as error:
+            raise out_of_memory() from error
+        except OSError as error:
+            pass_interrupt(error)
+            raise StorageError(
+                f"cannot read the store {printable(path)}: {error.strerror} "
+                f"({printable(error.filename or path)}); readonly=True needs an existing store "
+                "whose files this user may read"
+            ) from None
+
+
+def load_locked(files: Files) -> Driver:
+    os.close(files.open("meta", os.O_RDONLY | os.O_NONBLOCK))
+    setup = setup_of(configuration.single(files.path), from_directory=True)
+    setup.history_bytes, setup.progress = 0, lambda _: None
+    # Git and some archives drop an empty directory.
+    segments, snapshots = (files.names(each) if files.stat(each) else [] for each in SUBDIRECTORIES)
+    driver = readonly.load(files, segments, snapshots, setup)
+    if not readonly.is_formed(driver):
+        refuse_empty_member(files.path, read_meta(files))
+        return driver
+    Downtime(driver, files, setup.boot_id, None, default=False)
+    if (now_ms := downtime.clock_ms(driver)) is not None:
+        downtime.set_wall_offset(driver, downtime.system_clocks(driver)[0] - now_ms)  # for backups
+    readonly.expire(driver, now_ms or 0)
+    return driver
