@@ -5,27 +5,27 @@ The classes stand in for the core's Pin and Scan. For an Engine, their reads ret
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Iterable
-from itertools import count
+from collections import deque
+from collections.abc import Awaitable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from msgspec import Struct, msgpack
 
-from dengine._core.shared.pool import Buffered, Notice
+from dengine._core.shared.pool import Buffered, PinId
 from dengine._core.store.scan import Part
 from dengine._local.ranges import Range
 from dengine._local.read_view import AsyncPinReader, PinReader
 from dengine._model.arguments import RangeArguments, as_bytes
-from dengine._model.types import PAGE_BYTES, PAGE_ITEMS
+from dengine._model.types import PAGE_ITEMS
 from dengine._recipes.transact import Bounds, KeyValue, Read
 
 if TYPE_CHECKING:
     from dengine._core.shared.calls import SharedCalls
 
-FIRST_PAGE = 100, 64 << 10  # items and bytes; small, since many iterators are abandoned early
+FIRST_PAGE_ITEMS = 100  # an iterator's pages grow from here, since many are abandoned early
+PAGE_BYTES = 160 << 10  # of an iterator; a page fits the socket's buffer and the CPU's cache
 Page = tuple[list[Any], bytes | None, bool]  # items, the bound of the rest, and whether it is last
 T = TypeVar("T")
-_ids = count(1)
 
 
 class FirstPage(Struct, Generic[T], array_like=True):
@@ -57,8 +57,8 @@ class RemotePin:
     page: Page | None = None  # that came with the pin, for its first scan
 
     def __init__(self, calls: SharedCalls, timeout: float | None) -> None:
-        self._calls, self._timeout, self.id = calls, timeout, next(_ids)
-        self._unpin = Notice(calls._attachment, msgpack.encode(("unpin", (self.id,))))
+        self._calls, self._timeout, self._unpin = calls, timeout, PinId(calls._attachment)
+        self.id = self._unpin.id
 
     def take(self, consistency: str | None = None) -> Any:
         """Pin the current revision, and return self."""
@@ -81,7 +81,7 @@ class RemotePin:
                 self._unpin.cancel()
             return self
 
-        arguments, fallback = (self.id, of, part, *FIRST_PAGE), ("pin", (self.id,))
+        arguments, fallback = (self.id, of, part, FIRST_PAGE_ITEMS, PAGE_BYTES), ("pin", (self.id,))
         return self._calls._read_page(
             "first_page", arguments, pinned, consistency, self._timeout, fallback
         )
@@ -120,13 +120,14 @@ class RemotePin:
         return scan
 
 
-class RemoteScan(Buffered):
+class RemoteScan(Iterator[Any]):
     """Reads a range of a pin, one page per request."""
 
     def __init__(self, pin: RemotePin, of: Range, part: int) -> None:
         self._pin: RemotePin | None = pin  # None once the last page has arrived
         self.range, self._part = of, part  # what remains to be requested
-        self._sizes = FIRST_PAGE
+        self.buffer: deque[Any] = deque()
+        self._items = FIRST_PAGE_ITEMS
 
     @property
     def ended(self) -> bool:
@@ -154,15 +155,21 @@ class RemoteScan(Buffered):
         rest = Range(read.prefix, start, end, read.limit and read.limit - len(items), read.reverse)
         # Another thread may have been faster. Without a call, nothing can interrupt this block.
         if self.range is read and self._pin is not None:
-            self.range, self._sizes = rest, (PAGE_ITEMS, PAGE_BYTES)
+            self.range, self._items = rest, PAGE_ITEMS
             into += items
             if ended or bound is None:
                 self._pin = None
         return into
 
-    def refill(self) -> bool:
-        self._read(*self._sizes, self.buffer)
+    def _refill(self) -> bool:
+        self._read(self._items, PAGE_BYTES, self.buffer)
         return self._pin is not None
+
+    def __iter__(self) -> Iterator[Any]:
+        return Buffered(self.buffer, self._refill)
+
+    def __next__(self) -> Any:
+        return next(iter(self))
 
     def count(self) -> Any:
         assert self._pin is not None
@@ -182,10 +189,9 @@ class WholeRange:
         self._rows = rows
 
     def scan(self, part: int) -> Buffered:
-        (rows := Buffered()).buffer.extend(self._rows)
-        return rows
+        return Buffered(deque(self._rows))
 
-    def __len__(self) -> int:
+    def count(self, _: Buffered) -> int:
         return len(self._rows)
 
     def get(self, key: Any) -> bytes | None:

@@ -103,7 +103,7 @@ class BaseStore(Database, CoreBackend, MutableMapping[Any, bytes]):
         timeout: float | None,
     ) -> Any:
         pin = self._pin(consistency=consistency, timeout=timeout)
-        return VIEWS[part](PinnedRange(pin, Range(*of)))
+        return VIEWS[part](PinnedRange(pin, tuple.__new__(Range, of)))
 
     def _count(
         self, of: RangeArguments, consistency: Consistency | None, timeout: float | None
@@ -130,8 +130,7 @@ class BaseStore(Database, CoreBackend, MutableMapping[Any, bytes]):
 
     # ------------------------------------------------------------------------------------ mapping
     def __iter__(self) -> Iterator[bytes]:
-        keys: Iterator[bytes] = self._pin().scan(part=Part.KEYS)
-        return keys
+        return iter(self._pin().scan(part=Part.KEYS))
 
     def __eq__(self, other: object) -> bool:
         """Return whether a mapping has the same keys and values, with str taken as UTF-8."""

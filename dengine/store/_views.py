@@ -10,7 +10,7 @@ from collections.abc import ItemsView, Iterable, Iterator, KeysView, ValuesView
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from dengine._core.calls.store import as_bytes
-from dengine._core.store.scan import Part
+from dengine._core.store.scan import Part, Scan
 from dengine._local.ranges import Range
 from dengine._recipes.interfaces import RangeIterator
 from dengine._recipes.sets import TextSet
@@ -18,7 +18,6 @@ from dengine._recipes.sets import TextSet
 if TYPE_CHECKING:
     from dengine._core.store.batch import _Bytes as Bytes
     from dengine._core.store.kv import Pin
-    from dengine._core.store.scan import Scan
 else:
     Bytes = bytes
 
@@ -36,8 +35,10 @@ class PinnedRange:
     def scan(self, part: int) -> Scan[Any]:
         return self._range.scan(self._pin, part)
 
-    def __len__(self) -> int:
-        return self._range.count(self._pin)
+    def count(self, scan: Scan[Any]) -> int:
+        """Return the number of keys. A local scan of the range saves searching for its ends."""
+        is_bounded = any(self._range[:3])
+        return scan.count() if is_bounded and type(scan) is Scan else self._range.count(self._pin)
 
     def get(self, key: object) -> bytes | None:
         """Return the key's value if it is in the range. Raise TypeError for an invalid key."""
@@ -64,13 +65,15 @@ class View(RangeIterator[T]):
         self._range, self._iterator = of, of.scan(self._part)
 
     def __iter__(self) -> Iterator[T]:
-        return self._iterator
+        return iter(self._iterator)
 
     def __next__(self) -> T:
         return next(self._iterator)
 
     def __len__(self) -> int:
-        return 0 if self._range is None else len(self._range)
+        if self._range is None:
+            return 0
+        return self._range.count(self._iterator)  # `list` asks for it too
 
     def _members(self) -> Iterable[T]:
         return () if self._range is None else self._range.scan(self._part)

@@ -1,11 +1,12 @@
 # The values that an attached process has read from one run of a node. Missing keys are cached too.
 #
 # A hit is as fresh as a read from that node's memory: see store/changes.pxd. When the cache is
-# full, the oldest quarter of its entries is evicted.
+# full, the oldest quarter of its entries is evicted. From then on it admits one new key in four, so
+# that keys which are rarely read cost less time and displace fewer of the others.
 cimport cython
 from cpython.dict cimport PyDict_GetItemWithError
 from cpython.ref cimport PyObject
-from libc.stdint cimport UINT64_MAX, uint64_t
+from libc.stdint cimport UINT64_MAX, uint32_t, uint64_t
 from posix.time cimport clock_gettime, timespec
 
 from dengine._core.shared.table cimport MappedTable
@@ -37,11 +38,13 @@ cdef class ReadCache(MappedTable):
     cdef dict values            # key -> CachedValue, oldest first
     cdef readonly size_t size   # estimated bytes of memory
     cdef size_t limit
+    cdef bint was_full
+    cdef uint32_t draw          # a pseudo-random number
     cdef readonly bint pins_with_reads      # the node is of 0.5 or later; see wire.pxd
 
     # `sent_us` is a time before the request was sent.
     cdef int add(self, bytes key, bytes value, const ResponseHead *head, uint64_t sent_us) except -1
-    cdef int evict(self, bytes key) except -1
+    cdef int evict(self, bytes key) except -1       # returns whether it was cached
 
 
 cdef inline bint is_current(CachedValue found, ReadCache cache, bint eventual) noexcept:

@@ -34,11 +34,12 @@ cdef class ReadCache(MappedTable):
 
     cdef int add(self, bytes key, bytes value, const ResponseHead *head,
                  uint64_t sent_us) except -1:
-        cdef CachedValue entry = CachedValue.__new__(CachedValue)
         cdef size_t size = size_of(key, value)
-        self.evict(key)
-        if size > self.limit // LARGEST_SHARE:
+        cdef bint is_new = not self.evict(key)
+        self.draw = self.draw * 1664525 + 1013904223
+        if size > self.limit // LARGEST_SHARE or (self.was_full and is_new and self.draw >> 30):
             return 0
+        cdef CachedValue entry = CachedValue.__new__(CachedValue)
         entry.value = value
         entry.counter = &self.table.counters[head.counter % COUNTERS]
         entry.count = head.count
@@ -46,6 +47,7 @@ cdef class ReadCache(MappedTable):
         entry.expires_us = (UINT64_MAX if head.lifetime_us == UINT64_MAX
                             else sent_us + head.lifetime_us)
         while self.values and self.size + size > self.limit:
+            self.was_full = True
             for oldest in list(islice(self.values, len(self.values) // 4 + 1)):
                 self.evict(oldest)
         self.values[key] = entry
@@ -56,7 +58,7 @@ cdef class ReadCache(MappedTable):
         cdef CachedValue entry = self.values.pop(key, None)
         if entry is not None:
             self.size -= size_of(key, entry.value)
-        return 0
+        return entry is not None
 
 
 cdef inline size_t size_of(bytes key, bytes value) noexcept:

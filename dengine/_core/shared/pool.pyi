@@ -1,5 +1,6 @@
 import asyncio
 from collections import deque
+from collections.abc import Callable
 from typing import Any, Self
 
 from dengine._core.shared.cache import ReadCache
@@ -19,18 +20,17 @@ class Pool:
     def check(self) -> None:
         """Raise ClosedError unless the handle is open."""
 
-class Notice:
-    """A call that needs no response, made once this object is no longer referenced."""
+class PinId:
+    """The ID of a pin, which the node is told to release once this is no longer referenced."""
 
-    def __init__(self, pool: Pool, body: bytes) -> None: ...
+    id: int
+    def __init__(self, pool: Pool) -> None: ...
     def cancel(self) -> None: ...
 
 class Buffered:
-    """An iterator over `buffer`. When that is empty, a subclass's `refill` may add to it."""
+    """An iterator that empties a deque. `refill` may add to it, and returns False at the end."""
 
-    buffer: deque[Any]
-    def refill(self) -> bool:
-        """Return False at the end."""
+    def __init__(self, buffer: deque[Any], refill: Callable[[], bool] = ...) -> None: ...
     def __iter__(self) -> Self: ...
     def __next__(self) -> Any: ...
     def close(self) -> None: ...

@@ -1,4 +1,5 @@
 """The blocking requests of an attached process. See pool.pxd."""
+cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING
 from libc.stdint cimport uint64_t
 from posix.unistd cimport getpid
@@ -10,8 +11,8 @@ from dengine._core.shared.request cimport GRACE_US, NEVER
 from dengine._core.shared.wire cimport CALL, WRITE, RequestHead, ResponseHead, SessionFields
 
 import time
-from collections import deque
-from copyreg import __newobj__
+
+from msgspec import msgpack
 
 from dengine._core.shared.link import Disconnected
 from dengine.errors import Error, UnavailableError
@@ -24,6 +25,8 @@ cdef enum:
     RETRY_US = 5000000          # the least time for a retry, as this process may have been paused
 
 cdef double OVERLOADED_S = 0.005
+cdef object pack = msgpack.Encoder().encode
+cdef uint64_t last_pin = 0
 cdef int own_pid = getpid()     # saves a system call per request
 
 
@@ -138,17 +141,19 @@ cdef class Pool:
         return 0
 
 
-cdef class Notice:
-    """A call that needs no response, made once this object is no longer referenced.
+@cython.final
+cdef class PinId:
+    """The ID of a pin, which the node is told to release once this object is no longer referenced.
 
     A finalizer in Python would swallow Ctrl-C.
     """
     cdef Pool pool
-    cdef bytes body
+    cdef readonly uint64_t id
 
-    def __cinit__(self, Pool pool not None, bytes body not None):
+    def __cinit__(self, Pool pool not None):
+        global last_pin
         self.pool = pool
-        self.body = body
+        self.id = last_pin = last_pin + 1
 
     def cancel(self):
         self.pool = None
@@ -156,43 +161,36 @@ cdef class Notice:
     def __del__(self):
         cdef Pool pool = self.pool
         if pool is not None and pool.usable and pool.pid == own_pid:
-            pool.notices.append(self.body)
+            pool.notices.append(pack(("unpin", (self.id,))))
             if pool.idle and (<Link>pool.idle[len(pool.idle) - 1]).is_open():
                 pool.release(pool.idle.pop())
             if pool.notices and pool.channels:
                 pool.flush_notices()
 
 
+@cython.final
 cdef class Buffered:
-    """An iterator over `buffer`. When that is empty, a subclass's `refill` may add to it."""
-    cdef readonly object buffer
-    cdef object popleft
+    """An iterator that empties a deque. `refill` may add to it, and returns False at the end."""
+    cdef object buffer, popleft, refill
 
-    def __cinit__(self):
-        self.buffer = deque()
-        self.popleft = self.buffer.popleft
+    def __cinit__(self, buffer, refill=bool):
+        self.buffer, self.popleft, self.refill = buffer, buffer.popleft, refill
 
     def __reduce__(self):
-        return __newobj__, (type(self),), getattr(self, "__dict__", None), iter(self.buffer)
-
-    def append(self, item):                     # for pickle
-        self.buffer.append(item)
-
-    def refill(self):
-        """Return False at the end."""
-        return False
+        return Buffered, (self.buffer, self.refill)
 
     def __iter__(self):
         return self
 
     def __next__(self):
-        while not self.buffer:
-            if not self.refill() and not self.buffer:       # another thread may have filled it
+        while not len(self.buffer):
+            if not self.refill() and not self.buffer:
                 raise StopIteration
         return self.popleft()
 
     def close(self):
         self.buffer.clear()
+        self.refill = bool
 
 
 cdef bytes encode_call(bytes body, unsigned int id, uint64_t timeout_ms):

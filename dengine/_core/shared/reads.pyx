@@ -16,14 +16,16 @@ from dengine._core.store.scan cimport KEYS, PAIRS, VALUES, Scan, scan_of
 from msgspec import Raw
 
 from dengine._core.calls.leases import predecessor
-from dengine._model.types import MAX_PAGE_ITEMS, PAGE_BYTES, PAGE_ITEMS
+from dengine._model import types
 
 cdef enum:
-    MAX_ITEMS = 10000           # the same as MAX_PAGE_ITEMS
+    MAX_ITEMS = 10000           # the same as types.MAX_PAGE_ITEMS
     ARRAY_OF_TWO = 0x92         # three tags of MessagePack
     BIN32 = 0xC6
     ARRAY32 = 0xDD
     HEAD = 5                    # bytes of a tag and a length
+
+cdef size_t PAGE_BYTES = types.PAGE_BYTES
 
 
 def state(Driver driver, dict pins):
@@ -55,7 +57,7 @@ def lock_position(Driver driver, dict pins, prefix, key, token):
 def scan(Driver driver, dict pins, list of not None):
     prefix, start, end, limit, reverse = of
     items, bound, _ = page(driver.core.kv.pin(), [prefix, start, end, None, reverse], PAIRS,
-                           PAGE_ITEMS if limit is None else limit, PAGE_BYTES)
+                           types.PAGE_ITEMS if limit is None else limit, PAGE_BYTES)
     return items, driver.core.kv.revision, bound
 
 
@@ -72,7 +74,7 @@ cpdef tuple page(Pin pin, list of, uint8_t part, size_t limit, size_t max_bytes)
     """Return the items of a page, the bound that resumes the range, and whether it has ended."""
     prefix, start, end, total, reverse = of
     cdef Scan rest = scan_of(pin.root, prefix, start, end, total, reverse, part)
-    limit, max_bytes = min(limit, MAX_PAGE_ITEMS), min(max_bytes, PAGE_BYTES)
+    limit, max_bytes = min(limit, <size_t>MAX_ITEMS), min(max_bytes, PAGE_BYTES)
     items = rest.take(limit, max_bytes) if part > PAIRS else encode_items(rest, limit, max_bytes)
     return items, rest.bound(), rest.ended
 
@@ -83,7 +85,7 @@ cdef object encode_items(Scan rest, size_t limit, size_t max_bytes):
     cdef const Item *each
     cdef size_t i, count = 0, size = 0
     cdef bint keys = rest.part != VALUES, values = rest.part != KEYS
-    while count < min(limit, <size_t>MAX_ITEMS) and size < max_bytes:
+    while count < limit and size < max_bytes:
         if (each := rest.step()) == NULL:
             break
         items[count] = each

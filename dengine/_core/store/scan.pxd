@@ -23,6 +23,7 @@ cdef class Scan:
     cdef const Item *stop
     cdef const Item *last       # the last item returned, or NULL
     cdef size_t remaining       # items left before the limit
+    cdef size_t taken           # items returned
     cdef bint reverse
     cdef uint8_t part
 

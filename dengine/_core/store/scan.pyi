@@ -25,7 +25,7 @@ class Scan(Iterator[T], Generic[T]):
     def take(self, limit: int, max_bytes: int = ...) -> list[T]:
         """Return up to `limit` items, stopping after the one that reaches `max_bytes`."""
     def count(self) -> int:
-        """Consume and count the remaining items. Releases the GIL for a large range."""
+        """Count all items, returned or not. Releases the GIL for a large range."""
     @property
     def ended(self) -> bool:
         """Whether the scan has reached the end of its range or its limit."""

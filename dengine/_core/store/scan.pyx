@@ -7,7 +7,12 @@ from libc.string cimport memcpy
 from dengine._core.store.tree cimport (tree_drop, tree_hold, tree_next, tree_previous, tree_seek,
                                        tree_seek_below)
 
+cdef extern from "native.h" nogil:
+    void prefetch_all(const void *at, size_t n)
+
 cdef enum:
+    AHEAD = 6                           # items between a prefetch and its use
+    PREFETCH_BYTES = 320                # of an item with its value; the CPU continues from there
     COUNT_UNDER_GIL = 1 << 17           # items counted before releasing the GIL: about 0.1 ms
 
 
@@ -15,6 +20,7 @@ cdef Scan scan_of(Node *root, bytes prefix, bytes start, bytes end, object limit
                   uint8_t part):
     cdef Scan scan = Scan.__new__(Scan)
     cdef Cursor beyond
+    cdef int i
     cdef bytes low = max(prefix, start)
     cdef bytes high = lower_of(end, after(prefix))
     scan.remaining = SIZE_MAX if limit is None else limit
@@ -30,8 +36,18 @@ cdef Scan scan_of(Node *root, bytes prefix, bytes start, bytes end, object limit
     else:
         scan.next_item = tree_seek(root, &scan.at, PyBytes_AS_STRING(low), PyBytes_GET_SIZE(low))
         if high is not None:
+            for i in range(AHEAD if scan.next_item != NULL else 0):
+                prefetch_ahead(scan, i)
             scan.stop = tree_seek(root, &beyond, PyBytes_AS_STRING(high), PyBytes_GET_SIZE(high))
     return scan
+
+
+cdef inline void prefetch_ahead(Scan scan, int distance) noexcept:
+    """Items are scattered in memory."""
+    cdef const Node *leaf = scan.at.node[scan.at.depth - 1]
+    cdef int slot = scan.at.slot[scan.at.depth - 1] + (-distance if scan.reverse else distance)
+    if 0 <= slot < leaf.count:
+        prefetch_all(leaf.item[slot], sizeof(Item) if scan.part == KEYS else PREFETCH_BYTES)
 
 
 cdef const Item *seek_below(const Node *root, Cursor *at, bytes key) noexcept:
@@ -93,21 +109,20 @@ cdef class Scan:
         return found
 
     def count(self) -> int:
-        """Consume and count the remaining items. Releases the GIL for a large range."""
+        """Count all items, returned or not. Releases the GIL for a large range."""
         cdef Cursor at = self.at
         cdef const Item *item = self.next_item
         cdef const Item *stop = self.stop
         cdef Node *root = self.root
         cdef bint reverse = self.reverse
-        cdef size_t n, remaining = self.remaining
-        self.next_item = self.stop = NULL
+        cdef size_t n, remaining = self.remaining, taken = self.taken
         n = count_items(&at, &item, stop, reverse, min(remaining, <size_t>COUNT_UNDER_GIL))
         if item != stop and n < remaining:
             tree_hold(root)                     # another thread may close this scan
             with nogil:
                 n += count_items(&at, &item, stop, reverse, remaining - n)
                 tree_drop(root)
-        return min(n, remaining)
+        return taken + min(n, remaining)
 
     @property
     def ended(self) -> bool:
@@ -136,7 +151,9 @@ cdef class Scan:
         if item == self.stop or self.remaining == 0:
             return NULL
         self.remaining -= 1
+        self.taken += 1
         self.last = item
+        prefetch_ahead(self, AHEAD)
         self.next_item = tree_previous(&self.at) if self.reverse else tree_next(&self.at)
         return item
 

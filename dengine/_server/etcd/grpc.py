@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from functools import partial
@@ -36,6 +37,8 @@ if TYPE_CHECKING:
     from dengine.config import Config
 
 MAX_REPEATED = 1000  # requests of one stream that run together
+# With slow disks, a lease could expire while its renewal waits for an earlier group.
+OVERLAP_S, MAX_GROUPS = 0.5, 10
 TOKENS_S = 0.25  # between checks for changed tokens
 HEALTH_S = 1.0  # between checks for a client that watches the node's health
 CHECK_HEALTH, WATCH_HEALTH = b"/grpc.health.v1.Health/Check", b"/grpc.health.v1.Health/Watch"
@@ -155,10 +158,31 @@ class Grpc:
     ) -> AsyncGenerator[Fields, None]:
         """Respond to a stream of requests. Those that have arrived run together."""
         message = method.request
-        while (first := await call.receive(message)) is not None:
-            requests = [first, *islice(iter(partial(call.poll, message), None), MAX_REPEATED - 1)]
-            async for found in self.operations.call_each(method, requests, caller):
-                yield found
+
+        async def run(requests: list[Any]) -> list[Any]:
+            responses = []
+            try:
+                async for found in self.operations.call_each(method, requests, caller):
+                    responses.append(found)
+            except Exception as error:
+                responses.append(error)
+            return responses
+
+        running: deque[asyncio.Task[list[Any]]] = deque()
+        try:
+            while running or (first := await call.receive(message)) is not None:
+                count = MAX_REPEATED - 1 if len(running) < MAX_GROUPS else 0
+                requests = [] if running else [first]
+                if requests := [*requests, *islice(iter(partial(call.poll, message), None), count)]:
+                    running.append(asyncio.create_task(run(requests)))
+                await asyncio.wait([running[0]], timeout=OVERLAP_S)
+                for found in running.popleft().result() if running[0].done() else ():
+                    if isinstance(found, Exception):
+                        raise found
+                    yield found
+        finally:
+            for task in running:
+                task.cancel()
 
     async def health(self, call: Call, *, watch: bool) -> None:
         """Serve gRPC's standard health check. Like /ready, it needs no token."""
