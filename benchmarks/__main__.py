@@ -45,6 +45,8 @@ PROGRAMS = {
 # These have no published figure, and run only if --only names them.
 DIAGNOSTICS = {
     "cpu": ("--rounds 1 --seconds 0.1 --keys 1000", "--rounds 3 --seconds 1"),
+    "polling": ("--rounds 1 --seconds 0.05", "--rounds 3"),
+    "readonly": ("--rounds 1 --seconds 0.05 --keys 10000", "--rounds 3"),
     "reopen": ("--rounds 1 --keys 10000", "--rounds 3"),
     "startup": ("--rounds 1", "--rounds 5"),
     "durability": ("--rounds 1 --seconds 0.3", "--rounds 2 --seconds 1"),

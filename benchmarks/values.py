@@ -11,9 +11,12 @@ import tempfile
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from statistics import median
+from timeit import timeit
 
+import msgspec
 import pydantic
 
 import dengine
@@ -75,6 +78,18 @@ def measure(directory: str) -> dict[str, float]:
         return {name: min(cpu_us(*call) for _ in range(3)) for name, call in calls.items()}
 
 
+def update_ratio() -> float:
+    """Return the time of a typed `update` with fsync, as a multiple of doing it by hand."""
+    lines = {str(n): Line(f"article-{n}", n, n + 0.99) for n in range(10_000)}
+    with tempfile.TemporaryDirectory() as directory, dengine.connect(directory) as db:
+        typed = partial(db.typed("lines/", Line).update, lines)
+
+        def by_hand() -> None:
+            db.update({f"lines/{key}": msgspec.json.encode(line) for key, line in lines.items()})
+
+        return median(timeit(typed, number=3) / timeit(by_hand, number=3) for _ in range(ROUNDS))
+
+
 def run(tree: Path) -> dict[str, float]:
     with tempfile.TemporaryDirectory() as directory:
         command = [sys.executable, "-P", __file__, "--measure", directory]
@@ -93,6 +108,7 @@ def main() -> None:
         print(line)
     ratio = median(each[0]["pydantic put"] / each[0]["pydantic by hand"] for each in rounds)
     print(f"a pydantic put takes {ratio:.2f} times the CPU time of doing it by hand")
+    print(f"a typed update of 10,000 records takes {update_ratio():.2f} times as long as by hand")
 
 
 if __name__ == "__main__":

@@ -24,6 +24,7 @@ nav:
           - python.md
           - processes.md
           - values.md
+          - speed.md
           - ranges.md
           - transactions.md
           - leases.md

@@ -15,7 +15,6 @@ import re
 import time
 from collections.abc import Iterator
 
-from dengine._model.interrupts import pass_interrupt
 from dengine._system.backend import PORTABLE
 from dengine._system.clock import monotonic
 from dengine._system.files import DIRECTORY_MODE, UNSUPPORTED, Files
@@ -146,8 +145,9 @@ def shared_lock(files: Files) -> Iterator[None]:
                     f"{printable(files.path)} is open for writing, and readonly=True needs a "
                     "closed store; close it first, or use dengine.connect in every process"
                 ) from None
-            except OSError as error:  # no writer can lock it here either
-                pass_interrupt(error)
+            except OSError as error:
+                if error.errno not in (*UNSUPPORTED, errno.EBADF):  # else no writer can lock it
+                    raise
             else:
                 held.callback(fcntl.flock, fd, fcntl.LOCK_UN)  # a fork may have a copy by then
         yield

@@ -266,12 +266,12 @@ def chunks_of(source: str, timeout: float) -> Iterator[bytes]:
     if not os.path.isdir(source):
         yield from download(source, timeout)
         return
-    file = None
+    opened = None
     # Without space for a temporary file, take the snapshot in the store's own directory.
     with suppress(OSError, errors.StorageError), tempfile.TemporaryDirectory() as scratch:
         if saved := save_if_closed(source, scratch):
-            file = open(saved, "rb")  # noqa: SIM115
-    with file or open_snapshot(source) as file:
+            opened = open(saved, "rb")  # noqa: SIM115
+    with opened or open_snapshot(source) as file:
         while chunk := file.read(CHUNK_BYTES):
             yield chunk
 

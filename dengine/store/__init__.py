@@ -72,11 +72,7 @@ def open_store(
     """
     path = user_path(directory, "store")
     if readonly:
-        if shared or health_port is not None:
-            raise ConfigError("readonly=True cannot be combined with shared=True or health_port")
-        from dengine.store._readonly import ReadOnlyStore
-
-        return ReadOnlyStore(path, lock_timeout or 0)
+        return _open_readonly(path, lock_timeout or 0, shared or health_port is not None)
     is_member = shared and path.endswith(".toml") and not os.path.isdir(path)
     given = {
         "log.mmap": None if mmap == "Auto" else mmap,
@@ -101,6 +97,14 @@ def open_store(
     health = None if health_port is None else _health_address(settings, health_host, health_port)
     chosen = (STRATEGY,) if strategy else ()
     return open_shared(settings, not is_member, machines, health, chosen, lock_timeout, cache_bytes)
+
+
+def _open_readonly(path: str, lock_timeout: float, needs_node: bool) -> Store:
+    if needs_node:
+        raise ConfigError("readonly=True cannot be combined with shared=True or health_port")
+    from dengine.store._readonly import ReadOnlyStore
+
+    return ReadOnlyStore(path, lock_timeout)
 
 
 def _health_address(settings: configuration.Config, host: str, number: int) -> list[Any]:

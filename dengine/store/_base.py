@@ -130,7 +130,8 @@ class BaseStore(Database, CoreBackend, MutableMapping[Any, bytes]):
 
     # ------------------------------------------------------------------------------------ mapping
     def __iter__(self) -> Iterator[bytes]:
-        return iter(self._pin().scan(part=Part.KEYS))
+        keys: Iterable[bytes] = self._pin().scan(part=Part.KEYS)
+        return iter(keys)
 
     def __eq__(self, other: object) -> bool:
         """Return whether a mapping has the same keys and values, with str taken as UTF-8."""

@@ -1305,4 +1305,27 @@ MUTANTS = {
         "Reads and the leader lease",
         ("tests/node/test_remote_reads.py",),
     ),
+    620: Mutant(
+        "releasing a pin lets writes change what a scan still reads",
+        "Store",
+        ("tests/store/test_ranges.py",),
+    ),
+    621: Mutant(
+        "a shared `transact` reads changes after its revision",
+        "Shared stores",
+        ("tests/shared/test_round_trips.py",),
+    ),
+    622: Mutant(
+        "a shared iterator keeps no pin after its first page",
+        "Shared stores",
+        ("tests/shared/test_round_trips.py",),
+    ),
+    623: Mutant(
+        "a read-only open takes no lock", "The data directory", ("tests/store/test_readonly.py",)
+    ),
+    624: Mutant(
+        "a read-only open shows expired keys",
+        "The data directory",
+        ("tests/store/test_readonly.py",),
+    ),
 }

@@ -1,8 +1,6 @@
 from dengine._core.node.driver import Driver
-from dengine._node.datadir import Setup
-from dengine._system.files import Files
 
-def load(files: Files, segments: list[str], snapshots: list[str], setup: Setup) -> Driver:
+def load(files: object, segments: list[str], snapshots: list[str], setup: object) -> Driver:
     """Recover the state as a normal open does. The driver has no open files, and cannot run."""
 
 def expire(driver: Driver, now_ms: int) -> None:

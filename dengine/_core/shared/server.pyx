@@ -167,7 +167,7 @@ cdef class Connection:
         if self.calls is not None:
             self.calls.resume()
 
-    cpdef process(self):
+    cpdef object process(self):
         """Handle the complete requests, and send the responses that are ready."""
         cdef const RequestHead *head
         cdef size_t at = 0, end = len(self.received)
@@ -242,7 +242,7 @@ cdef class Connection:
         try:
             name, args = <tuple>unpack((<const char *>(head + 1))[:head.size])
             if name == "unpin":
-                self.pins.pop(args[0], None)
+                self.pins.pop(*args, None)
                 return self.send_result(head.id, None)
         except Exception as error:
             return self.send_result(head.id, error)

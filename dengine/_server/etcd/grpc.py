@@ -160,7 +160,7 @@ class Grpc:
         message = method.request
 
         async def run(requests: list[Any]) -> list[Any]:
-            responses = []
+            responses: list[Any] = []
             try:
                 async for found in self.operations.call_each(method, requests, caller):
                     responses.append(found)

@@ -1,0 +1,69 @@
+"""Processes of 0.4 and of this version share a store, whichever started the helper."""
+
+import subprocess
+import sys
+from contextlib import contextmanager
+
+import pytest
+
+from tests.released import versions
+from tests.shared.processes import kill, node_pid
+
+pytestmark = pytest.mark.released("5fe701d")
+OLD = versions.RELEASED["5fe701d"]
+# Runs all calls once for each line of its input.
+CALLS = """
+import asyncio, sys, dengine
+rows = {b"k/%04d" % i: b"%d" % i for i in range(1500)}
+
+def move(t):
+    first = t.get("a", b"0")
+    db.add("unrelated")
+    t["a"], t["b"] = str(int(first) + 1), str(int(t.get("b", b"0")) + 1)
+
+async def main():
+    async with dengine.connect_async(sys.argv[1]) as db:
+        assert await db.items("k/") == [*rows.items()] and len(await db.keys("k/000")) == 10
+        assert await db.transact(lambda t: t.get("a")) == await db.get("b")
+
+with dengine.connect(sys.argv[1]) as db:
+    db.update(rows)
+    while print("ready", flush=True) or sys.stdin.readline():
+        assert list(db.values("k/000")) == [*rows.values()][:10]
+        assert dict(db.items("k/")) == rows and db.count("k/") == len(rows)
+        assert db.get_many(rows) == [*rows.values()] and db.item("k/0001").value == b"1"
+        assert db.scan("k/", limit=2, reverse=True).items == [*rows.items()][:-3:-1]
+        with db.lock("job") as lock, db.lease() as lease:
+            db.transact(move, fence=lock)
+            assert lease.keys() == []
+        asyncio.run(main())
+"""
+
+
+@contextmanager
+def user(tree, path):
+    def run_calls():
+        print(file=process.stdin, flush=True)
+        assert process.stdout.readline() == "ready\n"
+
+    with subprocess.Popen(
+        [sys.executable, "-c", CALLS, path],
+        cwd="/",
+        env=versions.environment(tree),
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+    ) as process:
+        assert process.stdout.readline() == "ready\n"
+        yield run_calls
+    assert process.returncode == 0
+
+
+@pytest.mark.parametrize("trees", [(OLD, versions.THIS), (versions.THIS, OLD)], ids=["old", "new"])
+def test_helper_changes_its_version(tmp_path, trees):
+    with user(trees[0], tmp_path) as first, user(trees[1], tmp_path) as second:
+        for starter, other in ((first, second), (second, first), (first, second)):
+            starter()
+            other()
+            kill(node_pid(tmp_path))
+        first()
