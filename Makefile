@@ -174,7 +174,7 @@ lint: $(INSTALLED) ## run the linters and the type checker
 	$(RUN) -m mypy dengine site/reference.py tests/project/typed_program.py tests/project/wheel_check.py \
 		tests/contract/program.py
 
-generate: $(INSTALLED) ## derive the blocking classes from the async ones
+generate: $(INSTALLED) ## derive the blocking classes from the async ones, and copy the proxy files
 	$(RUN) -m tools.generate
 
 docs: $(BUILT) $(INSTALLED) ## generate docs/reference from the code
@@ -188,13 +188,13 @@ cross: $(BUILT) .venv/cross ## compile and link the core for macOS and musl: SHO
 	$(RUN) -m tools.cross $(if $(SHORT),--short)
 
 ##@ Benchmarks
-bench: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## latency and throughput against peers, five minutes: ONLY=
+bench: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## latency behind Nginx, and everyday calls, five minutes: ONLY=
 	$(RUN) -m benchmarks all $(if $(ONLY),--only $(ONLY))
 
 bench-quick: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## one short round of each benchmark, about a minute
 	$(RUN) -m benchmarks quick $(if $(ONLY),--only $(ONLY))
 
-bench-peers: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## more rounds, for the published figures, 15 minutes
+bench-peers: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## all benchmarks, for the published figures, 25 minutes
 	$(RUN) -m benchmarks peers $(if $(ONLY),--only $(ONLY))
 
 bench-baseline: $(BUILT_TESTS) $(INSTALLED) ## save the latency of single calls as a baseline: TESTS=

@@ -1,8 +1,8 @@
 """Runs the benchmarks against the installed peers and prints a summary.
 
     python -m benchmarks quick      one short round of each, about a minute (make bench-quick)
-    python -m benchmarks all        about five minutes (make bench)
-    python -m benchmarks peers      more and longer rounds, for publishing (make bench-peers)
+    python -m benchmarks all        the main job and everyday calls, five minutes (make bench)
+    python -m benchmarks peers      all, with more and longer rounds (make bench-peers)
 
 The results are saved as build/bench/MODE.json, or MODE-NAMES.json with --only. The exit status is 1
 if a program failed. A missed goal is not a failure. `quick` gives a program a second attempt, since
@@ -42,6 +42,7 @@ PROGRAMS = {
     "proxied": ("--rounds 1 --seconds 0.1 --keys 300", "--rounds 3 --seconds 0.7 --keys 3000"),
     "replicated": ("--rounds 1 --seconds 0.2 --keys 1000", "--rounds 3 --seconds 1"),
 }
+MAIN = ("calls", "remote", "local", "proxied")  # what "all" runs unless --only is given
 # These have no published figure, and run only if --only names them.
 DIAGNOSTICS = {
     "cpu": ("--rounds 1 --seconds 0.1 --keys 1000", "--rounds 3 --seconds 1"),
@@ -60,7 +61,8 @@ ALIASES = {"http": ["cluster"], "machines": ["embedded"], "peers": ["cluster", "
 def select(mode: str, only: Sequence[str]) -> dict[str, list[str]]:
     """Return the arguments of each program to run. Raise ValueError for an unknown name."""
     known = PROGRAMS | DIAGNOSTICS
-    names = {name for given in only for name in ALIASES.get(given, [given])} or set(PROGRAMS)
+    names = {name for given in only for name in ALIASES.get(given, [given])}
+    names = names or set(MAIN if mode == "all" else PROGRAMS)
     if unknown := names - set(known):
         raise ValueError(
             f"unknown benchmark {', '.join(sorted(unknown))}; choose from {', '.join(known)}"

@@ -1,23 +1,26 @@
 """Latency and throughput of three servers: dengine over HTTP against etcd over gRPC.
 
-Both fsync every write on a quorum. The same closed-loop generator sends all requests to the leader.
+Both fsync every write on a quorum. The same generator sends all requests to the leader.
 """
 
 from functools import partial
 
-from benchmarks.harness import servers
+from benchmarks.harness import arrivals, servers
 from benchmarks.harness.load import Load, measure, preload
 from benchmarks.harness.program import argument_parser, in_turns, save, scratch
 from benchmarks.harness.sample import Sample, report
 
-WORKLOADS = {
-    "put, 1 client": ("put", 1),
-    "put, 64 clients": ("put", 64),
-    "linearizable get, 64 clients": ("get", 64),
+WORKLOADS = {  # the operation, the connections, and the arrival rate or 0 for a closed loop
+    "put, 1 client": ("put", 1, 0),
+    "put, 1,000/s": ("put", 64, 1000),
+    "put, 64 clients": ("put", 64, 0),
+    "linearizable get, 64 clients": ("get", 64, 0),
 }
 
 
-def measure_leader(server: servers.Server, load: Load) -> Sample:
+def measure_leader(server: servers.Server, load: Load, rate: int) -> Sample:
+    if rate:
+        return arrivals.measure(server.leader_port(), server.protocol, load, rate)
     return measure(server.leader_port(), server.protocol, load)
 
 
@@ -27,7 +30,7 @@ def main() -> None:
     ).parse_args()
     loads = {
         name: Load(operation, clients, options.seconds, options.keys, options.value_bytes)
-        for name, (operation, clients) in WORKLOADS.items()
+        for name, (operation, clients, _) in WORKLOADS.items()
     }
     first = next(iter(loads.values()))
     with scratch(options) as directory, servers.running(directory) as clusters:
@@ -40,7 +43,7 @@ def main() -> None:
                 name,
                 options.rounds,
                 {
-                    system: partial(measure_leader, server, load)
+                    system: partial(measure_leader, server, load, WORKLOADS[name][2])
                     for system, server in clusters.items()
                 },
             )

@@ -1,17 +1,18 @@
-"""Everyday calls of one caller: `connect` beside SQLite and diskcache, `dengine.open` beside lmdb.
+"""Everyday calls of one caller: `connect` and `dengine.open` beside SQLite, lmdb and diskcache.
 
 Keys have 16 bytes and are chosen uniformly, and values have 256 random bytes. From 70,000 keys on,
 they do not fit in the read cache of `connect`. SQLite is in WAL mode. The load and the scan are per
 key. Only the rows "with fsync" sync each commit, as `connect` does by default.
 """
 
+import sqlite3
 from argparse import Namespace
 from contextlib import ExitStack
 
 from benchmarks.harness import program
 from benchmarks.harness.everyday import LOAD, worker
 
-PEERS = {"connect": ["SQLite", "SQLite with mmap", "diskcache"], "open": ["lmdb"]}
+PEERS = {"connect": ["SQLite", "SQLite with mmap", "lmdb", "diskcache"], "open": ["lmdb"]}
 SYNCED_KEYS = 10_000
 
 
@@ -47,9 +48,9 @@ def main() -> None:
     for kind in [options.only] if options.only else PEERS:
         peers = [name for name in PEERS[kind] if name in versions or name.startswith("SQLite")]
         results |= compare(options, kind, peers, False)
-        results |= compare(options, kind, peers[:1], True)
+        results |= compare(options, kind, ["SQLite", *versions.keys() & {"lmdb"}], True)
     program.print_ratios("Calls to a local store", results, lambda _: "s")
-    program.save(options, results, versions)
+    program.save(options, results, versions | {"SQLite": sqlite3.sqlite_version})
 
 
 if __name__ == "__main__":

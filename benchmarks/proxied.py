@@ -1,4 +1,4 @@
-"""Three servers behind the shipped Nginx, with 64 clients.
+"""Three servers behind the shipped Nginx.
 
 MemFirst is compared with the same Nginx in front of a fixed response, which is the most that any
 store could reach. DiskFirst is compared with etcd's JSON gateway behind the same Nginx.
@@ -9,14 +9,14 @@ from base64 import b64encode
 from contextlib import ExitStack
 from functools import partial
 
-from benchmarks.harness import program, servers
+from benchmarks.harness import arrivals, program, servers
 from benchmarks.harness.load import HOST, Connection, Load, measure, preload
 from benchmarks.harness.sample import COLUMNS, Sample, report
 from benchmarks.rivals import etcd, nginx
 from tests.support.proxies import proxy
 
-CLIENTS = 64
-TITLE = f"Through Nginx, {CLIENTS} clients"
+CLIENTS, RATE = 64, 1000
+TITLE = "Through Nginx"
 Target = tuple[int, type[Connection]]
 
 
@@ -50,10 +50,18 @@ def main() -> None:
     options = parser.parse_args()
     if not program.present({"Nginx": (binary := nginx.binary())}) or binary is None:
         return program.save(options, {})
-    loads = [
-        Load(operation, CLIENTS, options.seconds, options.keys, options.value_bytes)
-        for operation in ("put", "get")
-    ]
+    sizes = options.seconds, options.keys, options.value_bytes
+    one, puts, gets = (
+        Load("put", 1, *sizes),
+        Load("put", CLIENTS, *sizes),
+        Load("get", CLIENTS, *sizes),
+    )
+    workloads = {
+        "put, 1 client": partial(measure, load=one),
+        f"put, {RATE:,}/s": partial(arrivals.measure, load=puts, rate=RATE),
+        f"put, {CLIENTS} clients": partial(measure, load=puts),
+        f"get, {CLIENTS} clients": partial(measure, load=gets),
+    }
     samples: dict[str, dict[str, list[Sample]]] = {}
     for strategy, protocol in (("MemFirst", DefaultReads), ("DiskFirst", Connection)):
         with program.scratch(options) as directory, ExitStack() as stack:
@@ -64,7 +72,7 @@ def main() -> None:
                 )
                 backends[name] = [node.http for node in cluster.nodes.values()], protocol
             if strategy == "MemFirst":
-                fixed = nginx.running(binary, directory, loads[0].value.decode())
+                fixed = nginx.running(binary, directory, puts.value.decode())
                 backends["fixed response"] = [stack.enter_context(fixed)[0]] * 3, protocol
             elif servers.versions():
                 peer = stack.enter_context(etcd.Etcd(directory / "etcd"))
@@ -73,13 +81,13 @@ def main() -> None:
             for i, (name, (ports, kind)) in enumerate(backends.items()):
                 (folder := directory / f"proxy{i}").mkdir()
                 targets[name] = stack.enter_context(proxy("nginx", ports * 2, folder)), kind
-                preload(*targets[name], ((key, loads[0].value) for key in loads[0].keys))
-            for load in loads:
-                label = f"Nginx, {strategy} {load.operation}"
-                systems = {name: partial(measure, *each, load) for name, each in targets.items()}
+                preload(*targets[name], ((key, puts.value) for key in puts.keys))
+            for workload, run in workloads.items():
+                label = f"Nginx, {strategy} {workload}"
+                systems = {name: partial(run, *each) for name, each in targets.items()}
                 samples[label] = program.in_turns(label, options.rounds, systems)
     results = report(servers.title(TITLE), samples)
-    rates = {name: each for name, each in results.items() if name.endswith("rate")}
+    rates = {name: each for name, each in results.items() if name.endswith("clients: rate")}
     program.print_ratios(TITLE, rates, lambda _: COLUMNS["rate"])
     return program.save(options, results, servers.versions())
 

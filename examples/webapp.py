@@ -1,6 +1,6 @@
 """A web service with sessions, a rate limit, a live feature flag and a background job.
 
-    pip install "dengine[cachelib,limits,huey]" flask flask-session flask-limiter
+    pip install ".[cachelib,limits,huey]" flask flask-session flask-limiter
     python examples/webapp.py
 
 Open http://127.0.0.1:5000/ in two windows, and switch the flag in one of them. The data is in

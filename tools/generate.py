@@ -94,8 +94,10 @@ def formatted(path: str, code: str) -> str:
 def main(check: bool) -> None:
     files = {f"dengine/{package}/_sync.py": blocking(package) for package in PACKAGES}
     files |= {"dengine/client/_coroutines.py": coroutines(), STUB: stub()}
+    files = {path: formatted(path, code) for path, code in files.items()}
+    for name in ("nginx.conf", "haproxy.cfg"):  # a Windows checkout has no symbolic links
+        files[f"config/{name}"] = (ROOT / "dengine/deploy" / name).read_text()
     for path, code in files.items():
-        code = formatted(path, code)
         if not check:
             (ROOT / path).write_text(code)
         elif (ROOT / path).read_text() != code:

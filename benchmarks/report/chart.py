@@ -42,8 +42,8 @@ def draw(run: Run, path: Path) -> None:
             axes.set_title(title, loc="left", fontsize=10, fontweight="bold")
             draw_pairs(axes, members)
         figure.supxlabel(
-            "Each pair has its own scale, from zero. Clusters have three nodes, and fsync unless "
-            "noted.",
+            "Each pair has its own scale, from zero. Every write waits for an fsync. dengine has "
+            "three nodes where Redis has one.",
             fontsize=8,
         )
         figure.savefig(path, facecolor="white", metadata={"Date": None, "Creator": None})
@@ -57,8 +57,8 @@ def draw_pairs(axes: Axes, rows: list[Row]) -> None:
         bars = axes.barh([y - 0.19, y + 0.19], values / values.max(), 0.35, color=[OURS, PEER])
         labels = [f"dengine {ours}", f"{row.figure.peer} {theirs}"]
         label, _ = axes.bar_label(bars, labels, padding=3, fontsize=8)
-        if row.ratio < 1:
-            label.set(text=f"{labels[0]} (worse)", color=WORSE)
+        if row.verdict:
+            label.set(text=f"{labels[0]} ({row.verdict})", color=WORSE)
     axes.set_yticks(range(len(rows)), [row.figure.chart for row in rows])
     axes.set(xlim=(0, 1.45), ylim=(len(rows) - 0.5, -0.5), xticks=[])
     axes.tick_params(length=0)

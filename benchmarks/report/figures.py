@@ -1,8 +1,8 @@
 """The published figures and their goals.
 
-A goal is a ratio against a peer that was measured in turns with dengine in the same run. Only the
-terminal shows goals. To add a row, save a measurement from a program and add a Figure with its name
-to FIGURES.
+A goal is a ratio against a peer that was measured in turns with dengine in the same run.
+Only single programs print goals. To add a row, save a measurement from a program and add a Figure
+with its name to FIGURES.
 """
 
 from collections.abc import Sequence
@@ -13,12 +13,15 @@ from typing import Literal
 import numpy as np
 
 Unit = Literal["s", "/s", "B"]  # more is better only for "/s"
-SERVERS = "Servers, fsync"
+NGINX = "Three nodes behind Nginx, fsync"
+CLIENT = "Client, three nodes, fsync"
+CONNECT = 'connect("./data"), keys not cached'
+OPEN = "dengine.open"
+SERVERS = "Three nodes, direct, fsync"
 ENGINE = "Embedded cluster, no fsync"
-STORE = "In-process store"
-PROCESSES = "Shared and clients, no fsync"
-REPLICATED = "Servers, no fsync"
-SHARED_PUTS = "Shared store puts, 4 processes, no fsync"
+STORE = "dengine.open, 10,000 keys"
+PROCESSES = "10,000 keys, no fsync"
+REPLICATED = "Three nodes, direct, no fsync"
 LIMIT = "limit"  # in place of a peer, for a goal that is a fixed amount
 QUANTILES = 1 - np.geomspace(0.5, 0.0001, 50)  # of a latency plot: from p50 to p99.99
 RESAMPLES = 10_000
@@ -36,118 +39,135 @@ class Figure:
     goal: float = 1  # the minimum ratio
     chart: str = ""  # its label in the chart, if it appears there
     headline: bool = False  # whether the README lists it, under the chart's label
+    in_summary: bool = False  # on the last screen of `make bench`
+
+
+def figures(group: str, name: str, unit: Unit, *rows: tuple[str, ...]) -> list[Figure]:
+    """Return a figure for each row of a label, a peer, and optionally the label in the chart.
+
+    `name` makes the measurement's name of the label. A label that begins with * is in the summary,
+    and one that begins with ** also in the README.
+    """
+    return [
+        Figure(
+            group,
+            label.lstrip("*").removesuffix(": rate").replace("p999", "p99.9"),
+            name.format(label.lstrip("*")),
+            "/s" if label.endswith("rate") else unit,
+            peer,
+            chart="".join(chart),
+            headline=label.startswith("**"),
+            in_summary=label.startswith("*"),
+        )
+        for label, peer, *chart in rows
+    ]
 
 
 FIGURES = [
-    Figure(
-        SERVERS,
-        "put p50, 1 client",
-        "put, 1 client: p50",
+    *figures(
+        NGINX,
+        "Nginx, DiskFirst {}",
         "s",
-        "etcd",
-        3,
-        "Cluster put p50, 1 client",
-        headline=True,
+        ("**put, 1 client: p50", "etcd", "Put through Nginx, p50"),
+        ("*put, 1,000/s: p99", "etcd", "Put through Nginx, p99 at 1,000/s"),
+        ("*put, 64 clients: rate", "etcd", "Puts through Nginx, 64 clients"),
+        ("*get, 64 clients: rate", "etcd", "Reads through Nginx, 64 clients"),
     ),
-    Figure(SERVERS, "put p99, 64 clients", "put, 64 clients: p99", "s", "etcd"),
-    Figure(SERVERS, "put p99.9, 64 clients", "put, 64 clients: p999", "s", "etcd"),
-    Figure(
+    *figures(
+        CLIENT,
+        "Client: {}",
+        "s",
+        ("*get", "Redis", "Client get"),
+        ("*get_many of 20", "Redis"),
+        ("**put", "Redis", "Client put"),
+        ("transact on 2 keys", "Redis"),
+        ("free lock", "Redis"),
+        ("*load in batches of 500", "Redis"),
+    ),
+    *figures(
+        CONNECT,
+        "connect: {}",
+        "s",
+        ("**put with fsync", "SQLite", "connect: put"),
+        ("put with fsync", "lmdb"),
+        ("**get", "lmdb", "connect: get, not cached"),
+        ("*get", "SQLite"),
+        ("get", "SQLite with mmap"),
+        *(
+            (f"{star}{call}", peer)
+            for call in ("get_many of 20", "range of 10", "scan of all keys", "put")
+            for star, peer in (("", "lmdb"), ("*", "SQLite"), ("", "SQLite with mmap"))
+        ),
+        ("transact on 2 keys", "lmdb"),
+        ("transact on 2 keys", "SQLite"),
+        ("free lock", "diskcache"),
+    ),
+    *figures(
+        OPEN,
+        "open: {}",
+        "s",
+        ("*put with fsync", "SQLite", "open: put"),
+        ("**get", "lmdb", "open: get"),
+        *(
+            (call, "lmdb")
+            for call in ("get_many of 20", "range of 10", "put", "transact on 2 keys")
+        ),
+    ),
+    *figures(
         SERVERS,
-        "put, 64 clients",
-        "put, 64 clients: rate",
-        "/s",
-        "etcd",
-        4,
-        "Cluster puts, 64 clients",
-        headline=True,
+        "{}",
+        "s",
+        ("put, 1 client: p50", "etcd"),
+        ("put, 1,000/s: p99", "etcd"),
+        ("put, 1,000/s: p999", "etcd"),
+        ("put, 64 clients: rate", "etcd", "Puts to the leader, 64 clients"),
+        ("linearizable get, 64 clients: rate", "etcd", "Reads from the leader, 64 clients"),
+        ("watch: p50", "etcd"),
+        ("watch: p99", "etcd"),
+        ("failover", "etcd", "Failover time"),
     ),
     Figure(
-        SERVERS,
-        "linearizable get, 64 clients",
-        "linearizable get, 64 clients: rate",
-        "/s",
-        "etcd",
-        4,
-        "Cluster reads, 64 clients",
+        SERVERS, "memory, empty", "memory, empty", "B", "etcd", chart="Memory of an empty server"
     ),
-    Figure(SERVERS, "watch p50", "watch: p50", "s", "etcd"),
-    Figure(SERVERS, "watch p99", "watch: p99", "s", "etcd", chart="Watch latency, p99"),
-    Figure(SERVERS, "failover", "failover", "s", "etcd", chart="Failover time"),
-    Figure(
-        SERVERS,
-        "memory, empty",
-        "memory, empty",
-        "B",
-        "etcd",
-        chart="Memory of an empty server",
-        headline=True,
-    ),
-    Figure(
-        SERVERS,
-        "memory, 100,000 keys",
-        "memory, 100,000 keys",
-        "B",
-        "etcd",
-        chart="Memory with 100,000 keys",
-    ),
-    Figure(
+    Figure(SERVERS, "memory, 100,000 keys", "memory, 100,000 keys", "B", "etcd"),
+    *figures(
         REPLICATED,
-        "put p50, 1 client",
-        "replicated put, 1 client: p50",
+        "replicated {}",
         "s",
-        "Redis",
-        0.75,
-        "Cluster put p50, no fsync",
+        *(
+            (f"put, {load}", peer)
+            for load in ("1 client: p50", "2,000/s: p99", "2,000/s: p999", "64 clients: rate")
+            for peer in ("Redis", "NATS")
+        ),
     ),
-    Figure(REPLICATED, "put p99.9, 1 client", "replicated put, 1 client: p999", "s", "NATS", 1.5),
-    Figure(REPLICATED, "put p99, 64 clients", "replicated put, 64 clients: p99", "s", "Redis"),
-    Figure(REPLICATED, "put, 64 clients", "replicated put, 64 clients: rate", "/s", "Redis"),
-    Figure(REPLICATED, "put, 64 clients", "replicated put, 64 clients: rate", "/s", "NATS"),
     Figure(ENGINE, "command, 1 task", "command, 1 task: rate", "/s", "PySyncObj", 100),
-    Figure(
-        ENGINE,
-        "put, 1,000 tasks",
-        "put, 1,000 tasks: rate",
-        "/s",
-        "PySyncObj",
-        chart="Embedded cluster puts, no fsync",
-    ),
-    Figure(STORE, "get", "store get", "/s", "lmdb", 4, "In-process store reads"),
+    Figure(ENGINE, "put, 1,000 tasks", "put, 1,000 tasks: rate", "/s", "PySyncObj"),
+    Figure(STORE, "get", "store get", "/s", "lmdb", 4),
     Figure(STORE, "get", "store get", "/s", "diskcache"),
+    Figure(STORE, "put, no fsync", "store put, no fsync", "/s", "lmdb", 1.5),
+    Figure(STORE, "put, no fsync", "store put, no fsync", "/s", "diskcache"),
+    Figure(STORE, "put, fsync", "store put, fsync", "/s", "lmdb", 2),
+    Figure(STORE, "put, fsync", "store put, fsync", "/s", "SQLite"),
+    Figure(STORE, "put, fsync, 100 threads", "store put, fsync, 100 threads", "/s", "lmdb", 25),
     Figure(
-        STORE,
-        "put, no fsync",
-        "store put, no fsync",
+        PROCESSES,
+        "shared get, cached",
+        "shared get",
         "/s",
         "lmdb",
         1.5,
-        "In-process store puts, no fsync",
-        headline=True,
-    ),
-    Figure(STORE, "put, no fsync", "store put, no fsync", "/s", "diskcache"),
-    Figure(STORE, "put, fsync", "store put, fsync", "/s", "lmdb", 2),
-    Figure(
-        STORE,
-        "put, fsync",
-        "store put, fsync",
-        "/s",
-        "SQLite",
-        chart="In-process store puts, fsync",
-    ),
-    Figure(STORE, "put, fsync, 100 threads", "store put, fsync, 100 threads", "/s", "lmdb", 25),
-    Figure(
-        PROCESSES, "shared get", "shared get", "/s", "lmdb", 1.5, "Shared store reads, 4 processes"
+        "connect: cached reads, 4 processes",
     ),
     Figure(PROCESSES, "shared, 5% puts", "shared, 5% puts", "/s", "lmdb"),
     Figure(PROCESSES, "shared, 5% puts", "shared, 5% puts", "/s", "diskcache", 5),
     Figure(PROCESSES, "shared put", "shared put", "/s", "redis-py", 2),
-    Figure(PROCESSES, "shared put", "shared put", "/s", "diskcache", 2, SHARED_PUTS, headline=True),
-    Figure(PROCESSES, "shared put", "shared put", "/s", "lmdb", chart=SHARED_PUTS),
+    Figure(PROCESSES, "shared put", "shared put", "/s", "diskcache", 2),
+    Figure(PROCESSES, "shared put", "shared put", "/s", "lmdb"),
     *(
-        Figure(PROCESSES, name, name, "/s", "redis-py", goal, *chart)
-        for name, goal, *chart in (
-            ("Client get, 1 process", 1, "Client reads, 1 process"),
-            ("Client put, 1 process", 1, "Client puts, 1 process, no fsync"),
+        Figure(PROCESSES, name, name, "/s", "redis-py", goal)
+        for name, goal in (
+            ("Client get, 1 process", 1),
+            ("Client put, 1 process", 1),
             ("Client get, 4 processes", 1.2),
             ("Client put, 4 processes", 1.2),
             ("AsyncClient get, 100 tasks", 2),
@@ -179,6 +199,12 @@ class Row:
         resampled = np.random.default_rng(1).choice(rounds, (RESAMPLES, len(rounds)))
         low, high = np.quantile(self._ratio(*np.median(resampled, axis=1).T), [0.025, 0.975])
         return low, high
+
+    @property
+    def verdict(self) -> str:
+        """Return "worse", "tie" if the interval includes 1, or "" if dengine is better."""
+        low, high = self.interval
+        return "tie" if low <= 1 <= high else "worse" if self.ratio < 1 else ""
 
     @property
     def is_met(self) -> bool:

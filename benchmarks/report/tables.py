@@ -5,11 +5,11 @@ from itertools import groupby
 from statistics import median
 from textwrap import fill
 
-from benchmarks.report.figures import LIMIT, PROCESSES, REPLICATED, Row, Run, amount, number
+from benchmarks.report.figures import LIMIT, Row, Run, amount, number
 
 NOISY = 0.1  # above this share of background load, a run should be repeated
 HEAD = ["dengine", "peer", "ratio (95% CI)", "goal"]
-LINE = "{:<30}{:>12}  {:>20}  {:<21} {}"
+LINE = "{:<34}{:>10}  {:>20}  {:<21} {}"
 
 
 def cells(row: Row) -> list[str]:
@@ -32,7 +32,7 @@ def setup(run: Run, rows: Iterable[Row]) -> list[str]:
     def versions(*names: str) -> str:
         return ", ".join(f"{name} {run.versions[name]}" for name in dict.fromkeys(names))
 
-    peers = versions(*(row.figure.peer for row in rows if row.figure.peer != LIMIT))
+    peers = versions(*(row.figure.peer.split()[0] for row in rows if row.figure.peer != LIMIT))
     return [f"{run.machine}, {versions('Python', 'dengine')}", *([peers] if peers else [])]
 
 
@@ -51,20 +51,23 @@ def goals(rows: Iterable[Row]) -> list[str]:
 
 
 def summary(run: Run) -> list[str]:
-    """Return the lines that end a run, which fit on one screen.
-
-    The rows of `processes` and `replicated` would not fit. These run last, and print their own.
-    """
-    rows = [row for row in run.rows() if row.figure.group not in (PROCESSES, REPLICATED)]
-    return [*goals(rows), *setup(run, rows), *noise_warning(run)]
+    """Return the lines that end a run, which fit on one screen."""
+    rows = [row for row in run.rows() if row.figure.in_summary]
+    lines: list[str] = []
+    for group, members in groupby(rows, lambda row: row.figure.group):
+        lines.append(LINE.format(group, *([""] * len(HEAD) if lines else [*HEAD[:-1], ""])))
+        for row in members:
+            label, *values, _ = cells(row)
+            lines.append(LINE.format(f"  {label}", *values, row.verdict))
+    return [*map(str.rstrip, lines), *setup(run, rows), *noise_warning(run)]
 
 
 def published(row: Row) -> list[str]:
-    """Return the row's cells without its goal, and mark it if the peer is better."""
+    """Return the row's cells without its goal, and mark it unless dengine is better."""
     label, ours, theirs, ratio, _ = cells(row)
     if row.figure.peer == LIMIT:
         return [label, ours, "", ""]
-    return [label, ours, theirs, ratio if row.ratio >= 1 else f"**worse:** {ratio}"]
+    return [label, ours, theirs, f"**{row.verdict}:** {ratio}" if row.verdict else ratio]
 
 
 def markdown(run: Run) -> str:
@@ -82,8 +85,8 @@ def headlines(run: Run) -> str:
     lines = [
         f"- {row.figure.chart}: **{amount(median(row.ours), row.figure.unit)}** "
         f"({row.figure.peer} {run.versions[row.figure.peer]}: "
-        f"{amount(median(row.theirs), row.figure.unit)})\n"
+        f"{amount(median(row.theirs), row.figure.unit)}{', a tie' * (row.verdict == 'tie')})\n"
         for row in run.rows()
         if row.figure.headline
     ]
-    return "".join(lines) + f"\nClusters have three nodes and fsync every write. {run.machine}.\n"
+    return "".join(lines) + f"\nMeasured on {run.machine}.\n"

@@ -391,8 +391,8 @@ def start_tracing(config: Config, stack: contextlib.ExitStack) -> "Spans":
         provider = Provider(config.cluster.node_id)
     except ModuleNotFoundError as error:
         raise ConfigError(
-            f"tracing.enabled = true: no module named {error.name}; pip install "
-            "'dengine[tracing]', or set it to false"
+            f"tracing.enabled = true: no module named {error.name}; run `pip install "
+            "opentelemetry-sdk opentelemetry-exporter-otlp-proto-http`, or set it to false"
         ) from None
     except (ValueError, StopIteration) as error:
         raise ConfigError(

@@ -355,14 +355,22 @@ election_timeout_option = click.option(
 @click.argument("file", type=click.Path())
 @click.argument("directory", metavar="DIR", type=click.Path())
 @election_timeout_option
-def restore(file: str, directory: str, min_timeout_ms: int | None) -> None:
+@click.option(
+    "--node-id",
+    default=1,
+    show_default=True,
+    metavar="ID",
+    type=click.IntRange(1, 65535),
+    help="ID of the restored node. Must match its configuration.",
+)
+def restore(file: str, directory: str, min_timeout_ms: int | None, node_id: int) -> None:
     """Restore a backup into a new data directory.
 
     Reads FILE (- for standard input) and creates a single-node cluster in DIR, which must be empty
     or not exist. The cluster gets a new ID, so it cannot communicate with the nodes of the old one.
     Its revision jumps by at least 1,000,000,000.
 
-    To restore a multi-node cluster, restore only node 1 and leave the other directories empty.
+    To restore a multi-node cluster, restore only one node and leave the other directories empty.
     Start each node with `join = true` in [cluster], or with `role = 4` in its own entry of
     cluster.initial_cluster. Then add the others with `dengine member add ID HOST:PORT --promote`.
     """
@@ -384,6 +392,7 @@ def restore(file: str, directory: str, min_timeout_ms: int | None) -> None:
         )
     setup = setup_of(configuration.single(directory), from_directory=True)
     setup.min_timeout_ms = min_timeout_ms or setup.min_timeout_ms
+    setup.node, setup.members = node_id, [(node_id, setup.members[0][1])]
     with writable(directory) as data_dir:
         require_empty(directory)  # check again while holding the lock
         with standard_input(data_dir.files) if file == "-" else nullcontext(file) as source:
@@ -391,8 +400,8 @@ def restore(file: str, directory: str, min_timeout_ms: int | None) -> None:
         if info["wall_offset_ms"]:
             write_offsets(data_dir.files, Offsets(info["wall_offset_ms"]))
     click.echo(
-        f"{directory}: {info['keys']} keys, revision {info['revision']}, node 1 of cluster "
-        f"{info['cluster']:016x}"
+        f"{directory}: {info['keys']} keys, revision {info['revision']}, node {node_id} of "
+        f"cluster {info['cluster']:016x}"
     )
 
 

@@ -705,7 +705,7 @@ class Tracing(Section, frozen=True, kw_only=True):
     enabled: Annotated[
         bool,
         _text(
-            "Emit a span for each HTTP request. Requires `pip install 'dengine[tracing]'`. "
+            "Emit a span for each HTTP request. Requires the package's `tracing` extra. "
             "Configure export and sampling with the standard variables, such as "
             "`OTEL_EXPORTER_OTLP_ENDPOINT`",
             range="`true`, `false`",

@@ -26,6 +26,7 @@ spec:
   selector: {app.kubernetes.io/name: dengine, app.kubernetes.io/instance: "<<name>>"}
   ports:
     - {name: http, port: <<http>>, targetPort: http}
+    - {name: etcd, port: <<etcd>>, targetPort: etcd}  #if etcd
 ---
 apiVersion: v1
 kind: Service                       # for peers: gives each node a stable DNS name
@@ -97,6 +98,7 @@ spec:
             - {name: http, containerPort: <<http>>}
             - {name: raft, containerPort: <<raft>>}
             - {name: health, containerPort: <<health>>}
+            - {name: etcd, containerPort: <<etcd>>}  #if etcd
           startupProbe:             # allow up to an hour to replay a long log
             httpGet: {path: /health, port: health, scheme: <<SCHEME>>}
             periodSeconds: 5

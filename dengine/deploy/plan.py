@@ -171,12 +171,6 @@ class Plan:
                     f"with --for {target}, the containers have their own "
                     f"names and volumes; omit {flag}",
                 )
-        if self.etcd_port and {*self.targets} & {*CONTAINERS}:
-            raise invalid(
-                "--etcd-port",
-                self.etcd_port,
-                "this port is not published for containers; omit it, and see docs/etcd.md",
-            )
         if self.proxies and self.targets == (KUBERNETES,):
             raise invalid(
                 "--proxy",
@@ -219,7 +213,7 @@ class Plan:
                     "use a comma-separated list of host names or IP addresses, without ports",
                 )
         if not re.fullmatch(r"[\w./:@-]+", self.image):
-            raise invalid("--image", self.image, "use an image name such as dengine:0.4.0")
+            raise invalid("--image", self.image, "use an image name such as dengine:0.5.0")
         for flag, path in (("--data", self.data), ("DIR", os.path.abspath(self.directory))):
             if not path.isprintable():
                 raise invalid(flag, repr(path), "the path must not contain control characters")

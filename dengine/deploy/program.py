@@ -9,6 +9,7 @@ import shlex
 import shutil
 import sys
 from importlib import metadata
+from typing import NamedTuple
 from urllib.parse import unquote, urlsplit
 
 from dengine.version import VERSION
@@ -16,6 +17,7 @@ from dengine.version import VERSION
 SYSTEM_PREFIX = "/opt/dengine"  # install location for services, which cannot read home directories
 PLAIN_PATH = re.compile(r"(/[\w.+-]+)+")  # a path that needs no quoting in a unit file
 INSTALLED = f"{SYSTEM_PREFIX}/bin/dengine"
+WHEEL = f"dengine-{VERSION}-cp*.whl"
 HOMES = ("/home", "/root", "/run/user")  # hidden by ProtectHome=
 TEMPORARY = ("/tmp", "/var/tmp")  # hidden by PrivateTmp=
 
@@ -55,34 +57,47 @@ def is_hidden(path: str, hidden: tuple[str, ...] = HOMES + TEMPORARY) -> bool:
     return f"{os.path.normpath(path)}/".startswith(tuple(f"{directory}/" for directory in hidden))
 
 
-def to_install(program: str, *, is_local: bool) -> str:
-    """Return the path or requirement to pass to pip, or "" if no installation is needed."""
-    if program != INSTALLED or (is_local and os.path.exists(program)):
-        return ""
+class Installation(NamedTuple):
+    """How to install this dengine for a service. It is never fetched by name from an index."""
+
+    before: dict[str, list[str]]  # steps on this machine
+    files: list[str]  # to copy to other machines, as words for a shell
+    commands: list[str]  # on each machine
+
+
+def origin() -> str:
+    """Return the path or URL from which pip installed dengine, or "" if that is unknown or gone."""
     try:
-        origin = metadata.distribution("dengine").read_text("direct_url.json")
+        found = json.loads(metadata.distribution("dengine").read_text("direct_url.json") or "{}")
     except metadata.PackageNotFoundError:
-        origin = None
-    url = urlsplit(json.loads(origin)["url"]) if origin else None
-    if url and url.scheme == "file" and os.path.exists(path := unquote(url.path)):
-        return path
-    return f"dengine=={VERSION}"
+        return ""
+    url: str = found.get("url", "")
+    if vcs := found.get("vcs_info"):
+        return f"{vcs['vcs']}+{url}@{vcs['commit_id']}"
+    if not url.startswith("file:"):
+        return url
+    return path if os.path.exists(path := unquote(urlsplit(url).path)) else ""
 
 
-def files_to_copy(package: str) -> list[str]:
-    """Return the files to copy to another machine in order to install the package there."""
-    return [package] if os.path.isfile(package) else []
-
-
-def install_commands(package: str, *, is_local: bool) -> list[str]:
-    """Return the commands that install the package, here or on a machine it was copied to."""
-    if not package:
-        return []
-    if not is_local and os.path.exists(package):
-        package = (
-            f"./{os.path.basename(package)}" if files_to_copy(package) else f"dengine=={VERSION}"
-        )
-    return [
-        f"sudo python3 -m venv {SYSTEM_PREFIX}",
-        f"sudo {SYSTEM_PREFIX}/bin/pip install {shlex.quote(package)}",
-    ]
+def installation(program: str, *, is_local: bool) -> Installation:
+    if program != INSTALLED or (is_local and os.path.exists(program)):
+        return Installation({}, [], [])
+    source, before, files = origin(), {}, []
+    package = quoted = shlex.quote(source)
+    if os.path.isfile(source) and not is_local:
+        files, package = [quoted], shlex.quote(f"./{os.path.basename(source)}")
+    elif not source or (not is_local and (os.path.isdir(source) or "+file:" in source)):
+        files, package = [WHEEL], f"./{WHEEL}"
+        checkout = quoted if os.path.isdir(source) else "CHECKOUT"
+        before[f"Build a wheel from a checkout of dengine {VERSION}, for the machines' Python"] = [
+            f"make -C {checkout} wheel",
+            f"cp {checkout}/dist/{WHEEL} .",
+        ]
+    return Installation(
+        before,
+        files,
+        [
+            f"sudo python3 -m venv {SYSTEM_PREFIX}",
+            f"sudo {SYSTEM_PREFIX}/bin/pip install {package}",
+        ],
+    )

@@ -43,8 +43,10 @@ TLS = {
     ssl-default-bind-options ssl-min-ver TLSv1.2
 """,
         "    # 150 ms between": """\
-    # Every node certificate includes the name localhost.
+    # Every node certificate includes the name localhost. Without `sni`, HAProxy 3.3 and later
+    # would check it against the request's Host header.
     default-server ssl check-ssl verify required ca-file ca.crt verifyhost localhost
+    default-server sni str(localhost) check-sni localhost
 """,
     },
 }

@@ -40,7 +40,7 @@ def settings(
             cluster(plan, nodes, data, me, external=external),
             http(plan, me or nodes[0], external=external),
             persistence(plan),
-            *([etcd(nodes, me)] if me and me.etcd_port else []),
+            *([etcd(nodes, me or nodes[0])] if nodes[0].etcd_port else []),
             *([security(f"{certs}/{own}", certs)] if plan.secure else []),
         ]
     )

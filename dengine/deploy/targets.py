@@ -87,9 +87,9 @@ def systemd(plan: Plan) -> Target:
             data_dir
         )
         directory = [f"sudo install -d -m 700 -o dengine -g dengine {data_dir}"]
-    package = program.to_install(binary, is_local=plan.is_local)
+    install = program.installation(binary, is_local=plan.is_local)
     commands = [
-        *program.install_commands(package, is_local=plan.is_local),
+        *install.commands,
         "echo 'u dengine -' | sudo systemd-sysusers -",
         *directory,
         "sudo install -D -m 644 -t /etc/dengine n[1-5].toml",
@@ -114,20 +114,25 @@ def systemd(plan: Plan) -> Target:
         ),
     }
     if plan.is_local:
-        return Target(written, {"Install and start": commands}, certificate_hosts(plan.nodes()))
+        return Target(
+            written,
+            install.before | {"Install and start": commands},
+            certificate_hosts(plan.nodes()),
+        )
     return Target(
         written,
-        copy_step(plan, texts, UNIT, *program.files_to_copy(package))
+        install.before
+        | copy_step(plan, texts, UNIT, *install.files)
         | {"Install and start on each machine, in the directory with these files": commands},
         certificate_hosts(plan.nodes()),
     )
 
 
 def copy_step(plan: Plan, texts: Iterable[str], *more: str) -> dict[str, list[str]]:
-    """Return the step that copies each node's files to its machine."""
+    """Return the step that copies each node's files to its machine. `more` is quoted."""
     return {
         "Copy to the machines": [
-            shlex.join(["scp", name, *more, *certificates(plan, node), f"{node.host}:"])
+            " ".join(["scp", name, *more, *certificates(plan, node), shlex.quote(f"{node.host}:")])
             for name, node in zip(texts, plan.nodes(), strict=True)
         ]
     }
@@ -155,7 +160,10 @@ def node_configs(plan: Plan, data: str, certs: str) -> dict[str, str]:
 
 def compose(plan: Plan) -> Target:
     external = plan.nodes()
-    inside = [Node(node.id, f"n{node.id}", plan.raft_port, secure=plan.secure) for node in external]
+    inside = [
+        Node(node.id, f"n{node.id}", plan.raft_port, etcd_port=plan.etcd_port, secure=plan.secure)
+        for node in external
+    ]
     services, volumes = [certificate_service(plan)] * plan.secure, []
     for n, own in zip(external, inside, strict=True):
         named = {f"n{n.id}": DATA_DIR} | ({f"n{n.id}-tls": f"{TLS}:ro"} if plan.secure else {})
@@ -163,10 +171,11 @@ def compose(plan: Plan) -> Target:
             f'"{source}:{target}"'
             for source, target in ({f"./{SHARED}": f"/etc/dengine/{SHARED}:ro"} | named).items()
         )
+        etcd = f', "127.0.0.1:{n.etcd_port}:{own.etcd_port}"' if plan.etcd_port else ""
         services.append(
             f"  n{n.id}:\n    <<: *node\n    hostname: n{n.id}\n"
             f'    ports: ["127.0.0.1:{n.http_port}:{own.http_port}", '
-            f'"127.0.0.1:{n.health_port}:{own.health_port}"]\n'
+            f'"127.0.0.1:{n.health_port}:{own.health_port}"{etcd}]\n'
             f"    volumes: [{mounts}]"
         )
         volumes += [f"  {name}:" for name in named]
@@ -211,7 +220,7 @@ def kubernetes(plan: Plan) -> Target:
     """Generate the manifest. All pods share one certificate, valid for the largest cluster size."""
     pods = [f"{plan.name}-{i}.{plan.name}-nodes" for i in range(1, max(NODE_COUNTS) + 1)]
     nodes = [
-        Node(i, pod, plan.raft_port, plan.http_port, plan.health_port)
+        Node(i, pod, plan.raft_port, plan.http_port, plan.health_port, etcd_port=plan.etcd_port)
         for i, pod in enumerate(pods[: plan.count], 1)
     ]
     indented = re.sub("(?m)^(?=.)", "    ", settings(plan, nodes, DATA_DIR, certs=TLS))
@@ -229,6 +238,7 @@ def kubernetes(plan: Plan) -> Target:
         http=plan.http_port,
         health=plan.health_port,
         raft=plan.raft_port,
+        etcd=plan.etcd_port,
         privileged=plan.privileged,
         SCHEME="HTTPS" if plan.secure else "HTTP",
     )

@@ -74,6 +74,18 @@ def test_backup_and_restore_round_trip(directory: Path, tmp_path: Path) -> None:
         assert (store.revision, store["k1"]) == (501, b"v1")
 
 
+def test_restore_with_another_node_id(directory: Path, tmp_path: Path) -> None:
+    async def main() -> None:
+        own = {"cluster.node_id": 4, "cluster.initial_cluster": [{"id": 4, "address": "a:9081"}]}
+        async with dengine.Engine.open(tmp_path / "new", overrides=own) as engine:
+            await engine.put("k", await engine.get("k499"))
+            assert engine.leader == 4
+
+    assert run("backup", directory, tmp_path / "file").exit_code == 0
+    assert "node 4 of" in run("restore", tmp_path / "file", tmp_path / "new", "--node-id", 4).output
+    asyncio.run(main())
+
+
 @pytest.mark.long
 def test_open_store_can_be_snapshotted_but_not_backed_up_by_path(
     directory: Path, tmp_path: Path

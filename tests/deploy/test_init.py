@@ -15,6 +15,7 @@ import socket
 import subprocess
 import sys
 import threading
+import tomllib
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -531,3 +532,31 @@ def test_only_unusable_certificates_are_replaced(tmp_path: Path) -> None:
         for name, text in contents().items()
         if text != before.get(name) and not name.endswith(".toml")
     } == {"n2.crt", "n2.key", "n3.crt", "n3.key"}
+
+
+@pytest.mark.parametrize("is_local", [False, True])
+@pytest.mark.parametrize("source", ["", "checkout", "a.whl", "git+https://example.org/d@1f"])
+def test_service_is_never_installed_by_name(tmp_path, monkeypatch, source, is_local):
+    (tmp_path / "checkout").mkdir()
+    (tmp_path / "a.whl").touch()
+    origin = str(tmp_path / source) if source in ("checkout", "a.whl") else source
+    monkeypatch.setattr(program, "origin", lambda: origin)
+    monkeypatch.setattr(program, "INSTALLED", str(tmp_path / "missing"))
+    before, files, commands = program.installation(program.INSTALLED, is_local=is_local)
+    package = commands[-1].split()[-1]
+    if before:
+        assert (files, package) == ([program.WHEEL], f"./{program.WHEEL}")
+    else:
+        assert package == (f"./{source}" if files else origin)
+    assert bool(before) == (not source or (source == "checkout" and not is_local))
+
+
+def test_containers_publish_the_etcd_port(tmp_path):
+    done = cli("init", tmp_path, "--for", "kubernetes", "--for", "compose", "--etcd-port", "2379")
+    assert done.exit_code == 0, done.output
+    settings, service, *_ = yaml.safe_load_all((tmp_path / "kubernetes.yaml").read_text())
+    assert {"name": "etcd", "port": 2379, "targetPort": "etcd"} in service["spec"]["ports"]
+    for text in (settings["data"]["node.toml"], (tmp_path / "node.toml").read_text()):
+        assert tomllib.loads(text)["etcd"] == {"port": 2379}
+    services = yaml.safe_load((tmp_path / "compose.yaml").read_text())["services"]
+    assert "127.0.0.1:2380:2379" in services["n2"]["ports"]

@@ -129,7 +129,7 @@ def test_trace_spans_the_client_and_the_node(collector: Collector, tmp_path: Pat
         (
             "opentelemetry",
             "baggage",
-            r"tracing.enabled = true: no module named .*; pip install 'dengine\[tracing\]'",
+            r"tracing.enabled = true: no module named .*; run `pip install opentelemetry-sdk",
         ),
         ("unrelated", "pigeon", "an OTEL_.* unknown component: .*pigeon"),
     ],

@@ -25,7 +25,7 @@ from benchmarks.harness.program import in_turns
 from benchmarks.harness.sample import Sample
 from benchmarks.harness.workers import engines
 from benchmarks.report import tables
-from benchmarks.report.figures import FIGURES, LIMIT, Figure, Row, Run, Unit, amount
+from benchmarks.report.figures import FIGURES, LIMIT, PROCESSES, Figure, Row, Run, Unit, amount
 from benchmarks.rivals import etcd, nats, redis
 from tests.support.cluster import ROOT
 from tests.support.requirements import needs_program
@@ -245,7 +245,9 @@ def test_processes_measures_its_figures(tmp_path: Path, rows: str, measured: str
         timeout=120,
     )
     results = json.loads((tmp_path / "json").read_text())["measurements"]
-    assert set(results) == {f.measurement for f in FIGURES if measured in f.measurement}
+    assert set(results) == {
+        f.measurement for f in FIGURES if f.group == PROCESSES and measured in f.measurement
+    }
     assert all(value > 0 for systems in results.values() for (value,) in systems.values())
 
 
@@ -322,6 +324,33 @@ def test_the_summary_fits_on_one_screen() -> None:
     lines = tables.summary(complete_run())
     assert len(lines) <= 24
     assert max(map(len, lines)) <= 100
+    assert "Nginx" in lines[0]
+    assert not re.search("goal|missed", "".join(lines))
+
+
+def test_a_ratio_whose_interval_includes_1_is_a_tie() -> None:
+    figure = Figure("", "", "", "/s", "peer")
+    rows = (Row(figure, ours, [4] * 3) for ours in ([5, 6, 7], [3, 6, 7], [1, 2, 3]))
+    assert [row.verdict for row in rows] == ["", "tie", "worse"]
+
+
+@needs_program("nginx")
+@needs_program("redis-server")
+@pytest.mark.parametrize(
+    ("name", "prefix"),
+    [("proxied", "Nginx,"), ("remote", "Client:"), ("local", ("connect:", "open:"))],
+)
+def test_the_programs_of_make_bench_measure_their_figures(tmp_path: Path, name, prefix) -> None:
+    arguments = *select("quick", [name])[name], "--json", tmp_path / "json"
+    subprocess.run(
+        [sys.executable, "-m", f"benchmarks.{name}", *arguments], cwd=ROOT, check=True, timeout=120
+    )
+    results = json.loads((tmp_path / "json").read_text())["measurements"]
+    assert (
+        set(results)
+        >= {f.measurement for f in FIGURES if f.measurement.startswith(prefix)}
+        != set()
+    )
 
 
 def test_a_missing_peer_is_not_listed() -> None:

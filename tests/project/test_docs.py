@@ -42,6 +42,7 @@ RUNNABLE = [
             "python",
             "quickstart",
             "ranges",
+            "speed",
             "transactions",
             "tutorial",
             "watches",

@@ -98,6 +98,17 @@ def accepts(store: dengine.Store) -> bool:
             },
             3 * LIMIT,
         ),
+        (
+            "0::/a/b",
+            V2,
+            "/",
+            {
+                "a/b/memory.max": LIMIT,
+                "a/memory.max": 3 * LIMIT,
+                "a/memory.stat": f"anon 0\nshmem {5 * LIMIT // 2}",  # a tmpfs is not reclaimable
+            },
+            3 * LIMIT,
+        ),
         ("0::/../other", V2, "/", {"memory.max": LIMIT}, 0),
         ("0::/", V2, "/", {"memory.max": "nonsense"}, 0),
         ("4:memory:/a\n0::/", V1, "/", {"a/memory.limit_in_bytes": LIMIT}, LIMIT),

@@ -101,6 +101,8 @@ cdef class MemoryLimit:
                 limit = min(limit, number_after(text, b"\nhierarchical_memory_limit ", UNLIMITED))
                 used = max(own, number_after(text, b"\ntotal_rss ", 0),
                            number_after(text, b"\nanon ", 0))
+                used += max(number_after(text, b"\ntotal_shmem ", 0),   # such as files on a tmpfs
+                            number_after(text, b"\nshmem ", 0))
             if 0 < limit < UNLIMITED and limit - used < least:
                 least = limit - used
                 self.limit, self.others = limit, used - own

@@ -16,16 +16,16 @@ from dengine._core.store.scan cimport KEYS, PAIRS, VALUES, Scan, scan_of
 from msgspec import Raw
 
 from dengine._core.calls.leases import predecessor
-from dengine._model import types
+from dengine._model.types import PAGE_BYTES, PAGE_ITEMS
 
 cdef enum:
-    MAX_ITEMS = 10000           # the same as types.MAX_PAGE_ITEMS
+    MAX_ITEMS = 10000           # the same as MAX_PAGE_ITEMS in _model/types.py
     ARRAY_OF_TWO = 0x92         # three tags of MessagePack
     BIN32 = 0xC6
     ARRAY32 = 0xDD
     HEAD = 5                    # bytes of a tag and a length
 
-cdef size_t PAGE_BYTES = types.PAGE_BYTES
+cdef size_t MAX_BYTES = PAGE_BYTES
 
 
 def state(Driver driver, dict pins):
@@ -57,7 +57,7 @@ def lock_position(Driver driver, dict pins, prefix, key, token):
 def scan(Driver driver, dict pins, list of not None):
     prefix, start, end, limit, reverse = of
     items, bound, _ = page(driver.core.kv.pin(), [prefix, start, end, None, reverse], PAIRS,
-                           types.PAGE_ITEMS if limit is None else limit, PAGE_BYTES)
+                           PAGE_ITEMS if limit is None else limit, PAGE_BYTES)
     return items, driver.core.kv.revision, bound
 
 
@@ -74,7 +74,7 @@ cpdef tuple page(Pin pin, list of, uint8_t part, size_t limit, size_t max_bytes)
     """Return the items of a page, the bound that resumes the range, and whether it has ended."""
     prefix, start, end, total, reverse = of
     cdef Scan rest = scan_of(pin.root, prefix, start, end, total, reverse, part)
-    limit, max_bytes = min(limit, <size_t>MAX_ITEMS), min(max_bytes, PAGE_BYTES)
+    limit, max_bytes = min(limit, <size_t>MAX_ITEMS), min(max_bytes, MAX_BYTES)
     items = rest.take(limit, max_bytes) if part > PAIRS else encode_items(rest, limit, max_bytes)
     return items, rest.bound(), rest.ended
 

@@ -406,8 +406,8 @@ cdef inline bint is_valid(const RequestHead *head, size_t available) noexcept:
 cdef uint64_t lifetime_us(Core core, uint64_t lease) noexcept:
     """Return a time for which the lease is certain to last."""
     cdef Clock clock = core.state.clock
-    cdef uint64_t now_us = clock.now_ms * 1000 + TICK_US        # it may be one tick behind
+    cdef uint64_t at_us = clock.now_ms * 1000 + TICK_US         # it may be one tick behind
     cdef uint64_t deadline_us = deadline_of(core.state.leases.find(lease)) * 1000
     if clock.since_us:                                          # or more, after a pause
-        now_us = max(now_us, clock.since_ms * 1000 + core.io.now_us(core.io.ctx) - clock.since_us)
-    return deadline_us - min(deadline_us, now_us)
+        at_us = max(at_us, clock.since_ms * 1000 + core.io.now_us(core.io.ctx) - clock.since_us)
+    return deadline_us - min(deadline_us, at_us)

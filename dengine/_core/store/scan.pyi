@@ -24,8 +24,8 @@ class Scan(Iterator[T], Generic[T]):
     def __next__(self) -> T: ...
     def take(self, limit: int, max_bytes: int = ...) -> list[T]:
         """Return up to `limit` items, stopping after the one that reaches `max_bytes`."""
-    def count(self) -> int:
-        """Count all items, returned or not. Releases the GIL for a large range."""
+    def count(self, whole: bool = False) -> int:
+        """Count the remaining items, or with `whole` all. Releases the GIL for a large range."""
     @property
     def ended(self) -> bool:
         """Whether the scan has reached the end of its range or its limit."""

@@ -108,14 +108,14 @@ cdef class Scan:
             found.append(self.convert(item))
         return found
 
-    def count(self) -> int:
-        """Count all items, returned or not. Releases the GIL for a large range."""
+    def count(self, bint whole=False) -> int:
+        """Count the remaining items, or with `whole` all. Releases the GIL for a large range."""
         cdef Cursor at = self.at
         cdef const Item *item = self.next_item
         cdef const Item *stop = self.stop
         cdef Node *root = self.root
         cdef bint reverse = self.reverse
-        cdef size_t n, remaining = self.remaining, taken = self.taken
+        cdef size_t n, remaining = self.remaining, taken = self.taken * whole
         n = count_items(&at, &item, stop, reverse, min(remaining, <size_t>COUNT_UNDER_GIL))
         if item != stop and n < remaining:
             tree_hold(root)                     # another thread may close this scan
