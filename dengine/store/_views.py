@@ -38,7 +38,9 @@ class PinnedRange:
     def count(self, scan: Scan[Any]) -> int:
         """Return the number of keys. A local scan of the range saves searching for its ends."""
         is_bounded = any(self._range[:3])
-        return scan.count(True) if is_bounded and type(scan) is Scan else self._range.count(self._pin)
+        return (
+            scan.count(True) if is_bounded and type(scan) is Scan else self._range.count(self._pin)
+        )
 
     def get(self, key: object) -> bytes | None:
         """Return the key's value if it is in the range. Raise TypeError for an invalid key."""
