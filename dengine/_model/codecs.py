@@ -113,6 +113,8 @@ def new_codec(name: str, kind: Any, for_display: bool) -> Codec:
     decode = records.decoder_of(module, records.decodable(kind)).decode
     if name == "json" and records.is_model(kind):
         encode, decode = model_codec(kind, encode)
+    if for_display and models and hook is not display:
+        encode = keeping_unset(module, encode, decode)
     check = loss_check(kind, is_json=name == "json")
     has_factories = any(map(records.has_default_factory, types))
 
@@ -129,6 +131,25 @@ def new_codec(name: str, kind: Any, for_display: bool) -> Codec:
         return data
 
     return Codec(dumps, decode)
+
+
+def keeping_unset(
+    module: Any, encode: Callable[[Any], bytes], decode: Callable[[bytes], Any]
+) -> Callable[[Any], bytes]:
+    """Leave out the unset fields of models if nothing else changes, for `exclude_unset`."""
+    from dengine._model.records import are_same, encode_model
+
+    encode_set = module.Encoder(enc_hook=partial(encode_model, exclude_unset=True)).encode
+
+    def dumps(value: Any) -> bytes:
+        whole = encode(value)
+        with ignoring(ValueError):
+            read, expected = decode(sparse := encode_set(value)), decode(whole)
+            if are_same(read, expected) and encode(read) == encode(expected):
+                return bytes(sparse)
+        return whole
+
+    return dumps
 
 
 def model_codec(kind: Any, encode: Callable[[Any], bytes]) -> Codec:

@@ -3,6 +3,7 @@
 - In JSON, undeclared bytes become base64 text, and text is read as base64 if bytes are declared.
 - A field is omitted or masked: a private one of attrs, or a private, excluded or secret one of
   pydantic, which also turns NaN and infinity into None.
+- A field with an alias is not found under its name, or another field's value is.
 - A member of a union of models is read as another member that has the same fields.
 
 Comparing two values in Python is slow, so the type and the encoded data decide when it is needed.
@@ -156,16 +157,43 @@ def omitted_fields(kind: Any) -> frozenset[str]:
         return frozenset(private if hasattr(kind, "__attrs_attrs__") else ())
     decorators = kind.__pydantic_decorators__
     serialized = {n for each in decorators.field_serializers.values() for n in each.info.fields}
-    return frozenset(kind.__private_attributes__) | {
-        name
-        for name, field in kind.model_fields.items()
-        if field.exclude
-        or getattr(field, "exclude_if", None)
-        or decorators.model_serializers
-        or {name, "*"} & serialized
-        or any(type(each).__name__.endswith("Serializer") for each in field.metadata)
-        or any(map(is_secret, types_in(field.annotation, in_records=False)))
-    }
+    return (
+        frozenset(kind.__private_attributes__)
+        | misread_fields(kind)
+        | {
+            name
+            for name, field in kind.model_fields.items()
+            if field.exclude
+            or getattr(field, "exclude_if", None)
+            or decorators.model_serializers
+            or {name, "*"} & serialized
+            or any(type(each).__name__.endswith("Serializer") for each in field.metadata)
+            or any(map(is_secret, types_in(field.annotation, in_records=False)))
+        }
+    )
+
+
+def misread_fields(kind: Any) -> set[str]:
+    """Return the fields of a model that may not be read back from the names that we store."""
+    fields, types, decorators = kind.model_fields, types_in(kind), kind.__pydantic_decorators__
+    validators = *decorators.model_validators.values(), *decorators.field_validators.values()
+    annotations = *types, *(each for field in fields.values() for each in field.metadata)
+    # Below these, pydantic knows only the aliases. Later versions have fixed that for validators.
+    if (
+        kind.__pydantic_custom_init__
+        or any(each.info.mode == "wrap" for each in validators)
+        or any(type(each).__name__ == "WrapValidator" for each in annotations)
+    ) and any(
+        aliases_of(f) for each in filter(is_model, types) for f in each.model_fields.values()
+    ):
+        return {*fields}
+    return {name for name, field in fields.items() if aliases_of(field) & fields.keys() - {name}}
+
+
+def aliases_of(field: Any) -> set[Any]:
+    """Return the keys, other than its name, under which pydantic looks for a field."""
+    choices = getattr(field.validation_alias, "choices", [field.validation_alias])
+    return {getattr(each, "path", [each])[0] for each in choices} - {None}
 
 
 @lru_cache(CLASSES)

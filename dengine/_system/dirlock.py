@@ -132,25 +132,36 @@ def lock_after_readers(fd: int, path: str) -> None:
 
 @contextlib.contextmanager
 def shared_lock(files: Files) -> Iterator[None]:
-    """Keep writers out of a directory without changing it. Raise LockedError or OSError."""
+    """Keep writers out of a directory without changing it. Raise LockedError or OSError.
+
+    Only the directory stays locked. A waiting writer can thus take the lock file, and keep further
+    readers from overtaking it.
+    """
     with contextlib.ExitStack() as held:
-        fds = [files.fd]
+        fd = None
         with contextlib.suppress(FileNotFoundError):  # a copy may lack it
-            fds.insert(0, held.enter_context(files.opened("lock", os.O_RDONLY | os.O_NONBLOCK)))
-        for fd in fds:
-            try:
-                fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
-            except BlockingIOError:
-                raise LockedError(
-                    f"{printable(files.path)} is open for writing, and readonly=True needs a "
-                    "closed store; close it first, or use dengine.connect in every process"
-                ) from None
-            except OSError as error:
-                if error.errno not in (*UNSUPPORTED, errno.EBADF):  # else no writer can lock it
-                    raise
-            else:
-                held.callback(fcntl.flock, fd, fcntl.LOCK_UN)  # a fork may have a copy by then
+            fd = held.enter_context(files.opened("lock", os.O_RDONLY | os.O_NONBLOCK))
+        has_file = fd is not None and share(fd, files.path, held)
+        if share(files.fd, files.path, held) and fd is not None and has_file:
+            fcntl.flock(fd, fcntl.LOCK_UN)
         yield
+
+
+def share(fd: int, path: str, held: contextlib.ExitStack) -> bool:
+    """Take a shared lock. Return False if the file system cannot lock this file for anyone."""
+    try:
+        fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        raise LockedError(
+            f"{printable(path)} is open for writing, and readonly=True needs a closed store; "
+            "close it first, or use dengine.connect in every process"
+        ) from None
+    except OSError as error:
+        if error.errno not in (*UNSUPPORTED, errno.EBADF):
+            raise
+        return False
+    held.callback(fcntl.flock, fd, fcntl.LOCK_UN)  # a fork may have a copy by then
+    return True
 
 
 def own_lock_error(path: str) -> LockedError | None:

@@ -35,9 +35,13 @@ class ReadOnlyStore(Store):
         driver = load(path, lock_timeout)
         for note in driver.core.warnings:
             log.warning("%s", note)
+        return cls._of(driver, os.path.abspath(path))
+
+    @classmethod
+    def _of(cls, driver: Driver, path: str) -> Self:
         self = LocalStore.__new__(cls)
         self._take_loaded(driver)
-        self._path, self._renewer = os.path.abspath(path), Renewer()
+        self._path, self._renewer = path, Renewer()
         return self
 
     def __init__(self, path: str, lock_timeout: float) -> None:
@@ -46,6 +50,13 @@ class ReadOnlyStore(Store):
     def __reduce__(self) -> tuple[Any, ...]:
         self.check()
         return ReadOnlyStore, (self._path, 0)
+
+    def __deepcopy__(self, _: object = None) -> Self:
+        """Return another handle on the same data, which can be closed independently."""
+        self.check()
+        return self._of(self._driver, self._path)
+
+    __copy__ = __deepcopy__
 
     def __repr__(self) -> str:
         return f"<dengine.Store {self._path!r}: read-only>"

@@ -251,6 +251,7 @@ class AsyncTyped(AsyncTypedBase[T]):
         except Exception as error:
             pass_interrupt(error)
             await self._write(pairs)
+            error.add_note("The pairs that came before this error may have been written.")
             raise
         await self._write(pairs)
 
@@ -259,7 +260,7 @@ class AsyncTyped(AsyncTypedBase[T]):
         if len(pairs) == 1:
             await self._store.put(*pairs[0])
         elif pairs:
-            with suppress(RequestError):
+            with suppress(RequestError, UnicodeError):
                 async with self._store.batch() as batch:
                     for key, value in pairs:
                         batch[key] = value

@@ -246,6 +246,7 @@ class Typed(TypedBase[T]):
         except Exception as error:
             pass_interrupt(error)
             self._write(pairs)
+            error.add_note("The pairs that came before this error may have been written.")
             raise
         self._write(pairs)
 
@@ -254,7 +255,7 @@ class Typed(TypedBase[T]):
         if len(pairs) == 1:
             self._store.put(*pairs[0])
         elif pairs:
-            with suppress(RequestError):
+            with suppress(RequestError, UnicodeError):
                 with self._store.batch() as batch:
                     for key, value in pairs:
                         batch[key] = value

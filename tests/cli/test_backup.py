@@ -80,6 +80,8 @@ def test_restore_with_another_node_id(directory: Path, tmp_path: Path) -> None:
         async with dengine.Engine.open(tmp_path / "new", overrides=own) as engine:
             await engine.put("k", await engine.get("k499"))
             assert engine.leader == 4
+            with pytest.raises(dengine.errors.RequestError, match="already the address of node 4"):
+                await engine.change_members("add", 1, "a:9081")
 
     assert run("backup", directory, tmp_path / "file").exit_code == 0
     assert "node 4 of" in run("restore", tmp_path / "file", tmp_path / "new", "--node-id", 4).output

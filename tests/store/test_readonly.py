@@ -1,5 +1,6 @@
 """dengine.open(directory, readonly=True), and the commands that use it."""
 
+import copy
 import fcntl
 import os
 import pickle
@@ -17,7 +18,7 @@ from dengine._node.downtime import read_offsets, write_offsets
 from dengine._system.dirlock import shared_lock
 from dengine._system.files import Files
 from tests.shared.ledger import Ledger
-from tests.support.cluster import Cluster
+from tests.support.cluster import Cluster, eventually
 from tests.support.processes import in_fork
 from tests.torture import corrupt
 from tests.torture.directories import HOW
@@ -113,7 +114,7 @@ def test_data_survives_a_fork_and_later_writes(path):
         with dengine.open(path, lock_timeout=0) as writer:
             writer["new"] = "v"
         in_fork(in_child)
-        in_child()
+        assert copy.copy(store) == copy.deepcopy(store) == store == DATA
         assert pickle.loads(pickle.dumps(store)) == {**DATA, "new": "v"}
 
 
@@ -144,19 +145,22 @@ def test_writer_waits_for_a_load(path, shared):
         with dengine.open(path, shared=shared, lock_timeout=0) as store:
             return store.put("k", "v")
 
+    def is_refused():
+        return data_or_error(path, readonly=True) is errors.LockedError
+
     with ThreadPoolExecutor(1) as pool:
         with Files(str(path)) as files, shared_lock(files):
             dengine.open(path, readonly=True).close()
             writing = pool.submit(write)
-            with pytest.raises(TimeoutError):
-                writing.result(0.5 if shared else 0.1)
+            eventually("later readers do not overtake it", is_refused, 60)
+            assert not writing.done()
         assert writing.result(60) == 3
 
 
 def test_load_holds_the_lock(path, monkeypatch):
     def is_locked(_):
-        with (path / "lock").open() as lock, pytest.raises(BlockingIOError):
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        with Files(str(path)) as files, pytest.raises(BlockingIOError):
+            fcntl.flock(files.fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         checked.set()
         return True
 

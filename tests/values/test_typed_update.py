@@ -28,7 +28,7 @@ def test_generator_reads_its_earlier_writes(store):
     assert view["sum"] == 10
 
 
-@pytest.mark.parametrize("bad", [("b", "text"), ("b" * 5000, 2), (2, 2), ("b",)])
+@pytest.mark.parametrize("bad", [("b", "text"), ("b" * 5000, 2), (2, 2), ("\ud800", 2), ("b",)])
 def test_pairs_before_a_bad_one_are_written(store, bad):
     view = store.typed("n/", int)
     with pytest.raises((errors.RequestError, TypeError, ValueError)):

@@ -77,7 +77,10 @@ cdef int add(Driver driver, Members *m, uint64_t node, bytes address, bint promo
         raise RequestError("the address must be 1 to 255 bytes long; use host:port")
     for i in range(m.count):
         members += m.flags[i] != 0
-        if m.flags[i] and m.address[i][:m.address_size[i]] == address:
+        known = m.address[i][:m.address_size[i]]
+        if m.id[i] == driver.core.meta.state.node:      # a restored log has only a default
+            known = driver.membership.address or known
+        if m.flags[i] and known == address:
             raise RequestError(f"{address.decode(errors='replace')} is already the address of "
                                f"node {m.id[i]}")
     if members >= MEMBERS:
