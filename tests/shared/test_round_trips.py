@@ -105,3 +105,15 @@ def test_get_many_and_bad_calls(store, path):
         for name, *args in (["get_many", [1]], ["first_page", 1], ["unpin"], ["scan", None], [5]):
             assert wire.ask(call(name, *args)).error is not None
         assert wire.ask(call("state")).error is None
+
+
+def test_rebuilt_pin_outlives_a_newer_one(store, path):
+    revision = store.put("k/0000", "old")
+    store["k/2499"] = "newer"
+    with Wire(path) as wire:
+        wire.ask(call("pin", 1))
+        before = wire.ask(call("pinned_entry", 2, revision, b"k/0000")).body
+        wire.ask(call("unpin", 1))
+        store["k/0000"] = "new"
+        assert wire.ask(call("pinned_entry", 2, revision, b"k/0000")).body == before
+        assert msgpack.decode(before)[1] == b"old"

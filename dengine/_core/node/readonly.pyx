@@ -20,6 +20,13 @@ cdef extern from "<fcntl.h>" nogil:
     int O_ACCMODE, O_CREAT, O_RDONLY
 
 
+cdef class ReadOnlyIo:
+    cdef Io io
+
+
+cdef dict IOS = {}              # by descriptor; never freed, like those of `kernel_at`
+
+
 cdef int open_to_read(void *ctx, const char *path, int flags, int mode) noexcept nogil:
     return -EROFS if flags & O_CREAT else kernel().open(ctx, path, flags & ~O_ACCMODE | O_RDONLY, 0)
 
@@ -47,13 +54,15 @@ def load(files, list segments, list snapshots, setup) -> Driver:
     cdef Core core = driver.core
     cdef bytes directory = fsencode(files.path)
     cdef RecoveredLog found
-    cdef Io io = kernel_at(files)[0]
+    cdef ReadOnlyIo kept = IOS.setdefault(files.fd, ReadOnlyIo())
+    cdef Io *io = &kept.io
+    io[0] = kernel_at(files)[0]
     io.open, io.pwritev, io.unshare = open_to_read, no_write, no_unshare
     io.fdatasync, io.sync_dir = no_sync, no_sync_dir
-    core.io, core.meta, core.log, core.warnings = &io, Meta(), Log(), []
+    core.io, core.meta, core.log, core.warnings = io, Meta(), Log(), []
     core.meta.read_only = True
     try:
-        open_meta(core.meta, &io, directory, True, [], setup)
+        open_meta(core.meta, io, directory, True, [], setup)
         found = read_log(driver, directory, segments, snapshots, setup, core.warnings)
         identify(driver, found, directory, setup)
         core.warnings += found.warnings

@@ -321,7 +321,8 @@ cdef class Pin:
 
     def __dealloc__(self):
         if self.root != NULL and self.root == self.kv.root and refs_of(&self.root.refs) == 2:
-            self.kv.pinned = self.pinned        # only the store has these items, as before the pin
+            # Only the store has these items now, as before the pin.
+            self.kv.pinned = max(self.pinned, self.kv.forked)
         tree_drop(self.root)
 
     def __len__(self) -> int:
