@@ -196,9 +196,8 @@ class WholeRange:
 
     def get(self, key: Any) -> bytes | None:
         """Return the key's value, or the key itself if the range has only keys."""
-        key = as_bytes(key)
-        pairs = (row if isinstance(row, tuple) else (row, row) for row in self._rows)
-        return next((value for name, value in pairs if name == key), None)
+        pairs = [row if isinstance(row, tuple) else (row, row) for row in self._rows]
+        return dict(pairs).get(as_bytes(key))
 
 
 class LazyReader:

@@ -53,7 +53,6 @@ def attached(directory: str, instead_of: str = "") -> Iterator[Any]:
 
 def load_if_closed(directory: str) -> Any:
     """Return the store in read-only mode, or None if a process has it open for writing."""
-    check_directory(directory, "endpoint")
     from dengine.store import open_store
 
     with suppress(errors.LockedError):
@@ -71,6 +70,7 @@ def with_directory(command: Callable[..., Any]) -> Any:
     def run(directory: str | None, **arguments: Any) -> Any:
         if directory is None:
             return command(**arguments)
+        check_directory(directory, "endpoint")
         if command.__name__ in ("get", "list") and (store := load_if_closed(directory)) is not None:
             return command(**{**arguments, "endpoint": store})
         with attached(directory, "endpoint") as store:

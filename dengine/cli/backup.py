@@ -182,6 +182,7 @@ def publish(new: str, file: str) -> None:
 
 def save_if_closed(directory: str, scratch: str) -> str | None:
     """Write a snapshot of a closed store into `scratch` and return its path. Else return None."""
+    require_data_directory(directory)
     if (store := load_if_closed(directory)) is None or not readonly.is_formed(store._driver):
         return None
     readonly.save(store._driver, os.fsencode(scratch))

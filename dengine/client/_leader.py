@@ -61,9 +61,9 @@ class LeaderSearch:
             if not endpoint.addresses:
                 self.resolve(endpoint)
         addresses = [address for endpoint in self.endpoints for address in endpoint.addresses]
-        current = next((address for address in addresses if not address.failed), None)
+        current = [address for address in addresses if not address.failed][:1]
         for address in addresses:
-            if address is not current:
+            if address not in current:
                 with suppress(TransportError):
                     probe = start_probe(address)  # another thread may replace the list meanwhile
                     self.probes.append((address, probe))

@@ -256,7 +256,7 @@ def test_revision_that_a_restarted_node_no_longer_has(store, path):
     def read(t):
         runs.append(t["000"])
         if len(runs) == 1:
-            store["000"] = "changed"
+            store.update({"000": "changed", "001": "v"})  # an unchanged key would need no pin
             store.snapshot()
             kill(node_pid(path))
         return t["001"]

@@ -109,7 +109,7 @@ def test_plain_helper_needs_no_imports_either(path, monkeypatch):
     "code",
     [
         "dengine.connect(sys.argv[1]).close()",
-        "from dengine.cli import root; root(['get', 'k', '--dir', sys.argv[1]])",
+        "from dengine.cli import root; root(['delete', 'k', '--dir', sys.argv[1]])",
     ],
 )
 @pytest.mark.long
