@@ -19,12 +19,13 @@ from typing import Any
 
 BATCH, VALUE = 500, os.urandom(256)
 LOAD, SCAN = "load in batches of 500", "scan of all keys"
+MAX_SHUFFLED = 1_000_000  # more keys are loaded in order, or SQLite would take many minutes
 Calls = dict[str, Callable[..., object]]
 
 
 def chooser(keys: list[bytes]) -> tuple[Callable[[], bytes], Callable[[], list[bytes]]]:
     """Return functions for one key and for 20. They cost far less than the fastest call."""
-    drawn = [bytes(bytearray(key)) for key in random.choices(keys, k=2 * len(keys))]  # adjacent
+    drawn = [bytes(bytearray(key)) for key in random.choices(keys, k=min(2 * len(keys), 10**6))]
     groups = [drawn[i : i + 20] for i in range(0, len(drawn) - 19, 20)]
     return cycle(drawn).__next__, cycle(groups).__next__
 
@@ -196,9 +197,10 @@ SYSTEMS: dict[str, Callable[[str, list[bytes]], Calls]] = {
 def work(system: str, where: str, size: int, rounds: int, seconds: float) -> None:
     """Print the names of the calls, then the seconds per call for each name that is read."""
     keys = [b"user/%011d" % i for i in range(size)]
-    random.Random(1).shuffle(keys)
+    if size <= MAX_SHUFFLED:
+        random.Random(1).shuffle(keys)
     calls = SYSTEMS[system](where, keys)
-    shares = (keys[i::rounds] for i in range(rounds))
+    shares = (keys[i * size // rounds : (i + 1) * size // rounds] for i in range(rounds))
     calls.get(LOAD, len)(keys[:1])  # connects, and imports what it needs
     print(*calls, sep=",", flush=True)
     for name in map(str.strip, sys.stdin):

@@ -76,8 +76,11 @@ def test_backup_and_restore_round_trip(directory: Path, tmp_path: Path) -> None:
 
 def test_restore_with_another_node_id(directory: Path, tmp_path: Path) -> None:
     async def main() -> None:
-        own = {"cluster.node_id": 4, "cluster.initial_cluster": [{"id": 4, "address": "a:9081"}]}
-        async with dengine.Engine.open(tmp_path / "new", overrides=own) as engine:
+        (tmp_path / "n4.toml").write_text(
+            f'[cluster]\nnode_id = 4\ndb_root_dir = "{tmp_path}/new"\n'
+            'initial_cluster = [{id = 4, address = "a:9081"}]\n'
+        )
+        async with dengine.Engine.open(tmp_path / "n4.toml") as engine:
             await engine.put("k", await engine.get("k499"))
             assert engine.leader == 4
             with pytest.raises(dengine.errors.RequestError, match="already the address of node 4"):

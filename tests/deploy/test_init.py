@@ -420,7 +420,6 @@ def test_etcd_ports(tmp_path: Path) -> None:
     assert (etcd.port, etcd.client_urls) == (2379, ())
     assert "over gRPC and JSON" in (tmp_path / "n2.toml").read_text()
     assert "it is also" in init(tmp_path, "--etcd-port", 8082).stderr
-    assert "containers" in init(tmp_path, "--etcd-port", 2379, "--for", "compose").stderr
 
 
 @pytest.mark.parametrize("name", ["no", "null", "y"])

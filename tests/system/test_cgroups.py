@@ -133,6 +133,7 @@ def accepts(store: dengine.Store) -> bool:
         "parent",
         "child",
         "crowded parent",
+        "parent with a tmpfs",
         "outside",
         "garbage",
         "v1",
