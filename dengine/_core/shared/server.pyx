@@ -87,7 +87,7 @@ cdef class Connection:
     cdef bint scheduled                 # `process` is running or about to
     cdef int fd
     cdef bint in_helper                 # so the event loop has little else to do, and may poll
-    cdef bint is_busy                   # its last request closely followed its last one
+    cdef bint is_busy                   # its requests follow each other closely
     cdef bint polls                     # `poll` is running or about to
     cdef uint64_t served_us
     cdef Polling polling
