@@ -188,7 +188,7 @@ cross: $(BUILT) .venv/cross ## compile and link the core for macOS and musl: SHO
 	$(RUN) -m tools.cross $(if $(SHORT),--short)
 
 ##@ Benchmarks
-bench: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## latency behind Nginx, and everyday calls, five minutes: ONLY=
+bench: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## latency behind Nginx, and everyday calls, three minutes: ONLY=
 	$(RUN) -m benchmarks all $(if $(ONLY),--only $(ONLY))
 
 bench-quick: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## one short round of each benchmark, about a minute

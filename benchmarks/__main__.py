@@ -1,7 +1,7 @@
 """Runs the benchmarks against the installed peers and prints a summary.
 
     python -m benchmarks quick      one short round of each, about a minute (make bench-quick)
-    python -m benchmarks all        the main job and everyday calls, five minutes (make bench)
+    python -m benchmarks all        the main job and everyday calls, three minutes (make bench)
     python -m benchmarks peers      all, with more and longer rounds (make bench-peers)
 
 The results are saved as build/bench/MODE.json, or MODE-NAMES.json with --only. The exit status is 1
@@ -37,9 +37,9 @@ PROGRAMS = {
     "store": ("--rounds 1 --seconds 0.03 --keys 300 --new-keys 10000", "--rounds 3 --seconds 0.2"),
     "tls": ("--rounds 1 --seconds 0.1 --keys 1000", "--rounds 3 --seconds 0.5"),
     "processes": ("--rounds 1 --seconds 0.03 --keys 300 --store-mb 5", "--rounds 3 --seconds 0.25"),
-    "remote": ("--rounds 1 --seconds 0.02 --keys 2000", "--rounds 3 --seconds 0.15 --keys 100000"),
-    "local": ("--rounds 1 --seconds 0.01 --keys 2000", "--rounds 3 --seconds 0.08 --keys 200000"),
-    "proxied": ("--rounds 1 --seconds 0.1 --keys 300", "--rounds 3 --seconds 0.7 --keys 3000"),
+    "remote": ("--rounds 1 --seconds 0.02 --keys 2000", "--rounds 5 --seconds 0.2 --keys 100000"),
+    "local": ("--rounds 1 --seconds 0.01 --keys 2000", "--rounds 5 --seconds 0.1 --keys 200000"),
+    "proxied": ("--rounds 1 --seconds 0.1 --keys 300", "--rounds 5 --seconds 0.7 --keys 3000"),
     "replicated": ("--rounds 1 --seconds 0.2 --keys 1000", "--rounds 3 --seconds 1"),
 }
 MAIN = ("calls", "remote", "local", "proxied")  # what "all" runs unless --only is given

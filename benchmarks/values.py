@@ -79,7 +79,7 @@ def measure(directory: str) -> dict[str, float]:
 
 
 def update_ratio() -> float:
-    """Return the time of a typed `update` with fsync, as a multiple of doing it by hand."""
+    """Return the time of a typed `update` with fsync, as a multiple of encoding without checks."""
     lines = {str(n): Line(f"article-{n}", n, n + 0.99) for n in range(10_000)}
     with tempfile.TemporaryDirectory() as directory, dengine.connect(directory) as db:
         typed = partial(db.typed("lines/", Line).update, lines)
@@ -108,7 +108,7 @@ def main() -> None:
         print(line)
     ratio = median(each[0]["pydantic put"] / each[0]["pydantic by hand"] for each in rounds)
     print(f"a pydantic put takes {ratio:.2f} times the CPU time of doing it by hand")
-    print(f"a typed update of 10,000 records takes {update_ratio():.2f} times as long as by hand")
+    print(f"a typed update of 10,000 records takes {update_ratio():.2f} times as long as unchecked")
 
 
 if __name__ == "__main__":
