@@ -196,8 +196,8 @@ class WholeRange:
 
     def get(self, key: Any) -> bytes | None:
         """Return the key's value, or the key itself if the range has only keys."""
-        pairs = [row if isinstance(row, tuple) else (row, row) for row in self._rows]
-        return dict(pairs).get(as_bytes(key))
+        pairs: list[Any] = [row if isinstance(row, tuple) else (row, row) for row in self._rows]
+        return dict[bytes, bytes](pairs).get(as_bytes(key))
 
 
 class LazyReader:
