@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import socket
+import struct
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -20,6 +21,7 @@ from tests.etcd.harness import WITHIN_S, Stream, b64, call
 from tests.etcd.test_grpc import watch
 from tests.security.harness import create_token, token_request
 from tests.support.cluster import ROOT, eventually, request
+from tests.torture.disks import Mode, library
 
 pytestmark = [pytest.mark.long, needs_grpc]
 MIB = 1 << 20
@@ -353,3 +355,30 @@ def test_clients_with_tokens_can_retry_at_a_node_without_a_leader(tmp_path: Path
             ]
             errors = [each.error() for each in calls]
         assert errors == [unreachable, unreachable, (14, "etcdserver: no leader")]
+
+
+def test_renewal_does_not_wait_for_an_earlier_one_of_its_stream(tmp_path, monkeypatch):
+    """With slow disks, a lease would otherwise expire in the queue."""
+    switch = tmp_path / "mode"
+    switch.write_bytes(struct.pack("i", Mode.FINE))
+    monkeypatch.setenv("LD_PRELOAD", f"{os.environ.get('LD_PRELOAD', '')} {library(tmp_path)}")
+    monkeypatch.setenv("TORTURE_DISK", str(switch))
+    with (
+        Gateways(tmp_path, 1, "DiskFirst", {"http.request_timeout_ms": 13_000}) as cluster,
+        Channel(cluster.ports[1]) as channel,
+        switch.open("r+b", buffering=0) as mode,
+    ):
+        leases = [channel("LeaseGrant", TTL=600).ID for _ in range(2)]
+        stream = channel.open("LeaseKeepAlive")
+        os.pwrite(mode.fileno(), struct.pack("i", Mode.ALL_HANG), 0)
+        try:
+            for count, lease in enumerate(leases, 1):
+                stream.send(ID=lease)
+                eventually(
+                    "it has started",
+                    lambda n=count: cluster.metrics(1)["reads_waiting"] == n,
+                    WITHIN_S,
+                )
+        finally:
+            os.pwrite(mode.fileno(), struct.pack("i", Mode.FINE), 0)
+        assert [stream.next().ID for _ in leases] == leases
