@@ -19,7 +19,7 @@ def pin_at(Driver driver not None, uint64_t revision):
         return pin
     if not history.limit or not history.base <= revision < pin.revision:
         return None
-    pin.kv.forked = pin.revision
+    pin.kv.least_pinned = pin.revision      # its own root shares items with the store
     history.seek(revision, &at)
     while (e := history.read(&at)) != NULL:
         at.offset += e.size

@@ -59,7 +59,7 @@ cdef class KV:
     cdef readonly size_t count          # keys
     cdef uint64_t bytes                 # total size of keys and values
     cdef uint64_t pinned                # revision of the newest pin that may still be in use
-    cdef uint64_t forked                # the least `pinned`, since a pin got a root of its own
+    cdef uint64_t least_pinned          # lower bound of `pinned`; see `pin_at` in shared/past.pyx
     cdef uint64_t previous_lease        # lease of the key before the latest change, or 0
     cdef bint torn                      # a batch is partly applied, so reads are not allowed
     cdef Node *root

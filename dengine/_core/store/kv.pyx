@@ -322,7 +322,7 @@ cdef class Pin:
     def __dealloc__(self):
         if self.root != NULL and self.root == self.kv.root and refs_of(&self.root.refs) == 2:
             # Only the store has these items now, as before the pin.
-            self.kv.pinned = max(self.pinned, self.kv.forked)
+            self.kv.pinned = max(self.pinned, self.kv.least_pinned)
         tree_drop(self.root)
 
     def __len__(self) -> int:
