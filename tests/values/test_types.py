@@ -9,8 +9,9 @@ import sys
 
 import pytest
 
-from tests.project.test_docs import DOCS, README, blocks
+from tests.project.test_docs import DOCS, README
 from tests.support.cluster import ROOT
+from tests.support.manual import blocks
 
 PROGRAM = """
 from datetime import timedelta
