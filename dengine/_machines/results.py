@@ -37,7 +37,9 @@ class ResultCache:
         # Command number -> (command timestamp in ms, encoded result), oldest first.
         self.entries: OrderedDict[int, tuple[int, bytes]] = OrderedDict()
         self.size = 0  # of the encoded results, in bytes
-        self.details: dict[int, str] = {}  # full error messages; not replicated
+        # Command number -> (encoded result, this node's full error message). They are not
+        # replicated, so one holds only while the entry is the one that this node computed.
+        self.details: dict[int, tuple[bytes, str]] = {}
         # The results that this node's callers wait for, by the command's seed and number. They
         # outlast eviction, and are not replicated. Other threads add and remove seeds.
         self.awaited: dict[int, dict[int, tuple[int, bytes]]] = {}
@@ -46,16 +48,16 @@ class ResultCache:
         self.entries = OrderedDict((number, tuple(rest)) for number, rest in entries)
         self.size = sum(len(result) for _, result in self.entries.values())
 
-    def add(self, number: int, at_ms: int, value: Any, ok: bool, seed: int = 0) -> None:
+    def add(
+        self, number: int, at_ms: int, value: Any, ok: bool, seed: int = 0, detail: str = ""
+    ) -> None:
         """Store a command's result, or its exception if not `ok`, and evict old entries."""
-        if ok:
-            self.details.pop(number, None)  # of an earlier run that failed
         returned, (value, ok) = value, for_caller(value, ok, checked=False)
         if ok and type(returned) is Typed:
             try:  # the entry itself stays as 0.4 computes it
                 returned.method.check_result(returned.value, b"", value)
             except ValueError as error:
-                self.details[number] = str(unencodable_result(error))
+                detail = str(unencodable_result(error))
         kind = "" if ok else "refused" if isinstance(value, Refused) else "failed"
         try:
             result = ENCODER.encode((kind, value if ok else message_of(value)))
@@ -63,6 +65,8 @@ class ResultCache:
             result = ENCODER.encode(("failed", message_of(unencodable_result(error))))
         self.size -= len(self.entries.pop(number, (0, b""))[1])
         self.entries[number] = at_ms, result
+        if detail:
+            self.details[number] = result, detail
         if (awaited := self.awaited.get(seed)) is not None:
             awaited[number] = at_ms, result
         self.size += len(result)
@@ -86,10 +90,12 @@ class ResultCache:
             kind, value = DECODER.decode(entry[1])
         except (TypeError, ValueError, RecursionError) as error:  # e.g. keys that are dataclasses
             return unencodable_result(error), False
-        if failed := kind or number in self.details:
-            message = self.details.get(number, value)
-            value = Refused(message) if kind == "refused" else RequestError(message)
-        return value, not failed
+        computed, detail = self.details.get(number, (b"", ""))
+        if computed == entry[1]:
+            return RequestError(detail), False
+        if kind:
+            value = Refused(value) if kind == "refused" else RequestError(value)
+        return value, not kind
 
 
 def for_caller(value: Any, ok: bool, checked: bool = True) -> tuple[Any, bool]:

@@ -379,9 +379,8 @@ class Runner(MachineSet):
         )
         if CommandContext().enter(command)[1]:
             if not refused and settled_number(command) is not None:  # some nodes never run it
-                self.cache.details[self.number] = str(error)
                 brief = RequestError(f"the command {label(command)} failed: nothing was changed")
-            self.remember(brief, ok=False)
+            self.remember(brief, ok=False, detail="" if brief is error else str(error))
             self.failed[self.number] = brief
         return error
 

@@ -213,9 +213,9 @@ class MachineSet:
                 f"{describe(error)}; the data is intact; {KEEP_OLD_CODE}"
             ) from error
 
-    def remember(self, value: Any, ok: bool) -> None:
+    def remember(self, value: Any, ok: bool, detail: str = "") -> None:
         """Cache the current command's result for retries."""
-        self.cache.add(self.number, self.context.at_ms, value, ok, self.context.seed)
+        self.cache.add(self.number, self.context.at_ms, value, ok, self.context.seed, detail)
 
 
 def label(command: bytes) -> str:

@@ -13,6 +13,8 @@ from dengine._model.outcomes import failure
 from tests.support.engines import run, three, until
 from tests.support.processes import in_fork
 
+KEY = bytes(range(24))  # the hashes of an Idempotency-Key and of its request
+
 
 class Stock(dengine.Machine):
     broken = False
@@ -129,6 +131,21 @@ def test_late_success_loses_to_a_recorded_failure(tmp_path):
             with pytest.raises(dengine.Refused):
                 await stock.take()
             assert [await each.machine("stock").count() for each in engines] == [0, 0, 0]
+
+    run(main())
+
+
+@pytest.mark.long
+def test_late_failure_loses_to_a_recorded_success(tmp_path):
+    """The broken node finds the result of its caller's command in the state that it copies."""
+
+    async def main():
+        async with nodes(tmp_path, Broken, Stock, Stock) as engines:
+            runner = engines[0]._runner
+            with delayed(engines[0]):
+                call = asyncio.create_task(runner.call("stock", "add", [], {}, None, KEY))
+                await until("the others have recorded a success", lambda: runner.runner.stuck)
+            assert await call == 1
 
     run(main())
 
