@@ -251,7 +251,7 @@ class Run:
                 ),
                 WAIT_S,
             )
-            if stored and stored.body == first["value"].encode():
+            if stored and stored.status == 200 and stored.json["value"] == first["value"]:
                 return stored
         return answer
 
