@@ -3,6 +3,8 @@
     make bench-peers
     python -m benchmarks.page
 
+The measurements are kept in tests/evidence.
+
 With several files, later ones replace the measurements of earlier ones. Use this to repeat a single
 benchmark. Nothing is written unless every figure was measured, all on the same machine.
 """
@@ -11,6 +13,7 @@ import argparse
 import json
 import sys
 from collections.abc import Sequence
+from dataclasses import asdict
 from pathlib import Path
 
 from benchmarks.harness.program import ROOT
@@ -71,6 +74,7 @@ def main() -> None:
         ("markdown", "docs/benchmarks.md"),
         ("chart", "docs/benchmarks.svg"),
         ("readme", "README.md"),
+        ("evidence", "tests/evidence/benchmarks.json"),
     ):
         parser.add_argument(
             f"--{name}", type=Path, default=ROOT / default, help=f"default: {default}"
@@ -81,6 +85,7 @@ def main() -> None:
         texts = {
             options.markdown: replaced(options.markdown, TABLE, tables.markdown(run)),
             options.readme: replaced(options.readme, HEADLINES, tables.headlines(run)),
+            options.evidence: json.dumps(asdict(run), indent=1) + "\n",
         }
     except (OSError, ValueError) as error:
         sys.exit(f"error: {error}")
@@ -90,7 +95,7 @@ def main() -> None:
     for path, text in texts.items():
         path.write_text(text)
     print(
-        f"wrote {options.markdown}, {options.chart} and {options.readme}",
+        f"wrote {options.markdown}, {options.chart}, {options.readme} and {options.evidence}",
         *tables.noise_warning(run),
         sep="\n",
     )

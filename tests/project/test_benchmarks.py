@@ -390,6 +390,12 @@ def test_only_the_text_between_the_markers_is_replaced(tmp_path: Path) -> None:
         page.replaced(path, page.TABLE, "")
 
 
+def test_the_published_figures_are_those_of_the_recorded_run() -> None:
+    run = page.read([ROOT / "tests/evidence/benchmarks.json"])
+    assert tables.markdown(run) in (ROOT / "docs/benchmarks.md").read_text()
+    assert tables.headlines(run) in (ROOT / "README.md").read_text()
+
+
 def test_the_documents_can_be_filled() -> None:
     run = complete_run()
     text = page.replaced(ROOT / "docs" / "benchmarks.md", page.TABLE, tables.markdown(run))
