@@ -87,12 +87,14 @@ test-all: $(BUILT_TESTS) $(INSTALLED) ## run all tests, or all in TESTS=
 	$(if $(TESTS),,$(RUN) -m tests.released.versions && $(RUN) -m tests.support.builds)
 	$(PYTEST) $(TESTS)
 
+# The lowest versions are installed last, because Flask, which tests use, asks for a later click.
 test-lowest: $(BUILT_SIM) ## run the quick tests on the lowest allowed versions of the dependencies
 	$(RUN) -m venv --clear build/lowest
-	$(RUN) -m tools.lowest > build/lowest/constraints
+	$(RUN) -m tools.lowest > build/lowest/requirements
 	DENGINE_MODULES= build/lowest/bin/pip install --quiet --disable-pip-version-check --no-compile \
-		--constraint build/lowest/constraints --config-settings editable_mode=compat \
-		--editable '.[test]' -r .venv/requires
+		--config-settings editable_mode=compat --editable '.[test]' -r .venv/requires
+	build/lowest/bin/pip install --quiet --disable-pip-version-check --no-compile \
+		--no-warn-conflicts -r build/lowest/requirements
 	build/lowest/bin/python -m pytest --numprocesses $(PROCESSES) --tier quick $(TESTS)
 
 PORTABLE := tests/contract tests/store/test_store.py::test_kill_at_any_moment_loses_nothing_acknowledged

@@ -1,4 +1,4 @@
-"""Prints pip constraints for the lowest versions that users may have: `make test-lowest`."""
+"""Prints pip requirements for the lowest versions that users may have: `make test-lowest`."""
 
 import re
 import tomllib
