@@ -26,6 +26,7 @@ import yaml
 from dengine.config import load, loads
 from dengine.deploy import program, templates
 from dengine.errors import ConfigError
+from tests.cli.invoke import OLD_CLICK
 from tests.cli.invoke import dengine as cli
 from tests.support.cluster import ROOT, eventually, free_ports, request
 from tests.support.deployments import (
@@ -43,6 +44,9 @@ from tests.support.requirements import needs_program
 from tests.support.requirements import program as installed
 
 DENGINE = f"{shlex.quote(sys.executable)} -m dengine"
+STRATEGIES = (
+    "'DiskFirst', 'MemFirst'" if OLD_CLICK else "'diskfirst', 'memfirst'"
+)  # in usage errors
 
 
 # ----------------------------------------------------------------------------------- local cluster
@@ -351,7 +355,7 @@ def test_documented_commands_match_the_output(
         ("--hosts a,b,unix --proxy nginx", "reads that as a socket"),
         ("--names shop:443 --secure", "without ports"),
         ("--for systemd --program /home/ann/bin/dengine", "install dengine elsewhere"),
-        ("--strategy none", "is not one of 'diskfirst', 'memfirst'"),
+        ("--strategy none", f"is not one of {STRATEGIES}"),
     ],
 )
 def test_invalid_flags_are_reported_before_anything_is_written(

@@ -86,6 +86,7 @@ def test_incomplete_bodies_count_against_the_write_memory_limit() -> None:
             slow = [await stack.enter_async_context(server.client()) for _ in range(12)]
             for client in slow:
                 client.send(request(b"PUT", b"/kv/k", b"Content-Length: 30000") + b"x" * 20_000)
+                await client.run_loop()  # otherwise the requests can arrive in any order
             refused = await slow[-1].response()
             assert (refused.status, refused.code) == (503, "overloaded")
 

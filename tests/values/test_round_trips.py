@@ -187,7 +187,13 @@ def test_an_ordered_dict_keeps_its_order(store, codec):
     "kind",
     [
         make_dataclass("Order", [("id", UUID, field(default_factory=uuid4))]),
-        attrs.make_class("Order", {"id": attrs.field(factory=lambda: uuid4().hex)}),
+        pytest.param(
+            attrs.make_class("Order", {"id": attrs.field(factory=lambda: uuid4().hex)}),
+            marks=pytest.mark.skipif(
+                msgspec.__version__.startswith(("0.21.", "0.22.")),
+                reason="before 0.23, msgspec needs an annotation for every field of attrs",
+            ),
+        ),
         msgspec.defstruct("Order", [("id", UUID, msgspec.field(default_factory=uuid4))]),
         pydantic.create_model("Order", id=(UUID, pydantic.Field(default_factory=uuid4))),
     ],
