@@ -44,9 +44,8 @@ from tests.support.requirements import needs_program
 from tests.support.requirements import program as installed
 
 DENGINE = f"{shlex.quote(sys.executable)} -m dengine"
-STRATEGIES = (
-    "'DiskFirst', 'MemFirst'" if OLD_CLICK else "'diskfirst', 'memfirst'"
-)  # in usage errors
+# The choices, as click spells them in a usage error.
+STRATEGIES = "'DiskFirst', 'MemFirst'" if OLD_CLICK else "'diskfirst', 'memfirst'"
 
 
 # ----------------------------------------------------------------------------------- local cluster
