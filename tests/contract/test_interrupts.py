@@ -136,6 +136,18 @@ def interrupt(call, point, error):
     return False
 
 
+def free_abandoned_sockets(db):
+    """Free them while their warnings are ignored, and not during a later test.
+
+    A client keeps a connection as busy if the interrupt came just as it left or entered the pool.
+    """
+    if isinstance(db, dengine.Client):
+        for endpoint in db._endpoints:
+            for address in endpoint.addresses:
+                address.busy.clear()
+    gc.collect()
+
+
 @pytest.mark.parametrize("db", BLOCKING, indirect=True)
 @pytest.mark.parametrize(
     "name", [pytest.param(name, marks=[pytest.mark.long] * (name not in QUICK)) for name in CALLS]
@@ -158,7 +170,7 @@ def test_every_point_of_a_call(db, name, record_property):
             CALLS[name](db, next(numbers))
     assert tried
     record_property("points", tried)
-    gc.collect()  # while the warnings are ignored
+    free_abandoned_sockets(db)
 
 
 @pytest.mark.parametrize("db", BLOCKING, indirect=True)
@@ -178,7 +190,7 @@ def test_an_interrupted_iterator_skips_no_page(db):
         except dengine.errors.UnavailableError:
             continue
         assert len({key for key, _ in found}) == len(found) >= len(keys) - 1
-    gc.collect()
+    free_abandoned_sockets(db)
 
 
 @pytest.mark.parametrize("kind", [KeyboardInterrupt, TimeoutError])
