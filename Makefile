@@ -79,7 +79,7 @@ test: ## run the quick tests: TESTS=tests/http
 test-long: $(BUILT_TESTS) $(INSTALLED) ## run the slow tests, and those that need root or a server: TESTS=
 	$(PYTEST) --tier long $(TESTS)
 
-released: $(BUILT_TESTS) $(INSTALLED) ## build earlier releases, and test with them: RELEASES=5fe701d TESTS=
+released: $(BUILT_TESTS) $(INSTALLED) ## build earlier releases, and test with them: RELEASES=2413fc08 TESTS=
 	$(RUN) -m tests.released.versions $(RELEASES)
 	$(PYTEST) --tier released $(TESTS)
 

@@ -35,4 +35,4 @@ jobs:
         if: matrix.python == '3.11'
       - run: make test
       - run: make test-long
-      - run: make released RELEASES=5fe701d
+      - run: make released RELEASES=2413fc08

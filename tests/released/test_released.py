@@ -32,6 +32,7 @@ SURFACES = {
     "72aac04": HERE / "surface-0.2.json",
     "5ba338b": HERE / "surface-0.3.json",
     "5fe701d": HERE / "surface-0.4.json",
+    "2413fc08": HERE / "surface-0.5.json",
 }
 MIB = 1 << 20
 Known = dict[str, Any]
@@ -143,10 +144,11 @@ def test_store_stays_at_cluster_version_2_until_upgraded(tmp_path: Path) -> None
     batch_of_two_mib()
 
 
-@pytest.mark.parametrize(("release", "name"), [("5ba338b", "level3"), ("5fe701d", "level4")])
+@pytest.mark.parametrize("release", [each for each, level in versions.LEVELS.items() if level >= 3])
 def test_directory_with_the_features_of_cluster_version_3_opens(
-    tmp_path: Path, release: str, name: str
+    tmp_path: Path, release: str
 ) -> None:
+    name = f"level{versions.LEVELS[release]}"
     directory = unpacked(release, tmp_path, name) / name
     done = versions.run(versions.THIS, HERE / "level3.py", "check", directory)
     assert done.returncode == 0, done.stderr

@@ -1,4 +1,4 @@
-"""Processes of 0.4 and of this version share a store, whichever started the helper."""
+"""Processes of this version and of 0.4 or later share a store, whichever started the helper."""
 
 import subprocess
 import sys
@@ -9,8 +9,6 @@ import pytest
 from tests.released import versions
 from tests.shared.processes import kill, node_pid
 
-pytestmark = pytest.mark.released("5fe701d")
-OLD = versions.RELEASED["5fe701d"]
 # Runs all calls once for each line of its input.
 CALLS = """
 import asyncio, sys, dengine
@@ -59,8 +57,10 @@ def user(tree, path):
     assert process.returncode == 0
 
 
-@pytest.mark.parametrize("trees", [(OLD, versions.THIS), (versions.THIS, OLD)], ids=["old", "new"])
-def test_helper_changes_its_version(tmp_path, trees):
+@pytest.mark.parametrize("release", versions.releases(since=4))
+@pytest.mark.parametrize("order", [1, -1], ids=["old", "new"])
+def test_helper_changes_its_version(tmp_path, release, order):
+    trees = [versions.RELEASED[release], versions.THIS][::order]
     with user(trees[0], tmp_path) as first, user(trees[1], tmp_path) as second:
         for starter, other in ((first, second), (second, first), (first, second)):
             starter()
