@@ -1,6 +1,6 @@
 """Reports a campaign: a progress line per run, a summary table and an evidence file.
 
-The evidence holds the runs on the current core, grouped by environment ("namespaces" or
+The evidence holds the runs on these sources, grouped by environment ("namespaces" or
 "loopback"). Void runs count as neither passed nor failed.
 """
 
@@ -82,5 +82,5 @@ def table(verdicts: list[Verdict]) -> str:
 
 
 def add_evidence(file: Path, verdict: Verdict, means: str, seconds: float) -> None:
-    """Add a run to the evidence file's campaign for the current core."""
+    """Add a run to the evidence file's campaign for these sources."""
     add(file, {"means": means, "seconds": seconds}, verdict.seed, total([verdict]))

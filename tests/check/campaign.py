@@ -4,7 +4,7 @@
 
 Each run has three nodes, alternates between MemFirst and DiskFirst, and repeatedly kills and
 restarts nodes. The witness checks the whole history, and the search checks a sample of keys. A run
-with too few operations or no kills is void. Runs already in the evidence for the current core are
+with too few operations or no kills is void. Runs already in the evidence for these sources are
 skipped. Failed runs are kept under logs/histories.
 """
 
@@ -30,7 +30,7 @@ from tests.check.history_client import Totals, record
 from tests.check.search import by_key, search
 from tests.check.witness import check_file
 from tests.support.cluster import ROOT, Cluster
-from tests.support.evidence import commit, core, current, save
+from tests.support.evidence import SOURCES, commit, current, save
 
 NODES = 3
 CLIENTS, KEYS = 20, 8
@@ -197,12 +197,12 @@ def summed(runs: list[dict[str, Any]]) -> dict[str, Any]:
 
 
 class Evidence:
-    """The evidence file, with the runs and totals of the current core."""
+    """The evidence file, with the runs and totals of these sources."""
 
     def __init__(self, file: Path) -> None:
         self.file = file
         found = current(file)["campaigns"]
-        self.campaign = found[0] if found else {"core": core(), "runs": []}
+        self.campaign = found[0] if found else {"sources": SOURCES, "runs": []}
 
     def has(self, seed: int, operations: int) -> bool:
         return any(

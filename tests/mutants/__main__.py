@@ -32,7 +32,7 @@ from typing import Any
 from tests.conftest import DEBUGGED
 from tests.mutants.table import MUTANTS
 from tests.support.builds import PLANTED, ROOT, build_apart
-from tests.support.evidence import commit, core, load, save
+from tests.support.evidence import SOURCES, commit, current, load, save
 
 MIN_KILL_RATE = 0.95
 TIMEOUT_S = 900.0
@@ -120,15 +120,9 @@ def format_row(number: int, result: dict[str, Any]) -> str:
 
 
 def load_results(file: Path | None) -> dict[int, dict[str, Any]]:
-    """Return the mutants that the evidence file records as killed for this version of the core."""
-    campaigns = load(file)["campaigns"] if file else []
-    return {
-        int(n): row
-        for c in campaigns
-        if c["core"] == core()
-        for n, row in c["mutants"].items()
-        if row["check"]
-    }
+    """Return the mutants that the evidence file records as killed for these sources."""
+    campaigns = current(file)["campaigns"] if file else []
+    return {int(n): row for c in campaigns for n, row in c["mutants"].items() if row["check"]}
 
 
 def pick(count: int, file: Path = EVIDENCE) -> list[int]:
@@ -158,7 +152,7 @@ def save_results(file: Path, rows: dict[int, dict[str, Any]]) -> None:
         {
             "campaigns": [
                 {
-                    "core": core(),
+                    "sources": SOURCES,
                     "commit": commit("."),
                     "planted": len(rows),
                     "noticed": killed,

@@ -32,11 +32,28 @@ WRITERS = {
 
 
 @pytest.mark.parametrize("writer", WRITERS)
-def test_results_of_another_core_are_dropped(writer: str, tmp_path: Path) -> None:
+def test_results_of_other_sources_are_dropped(writer: str, tmp_path: Path) -> None:
     file = tmp_path / "results.json"
-    evidence.save(file, {"campaigns": [{"core": "older"}]})
+    evidence.save(file, {"campaigns": [{"sources": "older"}]})
     WRITERS[writer](file)
-    assert column(file, "core") == [evidence.core()]
+    assert column(file, "sources") == [evidence.SOURCES]
+
+
+def test_every_change_of_the_package_changes_the_digest(tmp_path: Path) -> None:
+    client = tmp_path / "dengine" / "client"
+    client.mkdir(parents=True)
+    digests = [evidence.digest(tmp_path)]
+    for change in (
+        lambda: (client / "a.py").write_text("1"),
+        lambda: (client / "a.py").write_text("2"),
+        lambda: (client / "a.py").rename(client / "b.py"),
+    ):
+        change()
+        digests.append(evidence.digest(tmp_path))
+    assert len(set(digests)) == 4
+    for built in ("b.so", "b.c", "b.pyc"):
+        (client / built).touch()
+    assert evidence.digest(tmp_path) == digests[-1]
 
 
 def test_a_repeated_command_replaces_only_its_own_results(

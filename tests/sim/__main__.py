@@ -138,16 +138,16 @@ def never_met(done: dict[str, Any]) -> list[str]:
 
 
 def keep(file: Path, done: dict[str, Any]) -> None:
-    """Save a campaign, in place of those of another core and those whose seeds it repeats."""
+    """Save a campaign, in place of those of other sources and those whose seeds it repeats."""
     same = [
         c
         for c in evidence.current(file)["campaigns"]
         if c["first"] < done["first"] or c["first"] + c["seeds"] > done["first"] + done["seeds"]
     ]
-    same.append({"core": evidence.core(), "commit": evidence.commit("."), **done})
+    same.append({"sources": evidence.SOURCES, "commit": evidence.commit("."), **done})
     evidence.save(file, {"campaigns": same})
     print(
-        f"\ntotal for this core: {sum(c['steps'] for c in same):,} steps, "
+        f"\nrecorded for these sources: {sum(c['steps'] for c in same):,} steps, "
         f"{sum(c['seeds'] for c in same):,} seeds, "
         f"{sum(len(c['violations']) for c in same)} violations; in {file}"
     )

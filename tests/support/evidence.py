@@ -1,11 +1,18 @@
-"""Reads and writes evidence files, which hold the campaigns' latest results."""
+"""Reads and writes evidence files, which hold the campaigns' latest results.
+
+    python -m tests.support.evidence    lists the campaigns that have not run on these sources
+
+`make release` imports this module before anything is installed, so it uses no other package.
+"""
 
 from __future__ import annotations
 
+import hashlib
 import json
 import subprocess
 import sys
 from collections import Counter
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -13,6 +20,18 @@ from typing import Any
 ROOT = Path(__file__).resolve().parents[2]
 GIT_S = 10.0
 STARTED = datetime.now(UTC).isoformat()  # tells this run's results from those of earlier runs
+BUILT = (".so", ".c", ".pyc")
+# The make target that writes each file. `make spec` writes traces.json once all else has passed.
+CAMPAIGNS = {
+    "chaos.json": "chaos",
+    "histories.json": "histories",
+    "life.json": "life",
+    "mutants.json": "mutants",
+    "sim.json": "sim",
+    "torture.json": "torture",
+    "traces.json": "spec",
+}
+SKIPPED = 77  # the exit status that .ci/run reports as skipped
 
 
 def commit(*paths: str) -> str:
@@ -28,9 +47,22 @@ def commit(*paths: str) -> str:
     return done.stdout.strip()
 
 
-def core() -> str:
-    """Return the last commit that changed the core. Totals are accumulated per such commit."""
-    return commit("dengine/_core", ":!*.pyi")
+def source_files(root: Path) -> list[Path]:
+    """Return all files of dengine/, committed or not, except those that a build creates."""
+    files = (root / "dengine").rglob("*")
+    return sorted(file for file in files if file.suffix not in BUILT and file.is_file())
+
+
+def digest(root: Path) -> str:
+    """Return a hash of the names and contents of these files. Results are kept per such hash."""
+    files = [
+        (file.relative_to(root).as_posix(), hashlib.sha256(file.read_bytes()).hexdigest())
+        for file in source_files(root)
+    ]
+    return hashlib.sha256(repr(files).encode()).hexdigest()[:16]
+
+
+SOURCES = digest(ROOT)  # at the start, so that a later edit does not get this run's results
 
 
 def load(file: Path) -> dict[str, Any]:
@@ -39,10 +71,19 @@ def load(file: Path) -> dict[str, Any]:
     return data
 
 
-def current(file: Path) -> dict[str, Any]:
-    """Like `load`, without the campaigns of other cores. Saving the result drops those."""
-    latest = core()
-    return {"campaigns": [c for c in load(file)["campaigns"] if c["core"] == latest]}
+def current(file: Path, sources: str = SOURCES) -> dict[str, Any]:
+    """Like `load`, without the campaigns of other sources. Saving the result drops those."""
+    return {"campaigns": [c for c in load(file)["campaigns"] if c.get("sources") == sources]}
+
+
+def lacking(root: Path) -> Iterator[str]:
+    """Describe each campaign that has no result for the sources in `root`."""
+    sources = digest(root)
+    for name, target in CAMPAIGNS.items():
+        file = Path("tests", "evidence", name)
+        if not current(root / file, sources)["campaigns"]:
+            state = "outdated" if (root / file).exists() else "absent"
+            yield f"make {target} has not run on these sources: {file} is {state}"
 
 
 def save(file: Path, data: dict[str, Any]) -> None:
@@ -54,8 +95,8 @@ def save(file: Path, data: dict[str, Any]) -> None:
 
 
 def add(file: Path, head: dict[str, Any], seed: int, totals: dict[str, Any]) -> None:
-    """Add a run's seed and totals to the campaign that matches the current core and `head`."""
-    data, head = current(file), {"core": core(), **head}
+    """Add a run's seed and totals to the campaign that matches these sources and `head`."""
+    data, head = current(file), {"sources": SOURCES, **head}
     campaign = next(
         (c for c in data["campaigns"] if all(c.get(k) == v for k, v in head.items())), None
     )
@@ -79,7 +120,7 @@ def note(file: Path | None, result: dict[str, Any]) -> None:
             for c in current(file)["campaigns"]
             if c.get("command") != command or c["started"] == STARTED
         ]
-        head = {"core": core(), "commit": commit("."), "command": command, "started": STARTED}
+        head = {"sources": SOURCES, "commit": commit("."), "command": command, "started": STARTED}
         save(file, {"campaigns": [*kept, head | result]})
 
 
@@ -115,3 +156,9 @@ def ranges(seeds: list[int]) -> str:
         else:
             parts.append([seed, seed])
     return " ".join(f"{a}-{b}" if b > a else str(a) for a, b in parts)
+
+
+if __name__ == "__main__":
+    lines = [f"SKIPPED {line}" for line in lacking(ROOT)]
+    print("\n".join(lines) or "every campaign has run on these sources")
+    sys.exit(SKIPPED if lines else 0)

@@ -26,7 +26,7 @@ from dengine._fsck.verify import Verification
 from dengine.config import Strategy
 from dengine.errors import CorruptionError, FormatError, StorageError
 from tests.sim.disk import Disk
-from tests.support.evidence import core, current, save
+from tests.support.evidence import SOURCES, current, save
 from tests.torture.directories import CAPACITY, Victim, loaded, victim
 from tests.torture.start import PATH, Started, names_of, reader_of, start
 
@@ -264,7 +264,7 @@ def keep(file: Path, directory: str, table: Table) -> None:
     data["campaigns"] = [c for c in data["campaigns"] if c.get("directory") != directory]
     data["campaigns"].append(
         {
-            "core": core(),
+            "sources": SOURCES,
             "directory": directory,
             "cases": sum(table.cases.values()),
             "outcomes": table.totals(),
