@@ -4,8 +4,8 @@
 
 Each run has three nodes, alternates between MemFirst and DiskFirst, and repeatedly kills and
 restarts nodes. The witness checks the whole history, and the search checks a sample of keys. A run
-with too few operations or no kills is void. Runs already in the evidence for these sources are
-skipped. Failed runs are kept under logs/histories.
+with too few operations or no kills is void. Failed runs are kept under logs/histories. The exit
+status is 1 for violations, and 2 if no run passed.
 """
 
 import argparse
@@ -204,12 +204,6 @@ class Evidence:
         found = current(file)["campaigns"]
         self.campaign = found[0] if found else {"sources": SOURCES, "runs": []}
 
-    def has(self, seed: int, operations: int) -> bool:
-        return any(
-            (r["seed"], r["wanted"]) == (seed, operations) and not r["void"]
-            for r in self.campaign["runs"]
-        )
-
     def add(self, verdict: Run) -> None:
         self.campaign["runs"].append(
             {**asdict(verdict), "void": verdict.void, "commit": commit(".")}
@@ -239,12 +233,9 @@ def main() -> None:
     add("--evidence", type=Path, default=EVIDENCE)
     options = parser.parse_args()
     evidence = Evidence(options.evidence)
-    failed = 0
+    failed = passed = 0
     for number in range(options.first, options.histories):
         seed = options.seed + number
-        if evidence.has(seed, options.operations):
-            print(f"seed {seed} is already in the evidence", flush=True)
-            continue
         with tempfile.TemporaryDirectory(
             prefix="dengine-histories-", dir=options.dir, ignore_cleanup_errors=True
         ) as parent:
@@ -253,12 +244,14 @@ def main() -> None:
             verdict = run(seed, options.operations, directory)
             evidence.add(verdict)
             print(verdict, flush=True)
+            passed += not (verdict.violations or verdict.void)
             if verdict.violations:
                 failed += 1
                 print(*verdict.violations, f"kept: {keep(directory, seed)}", sep="\n", flush=True)
-    print(json.dumps(evidence.campaign.get("totals", {})))
+    print("recorded for these sources:", json.dumps(evidence.campaign.get("totals", {})))
     if failed:
         sys.exit(f"{failed} of the histories have violations")
+    sys.exit(0 if passed else 2)
 
 
 if __name__ == "__main__":

@@ -381,7 +381,20 @@ def test_real_history_across_a_leader_crash(tmp_path: Path) -> None:
 
 
 # ---------------------------------------------------------------- campaigns
-def test_void_runs_are_counted_separately_and_repeated(tmp_path: Path) -> None:
+def test_recorded_run_does_not_replace_a_new_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    runs = [campaign.Run(1, 10, operations=10, kills={"any": 1}), campaign.Run(1, 10)]
+    monkeypatch.setattr(campaign, "run", lambda *_: runs.pop(0))
+    monkeypatch.setattr(campaign, "interrupt_on_signals", lambda: None)
+    monkeypatch.setattr("sys.argv", ["campaign", "--operations=10", f"--evidence={tmp_path}/file"])
+    for status in (0, 2):  # the second run is void
+        with pytest.raises(SystemExit, match=f"^{status}$"):
+            campaign.main()
+    assert runs == []
+
+
+def test_void_runs_are_counted_separately(tmp_path: Path) -> None:
     file = tmp_path / "histories.json"
     evidence = campaign.Evidence(file)
     good = campaign.Run(1, 1000, operations=1000, unknown=20, kills={"any": 2}, searched=3)
@@ -390,7 +403,6 @@ def test_void_runs_are_counted_separately_and_repeated(tmp_path: Path) -> None:
     for verdict in (good, few, quiet):
         evidence.add(verdict)
     again = campaign.Evidence(file)
-    assert [again.has(seed, 1000) for seed in (1, 2, 3)] == [True, False, False]
     assert again.campaign["totals"] == {
         "histories": 1,
         "void": 2,

@@ -166,7 +166,7 @@ def main() -> int:
             "violations": missed,
         },
     )
-    return 1 if missed else 2 if void else 0
+    return 1 if missed else 2 if void or not rows else 0
 
 
 def compare_with_etcd(seconds: float, file: Path | None) -> int:
