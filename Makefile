@@ -135,9 +135,9 @@ sim: $(BUILT_TESTS) $(INSTALLED) ## run the cluster simulator: SEEDS= FROM= WORK
 		$(if $(WORKERS),--workers $(WORKERS)) $(if $(MINUTES),--minutes $(MINUTES)) \
 		$(if $(TRACE),--trace) $(if $(SEED),--seed $(SEED),--evidence $(EVIDENCE)/sim.json)
 
-mutants: $(BUILT_TESTS) $(INSTALLED) ## check that the tests detect known bugs: ONLY= SOME= SEEDS=
+mutants: $(BUILT_TESTS) $(INSTALLED) ## check that the tests detect known bugs: ONLY= SOME= SEEDS= RESUME=1
 	$(RUN) -m tests.mutants $(if $(ONLY),--only $(ONLY)) $(if $(SOME),--some $(SOME)) \
-		$(if $(SEEDS),--seeds $(SEEDS)) \
+		$(if $(SEEDS),--seeds $(SEEDS)) $(if $(RESUME),--resume) \
 		$(if $(ONLY)$(SOME),,--evidence $(EVIDENCE)/mutants.json)
 
 spec: $(BUILT_TESTS) .venv/spec ## model-check the TLA+ specification (needs java): ONLY=

@@ -1,11 +1,11 @@
 """Mutation testing: checks that the tests detect deliberate bugs, one at a time.
 
-    python -m tests.mutants [--only N,N] [--some 5] [--seeds 300] [--evidence FILE]
+    python -m tests.mutants [--only N,N] [--some 5] [--seeds 300] [--evidence FILE [--resume]]
 
 All mutants are patched into a copy of the source tree (plant.py), which is built outside the
 checkout. DENGINE_MUTANT activates one per process. For each mutant, the tests listed in table.py
-run first, then simulator seeds until a check fails. Both must pass without a mutant. An interrupted
-campaign resumes if the evidence file has results for this version of the core.
+run first, then simulator seeds until a check fails. Both must pass without a mutant. `--resume`
+skips the mutants that the evidence file records as killed on these sources.
 
 `--some K` is the short form. It picks K mutants at random, seeded by the commit, and skips those
 that were slow in the last campaign.
@@ -154,7 +154,7 @@ def save_results(file: Path, rows: dict[int, dict[str, Any]]) -> None:
                 {
                     "sources": SOURCES,
                     "commit": commit("."),
-                    "planted": len(rows),
+                    "planted": len(MUTANTS),
                     "noticed": killed,
                     "mutants": named,
                 },
@@ -169,13 +169,15 @@ def main() -> int:
     parser.add_argument("--some", type=int, help="number of mutants to pick, seeded by the commit")
     parser.add_argument("--seeds", type=int, default=300, help="simulator seeds to try per mutant")
     parser.add_argument("--evidence", type=Path, help="JSON file to save the results in")
+    parser.add_argument("--resume", action="store_true", help="reuse the kills in that file")
     a = parser.parse_args()
     chosen = sorted(MUTANTS)
     if a.only:
         chosen = [int(n) for n in a.only.split(",")]
     elif a.some:
         chosen = pick(a.some)
-    rows = {n: row for n, row in load_results(a.evidence).items() if n in MUTANTS}
+    recorded = load_results(a.evidence) if a.resume else {}
+    rows = {n: row for n, row in recorded.items() if n in chosen}
     left = [n for n in chosen if n not in rows]
     build_apart(PLANTED)
     if not a.some and not baseline_passes(20, (test for n in left for test in MUTANTS[n].tests)):
@@ -183,18 +185,19 @@ def main() -> int:
     print(f"  n  {'mutant':76}  seeds  killed by")
     with ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:
         results = pool.map(lambda n: run_mutant(n, a.seeds, MUTANTS[n].tests), left)
-        for number in chosen:
-            if number in left:
-                rows[number] = next(results)
-                if a.evidence:
-                    save_results(a.evidence, rows)
-            print(format_row(number, rows[number]), flush=True)
+        for number, row in zip(left, results, strict=True):
+            rows[number] = row
+            if a.evidence:
+                save_results(a.evidence, rows)
+            print(format_row(number, row), flush=True)
     seeds_used = max([5, *(r["seeds"] or 0 for r in rows.values())])
     if a.some and not baseline_passes(seeds_used, killing_tests(rows)):
         return 1
     killed = sum(bool(r["check"]) for r in rows.values())
     unexplained = [n for n, r in rows.items() if not r["check"] and not MUTANTS[n].why]
     print(f"\n{killed} of {len(rows)} killed")
+    if a.resume:
+        print(f"{len(rows) - len(left)} of these did not run: their results are from {a.evidence}")
     hangs = any("hang" in row for row in rows.values())
     return 1 if killed < MIN_KILL_RATE * len(rows) or unexplained or hangs else 0
 

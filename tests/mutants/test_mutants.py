@@ -89,6 +89,21 @@ def test_short_form_uses_the_killing_tests_as_its_baseline() -> None:
     ) == ["tests/test_a.py::test_b", *MUTANTS[10].tests]
 
 
+def test_recorded_kills_are_reused_only_on_request(tmp_path, monkeypatch, capsys) -> None:
+    def campaign(check: str, *options: str) -> int:
+        monkeypatch.setattr(runner, "run_mutant", lambda *_: {"seeds": None, "check": check})
+        monkeypatch.setattr(sys, "argv", ["mutants", f"--evidence={tmp_path}/file", *options])
+        return runner.main()
+
+    monkeypatch.setattr(runner, "MUTANTS", {1: MUTANTS[1]})
+    monkeypatch.setattr(runner, "build_apart", lambda _: None)
+    monkeypatch.setattr(runner, "baseline_passes", lambda *_: True)
+    assert campaign("a test") == 0
+    assert campaign("", "--resume") == 0
+    assert "1 of these did not run" in capsys.readouterr().out
+    assert campaign("") == 1
+
+
 # Stands in for pytest. Under mutant 2 it hangs, and so does a child process. Both hold a FIFO open.
 HANGING = """
 import os, time
