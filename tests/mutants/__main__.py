@@ -7,6 +7,9 @@ checkout. DENGINE_MUTANT activates one per process. For each mutant, the tests l
 run first, then simulator seeds until a check fails. Both must pass without a mutant. `--resume`
 skips the mutants that the evidence file records as killed on these sources.
 
+If all chosen mutants are in Python modules, the copy gets the checkout's compiled modules, and the
+simulator does not run.
+
 `--some K` is the short form. It picks K mutants at random, seeded by the commit, and skips those
 that were slow in the last campaign.
 
@@ -30,8 +33,9 @@ from pathlib import Path
 from typing import Any
 
 from tests.conftest import DEBUGGED
+from tests.mutants.plant import python_mutants
 from tests.mutants.table import MUTANTS
-from tests.support.builds import PLANTED, ROOT, build_apart
+from tests.support.builds import PLANTED, PLANTED_PYTHON, ROOT, build_apart
 from tests.support.evidence import SOURCES, commit, current, load, save
 
 MIN_KILL_RATE = 0.95
@@ -40,12 +44,12 @@ QUICK_S = 10.0  # Some mutants take minutes, which is too slow for CI.
 EVIDENCE = ROOT / "tests" / "evidence" / "mutants.json"
 
 
-def python(mutant: int, *arguments: str) -> subprocess.CompletedProcess[str]:
+def python(tree: Path, mutant: int, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Run Python, and kill the nodes that it leaves behind. Raise TimeoutExpired if it hangs."""
     env = {**os.environ, "DENGINE_MUTANT": str(mutant), "PYTHONHASHSEED": "0"}
     with subprocess.Popen(
         [sys.executable, *arguments],
-        cwd=PLANTED,
+        cwd=tree,
         env=env,
         text=True,
         stdout=subprocess.PIPE,
@@ -60,37 +64,37 @@ def python(mutant: int, *arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.CompletedProcess(process.args, process.returncode, output)
 
 
-def simulate(mutant: int, seeds: int) -> dict[str, Any]:
+def simulate(tree: Path, mutant: int, seeds: int) -> dict[str, Any]:
     """Run the simulator. Return the first failing seed, the steps until then and the error."""
-    proc = python(mutant, "-m", "tests.mutants.seeds", str(seeds))
+    proc = python(tree, mutant, "-m", "tests.mutants.seeds", str(seeds))
     if proc.returncode:
         return {"seeds": None, "steps": None, "check": f"simulator exited with {proc.returncode}"}
     result: dict[str, Any] = json.loads(proc.stdout.splitlines()[-1])
     return result
 
 
-def run_mutant(mutant: int, seeds: int, tests: Sequence[str]) -> dict[str, Any]:
+def run_mutant(tree: Path, mutant: int, seeds: int, tests: Sequence[str]) -> dict[str, Any]:
     began = time.monotonic()
     row: dict[str, Any] = {"seeds": None, "steps": None, "check": ""}
     try:
-        check = run_tests(mutant, tests) if tests else ""
-        row |= {"check": check} if check else simulate(mutant, seeds)
+        check = run_tests(tree, mutant, tests) if tests else ""
+        row |= {"check": check} if check else simulate(tree, mutant, seeds)
     except subprocess.TimeoutExpired:  # not a kill, since the machine may just be slow
         row["hang"] = f"HANGS: no result within {TIMEOUT_S:g} s"
     return row | {"seconds": round(time.monotonic() - began, 1)}
 
 
-def baseline_passes(seeds: int, tests: Iterable[str]) -> bool:
+def baseline_passes(tree: Path, seeds: int, tests: Iterable[str]) -> bool:
     """Return whether the tests and seeds pass without a mutant, so that failures are meaningful."""
-    row = run_mutant(0, seeds, sorted(set(tests)))
+    row = run_mutant(tree, 0, seeds, sorted(set(tests)))
     if check := row.get("hang", row["check"]):
         print(f"the baseline without a mutant fails: {check}")
     return not check
 
 
-def run_tests(mutant: int, tests: Sequence[str]) -> str:
+def run_tests(tree: Path, mutant: int, tests: Sequence[str]) -> str:
     """Run the tests. Return the id of the first that fails, or "" if all pass."""
-    proc = python(mutant, "-m", "pytest", "-q", "-x", "-p", "no:cacheprovider", *tests)
+    proc = python(tree, mutant, "-m", "pytest", "-q", "-x", "-p", "no:cacheprovider", *tests)
     # A mutant may already fail during collection, since some test modules run the core on import.
     named = [
         line
@@ -179,19 +183,21 @@ def main() -> int:
     recorded = load_results(a.evidence) if a.resume else {}
     rows = {n: row for n, row in recorded.items() if n in chosen}
     left = [n for n in chosen if n not in rows]
-    build_apart(PLANTED)
-    if not a.some and not baseline_passes(20, (test for n in left for test in MUTANTS[n].tests)):
+    tree, seeds = (PLANTED_PYTHON, 0) if {*left} <= python_mutants() else (PLANTED, a.seeds)
+    build_apart(tree)
+    tests = (test for n in left for test in MUTANTS[n].tests)
+    if not a.some and not baseline_passes(tree, 20 if seeds else 0, tests):
         return 1
     print(f"  n  {'mutant':76}  seeds  killed by")
     with ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:
-        results = pool.map(lambda n: run_mutant(n, a.seeds, MUTANTS[n].tests), left)
+        results = pool.map(lambda n: run_mutant(tree, n, seeds, MUTANTS[n].tests), left)
         for number, row in zip(left, results, strict=True):
             rows[number] = row
             if a.evidence:
                 save_results(a.evidence, rows)
             print(format_row(number, row), flush=True)
     seeds_used = max([5, *(r["seeds"] or 0 for r in rows.values())])
-    if a.some and not baseline_passes(seeds_used, killing_tests(rows)):
+    if a.some and not baseline_passes(tree, seeds_used, killing_tests(rows)):
         return 1
     killed = sum(bool(r["check"]) for r in rows.values())
     unexplained = [n for n, r in rows.items() if not r["check"] and not MUTANTS[n].why]

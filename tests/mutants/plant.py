@@ -29,6 +29,7 @@ DEFINED = """
 def MUTANT(n):
     return __import__("os").environ.get("DENGINE_MUTANT") == str(n)
 """
+SITE = re.compile(r"MUTANT\((\d+)\)")
 COMMENT = re.compile(r"(?:^\s*|  +)#(?: .*)?$")
 
 
@@ -57,6 +58,14 @@ def module_of(patch: Path) -> Path:
 def is_python(patch: Path) -> bool:
     package = patch.relative_to(PATCHES).parts[0] if patch.is_relative_to(PATCHES) else ""
     return package.startswith("_") or package == "client"
+
+
+def python_mutants() -> set[int]:
+    """Return the numbers of the mutants that patch only Python modules."""
+    found: dict[bool, set[int]] = {True: set(), False: set()}
+    for patch in PATCHES.rglob("*.diff"):
+        found[is_python(patch)] |= {int(n) for n in SITE.findall(patch.read_text())}
+    return found[True] - found[False]
 
 
 def code(lines: list[str], marker: int = 0) -> list[str]:

@@ -19,7 +19,6 @@ from tests.mutants.table import MUTANTS
 
 ROOT = Path(__file__).resolve().parents[2]
 CORE = ROOT / "dengine" / "_core"
-SITE = re.compile(r"MUTANT\((\d+)\)")
 FAILPOINT = re.compile(
     r" or FAILPOINT\([^)]+\)|FAILPOINT\([^)]+\) or |^ +FAILPOINT\([^)]+\)$", re.MULTILINE
 )
@@ -33,8 +32,9 @@ def test_every_mutant_applies_and_is_in_the_table() -> None:
     for patch in plant.PATCHES.rglob("*.diff"):
         module = ROOT / plant.module_of(patch)
         assert "MUTANT" not in module.read_text()
-        numbers |= {int(n) for n in SITE.findall(plant.planted(module.read_text(), patch))}
+        numbers |= {int(n) for n in plant.SITE.findall(plant.planted(module.read_text(), patch))}
     assert numbers == set(MUTANTS)
+    assert plant.python_mutants() & {1, 252} == {252}
 
 
 def test_every_test_in_the_table_exists() -> None:

@@ -16,6 +16,8 @@ ROOT = Path(__file__).resolve().parents[2]
 APART = ROOT / "build" / "faults" / "tree"
 FAILING = ROOT if COUNTED else APART  # the tree that has failpoints
 PLANTED = ROOT if plant.is_planted(ROOT) else APART  # the tree that has mutants
+# The same for the mutants of Python modules, which need no compiler.
+PLANTED_PYTHON = ROOT if PLANTED == ROOT else APART.with_name("python")
 LEFT_OUT = shutil.ignore_patterns(
     ".*", "build", "dist", "*.so", "__pycache__", "*.egg-info", "db", "logs", "evidence"
 )
@@ -56,6 +58,12 @@ def copy_sources(tree: Path, bugs: bool = False) -> None:
         )
 
 
+def copy_modules(tree: Path) -> None:
+    """Copy the checkout's compiled modules to `tree`."""
+    for module in [*(ROOT / plant.CORE).glob("*/*.so"), *ROOT.glob("tests/*/*.so")]:
+        shutil.copy2(module, tree / module.relative_to(ROOT))
+
+
 def build(tree: Path, flavour: str, modules: str = "1", only: str = "") -> None:
     """Update and compile `tree`. `modules` selects the test modules, as in setup.py.
 
@@ -65,8 +73,7 @@ def build(tree: Path, flavour: str, modules: str = "1", only: str = "") -> None:
     env = {**os.environ, "DENGINE_BUILD": flavour, "DENGINE_TESTS": modules}
     if only:
         env["DENGINE_MODULES"] = only
-        for module in [*(ROOT / plant.CORE).glob("*/*.so"), *ROOT.glob("tests/*/*.so")]:
-            shutil.copy2(module, tree / module.relative_to(ROOT))
+        copy_modules(tree)
     subprocess.run(
         [sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"],
         cwd=tree,
@@ -76,16 +83,20 @@ def build(tree: Path, flavour: str, modules: str = "1", only: str = "") -> None:
 
 
 def build_apart(tree: Path) -> None:
-    """Update FAILING or PLANTED, unless it is this checkout.
+    """Update FAILING, PLANTED or PLANTED_PYTHON, unless it is this checkout.
 
-    Both are the same tree, so a lock serializes campaigns that start at the same time.
+    The first two are the same tree, so a lock serializes campaigns that start at the same time.
     """
     if tree == ROOT:
         return
     tree.parent.mkdir(parents=True, exist_ok=True)
     with open(tree.with_suffix(".lock"), "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        build(tree, "faults")
+        if tree == PLANTED_PYTHON:
+            copy_sources(tree, bugs=True)
+            copy_modules(tree)
+        else:
+            build(tree, "faults")
 
 
 def why_not() -> str:
