@@ -16,6 +16,7 @@ from tests.mutants import __main__ as runner
 from tests.mutants import plant
 from tests.mutants.__main__ import killing_tests, pick
 from tests.mutants.table import MUTANTS
+from tests.support import builds
 
 ROOT = Path(__file__).resolve().parents[2]
 CORE = ROOT / "dengine" / "_core"
@@ -53,6 +54,14 @@ def function_names(path: Path) -> set[str]:
         for node in ast.parse(path.read_text()).body
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
     }
+
+
+@pytest.mark.long
+def test_copy_with_an_older_python_module_is_not_current(tmp_path: Path) -> None:
+    builds.copy_sources(tmp_path, bugs=True)
+    assert builds.is_current(tmp_path)
+    (tmp_path / "dengine" / "errors.py").write_text("")
+    assert not builds.is_current(tmp_path)
 
 
 def test_outdated_patch_is_rejected(tmp_path: Path) -> None:

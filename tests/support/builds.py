@@ -11,6 +11,7 @@ from pathlib import Path
 
 from tests.mutants import plant
 from tests.sim.live import COUNTED
+from tests.support.evidence import source_files
 
 ROOT = Path(__file__).resolve().parents[2]
 APART = ROOT / "build" / "faults" / "tree"
@@ -108,17 +109,17 @@ def why_not() -> str:
     return (
         ""
         if is_current(FAILING)
-        else ("modules with failpoints are older than the core: make mutants")
+        else ("modules with failpoints are older than the sources: make mutants")
     )
 
 
 def is_current(tree: Path) -> bool:
-    """Return whether `tree` holds the current core with all mutant patches applied."""
-    for here in (ROOT / plant.CORE).rglob("*.p[yx][xd]"):
+    """Return whether `tree` holds the current sources with all mutant patches applied."""
+    for here in source_files(ROOT):
         patch = plant.patch_of(here.relative_to(ROOT))
-        text = plant.planted(here.read_text(), patch) if patch else here.read_text()
+        wanted = plant.planted(here.read_text(), patch).encode() if patch else here.read_bytes()
         there = tree / here.relative_to(ROOT)
-        if not there.exists() or there.read_text() != text:
+        if not there.exists() or there.read_bytes() != wanted:
             return False
     return True
 
