@@ -43,9 +43,10 @@ MESSAGES = {
     "Check": "HealthCheck",
     WATCH_HEALTH: "HealthCheck",
 }
-needs_grpc = pytest.mark.skipif(
-    not find_spec("dengine._core.http.http2"),
-    reason="built without gRPC (apt install libnghttp2-dev)",
+needs_grpc = pytest.mark.needs(
+    ""
+    if find_spec("dengine._core.http.http2")
+    else "built without gRPC (apt install libnghttp2-dev)"
 )
 
 

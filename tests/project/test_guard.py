@@ -8,6 +8,7 @@ import pytest
 
 from tests import guard
 from tests.support.cluster import ROOT
+from tests.support.requirements import needs_program
 
 pytestmark = pytest.mark.long
 
@@ -22,7 +23,7 @@ for name, n, work in guard.compiled():
 """
 
 
-@pytest.mark.skipif(bool(why := guard.skipped()), reason=why)
+@needs_program("valgrind")
 def test_injected_slowdown_is_detected() -> None:
     found = guard.counted("-c", WITH_SLOWDOWN)
     _, failures = guard.compare({"kv get": found["kv get"]}, {"kv get": found["slowed"]})

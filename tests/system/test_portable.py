@@ -5,7 +5,6 @@
 
 import os
 import re
-import shutil
 import signal
 import subprocess
 import sys
@@ -16,6 +15,7 @@ import pytest
 import dengine
 from tests.support.cluster import ROOT, Cluster
 from tests.support.processes import WAIT_S, child, finish
+from tests.support.requirements import program, require
 
 JUMP = 1_000_000_000
 # Every way in, with enough data for a second segment and a second arena of memory.
@@ -90,8 +90,8 @@ def linux_calls(directory: Path) -> set[str]:
 
 @pytest.mark.long
 def test_uses_no_facility_of_linux(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    if not shutil.which("strace") or subprocess.call(["strace", "-o", os.devnull, "true"]):
-        pytest.skip("strace is not installed, or may not trace")
+    failed = subprocess.call([program("strace"), "-o", os.devnull, "true"])
+    require("strace may not trace" if failed else "")
     assert linux_calls(tmp_path / "portable") == set()
     monkeypatch.setenv("DENGINE_PORTABLE", "0")
     expected = {"fallocate(", "memfd_create(", '"/proc/', "O_PATH", "MADV_HUGEPAGE"}
