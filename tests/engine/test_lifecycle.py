@@ -138,14 +138,15 @@ def test_cancelled_close_still_completes(tmp_path: Path, loop: Loop) -> None:
     async def main() -> None:
         e = Engine.open(tmp_path / "n", loop=loop)
         await e.start()
+        await e.put("k", "v")
         closing = asyncio.create_task(e.close())
         await asyncio.sleep(0)
         closing.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
+        with pytest.raises(asyncio.CancelledError):
             await closing
-        await e.close()
-        async with Engine.open(tmp_path / "n", loop=loop):
-            pass
+        async with Engine.open(tmp_path / "n", loop=loop) as again:  # needs the directory's lock
+            assert await again.get("k") == b"v"
+        assert not e.is_open  # it is still referenced, so garbage collection did not close it
 
     run(main())
 
