@@ -1220,6 +1220,130 @@ MUTANTS = {
         "Node",
         ("tests/core/test_availability.py::test_node_that_is_cut_off",),
     ),
+    420: Mutant(
+        "a lease counts from the response to its grant",
+        "Time, leases and locks",
+        ("tests/recipes/test_lease_validity.py::test_lease_is_valid_for_a_fraction_of_its_ttl",),
+    ),
+    421: Mutant(
+        "an async lease counts from the response to its grant",
+        "Time, leases and locks",
+        ("tests/recipes/test_lease_validity.py::test_async_lease_counts_from_its_requests",),
+    ),
+    422: Mutant(
+        "a lease counts from the response to its renewal",
+        "Time, leases and locks",
+        ("tests/recipes/test_lease_validity.py::test_renewal_counts_from_its_request",),
+    ),
+    423: Mutant(
+        "an async lease counts from the response to its renewal",
+        "Time, leases and locks",
+        ("tests/recipes/test_lease_validity.py::test_async_lease_counts_from_its_requests",),
+    ),
+    424: Mutant(
+        "a holder trusts the whole TTL",
+        "Time, leases and locks",
+        ("tests/recipes/test_lease_validity.py::test_lease_is_valid_for_a_fraction_of_its_ttl",),
+    ),
+    425: Mutant(
+        "a holder does not count the time in suspend",
+        "Time, leases and locks",
+        ("tests/recipes/test_lease_validity.py::test_lease_is_valid_for_a_fraction_of_its_ttl",),
+    ),
+    426: Mutant(
+        "a late renewal revives a lost lease",
+        "Time, leases and locks",
+        ("tests/recipes/test_lease_validity.py::test_lease_is_valid_for_a_fraction_of_its_ttl",),
+    ),
+    427: Mutant(
+        "using a lease does not check its deadline",
+        "Time, leases and locks",
+        ("tests/recipes/test_lease_validity.py::test_lease_is_valid_for_a_fraction_of_its_ttl",),
+    ),
+    428: Mutant(
+        "the block of a lost lease ends without an error",
+        "Time, leases and locks",
+        ("tests/recipes/test_lease_validity.py::test_lease_is_valid_for_a_fraction_of_its_ttl",),
+    ),
+    429: Mutant(
+        "the block of a lost async lease is not cancelled",
+        "Time, leases and locks",
+        ("tests/recipes/test_leases.py::test_body_is_cancelled_when_its_lease_is_lost",),
+    ),
+    430: Mutant(
+        "a lease that the cluster reports as gone counts as renewed",
+        "Time, leases and locks",
+        ("tests/recipes/test_lease_validity.py::test_leases_are_renewed_together",),
+    ),
+    431: Mutant(
+        "a forked child holds the leases of its parent",
+        "Time, leases and locks",
+        ("tests/recipes/test_leases.py::test_forked_child_does_not_inherit_a_lease",),
+    ),
+    432: Mutant(
+        "a holder does not notice that its key was deleted or overwritten",
+        "Time, leases and locks",
+        ("tests/recipes/test_lease_validity.py::test_lock_is_lost_with_its_key",),
+    ),
+    433: Mutant(
+        "the newest waiter acquires a lock",
+        "Time, leases and locks",
+        ("tests/recipes/test_lock_rules.py::test_lock_has_one_holder",),
+    ),
+    434: Mutant(
+        "a waiter does not look for its own key among those of the lock",
+        "Time, leases and locks",
+        ("tests/recipes/test_lock_rules.py::test_lock_has_one_holder",),
+    ),
+    435: Mutant(
+        "a waiter whose key is gone acquires the lock",
+        "Time, leases and locks",
+        ("tests/recipes/test_lock_rules.py::test_waiter_whose_key_is_gone_queues_again",),
+    ),
+    436: Mutant(
+        "a lock is acquired with an expired lease",
+        "Time, leases and locks",
+        ("tests/recipes/test_lock_rules.py::test_lock_has_one_holder",),
+    ),
+    437: Mutant(
+        "the key of a lock is not attached to its lease",
+        "Time, leases and locks",
+        ("tests/recipes/test_lock_rules.py::test_lock_has_one_holder",),
+    ),
+    438: Mutant(
+        "nested lock names share a queue",
+        "Time, leases and locks",
+        ("tests/recipes/test_lock_rules.py::test_lock_has_one_holder",),
+    ),
+    439: Mutant(
+        "a waiter acquires the lock when the waiter ahead of it leaves",
+        "Time, leases and locks",
+        (
+            "tests/recipes/test_lock_rules.py::test_waiter_stays_behind_the_holder_when_another_leaves",
+        ),
+    ),
+    440: Mutant(
+        "a candidate revokes its old lease id although another process has it",
+        "Time, leases and locks",
+        ("tests/recipes/test_lock_rules.py::test_candidate_revokes_only_its_own_abandoned_lease",),
+    ),
+    441: Mutant(
+        "a transaction ignores its fence",
+        "Time, leases and locks",
+        (
+            "tests/recipes/test_lock_keys.py::test_fence_guards_a_transaction_whose_comparisons_are_none",
+        ),
+    ),
+    442: Mutant(
+        "two threads can enter one lock object",
+        "Time, leases and locks",
+        ("tests/recipes/test_locks.py::test_lock_object_is_reusable_but_not_concurrently",),
+    ),
+    443: Mutant(
+        "two tasks can enter one lock object",
+        "Time, leases and locks",
+        ("tests/recipes/test_locks.py::test_async_lock_object_cannot_be_entered_twice",),
+    ),
     520: Mutant(
         "a revocation is applied without checking its scope",
         "Security",

@@ -1,6 +1,6 @@
 """The rules for holding a lock, against a fake store, and the processes that the watchdog kills.
 
-Each mutant removes one rule from a copy of the module, and the checks must detect it.
+Each mutant of the watchdog removes one rule from a copy of it, and the checks must detect it.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from types import ModuleType
 from typing import Any
 
 import pytest
@@ -27,20 +26,7 @@ from tests.support.cluster import eventually
 
 SOON_S = 10.0
 CAUGHT = (AssertionError, pytest.fail.Exception, TimeoutError)
-LOCKS, WATCHDOG = Path(locks.__file__).read_text(), Path(watchdog.__file__).read_text()
-LOCK_MUTANTS = {
-    "the newest waiter acquires it": ("if each.revision <= token", "if each.revision >= token"),
-    "a waiter without a key acquires it": (
-        "if found.pop(token, None) == key else None",
-        "if found.pop(token, 1) else None",
-    ),
-    "it is acquired with an expired lease": (
-        "        self._lease.check()  # the process may have been paused\n",
-        "",
-    ),
-    "release leaves its key behind": ("if_revision=0, lease=self._lease.id", "if_revision=0"),
-    "nested names share a queue": ("self.waiters = self.raw + WAITERS", "self.waiters = self.raw"),
-}
+WATCHDOG = Path(watchdog.__file__).read_text()
 WATCHDOG_MUTANTS = {
     "ignores the deadline": ("or now() >= self.until - self.grace", "or False"),
     "never sends SIGKILL": ("            kill_all()\n", ""),
@@ -104,46 +90,72 @@ class Store:
         return locks.QueuePosition(locks.key_ahead(waiting, key, token), self.revision)
 
 
-def check_locks(module: Any) -> None:
-    module.RETRY_DELAY_S = 0.0
+def test_lock_has_one_holder(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(locks, "RETRY_DELAY_S", 0.0)
     store = Store()
-    with module.Lock(store, "a", 10, 0) as first:
-        with pytest.raises(TimeoutError), module.Lock(store, "a", 10, 0):
+    with locks.Lock(store, "a", 10, 0) as first:
+        with pytest.raises(TimeoutError), locks.Lock(store, "a", 10, 0):
             pass
-        with module.Lock(store, "a/b", 10, 0) as other:
+        with locks.Lock(store, "a/b", 10, 0) as other:
             assert other.token > first.token
-    with module.Lock(store, "a/b", 10, 0), module.Lock(store, "a", 10, 0):
+    with locks.Lock(store, "a/b", 10, 0), locks.Lock(store, "a", 10, 0):
         pass
     assert store.keys == []
 
     store = Store(1)  # the lease expires during the first queue read
-    with module.Lock(store, "a", 10, 1) as lock:
+    with locks.Lock(store, "a", 10, 1) as lock:
         assert not lock.lost
         assert lock.token == 2, "the waiter must have queued again"
 
     waiting = [KeyValue(b"a1", b"", 4), KeyValue(b"a2", b"", 9), KeyValue(b"a3", b"", 6)]
-    assert module.key_ahead(waiting, b"a1", 4) == b""
-    assert module.key_ahead(waiting, b"a2", 9) == b"a3"
+    assert locks.key_ahead(waiting, b"a1", 4) == b""
+    assert locks.key_ahead(waiting, b"a2", 9) == b"a3"
     for key, token in ((b"a1", 5), (b"a0", 4)):
-        assert module.key_ahead(waiting, key, token) is None
+        assert locks.key_ahead(waiting, key, token) is None
 
 
-def module_of(source: str) -> ModuleType:
-    module = ModuleType("dengine.locks")
-    exec(compile(source, "locks", "exec"), vars(module))
-    return module
+def test_waiter_whose_key_is_gone_queues_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its lease was revoked, which it has yet to learn from a renewal."""
+
+    def revoke_first(*arguments: Any) -> locks.QueuePosition:
+        if not store.queue_reads:
+            store.keys.clear()
+        return Store._lock_position(store, *arguments)
+
+    store = Store()
+    monkeypatch.setattr(locks, "RETRY_DELAY_S", 0.0)
+    monkeypatch.setattr(store, "_lock_position", revoke_first)
+    with locks.Lock(store, "a", 10, None) as lock:
+        assert [seen.revision for seen, _ in store.keys] == [lock.token] == [2]
 
 
-def test_lock_has_one_holder() -> None:
-    check_locks(module_of(LOCKS))
+def test_waiter_stays_behind_the_holder_when_another_leaves(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The holder and the other waiter are in other processes, so only the store orders them."""
+
+    async def leave(_: locks.Lock, key: bytes, *__: object) -> None:
+        store.keys = [each for each in store.keys if each[0].key != key]
+
+    store = Store()
+    for id in (101, 102):
+        store.put(locks.Name("a").key(id), "another process", if_revision=0, lease=id)
+    monkeypatch.setattr(locks.Lock, "_next_event", leave)
+    with locks.Lock(store, "a", 10, None) as lock:
+        assert [seen.revision for seen, _ in store.keys] == [lock.token]
 
 
-@pytest.mark.parametrize("mutant", LOCK_MUTANTS)
-def test_lock_mutant_is_detected(mutant: str) -> None:
-    old, new = LOCK_MUTANTS[mutant]
-    assert LOCKS.count(old) == 1
-    with pytest.raises(CAUGHT):
-        check_locks(module_of(LOCKS.replace(old, new)))
+def test_candidate_revokes_only_its_own_abandoned_lease() -> None:
+    store = Store()
+    with locks.Lock(store, "a", 10, 0) as previous:
+        id = previous._lease.id
+    key = locks.Name("a").key(id)
+    store.put(key, locks.owner(), if_revision=0, lease=id)
+    with locks.Lock(store, "a", 10, 0)._campaign(previous):
+        assert store._lock_entry(key, 0) is None
+    store.put(key, "another process", if_revision=0, lease=id)
+    with pytest.raises(TimeoutError), locks.Lock(store, "a", 10, 0)._campaign(previous):
+        pass
 
 
 # ---------------------------------------------------------------------------------------- watchdog
