@@ -312,7 +312,7 @@ ROUTES: tuple[Route, ...] = (
         Operation(
             "getLeader",
             "Ask whether this node is the leader",
-            "The node's ID and role.",
+            "The node's ID and role, and its leader.",
             {JSON: ref("NodeRole")},
         ),
     ),

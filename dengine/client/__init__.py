@@ -3,12 +3,13 @@
 _sync.py, _async.py     Client and AsyncClient; _base.py has what they share
 _coroutines.py          generated: the methods of AsyncClient that an Engine starts at once
 _commands/              builds each request and decodes its result
-_short_path.py          the common case: one attempt on an open connection
-_retry.py               retries and failover
+_retry.py               sends each request, with retries and failover
+_leader.py              moves a client to the leader
 _response.py            maps error responses to exceptions
 _endpoint.py            URLs, DNS and connection pools
 _connection.py          non-blocking HTTP; _tls.py and _auth.py add TLS and credentials
-_wait.py                how a thread waits for sockets; _async_wait.py, how a task does
+_network.py             the clock, the resolver and the sockets
+_async_wait.py          how a task waits for sockets
 _poller.py              waits for a task whose event loop cannot, as on Windows
 """
 

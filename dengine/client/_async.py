@@ -16,7 +16,6 @@ from dengine._model.types import (
 from dengine._recipes.async_leases import AsyncRenewer
 from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch
 from dengine._system.clock import monotonic
-from dengine.client import _tracing
 from dengine.client._async_wait import Responses, readable, ready
 from dengine.client._auth import File
 from dengine.client._base import BaseClient, BaseClientWatch, ClientReader
@@ -24,11 +23,9 @@ from dengine.client._commands.batch import DEFAULTS, LIMITS, AsyncClientBatch, L
 from dengine.client._commands.kv import Request
 from dengine.client._commands.ranges import Rows
 from dengine.client._commands.watch import WatchState
-from dengine.client._connection import ResponseStream
+from dengine.client._connection import Connection, ResponseStream
 from dengine.client._coroutines import Coroutines
-from dengine.client._retry import MAX_TIMEOUT_S, Steps, decode
-from dengine.client._short_path import FirstAttempt
-from dengine.client._wait import wait
+from dengine.client._retry import MAX_TIMEOUT_S
 from dengine.errors import Error, OverloadedError, RequestError
 
 LIMITS_CACHE_S = 60.0  # how long the nodes' size limits are cached
@@ -161,37 +158,18 @@ class AsyncClient(BaseClient, Coroutines):
         return monotonic() - started
 
     async def _drive(self, request: Request[T], timeout: float) -> T:
-        first, responses, endpoints = FirstAttempt(), self._responses, self._leader.before(request)
+        responses = self._responses
         if responses is None or responses.loop is not asyncio.get_running_loop():
             responses = self._responses = Responses(asyncio.get_running_loop())
+        results: list[T] = []
+        steps = self._steps(request, timeout, results)
         try:
-            if (
-                not _tracing.is_active()
-                and first.send(endpoints, request, timeout)
-                and first.connection
-                and await responses.wait(first.connection)
-                and (response := first.receive(request))
-            ):
-                self._latency.record(monotonic() - first.started)
-                return decode(request, response)
-            return await _retry(self._steps(first, request, timeout))
+            for step in steps:
+                await (responses.wait(step) if isinstance(step, Connection) else ready(*step))
         except BaseException:
-            first.abort()
+            steps.close()
             raise
-
-
-async def _retry(steps: Steps[T]) -> T:
-    """Run the retry loop of one request, waiting in the event loop between its steps."""
-    try:
-        readers, writers, seconds = next(steps)
-        while True:
-            await ready(readers, writers, seconds)
-            readers, writers, seconds = steps.send(wait(readers, writers, 0.0))
-    except StopIteration as done:
-        result: T = done.value
-        return result
-    finally:
-        steps.close()
+        return results[0]
 
 
 class AsyncItems(AsyncRangeIterator[T]):

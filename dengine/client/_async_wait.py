@@ -8,10 +8,10 @@ from collections.abc import Collection
 from contextlib import suppress
 from functools import partial
 
+from dengine._system.readiness import is_readable
 from dengine.client._connection import Connection
 from dengine.client._poller import polled
-from dengine.client._short_path import WAIT_S
-from dengine.client._wait import is_readable
+from dengine.client._retry import FIRST_WAIT_S
 
 MAX_TIMER_S = 1e6  # longest single wait
 
@@ -64,13 +64,13 @@ class Responses:
         self.registered: dict[int, Connection] = {}
 
     async def wait(self, connection: Connection) -> bool:
-        """Wait for at most WAIT_S, and return whether the connection became readable."""
+        """Wait for at most FIRST_WAIT_S, and return whether the connection became readable."""
         fd = connection.fd
         selector = self.selector or (self.alone and self.can_share and self.open())
         if not selector:
             self.alone += 1
             try:
-                return await ready((fd,), (), WAIT_S)
+                return await ready((fd,), (), FIRST_WAIT_S)
             finally:
                 self.alone -= 1
         future = self.waiters[fd] = self.loop.create_future()
@@ -116,7 +116,7 @@ class Responses:
         """End the waits that began before the previous call of this method."""
         for future in overdue:
             _set_result(future, False)
-        self.timer = self.loop.call_later(WAIT_S / 2, self.expire, [*self.waiters.values()])
+        self.timer = self.loop.call_later(FIRST_WAIT_S / 2, self.expire, [*self.waiters.values()])
 
     def close(self) -> None:
         if self.selector is not None:

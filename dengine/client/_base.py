@@ -37,8 +37,8 @@ from dengine.client._commands.watch import WatchState
 from dengine.client._connection import ResponseStream
 from dengine.client._endpoint import Endpoint, split_endpoints
 from dengine.client._leader import LeaderSearch
-from dengine.client._retry import Latency, RetryLoop, Steps
-from dengine.client._short_path import FirstAttempt
+from dengine.client._network import Network
+from dengine.client._retry import Latency, RetryLoop, Steps, send
 
 STREAMS: dict[str, Any] = {"items": ranges.items, "keys": ranges.keys, "values": ranges.values}
 T = TypeVar("T")
@@ -51,6 +51,7 @@ class BaseClient(Backend):
     """
 
     _writes = SimpleNamespace(put=kv.put, delete=kv.delete, add=txn.add, txn=txn.request)
+    _network = Network()
 
     def __init__(
         self,
@@ -64,7 +65,9 @@ class BaseClient(Backend):
         urls = [endpoints] if isinstance(endpoints, str) else endpoints
         credentials = load_credentials(token, ca, certificate)
         self._endpoints = [
-            Endpoint(url, credentials) for text in urls for url in split_endpoints(text)
+            Endpoint(url, credentials, self._network)
+            for text in urls
+            for url in split_endpoints(text)
         ]
         if not self._endpoints:
             raise errors.ConfigError("endpoints: none given; pass at least one URL")
@@ -76,7 +79,7 @@ class BaseClient(Backend):
                 f"{silence!r}; use more than 3, the nodes' keep-alive period"
             )
         self._timeout, self._silence = timeout, silence
-        self._latency, self._leader = Latency(), LeaderSearch(self._endpoints)
+        self._latency, self._leader = Latency(), LeaderSearch(self._network, self._endpoints)
         _clients.add(self)
 
     def __getstate__(self) -> dict[str, Any]:
@@ -121,10 +124,12 @@ class BaseClient(Backend):
         """Return the timeout of one call."""
         return self._timeout if timeout is None else check_timeout(timeout)
 
-    def _steps(self, first: FirstAttempt, request: Request[T], timeout: float) -> Steps[T]:
-        return _tracing.steps(
-            RetryLoop(self._leader.endpoints, timeout, self._latency, request, first)
-        )
+    def _steps(self, request: Request[T], timeout: float, results: list[T]) -> Steps[None]:
+        network, endpoints = self._network, self._leader.before(request)
+        if _tracing.is_active():
+            loop = RetryLoop(network, endpoints, timeout, self._latency, request, network.now())
+            return _tracing.traced(loop, results)
+        return send(network, endpoints, timeout, self._latency, request, results)
 
     def _close(self) -> None:
         self._leader.close()
@@ -133,7 +138,7 @@ class BaseClient(Backend):
 
     def _after_fork(self) -> None:
         """Leave the existing connections to the parent process."""
-        self._leader.probes = []
+        self._leader.close()
         for endpoint in self._endpoints:
             endpoint.after_fork()
 

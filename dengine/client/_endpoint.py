@@ -7,25 +7,21 @@ import re
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from math import inf
+from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from dengine import errors
-from dengine._system.clock import monotonic
 from dengine.client._auth import Credentials
-from dengine.client._connection import (
-    MAX_IDLE_S,
-    Connection,
-    Lookup,
-    SocketAddress,
-    TransportError,
-    addresses_of,
-)
-from dengine.client._wait import is_readable
+from dengine.client._connection import Connection
+from dengine.client._network import Lookup, Network, Resolved, SocketAddress, addresses_of
 
 if TYPE_CHECKING:
     from dengine.client._tls import TlsSocket
 
+MAX_IDLE_S = 10.0  # maximum idle time before reuse; nodes close connections after 15 s
+CURRENT_S = 1.0  # how long a lookup or a response shows that an address belongs to its host name
+NO_SUCH_NAME = socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME)
 PORTS = {"http": 80, "https": 443}
 UNIX = r"(?i:unix):(?![0-9]+/*\s*(?:,|$))"  # unix:8081 is a host and a port
 # One endpoint of a list. In the path of a socket, a comma separates only before another scheme.
@@ -35,30 +31,27 @@ LISTED = rf"\s*{UNIX}(?:[^,]|,(?!\s*(?:(?i:unix:|https?://)|,|$)))*|[^,]+"
 class Address:
     """One IP address or Unix socket of an endpoint, with its connection pool."""
 
-    failed = 0.0  # monotonic() of its last failure; 0 after a success
-    busy: set[Connection]
+    failed = 0.0  # time of its last failure; 0 after a success
+    responded = -inf  # time of its last response, unless a connection has failed or ended since
 
     def __init__(self, endpoint: Endpoint, family: int, address: SocketAddress) -> None:
-        self.endpoint = endpoint
+        self.endpoint, self.network = endpoint, endpoint.network
         self.family, self.address = family, address
         self.url = f"{endpoint.url} ({address[0]})" if endpoint.is_name else endpoint.url
         self.idle: list[Connection] = []
-        self.busy = set()
+        self.busy: set[Connection] = set()
 
     def mark_failed(self) -> None:
-        """Prefer other addresses from now on, and look the host name up again."""
-        self.failed = monotonic()
-        self.endpoint.outdated = self.endpoint.is_name
+        """Prefer other addresses from now on, and look the host name up before using this one."""
+        self.failed, self.responded = self.network.now(), -inf
 
-    def connection(self) -> Connection:
-        """Return an idle or a new connection and mark it as busy. Raises TransportError."""
-        connection = self.reuse()
-        if connection is None:
-            connection = Connection(self.family, self.address, self.idle, self.endpoint.secure)
-            self.busy.add(connection)
+    def connect(self) -> Connection:
+        """Return a new connection and mark it as busy. Raises TransportError."""
+        connection = Connection(self)
+        self.busy.add(connection)
         return connection
 
-    def reuse(self) -> Connection | None:
+    def reuse(self, now: float) -> Connection | None:
         """Mark as busy and return an idle connection that the server has not closed, if any."""
         while True:
             try:
@@ -69,72 +62,60 @@ class Address:
                 self.busy.add(connection)
                 if (
                     connection.process == os.getpid()  # uWSGI forks without telling Python
-                    and monotonic() - connection.used <= MAX_IDLE_S
-                    and not is_readable(connection.fd)
+                    and now - connection.last_activity <= MAX_IDLE_S
+                    and not connection.is_readable(0)
                 ):
                     return connection
             except BaseException:  # with gevent, even this check can be interrupted
-                self.abort(connection)
+                connection.abort()
                 raise
-            self.busy.discard(connection)
-            connection.sock.close()
+            self.responded = -inf
+            connection.close()
 
     def release(self, connection: Connection) -> None:
-        """End a request, and keep its connection if that is reusable."""
-        reusable = connection.fully_sent and connection.keep_alive
-        connection.clear()
-        if reusable:
-            self.keep(connection)
-        else:
-            self.busy.discard(connection)
-            connection.sock.close()
+        """End a request, and keep its connection if that is reusable.
 
-    def keep(self, connection: Connection) -> None:
-        """Return a connection to the pool. Reuse is LIFO, so surplus connections expire."""
-        self.busy.discard(connection)
+        Reuse is LIFO, so surplus connections expire.
+        """
         idle = self.idle
-        if connection.idle is not idle:  # the pool was closed meanwhile
-            connection.sock.close()
+        if not (connection.fully_sent and connection.keep_alive and connection.idle is idle):
+            connection.close()
             return
-        now = connection.used = monotonic()
+        self.busy.discard(connection)
+        connection.body.clear()
+        now, connection.request, connection.response = connection.last_activity, b"", None
         idle.append(connection)
         try:
-            while now - idle[0].used > MAX_IDLE_S:
-                idle.pop(0).sock.close()
+            while now - idle[0].last_activity > MAX_IDLE_S:
+                idle.pop(0).close()
         except IndexError:
             pass
-
-    def abort(self, connection: Connection) -> None:
-        self.busy.discard(connection)
-        connection.abort()
 
     def close(self) -> None:
         """Close the idle connections. Busy ones are closed when they are released."""
         idle, self.idle = self.idle, []
-        for connection in idle:
-            connection.sock.close()
-
-    def after_fork(self) -> None:
-        """Close the child's descriptors, leaving the connections to the parent."""
-        self.close()
-        busy, self.busy = self.busy, set()
-        for connection in busy:
-            connection.sock.close()
+        with suppress(IndexError):
+            while True:
+                idle.pop().close()
 
 
 class Endpoint:
     """A host and port or a Unix socket, as configured."""
 
     failed = 0.0  # time of its last failed lookup; used while it has no address
+    is_name = False
+    exists = False  # according to the last lookup that could tell
+    resolved = -inf  # when the last successful lookup ended
+    error = ""  # of the last lookup
+    lookup: Lookup | None = None
+    lookup_started = 0.0
 
     secure: Callable[[socket.socket], TlsSocket] | None = None
 
-    def __init__(self, url: str, credentials: Credentials | None = None) -> None:
+    def __init__(self, url: str, credentials: Credentials, network: Network) -> None:
         """Raise ConfigError for an invalid URL."""
-        self.credentials = credentials or Credentials()
+        self.credentials, self.network = credentials, network
         self.addresses: list[Address] = []
-        self.lookup: Lookup | None = None
-        self.is_name = self.outdated = False  # the latter: it needs a DNS lookup
         if re.match(UNIX, url.strip()):
             self.host, self.port, self.name = socket_path_of(url), 0, "localhost"
             self.url = f"unix:{self.host}"
@@ -145,47 +126,50 @@ class Endpoint:
         self.name = f"{name}:{self.port}"  # for the Host header
         self.url = f"{scheme}://{self.name}"
         if scheme == "https":
-            self.secure = self.credentials.secure(self.host)
+            self.secure = credentials.secure(self.host)
         try:
-            self.set_addresses(addresses_of(self.host, self.port, socket.AI_NUMERICHOST))
+            self.update(addresses_of(self.host, self.port, socket.AI_NUMERICHOST))
         except (socket.gaierror, UnicodeError):
-            self.is_name = self.outdated = True
+            self.is_name = True
 
     def mark_failed(self) -> None:
-        self.failed = monotonic()
+        self.failed = self.network.now()
 
-    def set_addresses(self, found: list[tuple[int, Any]]) -> None:
-        """Replace the addresses, keeping the pool and failure time of those that remain."""
-        known = {each.address: each for each in self.addresses}
-        self.addresses = [
-            known.pop(ip) if ip in known else Address(self, family, ip) for family, ip in found
-        ]
-        for address in known.values():
-            address.close()
-        self.outdated = False
+    def is_resolving(self) -> bool:
+        return (lookup := self.lookup) is not None and not lookup.has_ended
 
-    def start_lookup(self) -> Lookup:
-        """Return the lookup in progress, or start one. Raises TransportError."""
-        if self.lookup is None:
-            self.lookup = Lookup(self.host, self.port)
-        return self.lookup
+    def look_up(self) -> Lookup:
+        """Return the lookup in progress, or start one. Raises OSError or RuntimeError."""
+        if (lookup := self.lookup) is None or lookup.has_ended:
+            self.lookup_started = self.network.now()
+            lookup = self.lookup = self.network.look_up(self.host, self.port, self.update)
+        return lookup
 
-    def finish_lookup(self, lookup: Lookup) -> None:
-        """Apply a finished lookup. Raise TransportError if it failed."""
-        if self.lookup is lookup:
-            self.lookup = None
-        if isinstance(lookup.found, str):
-            raise TransportError(lookup.found)
-        self.set_addresses(lookup.found)
+    def update(self, found: Resolved | Exception) -> None:
+        """Apply the result of a lookup. Known addresses keep their order and their pools."""
+        if isinstance(found, Exception):
+            self.error = f"cannot resolve {self.host}: {getattr(found, 'strerror', None) or found}"
+            self.exists &= getattr(found, "errno", None) not in NO_SUCH_NAME
+        else:
+            known = {(each.family, each.address): each for each in self.addresses}
+            self.addresses = [each for ip, each in known.items() if ip in found] + [
+                Address(self, *ip) for ip in found if ip not in known
+            ]
+            for ip in known.keys() - found:
+                known[ip].close()
+            self.exists, self.resolved, self.error = True, self.network.now(), ""
+        self.lookup = None
 
     def close(self) -> None:
+        self.lookup = None  # after a fork, its thread exists only in the parent
         for address in self.addresses:
             address.close()
 
     def after_fork(self) -> None:
-        self.lookup = None  # its thread exists only in the parent
-        for address in self.addresses:
-            address.after_fork()
+        """Close the child's descriptors, leaving the connections to the parent."""
+        self.close()
+        for connection in [each for address in self.addresses for each in address.busy]:
+            connection.close()
 
 
 def split_endpoints(text: str) -> list[str]:

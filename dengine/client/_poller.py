@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 
 from dengine._system.fork_hooks import call_after_fork
-from dengine.client._wait import wait
+from dengine._system.readiness import wait
 
 MAX_SOCKETS = 500  # per thread; Python's select takes at most 512 on Windows
 IDLE_S = 5.0  # a thread ends after this time without work
@@ -86,7 +86,8 @@ class Poller:
         wakeup = self.receiver.fileno()
         readers = {wakeup}.union(*(waiter.readers for waiter in waiters))
         try:
-            ready = wait(readers, {fd for waiter in waiters for fd in waiter.writers}, IDLE_S)
+            writers = {fd for waiter in waiters for fd in waiter.writers}
+            ready = [fd for fd, _ in wait(readers, writers, IDLE_S)]
         except (OSError, ValueError):  # a socket was closed meanwhile
             ready = [fd for fd in readers if is_ready(fd)]
         with _lock:

@@ -1,4 +1,4 @@
-"""Classifies an HTTP response as a result or as a row of the outcome table.
+"""Classifies an HTTP response that is not a result as a row of the outcome table.
 
 A node's error is identified by its problem `code`, and a proxy's by its status. _retry.py decides
 what to do about it.
@@ -33,11 +33,8 @@ class ErrorResponse(NamedTuple):
     error: errors.Error  # raised if this response is final
 
 
-def parse_error(response: Response, write: bool, url: str) -> ErrorResponse | None:
-    """Return the error that a response from `url` reports, or None if it is a result."""
-    from_node = b"dengine-revision" in response.headers
-    if from_node and (response.status < 300 or (response.status == 404 and not write)):
-        return None
+def parse_error(response: Response, write: bool, url: str) -> ErrorResponse:
+    """Return the error that a response from `url` reports."""
     problem: object = None
     with suppress(ValueError, RecursionError):
         problem = json.loads(response.body)
@@ -56,7 +53,7 @@ def parse_error(response: Response, write: bool, url: str) -> ErrorResponse | No
         detail = known.message(reason)
     elif not problem and row.action is not Action.RETRY:
         detail = f"{url}: {detail}"
-    if write and row.is_transient and b"idempotency-key" in response.headers:
+    if write and row.is_transient and b"Idempotency-Key" in response.headers:
         row = OUTCOMES["OUTCOME_UNKNOWN"]  # a proxy may have tried another node first
     revision = problem.get("revision")
     error = error_of(row, detail, revision if isinstance(revision, int) else 0)
@@ -103,7 +100,7 @@ def describe(response: Response) -> str:
         return "status 413 from a proxy; raise its limit on the size of request bodies"
     if response.status == 414:
         return "status 414 from a proxy; raise its limit on the size of URLs, or use shorter bounds"
-    to = response.headers.get(b"location", "")
+    to = response.header(b"Location")
     return (
         f"status {response.status}{to and f', to {to}'}, but not from a node; use the HTTP "
         "port of a dengine node"
@@ -112,14 +109,14 @@ def describe(response: Response) -> str:
 
 def retry_after(response: Response) -> float:
     """Return the seconds that a response asks to wait. Retry-After is a number or a date."""
-    text = response.headers.get(b"retry-after", "").strip()
+    text = response.header(b"Retry-After")
     if not text or text.isdecimal():
         return float(text or 0)
     from email.utils import mktime_tz, parsedate_tz  # rarely needed
 
     with suppress(ValueError, OverflowError):
         # The sender's own date, if it has one, makes up for a difference between the clocks.
-        at, now = parsedate_tz(text), parsedate_tz(response.headers.get(b"date", ""))
+        at, now = parsedate_tz(text), parsedate_tz(response.header(b"Date"))
         if at is not None:
             return max(0.0, mktime_tz(at) - (time.time() if now is None else mktime_tz(now)))
     return 0.0

@@ -11,54 +11,50 @@
 - When all nodes have failed, a new round starts after an exponential backoff, until the timeout.
 - All attempts of a write carry the same Idempotency-Key, so it is applied at most once. Nodes
   remember the key for 55 s, and no retry is sent later than RETRY_WINDOW_S after the first attempt.
+- Containers reuse addresses, so a host name is resolved again for a new connection, unless the
+  address has just responded. The last addresses are used while the resolver fails or is silent.
 
-The loop never blocks. It is a generator that a thread or an asyncio task drives. Most requests
-do not need it: see _short_path.py.
+The loop never blocks. It is a generator that a thread or an asyncio task drives.
 """
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Callable, Collection, Generator, Sequence
+from math import inf
+from socket import socket
 from typing import Generic, TypeVar
 
 from dengine import errors
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.outcomes import OUTCOMES, Action, Data, OutcomeSpec
-from dengine._system.clock import monotonic
-from dengine.client._commands.kv import Request
-from dengine.client._connection import (
-    MALFORMED,
-    Attempts,
-    Connection,
-    Lookup,
-    Response,
-    ResponseStream,
-    TransportError,
-    WrongPort,
-)
-from dengine.client._endpoint import Address, Endpoint
-from dengine.client._leader import start_probe
+from dengine.client._commands.kv import LEADER, Request
+from dengine.client._connection import MALFORMED, Connection, Response, TransportError, WrongPort
+from dengine.client._endpoint import CURRENT_S, Address, Endpoint
+from dengine.client._network import Lookup, Network, reason
 from dengine.client._response import HTTP_PORT, error_of, parse_error, retry_after
-from dengine.client._short_path import FirstAttempt
 
 RETRY_WINDOW_S = 10.0
+FIRST_WAIT_S = 0.1  # see `send`; less than HEDGE_DELAY_S
 # A node that is silent for this long may be down, so another is tried in parallel. Short enough for
 # every node to report a missing leader, which takes 5 s, within the default timeout.
 HEDGE_DELAY_S = 0.4
 HEDGE_LATENCY_FACTOR = 4.0  # wait at least this many average latencies, to spare a busy cluster
 SILENCE_S = 2.0  # an attempt that is silent for this long no longer holds back others ...
 MAX_SILENT = 3  # ... unless this many are in flight
+BURST_S = 0.1  # requests that begin within this time after a lookup share its result
 LARGE_BYTES = 100_000  # of a large write's body; as in nginx.conf
 PATIENCE_S = 6.0  # for an attempt that is worth waiting for; a node responds within 5 s
 FIRST_BACKOFF_S = 0.05  # first backoff between rounds; doubles each time
 MAX_BACKOFF_S = 1.0
+RESULTS_WITHIN = 120  # bytes of a transaction's response, before its results begin
 MAX_TIMEOUT_S = 1e9  # an infinite timeout is capped to this
 UNLIMITED_RETRY_S = 30.0  # with an infinite timeout, no new attempt starts after this
 
 T = TypeVar("T")
+Target = Address | Endpoint  # the latter is a host name that has no address yet
 Wait = tuple[Collection[int], Collection[int], float]  # descriptors to read and to write; seconds
-Steps = Generator[Wait, Collection[int], T]  # receives the descriptors that are ready
+# A connection stands for FIRST_WAIT_S of waiting for its response. Any wait may end early.
+Steps = Generator[Wait | Connection, None, T]
 
 
 class Latency:
@@ -66,63 +62,120 @@ class Latency:
 
     seconds = 0.0
 
-    def record(self, seconds: float) -> None:
-        self.seconds += (seconds - self.seconds) / 8
+
+def send(
+    network: Network,
+    endpoints: Sequence[Endpoint],
+    timeout: float,
+    latency: Latency,
+    request: Request[T],
+    results: list[T],
+) -> Steps[None]:
+    """Send a request, and append its result, which is quicker than raising StopIteration with it.
+
+    Setting up the loop costs half as much as a whole request. So an attempt on an open connection
+    to a healthy node has FIRST_WAIT_S to succeed, before the loop continues with its connection.
+    Closing the generator aborts the request.
+    """
+    started, first, error = network.now(), None, None
+    try:
+        for endpoint in endpoints if timeout >= FIRST_WAIT_S * (len(endpoints) + 1) else ():
+            for address in endpoint.addresses:
+                if not address.failed:
+                    first = address.reuse(started)
+                    break
+            else:
+                continue
+            break
+        if first is not None:
+            first.start(request, started)
+            try:
+                first.advance()
+                if first.fully_sent:
+                    yield first
+                if (
+                    (response := first.advance())
+                    and is_result(response, request)
+                    and not (request.needs_results and lacks_results(first.body))
+                ):
+                    connection, first = first, None
+                    connection.last_activity = address.responded = now = network.now()
+                    connection.finish(response)
+                    latency.seconds += (now - started - latency.seconds) / 8
+                    results.append(decode(request, response))
+                    return
+            except TransportError as lost:
+                error = lost
+        loop = RetryLoop(network, endpoints, timeout, latency, request, started)
+        if first is not None:
+            loop.in_flight[first.fd], first = first, None
+    finally:
+        if first is not None:
+            first.abort()
+    results.append((yield from loop.steps(error)))
 
 
 class RetryLoop(Generic[T]):
-    """Sends one request to the nodes until it gets a final response or times out.
-
-    If `first` has a connection, the loop continues that attempt.
-    """
+    """Sends one request to the nodes until it gets a final response or times out."""
 
     def __init__(
         self,
+        network: Network,
         endpoints: Sequence[Endpoint],
         timeout: float,
         latency: Latency,
         request: Request[T],
-        first: FirstAttempt,
+        started: float,
     ) -> None:
-        self.endpoints, self.timeout, self.latency = endpoints, timeout, latency
-        self.request, self.write, self.first = request, request.write, first
-        self.attempts = Attempts(RETRY_WINDOW_S if self.write else None)
-        # When the next attempt may start.
-        self.next_at = monotonic() if first.connection is None else first.started
-        self.deadline = self.next_at + min(timeout, MAX_TIMEOUT_S)
+        self.now, self.endpoints, self.timeout = network.now, endpoints, timeout
+        self.latency, self.request = latency, request
+        self.next_at = started  # when the next attempt may start
+        self.deadline = started + min(timeout, MAX_TIMEOUT_S)
         self.last_attempt_at = (
-            self.deadline if timeout < MAX_TIMEOUT_S else self.next_at + UNLIMITED_RETRY_S
+            self.deadline if timeout < MAX_TIMEOUT_S else started + UNLIMITED_RETRY_S
         )
-        self.backoff = FIRST_BACKOFF_S
-        self.silence = min(SILENCE_S, timeout / MAX_SILENT)
-        self.pending: list[Address | Endpoint] = []  # not yet tried in this round
-        self.in_flight: dict[int, tuple[Address, Connection]] = {}
-        self.lookups: dict[int, tuple[Endpoint, Lookup]] = {}
-        self.retry_after: dict[Address | Endpoint, float] = {}  # earliest time to try each again
-        self.reasons: dict[Address | Endpoint, str] = {}
+        # How long to wait for a silent node before trying another in parallel.
+        self.hedge_s = max(
+            min(HEDGE_DELAY_S, timeout / (len(endpoints) + 1)),
+            min(HEDGE_LATENCY_FACTOR * latency.seconds, timeout / 3),
+        )
+        self.backoff, self.silence = FIRST_BACKOFF_S, min(SILENCE_S, timeout / MAX_SILENT)
+        self.attempts = 0  # that have sent something
+        self.window_end = inf  # a node that receives a later retry might treat it as a new write
+        self.in_flight: dict[int, Connection] = {}
+        self.probes: dict[int, Connection] = {}
+        self.probed: Connection | None = None  # the last attempt whose node got a probe
+        self.lookups: dict[int, tuple[Endpoint, socket, Lookup]] = {}
+        self.current_until: dict[Address, float] = {}  # after a lookup, for one attempt
+        self.tried: list[Target] = []  # in this round
+        self.not_before: dict[Target, float] = {}  # for a Retry-After or a lookup
+        self.reasons: dict[Target, str] = {}
         self.rejection: errors.Error | None = None
+        self.rejection_s = 0.0  # the longest that a node took to reject the request
         self.unknown = False  # an attempt may have been applied
         # Reported if no node accepts the request. A response may replace it with a specific one.
-        self.outcome = OUTCOMES["PROPOSED_NOTHING" if self.write else "NO_LEADER"]
+        self.outcome = OUTCOMES["PROPOSED_NOTHING" if request.write else "NO_LEADER"]
         self.responded: tuple[Endpoint, int] | None = None  # last endpoint and its status
         self.fallback: Response | None = None  # it has the outcome, but not the results
-        self.probed: Connection | None = None  # the last attempt whose node got a probe
-        self.probes: dict[int, tuple[Address, Connection]] = {}
-        self.rejection_s = 0.0  # the longest that a node took to reject the request
 
-    def steps(self) -> Steps[T]:
-        """Run the loop and return the decoded result. Closing the generator aborts the request."""
+    def steps(self, error: TransportError | None = None) -> Steps[T]:
+        """Run the loop. An attempt may be in flight already, and may have failed with `error`."""
         try:
-            response = self.adopt(self.first)
-            while response is None and (now := monotonic()) < self.deadline:
+            response = None
+            for first in [*self.in_flight.values()]:
+                self.tried.append(first.address)
+                self.on_sent(first, 0, first.started)
+                response = self.on_error(first, error) if error else self.advance(first)
+            while response is None and (now := self.now()) < self.deadline:
                 more = self.can_attempt(now)
                 until = min(self.next_attempt_at(), self.deadline) if more else self.deadline
                 if now >= until:
                     response = self.start_attempt(now)
                 elif more or self.in_flight or (self.lookups and not self.fallback):
                     active = self.in_flight | self.probes
-                    writers = [fd for fd, (_, each) in active.items() if each.waits_to_send]
-                    response = self.on_ready((yield [*active, *self.lookups], writers, until - now))
+                    writers = [fd for fd, each in active.items() if each.waits_to_send]
+                    yield [*active, *self.lookups], writers, until - now
+                    response = self.advance_all()
                 else:
                     break
             if (response := response or self.fallback) is None:
@@ -130,22 +183,21 @@ class RetryLoop(Generic[T]):
         except errors.RequestError as error:
             raise self.request.explain(error) from None
         finally:
-            for address, connection in (self.in_flight | self.probes).values():
-                address.abort(connection)
-            for fd in self.lookups:
-                socket.close(fd)
+            for connection in (self.in_flight | self.probes).values():
+                connection.abort()
+            for _, subscription, _ in self.lookups.values():
+                subscription.close()
         return decode(self.request, response)
 
+    # ----------------------------------------------------------------------------------- schedule
     def can_attempt(self, now: float) -> bool:
         """Return whether another attempt may start, now or later."""
         if self.rejection or self.fallback or now > self.last_attempt_at:
             return False
-        if not self.write or self.attempts.count == 0:
+        if not self.request.write or self.attempts == 0:
             return True
         # While the write is known to have failed, avoid an attempt that would time out as unknown.
-        return now < self.attempts.latest and (
-            self.unknown or self.deadline - now > self.rejection_s
-        )
+        return now < self.window_end and (self.unknown or self.deadline - now > self.rejection_s)
 
     def next_attempt_at(self) -> float:
         """Return when the next attempt may start.
@@ -155,7 +207,7 @@ class RetryLoop(Generic[T]):
         addresses may be proxies, so they get further attempts once all in flight are silent.
         """
         count = self.address_count()
-        busy = len(self.in_flight) + sum(not each.addresses for each, _ in self.lookups.values())
+        busy = len(self.in_flight) + sum(not each.addresses for each, *_ in self.lookups.values())
         if busy <= count // 2:
             return self.next_at
         if busy < count and not self.in_flight:  # only lookups
@@ -174,189 +226,186 @@ class RetryLoop(Generic[T]):
     def silent_at(self, which: Callable[..., float] = max) -> float:
         """Return when the last, or the first, of the attempts in flight will count as silent."""
         return self.silence + which(
-            (connection.last_activity for _, connection in self.in_flight.values()),
+            (connection.last_activity for connection in self.in_flight.values()),
             default=self.deadline,
         )
 
-    # ----------------------------------------------------------------------------------- attempts
-    def adopt(self, first: FirstAttempt) -> Response | None:
-        """Take over the attempt that the short path has started, if any."""
-        connection = first.connection
-        if connection is None:
-            return None
-        connection.start(first.data, self.attempts, streamed=self.request.streamed)
-        connection.resume(first.started, first.sent, first.received)
-        self.in_flight[first.fd], first.connection = (first.address, connection), None
-        self.pending = self.next_round()
-        self.next_at += self.hedge_delay()
-        return self.advance(first.fd)
+    def next_target(self, now: float) -> Target | None:
+        """Return the first healthy target of this round, or else the one that failed first."""
+        targets = [
+            target
+            for endpoint in self.endpoints
+            for target in endpoint.addresses or (endpoint,)
+            if target not in self.tried
+            and max(self.not_before.get(target, 0), self.not_before.get(endpoint, 0)) <= now
+        ]
+        return min(targets, key=lambda target: target.failed, default=None)
 
-    def start_attempt(self, now: float) -> Response | None:
-        """Start an attempt on the next address, or the lookup of the next host name."""
-        is_large = len(self.request.body) >= LARGE_BYTES
-        if self.write and (is_large or self.has_majority()) and self.probe(now):
-            return None
-        if not self.pending and now >= self.silent_at():
-            for address, _ in self.in_flight.values():
-                address.mark_failed()
-            self.pending = self.next_round(again=True)
-        if not self.pending:
-            self.pending = self.next_round()
-        if not self.pending:
-            self.next_at = min(
-                (at for at in (*self.retry_after.values(), self.silent_at()) if at > now),
-                default=self.deadline,
-            )
-            return None
-        self.next_at = now + self.hedge_delay()
-        target = self.pending.pop(0)
-        try:
-            if isinstance(target, Endpoint):
-                lookup = target.start_lookup()
-                self.lookups[lookup.subscribe()] = target, lookup
-                return None
-            connection = target.connection()
-        except TransportError as lost:
-            self.record_failure(target, str(lost))
-            return None
-        self.in_flight[connection.fd] = target, connection
-        endpoint = target.endpoint
-        connection.start(
-            self.request.encode(endpoint.name, endpoint.credentials.header),
-            self.attempts,
-            streamed=self.request.streamed,
-        )
-        return self.advance(connection.fd)
-
-    def probe(self, now: float) -> bool:
-        """Ask whether the node of the last attempt is alive. Return False if that has been done."""
-        address, connection = next(reversed(self.in_flight.values()), (None, self.probed))
-        if address is None or connection is self.probed:
-            return False
-        self.probed = connection
-        try:
-            probe = start_probe(address)
-        except TransportError:
-            return False
-        self.probes[probe.fd] = address, probe
-        self.next_at = now + self.hedge_delay()
-        return True
-
-    def advance_probe(self, fd: int) -> None:
-        address, probe = self.probes[fd]
-        try:
-            if probe.advance() is None:
-                return
-        except (TransportError, WrongPort):
-            address.abort(self.probes.pop(fd)[1])
-            return
-        address.release(self.probes.pop(fd)[1])
-        # Behind a proxy, another node may have responded, so leave time for a second attempt. One
-        # beyond a majority could only turn a slow refusal into an unknown outcome.
-        patience = PATIENCE_S if self.has_majority() else min(PATIENCE_S, 2 / 3 * self.timeout)
-        for _, connection in self.in_flight.values():
-            if connection is self.probed:
-                self.next_at = max(self.next_at, connection.last_activity + patience)
-
-    def next_round(self, *, again: bool = False) -> list[Address | Endpoint]:
-        """Return the targets of a new round, healthy ones first, in the configured order.
-
-        A host name is included if it has no known address, or ahead of an address that failed.
-        Addresses with an attempt in flight are included only `again`.
-        """
-        skip: set[Address | Endpoint] = {endpoint for endpoint, _ in self.lookups.values()}
-        skip.update(address for address, _ in self.in_flight.values() if not again)
-        skip.update(target for target, at in self.retry_after.items() if at > monotonic())
-        found: list[tuple[float, Address | Endpoint]] = []
-        for endpoint in self.endpoints:
-            if endpoint.outdated:
-                failed = [address.failed or float("inf") for address in endpoint.addresses]
-                found.append((min(failed, default=endpoint.failed), endpoint))
-            found += [(address.failed, address) for address in endpoint.addresses]
-        return [each for _, each in sorted(found, key=lambda pair: pair[0]) if each not in skip]
-
-    def hedge_delay(self) -> float:
-        """Return how long to wait for a silent node before trying another in parallel."""
-        return max(
-            min(HEDGE_DELAY_S, self.timeout / (len(self.endpoints) + 1)),
-            min(HEDGE_LATENCY_FACTOR * self.latency.seconds, self.timeout / 3),
-        )
-
-    def record_failure(self, target: Address | Endpoint, reason: str, after: float = 0.0) -> None:
-        """Record a failed attempt and schedule the next. `after` is the node's Retry-After."""
-        target.mark_failed()
-        self.reasons[target] = reason
-        self.retry_after[target] = target.failed + after
-        self.backoff = max(self.backoff, min(after, MAX_BACKOFF_S))
-        self.schedule_next()
+    def start_round(self, now: float) -> Target | None:
+        """Addresses with an attempt in flight take part only if all those attempts are silent."""
+        self.tried = [connection.address for connection in self.in_flight.values()]
+        while self.tried and now >= self.silent_at():
+            self.tried.pop().mark_failed()
+        return self.next_target(now)
 
     def schedule_next(self) -> None:
         """Schedule the next attempt: at once, or after a backoff if the round is over."""
-        self.next_at = monotonic()
-        if not self.pending:
+        self.next_at = self.now()
+        if self.next_target(self.next_at) is None:
             self.next_at += self.backoff
             self.backoff = min(2 * self.backoff, MAX_BACKOFF_S)
 
-    # ---------------------------------------------------------------------------------- responses
-    def on_ready(self, ready: Collection[int]) -> Response | None:
-        for fd in ready:
-            if fd in self.lookups:
-                self.on_resolved(fd)
-            elif fd in self.probes:
-                self.advance_probe(fd)
-            elif fd in self.in_flight and (response := self.advance(fd)) is not None:
-                return response
+    # ----------------------------------------------------------------------------------- attempts
+    def start_attempt(self, now: float) -> Response | None:
+        """Start an attempt on the next address, or the lookup of its host name."""
+        if self.in_flight and self.probe(now):
+            return None
+        if (target := self.next_target(now) or self.start_round(now)) is None:
+            times = *self.not_before.values(), self.silent_at(), self.deadline
+            self.next_at = min(at for at in times if at > now)
+            return None
+        self.next_at = now + self.hedge_s
+        try:
+            if (connection := self.connection_to(target, now)) is None:
+                return None
+        except TransportError as error:
+            self.record_failure(target, str(error))
+            return None
+        self.in_flight[connection.fd] = connection
+        self.tried.append(target)
+        connection.start(self.request, now)
+        return self.advance(connection)
+
+    def connection_to(self, target: Target, now: float) -> Connection | None:
+        """Return a connection, or None if the host name must be resolved first."""
+        if isinstance(target, Address):
+            if not target.failed:
+                if connection := target.reuse(now):
+                    return connection
+                if now < target.endpoint.resolved + BURST_S:
+                    return target.connect()
+            until = max(target.responded + CURRENT_S, self.current_until.pop(target, -inf))
+            if now < until or not target.endpoint.is_name:
+                return target.reuse(now) or target.connect()
+        endpoint = target.endpoint if isinstance(target, Address) else target
+        if all(each is not endpoint for each, *_ in self.lookups.values()):
+            try:
+                subscription = (lookup := endpoint.look_up()).subscribe()
+            except (OSError, RuntimeError) as error:  # too many files or threads
+                raise TransportError(f"cannot resolve {endpoint.host}: {reason(error)}") from None
+            self.lookups[subscription.fileno()] = endpoint, subscription, lookup
+        # If the resolver stays silent, the last addresses are used.
+        self.not_before[endpoint] = (
+            endpoint.lookup_started + self.silence if endpoint.exists else inf
+        )
+        self.current_until |= dict.fromkeys(endpoint.addresses, inf)
+        if self.not_before[endpoint] <= now:
+            self.next_at = now
         return None
 
     def on_resolved(self, fd: int) -> None:
-        endpoint, lookup = self.lookups.pop(fd)
-        socket.close(fd)
-        try:
-            endpoint.finish_lookup(lookup)
-        except TransportError as lost:
-            self.record_failure(endpoint, str(lost))
+        endpoint, subscription, _ = self.lookups.pop(fd)
+        subscription.close()
+        self.not_before.pop(endpoint, None)
+        until = self.now() + CURRENT_S if endpoint.exists else -inf
+        self.current_until |= dict.fromkeys(endpoint.addresses, until)
+        if endpoint.exists:
+            self.reasons.pop(endpoint, None)
+            self.schedule_next()
             return
-        self.reasons.pop(endpoint, None)
-        tried = {*self.reasons, *self.pending, *(address for address, _ in self.in_flight.values())}
-        self.pending[:0] = [address for address in endpoint.addresses if address not in tried]
+        for target in endpoint.addresses or (endpoint,):
+            self.record_failure(target, endpoint.error)
+
+    def probe(self, now: float) -> bool:
+        """Ask whether the node of a write's last attempt is alive, if a second one would be costly.
+
+        Return False if there is no need to, or if that has been done.
+        """
+        connection = next(reversed(self.in_flight.values()))
+        is_costly = len(self.request.body) >= LARGE_BYTES or self.has_majority()
+        if not (self.request.write and is_costly) or connection is self.probed:
+            return False
+        self.probed = connection
+        try:
+            probe = connection.address.connect()
+        except TransportError:
+            return False
+        self.probes[probe.fd] = probe
+        probe.start(LEADER, now)
+        self.next_at = now + self.hedge_s
+        return True
+
+    def advance_probe(self, probe: Connection) -> None:
+        try:
+            if probe.advance() is None:
+                return
+            # Behind a proxy, another node may have responded, so leave time for a second attempt.
+            # One beyond a majority could only turn a slow refusal into an unknown outcome.
+            patience = PATIENCE_S if self.has_majority() else min(PATIENCE_S, 2 / 3 * self.timeout)
+            if self.probed and self.probed in self.in_flight.values():
+                self.next_at = max(self.next_at, self.probed.last_activity + patience)
+        except TransportError:
+            pass
+        self.probes.pop(probe.fd).abort()  # opened without a lookup, it must not join the pool
+
+    def record_failure(self, target: Target, why: str, after: float = 0.0) -> None:
+        """Record a failed attempt and schedule the next. `after` is the node's Retry-After."""
+        target.mark_failed()
+        self.tried.append(target)
+        self.reasons[target] = why
+        self.not_before[target] = target.failed + after
+        self.backoff = max(self.backoff, min(after, MAX_BACKOFF_S))
         self.schedule_next()
 
-    def advance(self, fd: int) -> Response | None:
+    # ---------------------------------------------------------------------------------- responses
+    def advance_all(self) -> Response | None:
+        for fd in [fd for fd, (*_, lookup) in self.lookups.items() if lookup.has_ended]:
+            self.on_resolved(fd)
+        for probe in [*self.probes.values()]:
+            self.advance_probe(probe)
+        return next(filter(None, map(self.advance, [*self.in_flight.values()])), None)
+
+    def advance(self, connection: Connection) -> Response | None:
         """Make progress on one connection, and return its response if that is final."""
-        address, connection = self.in_flight[fd]
-        sent = connection.sent
+        sent, started, now = connection.sent, connection.started, self.now()
+        if now > self.window_end and not connection.fully_sent and (not sent or self.attempts > 1):
+            return self.on_error(connection, TransportError("the retry could not be sent in time"))
         try:
             response = connection.advance()
-        except (TransportError, WrongPort) as error:
-            del self.in_flight[fd]
-            address.abort(connection)
-            if isinstance(error, WrongPort):
-                self.reject(
-                    errors.RequestError(f"{address.url} is the Raft port of a node: {HTTP_PORT}")
-                )
-                return None
-            self.unknown |= self.write and error.sent
-            self.record_failure(address, str(error))
-            return None
+        except TransportError as error:
+            return self.on_error(connection, error)
+        if response or connection.response or connection.sent > sent:
+            connection.last_activity = now
+        self.on_sent(connection, sent, now)
         if response is None:
-            if connection.sent > sent:
-                self.next_at = max(self.next_at, connection.last_activity + self.hedge_delay())
             return None
-        del self.in_flight[fd]
-        if connection.is_streaming:
-            response = response._replace(stream=ResponseStream(address, connection))
+        self.in_flight.pop(connection.fd).finish(response)
+        return self.on_response(connection.address, response, started, now)
+
+    def on_sent(self, connection: Connection, before: int, now: float) -> None:
+        if connection.sent > before:
+            self.next_at = max(self.next_at, now + self.hedge_s)
+            self.attempts += not before
+            if self.request.write:
+                self.window_end = min(self.window_end, now + RETRY_WINDOW_S)
+
+    def on_error(self, connection: Connection, error: TransportError) -> Response | None:
+        self.in_flight.pop(connection.fd).abort()
+        if isinstance(error, WrongPort):
+            self.reject(errors.RequestError(f"{connection.address.url} is {error}: {HTTP_PORT}"))
         else:
-            address.release(connection)
-        return self.on_response(address, connection, response)
+            self.unknown |= self.request.write and error.sent
+            self.record_failure(connection.address, str(error))
+        return None
 
     def on_response(
-        self, address: Address, connection: Connection, response: Response
+        self, address: Address, response: Response, started: float, now: float
     ) -> Response | None:
         """Return a successful response, raise a final error, or schedule a retry."""
-        now = monotonic()
+        request = self.request
         self.responded = address.endpoint, response.status
-        rejection = parse_error(response, self.write, address.url)
-        if rejection is not None:
+        if not is_result(response, request):
+            rejection = parse_error(response, request.write, address.url)
             if self.fallback is not None:  # the outcome is known
                 return None
             if rejection.spec.action is Action.RAISE:
@@ -365,25 +414,26 @@ class RetryLoop(Generic[T]):
             if rejection.spec.action is Action.GIVE_UP:
                 self.reject(rejection.error)
                 return None
-            self.record_outcome(rejection.spec, now - connection.started)
+            self.record_outcome(rejection.spec, now - started)
             self.record_failure(address, rejection.reason, retry_after(response))
             return None
-        if self.request.lacks_results(response.body) and not self.write:  # from a node before 0.5
+        is_partial = request.needs_results and lacks_results([response.body])
+        if is_partial and not request.write:  # from a node before 0.5
             self.record_failure(address, "the response has no results")
             return None
-        self.latency.record(now - connection.started)
-        address.failed = 0.0
-        for other, slower in self.in_flight.values():
-            if slower.started < connection.started and other is not address:
-                other.mark_failed()
-        if self.request.lacks_results(response.body):
+        self.latency.seconds += (now - started - self.latency.seconds) / 8
+        address.failed, address.responded = 0.0, now
+        for slower in self.in_flight.values():
+            if slower.started < started and slower.address is not address:
+                slower.address.mark_failed()
+        if is_partial:
             self.fallback, self.deadline = response, min(self.deadline, now + PATIENCE_S)
             return None
         return response
 
     def record_outcome(self, spec: OutcomeSpec, seconds: float) -> None:
         """Record a retryable outcome that a node reported after `seconds`."""
-        if spec.data is Data.UNKNOWN and self.write:
+        if spec.data is Data.UNKNOWN and self.request.write:
             self.unknown = True
             return
         self.rejection_s = max(self.rejection_s, seconds)
@@ -398,23 +448,35 @@ class RetryLoop(Generic[T]):
 
     def failure(self) -> errors.Error:
         """Return the error to raise when no node gave a final response."""
-        for address, connection in self.in_flight.values():
-            address.mark_failed()
+        for connection in self.in_flight.values():
+            (address := connection.address).mark_failed()
             if connection.sent or address not in self.reasons:  # a refusal takes 2 s on Windows
                 self.reasons[address] = "no response"
-            self.unknown |= self.write and connection.fully_sent
-        for endpoint, _ in self.lookups.values():
+            self.unknown |= self.request.write and connection.fully_sent
+        for endpoint, *_ in self.lookups.values():
             self.reasons[endpoint] = f"timed out resolving {endpoint.host}"
         if self.rejection and not self.unknown:
             return self.rejection
         outcome = OUTCOMES["OUTCOME_UNKNOWN"] if self.unknown else self.outcome
         advice = outcome.python_advice or outcome.advice
-        if self.reasons and self.attempts.count == 0:
+        if self.reasons and self.attempts == 0:
             advice = "check that the nodes are running and that these are their HTTP ports"
-        reasons = "; ".join(f"{target.url}: {reason}" for target, reason in self.reasons.items())
+        reasons = "; ".join(f"{target.url}: {why}" for target, why in self.reasons.items())
         reasons = reasons or f"timeout = {self.timeout} expired before the first attempt"
         effect = f"{outcome.data.value}: " if outcome.data.value else ""
         return error_of(outcome, f"{effect}{reasons}; {advice}")
+
+
+def is_result(response: Response, request: Request[T]) -> bool:
+    """Return whether a node has reported a success, or that a key does not exist."""
+    return b"Dengine-Revision" in response.headers and (
+        response.status < 300 or (response.status == 404 and not request.write)
+    )
+
+
+def lacks_results(body: list[bytes]) -> bool:
+    """Return whether this is the response to a deduplicated attempt of a transaction."""
+    return b'"results":null' in b"".join(body)[:RESULTS_WITHIN]
 
 
 def decode(request: Request[T], response: Response) -> T:

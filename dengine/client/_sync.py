@@ -21,8 +21,7 @@ from dengine._model.types import (
 from dengine._recipes.blocking import run_blocking
 from dengine._recipes.interfaces import Batch, RangeIterator, Watch
 from dengine._recipes.leases import Renewer
-from dengine._system.clock import monotonic
-from dengine.client import _tracing
+from dengine._system.readiness import is_readable, wait
 from dengine.client._auth import File
 from dengine.client._base import BaseClient, BaseClientWatch, ClientReader
 from dengine.client._commands import kv
@@ -30,13 +29,8 @@ from dengine.client._commands.batch import ClientBatch
 from dengine.client._commands.kv import Request
 from dengine.client._commands.ranges import Rows
 from dengine.client._commands.watch import WatchState
-from dengine.client._connection import ResponseStream
-from dengine.client._retry import Steps, decode
-from dengine.client._short_path import WAIT_S, FirstAttempt
-from dengine.client._wait import is_readable, wait
-
-if TYPE_CHECKING:
-    pass
+from dengine.client._connection import Connection, ResponseStream
+from dengine.client._retry import FIRST_WAIT_S
 
 T = TypeVar("T")
 
@@ -162,38 +156,23 @@ class Client(BaseClient, Database):
 
     def _request(self, request: Request[T], timeout: float | None) -> T:
         seconds = self._timeout if timeout is None else self._seconds(timeout)
-        first, endpoints = FirstAttempt(), self._leader.before(request)
+        results: list[T] = []
+        steps = self._steps(request, seconds, results)
         try:
-            if (
-                not _tracing.is_active()
-                and first.send(endpoints, request, seconds)
-                and is_readable(first.fd, WAIT_S)
-                and (response := first.receive(request))
-            ):
-                self._latency.record(monotonic() - first.started)
-                return decode(request, response)
-            return _retry(self._steps(first, request, seconds))
+            for step in steps:
+                if isinstance(step, Connection):
+                    step.is_readable(FIRST_WAIT_S)
+                else:
+                    self._network.wait(*step)
         except BaseException:
-            first.abort()
+            steps.close()
             raise
+        return results[0]
 
     _commit = _drive = _request_for_lease = _request  # threads never queue
 
 
 copy_docstrings(Database, Client)
-
-
-def _retry(steps: Steps[T]) -> T:
-    """Run the retry loop of one request, blocking between its steps."""
-    try:
-        step = next(steps)
-        while True:
-            step = steps.send(wait(*step))
-    except StopIteration as done:
-        result: T = done.value
-        return result
-    finally:
-        steps.close()
 
 
 class Items(RangeIterator[T]):

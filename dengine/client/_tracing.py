@@ -43,18 +43,14 @@ def _probe() -> Callable[[], bool]:
     )
 
 
-def steps(loop: RetryLoop[T]) -> Steps[T]:
-    """Return the steps of a request, inside a span that is propagated to the node if tracing."""
-    return _traced(loop) if is_active() else loop.steps()
-
-
 def route_of(target: str) -> str:
     """Return the path without its key or ID, which has too many values to group traces by."""
     path = target.partition("?")[0]
     return path if path == "/leases/renew" else TEMPLATES.get(path[: path.find("/", 1) + 1], path)
 
 
-def _traced(loop: RetryLoop[T]) -> Steps[T]:
+def traced(loop: RetryLoop[T], results: list[T]) -> Steps[None]:
+    """Return the steps of a request, inside a span that is propagated to the node."""
     from opentelemetry import propagate, trace
 
     request, route = loop.request, route_of(loop.request.path)
@@ -69,7 +65,7 @@ def _traced(loop: RetryLoop[T]) -> Steps[T]:
         headers=request.headers + "".join(f"{name}: {value}\r\n" for name, value in headers.items())
     )
     try:
-        return (yield from loop.steps())
+        results.append((yield from loop.steps()))
     except Exception as error:
         span.set_attribute("error.type", type(error).__qualname__)
         span.set_status(trace.StatusCode.ERROR, str(error))

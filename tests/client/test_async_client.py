@@ -77,6 +77,7 @@ def test_many_calls_share_few_connections(peer: Peer, uv: bool) -> None:
     assert len(ports) == 5
 
 
+@pytest.mark.usefixtures("client_clock")
 @pytest.mark.parametrize("uv", [False, True])
 def test_calls_share_one_dns_lookup(peer: Peer, uv: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each of them must be woken when it ends, although no timer would."""
@@ -98,7 +99,7 @@ def test_idle_connections_are_closed(peer: Peer) -> None:
             await asyncio.gather(*(client.put("k", "v") for _ in range(5)))
             assert len(address.idle) == 5
             for connection in address.idle[:3]:
-                connection.used -= 60
+                connection.last_activity -= 60
             await client.get("k")
             assert len(address.idle) == 2
 

@@ -4,7 +4,9 @@ import pytest
 
 from dengine import errors
 from dengine.client import Client
+from dengine.client._auth import Credentials
 from dengine.client._endpoint import Endpoint
+from dengine.client._network import Network
 
 
 @pytest.mark.parametrize(
@@ -25,7 +27,7 @@ from dengine.client._endpoint import Endpoint
     ],
 )
 def test_valid_endpoints(text: str, url: str) -> None:
-    assert Endpoint(text).url == url
+    assert Endpoint(text, Credentials(), Network()).url == url
 
 
 @pytest.mark.parametrize(
@@ -58,7 +60,7 @@ def test_valid_endpoints(text: str, url: str) -> None:
 )
 def test_invalid_endpoints_suggest_a_correction(text: str, message: str) -> None:
     with pytest.raises(errors.ConfigError, match=message):
-        Endpoint(text)
+        Endpoint(text, Credentials(), Network())
 
 
 def test_the_path_of_a_socket_may_contain_commas() -> None:

@@ -36,6 +36,7 @@ def play(peer, *ids, leader, consistency="lease"):
                 "id": (id := next(turns)),
                 "is_leader": id == leader,
                 "consistency": consistency,
+                "leader_process": f"process of {leader}",
             }
             handler.send_response = handler.send_response_only  # a node sends no Server header
             handler.answer(200, json.dumps(body).encode())
@@ -74,7 +75,8 @@ def test_client_follows_the_leader(tmp_path, host):
 
 @pytest.mark.parametrize("default", ["lease", "eventual"])
 def test_eventual_reads_stay_where_they_are(peers, default):
-    play(peers[1], 2, leader=2, consistency=default)
+    for id, peer in enumerate(peers, 1):
+        play(peer, id, leader=2, consistency=default)
     with Client([peer.url for peer in peers]) as db:
         for _ in range(300):
             db.get("k", consistency=None if default == "eventual" else "eventual")
@@ -83,11 +85,11 @@ def test_eventual_reads_stay_where_they_are(peers, default):
 
 
 def test_client_does_not_keep_switching_between_proxies(peers):
-    for peer in peers:
-        play(peer, 1, 2, 3, leader=1)
+    play(peers[0], 2, 3, 1, leader=1)
+    play(peers[1], 1, 2, 3, leader=1)
     with Client([peer.url for peer in peers]) as db:
         eventually("it moves", lambda: db.put("k", "v") and calls(peers[1]), 20)
         before = calls(peers[0])
-        while peers[0].requests.count("GET /leader") < 5:
+        while peers[0].requests.count("GET /leader") < 8:
             db.put("k", "v")
     assert calls(peers[0]) == before

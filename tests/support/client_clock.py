@@ -1,6 +1,5 @@
 """A simulated clock for the clients' timeouts, which a slow machine cannot make expire."""
 
-import sys
 import time
 from collections.abc import Callable, Collection
 from contextlib import closing
@@ -8,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from dengine.client import _wait
+from dengine._system import readiness
+from dengine.client._base import BaseClient
 from dengine.client._retry import RetryLoop, Steps
 
 POLL_S = 0.005
@@ -26,29 +26,26 @@ class ClientClock:
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
         self.now = time.monotonic()
         self.silent: Callable[[int], object] = lambda _: False
-        for name, module in list(sys.modules.items()):
-            if name.startswith("dengine.client.") and module is not _wait:
-                patch.setattr(module, "monotonic", lambda: self.now, raising=False)
+        patch.setattr(BaseClient._network, "now", lambda: self.now)
         steps = RetryLoop.steps
-        patch.setattr(RetryLoop, "steps", lambda loop: self.drive(steps(loop)))
+        patch.setattr(RetryLoop, "steps", lambda *args: self.drive(steps(*args)))
 
     def drive(self, steps: Steps[Any]) -> Steps[Any]:
         with closing(steps):
             try:
-                wanted = next(steps)
                 while True:
-                    wanted = steps.send((yield from self.wait(*wanted)))
+                    yield from self.wait(*next(steps))
             except StopIteration as done:
                 return done.value
 
     def wait(
         self, readers: Collection[int], writers: Collection[int], seconds: float
-    ) -> Steps[Collection[int]]:
+    ) -> Steps[None]:
         end, hung = self.now + seconds, time.monotonic() + WAIT_S
         while self.now < end:
             assert time.monotonic() < hung, "no node responds"
-            if ready := (yield readers, writers, POLL_S):
-                return ready
+            yield readers, writers, POLL_S
+            if readiness.wait(readers, writers, 0):
+                return
             if not readers or self.silent(len(readers)):
                 self.now = max(self.now, end + ROUNDING_S)
-        return ()

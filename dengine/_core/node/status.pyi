@@ -21,6 +21,9 @@ def has_writes(driver: Driver) -> bool: ...
 def is_primary(driver: Driver) -> bool:
     """Return whether this node is the leader, with a valid lease and its no-op committed."""
 
+def leader_process(driver: Driver) -> str | None:
+    """Return the random ID of the leader's process, or None if no leader is connected."""
+
 def is_replica(driver: Driver) -> bool:
     """Return whether this is a voting follower that has heard from its leader recently."""
 

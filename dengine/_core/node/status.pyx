@@ -166,6 +166,15 @@ def is_primary(Driver driver not None) -> bool:
     return core.failed is None and core.raft.has_valid_lease(core.io.now_us(core.io.ctx))
 
 
+def leader_process(Driver driver not None):
+    """Return the random ID of the leader's process, or None if no leader is connected."""
+    cdef Core core = driver.core
+    cdef int slot = core.slot_by_id(core.raft.leader) if core.raft.leader else -1
+    if core.raft.role == LEADER:
+        return f"{core.writes.nonce:016x}"
+    return f"{core.contacts[slot].nonce:016x}" if slot >= 0 and core.contacts[slot].up else None
+
+
 def is_replica(Driver driver not None) -> bool:
     """Return whether this is a voting follower that can serve and recently heard from its leader.
 

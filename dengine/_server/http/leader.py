@@ -15,13 +15,19 @@ if TYPE_CHECKING:
 
 
 class NodeRole(msgspec.Struct):
-    """This node's ID, whether it is the leader, and the default consistency of its reads."""
+    """This node's ID, whether it is the leader, and the default consistency of its reads.
+
+    `leader_process` is the random ID of the leader's process, or null if this node knows no leader.
+    Unlike the IDs of nodes and clusters, no other cluster has the same.
+    """
 
     id: int
     is_leader: bool
     consistency: str
+    leader_process: str | None
 
 
 def role(engine: EngineBase, config: Config, _: Request) -> Response:
     consistency = config.raft.read_consistency.default_consistency
-    return as_json(NodeRole(config.cluster.node_id, status.is_primary(engine._driver), consistency))
+    is_leader, leader = status.is_primary(engine._driver), status.leader_process(engine._driver)
+    return as_json(NodeRole(config.cluster.node_id, is_leader, consistency, leader))

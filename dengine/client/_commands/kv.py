@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Generic, NamedTuple, TypeVar
 from urllib.parse import quote, unquote
 
@@ -25,7 +26,7 @@ from dengine.client._response import NOT_FROM_NODE, revision_in
 
 T = TypeVar("T")
 ESCAPES = [quote(bytes([byte]), safe="") for byte in range(256)]  # faster than quote on each key
-RESULTS_WITHIN = 120  # bytes of a transaction's response, before its results begin
+PLAIN = bytes(byte for byte in range(256) if len(ESCAPES[byte]) == 1) + b"/"
 WRITTEN = b'{"revision":'  # how a node's response to a put begins
 
 
@@ -53,9 +54,6 @@ class Request(NamedTuple, Generic[T]):
     @property
     def write(self) -> bool:
         return self.method != "GET" and not self.reads_only
-
-    def lacks_results(self, body: bytes) -> bool:
-        return self.needs_results and b'"results":null' in body[:RESULTS_WITHIN]
 
     def encode(self, host: str, headers: str = "") -> bytes:
         """Return the bytes to send to `host`, with extra `headers` that each end in CRLF."""
@@ -98,10 +96,13 @@ def idempotency_header() -> str:
 
 # ------------------------------------------------------------------------------------- reads
 def get(key: Bytes, default: T, consistency: Consistency | None) -> Request[bytes | T]:
-    def value(response: Response) -> bytes | T:
-        return default if response.status == 404 else response.body
+    if default is None:
+        return _read(key, consistency, _value)
+    return _read(key, consistency, partial(_value, default=default))
 
-    return _read(key, consistency, value)
+
+def _value(response: Response, default: Any = None) -> Any:
+    return default if response.status == 404 else response.body
 
 
 def entry(key: Bytes, consistency: Consistency | None) -> Request[Entry | None]:
@@ -111,8 +112,8 @@ def entry(key: Bytes, consistency: Consistency | None) -> Request[Entry | None]:
             if response.status == 404
             else Entry(
                 response.body,
-                revision_in(response.headers[b"etag"]),
-                int(response.headers[b"dengine-revision"]),
+                revision_in(response.headers[b"ETag"].decode()),
+                int(response.headers[b"Dengine-Revision"]),
             )
         )
 
@@ -214,7 +215,9 @@ def _json(response: Response) -> Any:
 
 
 def escaped(data: bytes) -> str:
-    return data.decode("latin-1").translate(ESCAPES)
+    if data.translate(None, PLAIN):
+        return data.decode("latin-1").translate(ESCAPES)
+    return data.decode().replace("/", "%2F")  # three times as fast
 
 
 def _path(key: Bytes) -> str:

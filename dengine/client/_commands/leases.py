@@ -71,7 +71,7 @@ def lock_position(key: bytes, token: int) -> Request[QueuePosition]:
             else b""
             if data["ahead"] is None
             else name + unquote_to_bytes(data["ahead"]),
-            int(response.headers[b"dengine-revision"]),
+            int(response.headers[b"Dengine-Revision"]),
             bool(data["orphan"]),
         )
 

@@ -37,7 +37,7 @@ def call(
             return json.loads(response.body)["result"]
         import msgspec  # lazy: untyped JSON calls do not need it
 
-        if response.headers.get(b"content-type") == MSGPACK:
+        if response.header(b"Content-Type") == MSGPACK:
             return method.result(msgspec.msgpack.decode(response.body)["result"])
         value = json.loads(response.body)["result"]  # a 0.2 node responds with JSON
         with suppress(TypeError, msgspec.ValidationError):

@@ -17,11 +17,9 @@ from dengine._model.types import Bytes, Consistency, Page
 from dengine._recipes.transact import KeyValue
 from dengine.client._commands.kv import Request, escaped
 from dengine.client._connection import (
-    ENDED,
     MALFORMED,
     Response,
     TransportError,
-    WrongPort,
 )
 
 if TYPE_CHECKING:
@@ -150,8 +148,7 @@ class Rows(Generic[T]):
     """Decodes a streamed range without blocking: one line per key, then one with the revision."""
 
     def __init__(self, convert: Callable[[list[Row]], list[T]], response: Response) -> None:
-        """A response without a stream has its whole body."""
-        self._stream, self._convert = response.stream or ENDED, convert
+        self._stream, self._convert = response.stream, convert
         self._items: deque[T] = deque()
         self._partial: list[bytes] = []  # the start of an incomplete line
         self._complete = False  # the last line has arrived
@@ -162,8 +159,6 @@ class Rows(Generic[T]):
         self.fileno, self.put_back = self._stream.fileno, self._items.extend
         self.take = self._items.popleft
         self.has_pairs = convert is _pairs
-        if response.body:
-            self._parse(response.body)
 
     def ready(self) -> bool:
         """Return whether `next` can be called. If not, wait until `fileno` is readable."""
@@ -177,7 +172,7 @@ class Rows(Generic[T]):
             try:
                 if (part := self._stream.read_chunk()) is not None:
                     self._parse(part)
-            except (TransportError, WrongPort) as lost:
+            except TransportError as lost:
                 raise self.fail(str(lost)) from None
             except MALFORMED as error:
                 pass_interrupt(error)
@@ -189,7 +184,7 @@ class Rows(Generic[T]):
                 raise self.fail("the response is truncated")
         if self._complete and self._stream.connection is not None:
             # The end of the body may lag behind. Reading it makes the connection reusable.
-            with suppress(TransportError, WrongPort):
+            with suppress(TransportError):
                 if self._stream.read_chunk() is None:
                     return bool(self._items)
             self._stream.close()

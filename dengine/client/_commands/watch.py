@@ -20,7 +20,6 @@ from dengine.client._connection import (
     Response,
     ResponseStream,
     TransportError,
-    WrongPort,
 )
 
 FIRST_BACKOFF_S = 0.05  # first backoff after a stream without progress; doubles each time
@@ -124,7 +123,7 @@ class WatchState:
         assert self.stream is not None
         try:
             part = self.stream.read_chunk()
-        except (TransportError, WrongPort):
+        except TransportError:
             self.disconnect()
             return
         if part is None:
@@ -162,9 +161,8 @@ class WatchState:
         if self.stream is not None:
             stream, self.stream = self.stream, None
             stream.close()
-            address = stream.pool
-            address.mark_failed()
-            self.next_at = address.failed + self._backoff
+            stream.address.mark_failed()
+            self.next_at = monotonic() + self._backoff
             self._backoff = min(max(2 * self._backoff, FIRST_BACKOFF_S), MAX_BACKOFF_S)
 
     def close(self) -> None:
@@ -192,7 +190,7 @@ class WatchState:
     def _compacted(self, oldest: int) -> None:
         """Try another node, since each keeps its own history. Raise once all have compacted."""
         assert self.stream is not None
-        address = self.stream.pool
+        address = self.stream.address
         self._compactions += 1
         known = address in self._oldest
         self._oldest[address] = min(oldest, self._oldest.get(address, oldest))
@@ -208,7 +206,6 @@ class WatchState:
 
 
 def _stream(response: Response) -> ResponseStream:
-    assert response.stream is not None  # the request is streamed
     return response.stream
 
 

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import select
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection
+from functools import partial
 
 from dengine._system.clock import monotonic
 
@@ -19,21 +20,29 @@ HAS_POLL = hasattr(select, "poll")
 
 def is_readable(fd: int, seconds: float = 0.0) -> bool:
     """Wait up to `seconds` for data, EOF or an error on `fd`, and return whether there is any."""
-    if not HAS_POLL or not 0.0 <= seconds <= MAX_WAIT_S:
-        return bool(wait((fd,), (), seconds))
-    poll = select.poll()
+    return bool(wait((fd,), (), seconds))
+
+
+def poller(fd: int) -> Callable[[float], object]:
+    """Return a quicker `is_readable` for one descriptor, and for waits of up to MAX_WAIT_S."""
+    if not HAS_POLL:
+        return partial(is_readable, fd)
+    poll = (kind := select.poll)()
     poll.register(fd, select.POLLIN)
-    return bool(poll.poll(seconds * 1000))
+    return lambda s: poll.poll(s * 1000) if select.poll is kind else is_readable(fd, s)
 
 
-def wait(readers: Collection[int], writers: Collection[int], seconds: float) -> list[int]:
-    """Wait up to `seconds`, and return the ready descriptors. `writers` are among `readers`."""
-    seconds = min(max(0.0, seconds), MAX_WAIT_S)  # a negative time would block forever
+def wait(
+    readers: Collection[int], writers: Collection[int], seconds: float
+) -> list[tuple[int, int]]:
+    """Wait up to `seconds`, and return what `poll` would. `writers` are among `readers`."""
+    if not 0.0 <= seconds <= MAX_WAIT_S:  # a negative time would block forever
+        seconds = min(max(0.0, seconds), MAX_WAIT_S)
     if HAS_POLL:
         poll = select.poll()
         for fd in readers:
-            poll.register(fd, select.POLLIN | (select.POLLOUT if fd in writers else 0))
-        return [fd for fd, _ in poll.poll(seconds * 1000)]
+            poll.register(fd, select.POLLIN | select.POLLOUT if fd in writers else select.POLLIN)
+        return poll.poll(seconds * 1000)
     if not readers:  # an error for select on Windows
         time.sleep(seconds)
         return []
@@ -42,4 +51,4 @@ def wait(readers: Collection[int], writers: Collection[int], seconds: float) -> 
         # Windows reports a failed connect as an exceptional condition, and not as writable.
         found = select.select(readers, writers, writers, min(seconds, SELECT_S))
         if any(found) or (seconds := end - monotonic()) <= 0:
-            return list({fd for ready in found for fd in ready})
+            return [(fd, 0) for ready in found for fd in ready]

@@ -40,12 +40,12 @@ def open_files():
 
 
 def test_results_of_a_real_node_do_not_need_the_retry_loop(url, kind, monkeypatch):
-    """Fails if the node's response headers change, which would only make the clients slow."""
-    monkeypatch.setattr("dengine.client._sync.WAIT_S", 20)
-    monkeypatch.setattr("dengine.client._async_wait.WAIT_S", 20)
+    """Otherwise the clients would only be slower."""
+    monkeypatch.setattr("dengine.client._sync.FIRST_WAIT_S", 20)
+    monkeypatch.setattr("dengine.client._async_wait.FIRST_WAIT_S", 20)
     with kind(url, 60) as client:
         client.delete("short")
-        monkeypatch.delattr("dengine.client._base.RetryLoop")
+        monkeypatch.delattr("dengine.client._retry.RetryLoop")
         revision = client.put("short", b"\r\n\r\n")
         assert client.get("short") == b"\r\n\r\n"
         assert client.entry("short") == (b"\r\n\r\n", revision, revision)
@@ -121,7 +121,7 @@ def test_node_that_falls_silent_is_left_for_another(peer, share, monkeypatch):
     """Without `share`, the system is like Windows: no poll, and no selector with a descriptor."""
     if not share:
         monkeypatch.setattr(selectors, "DefaultSelector", selectors.SelectSelector)
-        monkeypatch.setattr("dengine.client._wait.HAS_POLL", False)
+        monkeypatch.setattr("dengine._system.readiness.HAS_POLL", False)
     released, together = threading.Event(), threading.Barrier(3)
 
     async def main():
@@ -203,7 +203,7 @@ def test_cancellation_at_every_step(url, uv):
 
 def test_fork_while_calls_are_waiting(peer, monkeypatch):
     """The child must neither read the parent's responses nor stop its loop from seeing them."""
-    monkeypatch.setattr("dengine.client._async_wait.WAIT_S", 1e3)
+    monkeypatch.setattr("dengine.client._async_wait.FIRST_WAIT_S", 1e3)
     released, together = threading.Event(), threading.Barrier(3)
 
     async def in_child(client):

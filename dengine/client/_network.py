@@ -1,0 +1,128 @@
+"""The clock, the resolver and the sockets of a client. The retry rules use no others."""
+
+from __future__ import annotations
+
+import socket
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from dengine._model.interrupts import ignoring, pass_interrupt
+from dengine._system import readiness, stdio
+from dengine._system.clock import monotonic
+from dengine._system.unix import address_of
+
+# The kernel stops retransmitting unacknowledged data after this time, even if the socket was closed
+# or this process is paused.
+UNACKNOWLEDGED_MS = 10_000
+TCP_MAXRT, TCP_RXT_CONNDROPTIME = 5, 0x80  # the options on Windows and macOS, in seconds
+
+SocketAddress = tuple[Any, ...] | str  # an IP address and port, or the path of a Unix socket
+Resolved = list[tuple[int, SocketAddress]]  # with their families
+
+
+class Network:
+    """Those of the system. Tests pass in simulated ones."""
+
+    def __init__(self) -> None:
+        self.now: Callable[[], float] = monotonic
+        self.wait, self.poller = readiness.wait, readiness.poller
+
+    def connect(self, family: int, address: SocketAddress) -> socket.socket:
+        """Return a non-blocking socket that has begun to connect. Raises OSError."""
+        stdio.hold()
+        sock = socket.socket(family, socket.SOCK_STREAM)
+        try:
+            sock.setblocking(False)
+            if isinstance(address, str):
+                connect_unix(sock, address)
+            else:
+                connect_tcp(sock, address)
+        except BaseException:
+            sock.close()
+            raise
+        return sock
+
+    def look_up(
+        self, host: str, port: int, report: Callable[[Resolved | Exception], None]
+    ) -> Lookup:
+        """Start to resolve a host name. Raises OSError, or RuntimeError without a free thread."""
+        return Lookup(host, port, report)
+
+
+class Lookup:
+    """Resolves a host name in a thread, so that a slow DNS server cannot outlast a timeout."""
+
+    has_ended = False  # `report` has been called, in that thread
+    done = notify = -1  # the ends of a socket pair
+
+    def __init__(
+        self, host: str, port: int, report: Callable[[Resolved | Exception], None]
+    ) -> None:
+        import threading
+
+        stdio.hold()
+        self.done, self.notify = (end.detach() for end in socket.socketpair())
+        threading.Thread(
+            target=self.resolve, args=(host, port, report), name="dengine-name", daemon=True
+        ).start()
+
+    def __del__(self) -> None:
+        if self.done >= 0:
+            socket.close(self.done)
+            socket.close(self.notify)
+
+    def subscribe(self) -> socket.socket:
+        """Return a new socket that is readable once the lookup has ended. Raises OSError.
+
+        Each waiter needs its own, because an event loop has one callback per descriptor.
+        """
+        return socket.socket(fileno=socket.dup(self.done))
+
+    def resolve(self, host: str, port: int, report: Callable[[Resolved | Exception], None]) -> None:
+        try:
+            report(addresses_of(host, port))
+        except (OSError, UnicodeError) as error:
+            report(error)
+        self.has_ended = True
+        notify = socket.socket(fileno=self.notify)
+        try:
+            notify.shutdown(socket.SHUT_WR)
+        finally:
+            notify.detach()
+
+
+def addresses_of(host: str, port: int, flags: int = 0) -> Resolved:
+    """Return the addresses of a host, without duplicates."""
+    name = host.encode()  # passing a str would import the idna codec
+    found = socket.getaddrinfo(name, port, type=socket.SOCK_STREAM, flags=flags)
+    return list(dict.fromkeys((int(family), address) for family, _, _, _, address in found))
+
+
+def connect_tcp(sock: socket.socket, address: tuple[Any, ...]) -> None:
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    with ignoring(OSError):  # not every kernel has it
+        if hasattr(socket, "TCP_USER_TIMEOUT"):
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS)
+        elif option := {"win32": TCP_MAXRT, "darwin": TCP_RXT_CONNDROPTIME}.get(sys.platform):
+            sock.setsockopt(socket.IPPROTO_TCP, option, UNACKNOWLEDGED_MS // 1000)
+    with suppress(BlockingIOError):  # in progress
+        sock.connect(address)
+
+
+def connect_unix(sock: socket.socket, path: str) -> None:
+    """Connect at once or raise OSError. On Linux, the directory's path may have any length."""
+    try:
+        with address_of(path) as address:
+            sock.connect(address)
+    except BlockingIOError:  # unlike with TCP, the kernel does not keep trying
+        raise OSError("too many connections are waiting to be accepted") from None
+
+
+def reason(error: Exception) -> str:
+    """Describe the error of a call that does not wait. Raise it if it is a caller's time limit."""
+    pass_interrupt(error)
+    if isinstance(error, TimeoutError) and error.errno is None:
+        raise error
+    return getattr(error, "strerror", None) or str(error) or "connection lost"
