@@ -1,9 +1,5 @@
-"""Type checkers accept the examples of values and backends, and see through typed views.
+"""Type checkers accept the examples of values and backends, and see through typed views."""
 
-pyright is used if it is installed.
-"""
-
-import shutil
 import subprocess
 import sys
 
@@ -48,9 +44,8 @@ async def use_async(url: str) -> None:
 def test_the_examples_type_check(checker, tmp_path):
     command = [sys.executable, "-m", "mypy", "--strict"]
     if checker == "pyright":
-        if not shutil.which("pyright"):
-            pytest.skip("pyright is not installed")
-        command = ["pyright", "--pythonpath", sys.executable]
+        # With another output format, it would ask the network for its latest version.
+        command = [sys.executable, "-m", "pyright", "--outputjson", "--pythonpath", sys.executable]
     found = [
         block.code
         for page in (README, DOCS / "values.md", DOCS / "backends.md")
