@@ -7,6 +7,7 @@ from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Self
 
 from dengine._core.calls.watch import TaskWatcher
+from dengine._model.interrupts import watch_timeout
 from dengine._model.types import Event
 from dengine._recipes.interfaces import AsyncWatch
 
@@ -61,8 +62,13 @@ class EngineWatch(TaskWatcher, AsyncWatch):
     async def _next_with_timeout(self) -> Event:
         if not self._started:
             await self.begin()
-        async with asyncio.timeout(self._timeout):
-            return await self._next()
+        try:
+            async with asyncio.timeout(self._timeout) as limit:
+                return await self._next()
+        except TimeoutError:
+            if limit.expired():
+                raise watch_timeout() from None
+            raise
 
     async def _next(self) -> Event:
         while not isinstance(found := self.step(), Event):

@@ -19,6 +19,13 @@ def pass_interrupt(error: BaseException) -> None:
             raise each
 
 
+def pass_time_limit(error: BaseException) -> None:
+    """The same, around calls without a timeout of their own. gevent raises one without a signal."""
+    pass_interrupt(error)
+    if isinstance(error, TimeoutError) and error.errno is None:
+        raise error
+
+
 class ignoring(suppress):
     """Like `contextlib.suppress`, but never for the exception of a signal handler."""
 
@@ -26,6 +33,20 @@ class ignoring(suppress):
         if error is not None:
             pass_interrupt(error)
         return super().__exit__(kind, error, trace)
+
+
+def watch_timeout() -> TimeoutError:
+    """Return the error of a watch that has had no event, marked for `ignoring_watch_timeout`."""
+    error = TimeoutError("timed out waiting for a change; the watch is still open")
+    vars(error)["_of_watch"] = True
+    return error
+
+
+class ignoring_watch_timeout(suppress):
+    """Suppresses that error and the given ones, but no caller's time limit of whatever origin."""
+
+    def __exit__(self, kind: Any, error: Any, trace: Any) -> bool:
+        return hasattr(error, "_of_watch") or super().__exit__(kind, error, trace)
 
 
 def _is_handler(frame: FrameType) -> bool:

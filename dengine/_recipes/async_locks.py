@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from types import TracebackType
 from typing import Any, Protocol, Self, TypeVar
 
 from dengine._model.arguments import Duration
+from dengine._model.interrupts import ignoring_watch_timeout
 from dengine._model.types import Bytes, public
 from dengine._recipes.async_leases import AsyncLease
 from dengine._recipes.interfaces import AsyncWatch
@@ -107,7 +108,7 @@ class AsyncLock(BaseLock):
 
     async def _next_event(self, key: bytes, since: int, seconds: float) -> None:
         async with aclosing(self._backend._watch_key(key, since, seconds)) as watch:
-            with suppress(TimeoutError, StopAsyncIteration):
+            with ignoring_watch_timeout(StopAsyncIteration):
                 await watch.__anext__()
 
     async def _sleep(self, seconds: float) -> None:

@@ -34,7 +34,7 @@ from types import TracebackType
 from typing import Any, NamedTuple, Protocol, Self, TypeVar, cast
 
 from dengine._model.arguments import Duration, as_bytes, check_fence
-from dengine._model.interrupts import ignoring
+from dengine._model.interrupts import ignoring_watch_timeout
 from dengine._model.names import WAITERS as WAITERS
 from dengine._model.outcomes import Operations, Outcome, fence_error
 from dengine._model.types import Bytes, public
@@ -465,7 +465,7 @@ class Lock(BaseLock):
         waits = int(seconds / MAX_WAIT_S) + 1  # between them, see what the renewer has found
         with self._backend._watch_key(key, since, seconds / waits) as watch:
             for _ in range(waits):
-                with ignoring(TimeoutError):
+                with ignoring_watch_timeout():
                     next(watch, None)
                     return
                 if self._lease.lost:

@@ -17,7 +17,7 @@ from dengine._core.shared.cache import ReadCache
 from dengine._core.shared.channel import Channel
 from dengine._core.shared.link import Disconnected, Link
 from dengine._core.shared.pool import Pool, start_stream
-from dengine._model.interrupts import ignoring, pass_interrupt
+from dengine._model.interrupts import ignoring, pass_time_limit
 from dengine._model.remote_errors import unpack_error
 from dengine._node.datadir import has_node, read_meta
 from dengine._shared.handshake import PROTOCOL, NotListening, Welcome, greet, may_be_busy
@@ -170,7 +170,7 @@ class Attachment(Pool):
                             time.sleep(LOCKED_DELAY_S)
                         locked, began = True, monotonic() if opening else began
             except OSError as error:
-                pass_interrupt(error)
+                pass_time_limit(error)
                 raise unusable(self.directory, error) from None
             check()
             waited = monotonic() - began
@@ -207,7 +207,7 @@ class Attachment(Pool):
         try:
             helper = launch(self.directory, waited_s)
         except OSError as cause:
-            pass_interrupt(cause)
+            pass_time_limit(cause)
             raise unusable(self.directory, cause) from None
         with helper:
             if not helper.claimed:

@@ -17,9 +17,10 @@ import struct
 from collections.abc import Callable
 from typing import NamedTuple
 
-from dengine._model.interrupts import pass_interrupt
+from dengine._model.interrupts import pass_time_limit
 from dengine._model.names import SOCKET_FILE
 from dengine._system.backend import NO_SIGNAL, PORTABLE, peer_user
+from dengine._system.readiness import is_readable
 from dengine._system.unix import address_of
 
 MAGIC = b"\0dengine"
@@ -53,7 +54,7 @@ def greet(directory: str, handle: bytes, check: Callable[[], object]) -> Welcome
     """
     fds: list[int] = []
     with socket.socket(socket.AF_UNIX) as connection:
-        connection.settimeout(WAIT_S)
+        connection.setblocking(False)
         try:
             with address_of(os.path.join(directory, SOCKET_FILE)) as address:
                 connection.connect(address)
@@ -69,11 +70,11 @@ def greet(directory: str, handle: bytes, check: Callable[[], object]) -> Welcome
             user = peer_user(connection)
             return Welcome(connection.detach(), fds.pop(), protocol, process, description, user)
         except OSError as error:
-            pass_interrupt(error)
+            pass_time_limit(error)
             if error.errno in NO_LISTENER:
                 raise NotListening from None
             if error.errno == errno.ENOTCONN or isinstance(
-                error, (ConnectionError, BlockingIOError, TimeoutError)
+                error, (ConnectionError, BlockingIOError)
             ):
                 return None
             raise
@@ -99,12 +100,9 @@ def receive(
     """Return `size` bytes, and append any descriptor that came with them to `fds`."""
     data = b""
     while len(data) < size:
-        try:
-            piece, found, _, _ = socket.recv_fds(connection, size - len(data), 1)
-        except TimeoutError as error:
-            pass_interrupt(error)
+        while not is_readable(connection.fileno(), WAIT_S):
             check()
-            continue
+        piece, found, _, _ = socket.recv_fds(connection, size - len(data), 1)
         fds += found
         if not piece:
             raise ConnectionResetError

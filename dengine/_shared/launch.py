@@ -22,9 +22,9 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 
-from dengine._model.interrupts import pass_interrupt
 from dengine._model.names import SOCKET_FILE, START_FILE
 from dengine._shared.handshake import WAIT_S
+from dengine._system import readiness
 from dengine._system.backend import NO_SIGNAL
 from dengine._system.files import Files
 from dengine._system.ownership import owner_of
@@ -64,7 +64,7 @@ class Launch(ExitStack):
 
     def run(self, options: bytes, check: Callable[[], object]) -> bytes:
         """Send the options, and return the output and report. `check` raises to give up."""
-        self.channel.settimeout(WAIT_S)
+        self.channel.setblocking(False)
         exchange(self.channel, options + b"\n", self.output, check)
         return re.sub(ANY_PID, b"", bytes(self.output), count=1)
 
@@ -220,15 +220,15 @@ def exchange(
     channel: socket.socket, request: bytes, output: bytearray, check: Callable[[], object]
 ) -> None:
     """Send the request, and append everything up to the end of the stream to `output`."""
+    fd = channel.fileno()
     with suppress(ConnectionError):
         while True:
-            try:
+            if not readiness.wait([fd], [fd] if request else [], WAIT_S):
+                check()
+            with suppress(BlockingIOError):
                 if request:
                     request = request[channel.send(request, NO_SIGNAL) :]
                 elif piece := channel.recv(1 << 16):
                     output += piece
                 else:
                     break
-            except TimeoutError as error:
-                pass_interrupt(error)
-                check()

@@ -16,6 +16,7 @@ from msgspec import msgpack
 from dengine._core.calls.store import as_bytes
 from dengine._core.shared.link import Disconnected, Link
 from dengine._core.shared.pool import start_stream
+from dengine._model.interrupts import watch_timeout
 from dengine._model.types import Change, Event
 from dengine._recipes.blocking import run_blocking
 from dengine._recipes.interfaces import Watch
@@ -26,7 +27,6 @@ from dengine.errors import Error, UnavailableError
 if TYPE_CHECKING:
     from dengine._core.shared.calls import SharedCalls
 
-TIMED_OUT = "timed out waiting for a change; the watch is still open"
 MIN_START_S = 5.0  # time allowed for establishing a watch, however short its timeout
 
 
@@ -119,7 +119,7 @@ class BaseWatch:
             if message is None:
                 if self._stream.closed:
                     return None
-                raise TimeoutError(TIMED_OUT)
+                raise watch_timeout()
             revision, changes = message
             self._received[0] = revision
             if changes is not None:
@@ -146,7 +146,7 @@ class SharedWatch(BaseWatch, Watch):
         end = monotonic() + self._timeout
         try:  # Ctrl-C may come as `acquire` returns
             if not self._lock.acquire(timeout=min(self._timeout, threading.TIMEOUT_MAX)):
-                raise TimeoutError(TIMED_OUT)
+                raise watch_timeout()
             event = run_blocking(self._next(end))
         finally:
             try:  # noqa: SIM105 - `suppress` could be interrupted too

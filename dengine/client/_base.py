@@ -20,6 +20,7 @@ from dengine._model.arguments import (
     check_keys,
     check_timeout,
 )
+from dengine._model.interrupts import watch_timeout
 from dengine._model.types import Bytes, Consistency, Event
 from dengine._recipes import many
 from dengine._recipes.blocking import resolve
@@ -306,7 +307,7 @@ class BaseClientWatch(ABC):
             if self._state.closed:
                 return None
             if not await resolve(self._listen(end - monotonic())):
-                raise TimeoutError("no change within the watch's timeout; the watch is still open")
+                raise watch_timeout()
         return event
 
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from dengine._model.interrupts import ignoring, pass_interrupt
+from dengine._model.interrupts import ignoring, pass_time_limit
 from dengine._system import readiness, stdio
 from dengine._system.clock import monotonic
 from dengine._system.unix import address_of
@@ -122,7 +122,5 @@ def connect_unix(sock: socket.socket, path: str) -> None:
 
 def reason(error: Exception) -> str:
     """Describe the error of a call that does not wait. Raise it if it is a caller's time limit."""
-    pass_interrupt(error)
-    if isinstance(error, TimeoutError) and error.errno is None:
-        raise error
+    pass_time_limit(error)
     return getattr(error, "strerror", None) or str(error) or "connection lost"

@@ -31,7 +31,7 @@ from apscheduler.schedulers import SchedulerNotRunningError
 
 from dengine._connect import Url
 from dengine._model.arguments import Duration
-from dengine._model.interrupts import ignoring
+from dengine._model.interrupts import ignoring_watch_timeout
 from dengine._recipes.locks import Lock, lead
 from dengine._recipes.transact import Transaction
 from dengine.contrib._backend import Backend, segment, sortable
@@ -137,7 +137,7 @@ class DengineJobStore(Backend, BaseJobStore):
                 scheduler.wakeup()
                 while scheduler.running and not lock.lost:
                     self._check_thread(scheduler)
-                    with ignoring(TimeoutError):
+                    with ignoring_watch_timeout():
                         next(watch)
                         scheduler.wakeup()
         except (CompactedError, UnavailableError):

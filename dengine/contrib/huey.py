@@ -39,7 +39,7 @@ from huey.storage import BaseStorage
 
 from dengine._connect import Url
 from dengine._model.arguments import MAX_KEYS, as_bytes
-from dengine._model.interrupts import ignoring
+from dengine._model.interrupts import ignoring_watch_timeout
 from dengine._recipes.leases import Lease
 from dengine.contrib._backend import Backend, segment, sortable
 from dengine.errors import (
@@ -175,7 +175,7 @@ class DengineStorage(Backend, BaseStorage):
             and (left := end - time.monotonic()) > 0
         ):
             with (
-                ignoring(TimeoutError, CompactedError),
+                ignoring_watch_timeout(CompactedError),
                 self.store.watch(prefix=self._queue, since=page.revision, timeout=left) as watch,
             ):
                 next(watch, None)
@@ -385,7 +385,7 @@ class DengineStorage(Backend, BaseStorage):
             if (left := end - time.monotonic()) <= 0:
                 return False
             with (
-                ignoring(TimeoutError, CompactedError),
+                ignoring_watch_timeout(CompactedError),
                 self.store.watch(self._data + as_bytes(key), timeout=min(left, 60)) as watch,
             ):
                 if not self.has_data_for_key(key):  # it may have arrived before the watch began

@@ -7,6 +7,7 @@ from dengine._core.store.command cimport text
 
 import threading
 
+from dengine._model.interrupts import watch_timeout
 from dengine.errors import RequestError, UnavailableError
 
 cdef extern from "<sched.h>" nogil:
@@ -86,7 +87,7 @@ cdef class ThreadWatcher(Watcher):
                     sched_yield()
                 PyErr_CheckSignals()
             elif self.wait() and not self.sleep(until_us):
-                raise TimeoutError("timed out waiting for a change; the watch is still open")
+                raise watch_timeout()
 
     cdef bint sleep(self, uint64_t until_us) except -1:
         """Block until woken, for at most POLL_US. Return False if the deadline has passed."""
