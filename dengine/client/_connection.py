@@ -12,7 +12,7 @@ import sys
 import weakref
 from contextlib import suppress
 from errno import ENOTCONN
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 import httptools
 
@@ -21,8 +21,6 @@ from dengine.client._network import reason
 from dengine.errors import ForkedError
 
 if TYPE_CHECKING:
-    from dengine.client._commands.kv import Request
-    from dengine.client._endpoint import Address
     from dengine.client._tls import TlsSocket
 
 CHUNK_BYTES = 1 << 16  # bytes per read
@@ -59,6 +57,14 @@ class WrongPort(TransportError):
     """The address is a node's Raft port. Nothing was changed."""
 
 
+class Message(Protocol):
+    """What a connection needs of a request."""
+
+    @property
+    def streamed(self) -> bool: ...
+    def encode(self, host: str, headers: str, /) -> bytes: ...
+
+
 class Response:
     __slots__ = ("body", "headers", "status", "stream")
 
@@ -78,9 +84,9 @@ class Connection:
     response: Response | None  # once its headers have arrived
     started = last_activity = 0.0  # kept by the owner of the request, on its network's clock
 
-    def __init__(self, address: Address) -> None:
-        """Start connecting, or raise TransportError."""
-        self.address, self.idle = address, address.idle  # the pool that it returns to
+    def __init__(self, address: Any) -> None:
+        """Start connecting to an Address, which has the pool. Raises TransportError."""
+        self.address, self.idle = address, address.idle
         self.process = os.getpid()
         self.headers: dict[bytes, bytes] = {}
         self.body: list[bytes] = []
@@ -101,7 +107,7 @@ class Connection:
                 sock.close()
                 raise
 
-    def start(self, request: Request[Any], now: float) -> None:
+    def start(self, request: Message, now: float) -> None:
         """Begin a request, which `advance` sends."""
         endpoint = self.address.endpoint
         self.request = request.encode(endpoint.name, endpoint.credentials.header)
