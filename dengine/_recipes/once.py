@@ -15,6 +15,7 @@ from typing import Any
 
 from dengine._model.codecs import Codec
 from dengine._recipes.blocking import resolve, run_blocking
+from dengine._recipes.latest import latest
 from dengine.errors import ConflictError, Error, LeaseLostError, RequestError
 
 _held: ContextVar[tuple[list[object], ...]] = ContextVar("held", default=())
@@ -28,11 +29,11 @@ def is_async(store: object) -> bool:
 def once(store: Any, name: str, function: Callable[[], Any], codec: Codec, ttl: Any) -> Any:
     """Return the value at the key `name`, after storing the result of `function` if it has none."""
     lock = _lock_name(name)
-    if (data := store.get(name)) is None:
+    if (data := latest(store).get(name)) is None:
         turn = Turn(store, lock, ttl)
         try:
             turn.take()
-            if (data := store.get(name)) is None:
+            if (data := latest(store).get(name)) is None:
                 data = run_blocking(_keep(store, name, codec.encode(name, not_async(function()))))
             turn.end()
         finally:
@@ -44,12 +45,12 @@ async def once_async(
     store: Any, name: str, function: Callable[[], Any], codec: Codec, ttl: Any
 ) -> Any:
     async def run(_: object) -> Any:
-        if (data := await store.get(name)) is None:
+        if (data := await latest(store).get(name)) is None:
             data = await _keep(store, name, codec.encode(name, await resolve(function())))
         return data
 
     lock = _lock_name(name)
-    if (data := await store.get(name)) is None:
+    if (data := await latest(store).get(name)) is None:
         data = await exclusively(store, lock, run, ttl)
     return codec.decode(name, data)
 
@@ -64,7 +65,7 @@ async def _keep(store: Any, name: str, data: bytes) -> bytes:
     try:
         await resolve(store.put(name, data, if_revision=0))
     except ConflictError:  # we lost the lock, and its next holder finished first
-        return await resolve(store.get(name)) or data
+        return await resolve(latest(store).get(name)) or data
     return data
 
 

@@ -56,7 +56,7 @@ class NodeCalls(SharedCalls):
         )
 
     def _get_many(self, keys: Iterable[Any], timeout: float | None) -> Any:
-        return self._call("get_many", check_keys(keys), timeout=timeout)
+        return self._call("get_many", check_keys(keys), consistency="linearizable", timeout=timeout)
 
     def _scan(self, of: RangeArguments, consistency: str | None, timeout: float | None) -> Any:
         return self._call(
@@ -71,7 +71,7 @@ class NodeCalls(SharedCalls):
         return self._call("renew", list(ids), timeout=timeout)
 
     def _keys_of(self, id: int, timeout: float | None) -> Any:
-        return self._call("lease_keys", id, timeout=timeout)
+        return self._call("lease_keys", id, consistency="linearizable", timeout=timeout)
 
     def _lock_position(self, prefix: bytes, key: bytes, token: int, timeout: float) -> Any:
         return self._call(

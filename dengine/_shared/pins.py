@@ -228,7 +228,7 @@ class SharedReader(LazyReader):
 
     def range(self, bounds: Bounds, limit: int | None) -> Iterable[KeyValue]:
         if not self._pins:
-            self._pins.append(RemotePin(self._calls, self._timeout).take())
+            self._pins.append(RemotePin(self._calls, self._timeout).take("linearizable"))
         return PinReader(self._pins[0]).range(bounds, limit)
 
 
@@ -247,5 +247,5 @@ class AsyncSharedReader(LazyReader):
 
     async def range(self, bounds: Bounds, limit: int | None) -> Iterable[KeyValue]:
         if not self._pins:
-            self._pins.append(await RemotePin(self._calls, self._timeout).take())
+            self._pins.append(await RemotePin(self._calls, self._timeout).take("linearizable"))
         return await AsyncPinReader(self._pins[0]).range(bounds, limit)

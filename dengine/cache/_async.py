@@ -33,7 +33,7 @@ class AsyncCache(AsyncCacheBase):
         """Return the key's value, or `default` if it is missing or has expired."""
         entries = self._entries
         name = entries.short + key if type(key) is str and len(key) < LONG_KEY else entries.key(key)
-        value = entries.value_of(key, await self._store.get(name), self._codec, default)
+        value = entries.value_of(key, await self._reads.get(name), self._codec, default)
         await entries.record_if_due()  # async only: otherwise `value_of` does it
         return value
 

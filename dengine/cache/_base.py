@@ -31,6 +31,7 @@ class BaseCache:
                 f"AsyncClient; {type(self).__name__} got {type(store).__name__}"
             )
         self._store, self._entries = store, Entries(store, prefix, max_bytes)
+        self._reads = store  # for `get` and `in`
         self._codec_name = codec
         self._codec = codec if isinstance(codec, Codec) else codec_of(codec)
 
@@ -48,7 +49,7 @@ class CacheBase(BaseCache, MemoizeMethod):
     """What only Cache has."""
 
     def __contains__(self, key: str) -> bool:
-        return is_live(self._store.get(self._entries.key(key)))
+        return is_live(self._reads.get(self._entries.key(key)))
 
 
 class AsyncCacheBase(BaseCache, AsyncMemoizeMethod):

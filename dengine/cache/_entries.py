@@ -23,6 +23,7 @@ from dengine._model.arguments import Duration, seconds
 from dengine._model.codecs import Codec
 from dengine._model.interrupts import pass_interrupt
 from dengine._recipes.blocking import resolve, run_blocking
+from dengine._recipes.latest import latest
 from dengine._recipes.locks import WAITERS, is_lock_key
 from dengine._recipes.once import is_async
 from dengine._recipes.transact import backoff
@@ -110,6 +111,7 @@ class Entries:
         if not isinstance(max_bytes, int) or not 0 < max_bytes < 1 << 60:
             raise ArgumentError(f"max_bytes must be a positive integer, not {max_bytes!r}")
         self.store, self.prefix, self.max_bytes = store, prefix, max_bytes
+        self.latest = latest(store)  # for the reads that decide a write
         self.is_async, self.short = is_async(store), f"{prefix}k/"
         self.index, self.deferred = Index(store, prefix), deferred_for(store, prefix)
         self.max_overwritten_bytes = min(MAX_OVERWRITTEN_BYTES, max_bytes // SPARE_SHARE)
@@ -123,8 +125,8 @@ class Entries:
 
     # ------------------------------------------------------------------------------------- reads
     async def read(self, key: str) -> bytes | None:
-        entry: bytes | None = await self.store.get(key) if self.is_async else self.store.get(key)
-        return entry
+        entry = self.latest.get(key)
+        return await entry if self.is_async else entry  # type: ignore[no-any-return]
 
     def value_of(self, key: str, entry: bytes | None, codec: Codec, default: Any) -> Any:
         """Return the value of an entry, or `default` if it is missing, expired or unreadable.
@@ -163,7 +165,7 @@ class Entries:
         try:
             if not reads or monotonic() < deferred.retry_at:
                 return
-            if (size := await index.size() or 0) < self.max_bytes // 2:
+            if (size := await index.size(is_hint=True) or 0) < self.max_bytes // 2:
                 if self.max_bytes - size > AMPLE_BYTES:
                     deferred.ample_until = deferred.record_at
                 return
@@ -280,9 +282,9 @@ class Entries:
         holders: dict[bytes, tuple[int, int]] = {}
         start: bytes | None = b""
         while start is not None:
-            page = await resolve(self.store.scan(locks, start))
+            page = await resolve(self.latest.scan(locks, start))
             for name, _ in page.items:
-                item = await resolve(self.store.item(name))
+                item = await resolve(self.latest.item(name))
                 if item is not None and is_lock_key(name, item.lease):
                     lock, caller = name.partition(WAITERS)[0], (item.create_revision, item.lease)
                     holders[lock] = min(caller, holders.get(lock, caller))

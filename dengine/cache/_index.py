@@ -11,6 +11,7 @@ from time import time
 from typing import Any
 
 from dengine._recipes.blocking import resolve
+from dengine._recipes.latest import latest
 from dengine.cache._layout import (
     HEADER,
     HEADER_BYTES,
@@ -34,7 +35,7 @@ RESCAN_S = 60
 
 class Index:
     def __init__(self, store: Any, prefix: str) -> None:
-        self.store = store
+        self.store, self.latest = store, latest(store)
         self.records, self.uses = f"{prefix}i/".encode(), f"{prefix}u/".encode()
         self.used, self.scanned = f"{prefix}used", f"{prefix}scanned"
 
@@ -53,11 +54,11 @@ class Index:
             return await self.commit(compare, if_full)
 
     async def scan(self, prefix: bytes, start: bytes = b"", **more: Any) -> list[Record]:
-        return list((await resolve(self.store.scan(prefix, start, **more))).items)
+        return list((await resolve(self.latest.scan(prefix, start, **more))).items)
 
-    async def size(self) -> int | None:
+    async def size(self, *, is_hint: bool = False) -> int | None:
         """Return the sum, or None for a new cache or one that was changed from outside."""
-        used = await resolve(self.store.get(self.used)) or b""
+        used = await resolve((self.store if is_hint else self.latest).get(self.used)) or b""
         is_valid = len(used) == len(str(ZERO)) and used.isdigit() and int(used) >= ZERO
         return int(used) - ZERO if is_valid else None
 
@@ -102,9 +103,9 @@ class Index:
 
     async def add_missing_uses(self) -> None:
         """Search one more page for entries of release 0.3, and mark them as never used."""
-        if (start := await resolve(self.store.get(self.scanned))) == b"":  # complete
+        if (start := await resolve(self.latest.get(self.scanned))) == b"":  # complete
             return
-        page = await resolve(self.store.scan(self.records, start or b"", limit=SAMPLE))
+        page = await resolve(self.latest.scan(self.records, start or b"", limit=SAMPLE))
         headers = [name[-HEADER_BYTES:] for name, _ in page.items]
         then = [
             self.set_use(header, 0)
@@ -203,7 +204,7 @@ class Index:
         start = self.records if last else None
         while start is not None:
             page = await resolve(
-                self.store.scan(self.records, start, end=last[0][0] + b"\0", limit=BATCH)
+                self.latest.scan(self.records, start, end=last[0][0] + b"\0", limit=BATCH)
             )
             await self.evict(
                 page.items, if_full=[{"delete": {"key": key_in(each)}} for each in page.items]

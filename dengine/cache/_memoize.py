@@ -125,7 +125,7 @@ class AsyncMemoizeMethod:
             @wraps(function)
             async def memoized(*args: P.args, **named: P.kwargs) -> R:
                 name = results.key_of(args, named)
-                value: R = await results.get_async(name)
+                value: R = await results.get_async(name, results.cache._store)
                 if value is results:
                     value = await Miss(results, name).compute(partial(function, *args, **named))
                 return value
@@ -176,12 +176,13 @@ class Results:
         self.codec = codec
         return codec
 
-    async def get_async(self, key: str) -> Any:
+    async def get_async(self, key: str, reads: Any) -> Any:
         """Return the result, or `self` if there is none. This works on any store."""
         entries, entry = self.cache._entries, None
         try:
             if not self.is_paused():
-                entry = await entries.read(entries.key(key))
+                entry = reads.get(entries.key(key))
+                entry = await entry if entries.is_async else entry
         except STORE_ERRORS as error:
             self.note(key, error)
         value = entries.value_of(key, entry, self.codec or self.make_codec(), self)
@@ -223,6 +224,7 @@ class Miss:
 
     def __init__(self, results: Results, key: str) -> None:
         self.results, self.key, self.store = results, key, results.cache._store
+        self.latest = results.cache._entries.latest
         self.lock_name = results.cache._entries.lock_name(key)
         self.token = 0  # of the lock, once it is taken
         self.turn = Turn(self.store, self.lock_name, LOCK_TTL_S)
@@ -271,9 +273,9 @@ class Miss:
         return self.value
 
     async def look_again(self, lock: Any) -> None:
-        self.value, self.token = await self.results.get_async(self.key), lock.token
+        self.value, self.token = await self.results.get_async(self.key, self.latest), lock.token
         if not (self.has_value or self.results.is_paused()):
-            failure = await resolve(self.store.entry(f"{self.lock_name}/failed"))
+            failure = await resolve(self.latest.entry(f"{self.lock_name}/failed"))
             self.is_awaited = failure is None or failure.mod_revision < lock.token
 
     async def save(self, result: Any) -> None:
@@ -298,7 +300,7 @@ class Miss:
     async def dismiss_waiters(self) -> None:
         if self.is_awaited and not self.results.is_paused():
             with suppress(Error):
-                if await resolve(self.store.count(self.lock_name)) > 1:
+                if await resolve(self.latest.count(self.lock_name)) > 1:
                     await resolve(self.store.put(f"{self.lock_name}/failed", "", ttl=LOCK_TTL_S))
 
 

@@ -34,7 +34,7 @@ class Cache(CacheBase):
         """Return the key's value, or `default` if it is missing or has expired."""
         entries = self._entries
         name = entries.short + key if type(key) is str and len(key) < LONG_KEY else entries.key(key)
-        return entries.value_of(key, self._store.get(name), self._codec, default)
+        return entries.value_of(key, self._reads.get(name), self._codec, default)
 
     def get_many(self, keys: Iterable[str]) -> dict[str, Any]:
         """Return the values of those keys that are present."""

@@ -210,7 +210,7 @@ class BaseClient(Backend):
     def _read_mirror(self, prefix: Bytes) -> Any:
         async def read() -> State:
             items, revision = await self._read_all(
-                ranges.items(ranges.bounds(prefix, b"", b"", None, False, None)), None
+                ranges.items(ranges.bounds(prefix, b"", b"", None, False, "linearizable")), None
             )
             return State(dict(items), revision)
 
@@ -261,7 +261,7 @@ class ClientReader:
 
     def entry(self, key: bytes) -> Any:
         async def read() -> Read | None:
-            found = await resolve(self._client._entry(key, None, self._timeout))
+            found = await resolve(self._client._entry(key, "linearizable", self._timeout))
             return None if found is None else (key, found.value, found.mod_revision)
 
         return self._client._run(read())

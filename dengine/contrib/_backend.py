@@ -14,6 +14,7 @@ from urllib.parse import quote
 from weakref import WeakSet, ref
 
 from dengine._connect import Url, connect, parse
+from dengine._recipes.latest import latest
 from dengine.errors import ClosedError, StorageError
 
 log = logging.getLogger("dengine.contrib")
@@ -91,6 +92,11 @@ class Backend:
             connection.recent_user = user
             connection.users.add(self)
         return connection.store()
+
+    @property
+    def _latest(self) -> Any:
+        """For all reads, since the frameworks expect those of a single server."""
+        return latest(self.store)
 
     def disconnect(self) -> None:
         """Close the store, unless other backends of this process use it. A call opens it again."""

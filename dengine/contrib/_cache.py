@@ -22,6 +22,7 @@ class FrameworkCache(Cache):
     def __init__(self, store: Any, parent: str, key_prefix: str, **options: Any) -> None:
         super().__init__(store, parent + segment(key_prefix), **options)
         self._entries.parent = parent.encode()
+        self._reads = self._entries.latest  # a session must not outlive its logout
 
     def try_add(self, key: str, value: Any, ttl: float | None) -> bool:
         try:

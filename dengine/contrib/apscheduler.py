@@ -147,17 +147,19 @@ class DengineJobStore(Backend, BaseJobStore):
         return self._lock is not None and self._lock.lost
 
     def lookup_job(self, job_id: str) -> Job | None:
-        data = self.store.get(self._jobs + str(job_id).encode())
+        data = self._latest.get(self._jobs + str(job_id).encode())
         return None if data is None else self._restore(data)
 
     def get_due_jobs(self, now: datetime) -> list[Job]:
         end = self._due + sortable(now.timestamp()).encode() + b"\xff"
-        jobs, keys = {}, list(self.store.keys(self._due, end=end))
+        jobs, keys = {}, list(self._latest.keys(self._due, end=end))
         self._unreadable.intersection_update(keys)
         self._unrecorded = {key: self._unrecorded[key] for key in keys if key in self._unrecorded}
         for key in keys:
             id = key[len(self._due) + len(PAUSED) :]
-            if (data := self.store.get(self._jobs + id)) is None or self._due_key(id, data) != key:
+            if (data := self._latest.get(self._jobs + id)) is None or self._due_key(
+                id, data
+            ) != key:
                 continue
             if (job := self._try_restore(id, data)) is None:
                 continue
@@ -175,7 +177,7 @@ class DengineJobStore(Backend, BaseJobStore):
             first = (
                 []
                 if self._is_deposed()
-                else list(self.store.items(self._due, limit=len(skipped) + 1))
+                else list(self._latest.items(self._due, limit=len(skipped) + 1))
             )
         except Error as error:  # an exception would end the scheduler's thread
             self._logger.warning("cannot read the next run time: %s", error)
@@ -191,7 +193,7 @@ class DengineJobStore(Backend, BaseJobStore):
         )
 
     def get_all_jobs(self) -> list[Job]:
-        found = sorted(self.store.items(self._jobs), key=lambda item: item[1][: len(PAUSED)])
+        found = sorted(self._latest.items(self._jobs), key=lambda item: item[1][: len(PAUSED)])
         return [
             job
             for key, data in found
@@ -253,7 +255,7 @@ class DengineJobStore(Backend, BaseJobStore):
             self._unrecorded.pop(key, None)
 
     def remove_all_jobs(self) -> None:
-        for key in list(self.store.keys(self._jobs)):
+        for key in list(self._latest.keys(self._jobs)):
             self._replace(key[len(self._jobs) :].decode(), lambda _: None)
 
     def _replace(

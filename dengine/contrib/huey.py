@@ -134,9 +134,9 @@ class DengineStorage(Backend, BaseStorage):
 
     def _pop(self, *prefixes: bytes) -> tuple[bytes | None, bytes | None]:
         """Delete the first waiting task's keys under the prefixes. Return it and its queue key."""
-        while items := self.store.scan(self._queue, limit=1).items:
+        while items := self._latest.scan(self._queue, limit=1).items:
             key = items[0][0]
-            data = self.store.get(self._tasks + key[-ID_BYTES:])
+            data = self._latest.get(self._tasks + key[-ID_BYTES:])
             deletes = [{"delete": {"key": prefix + key[-ID_BYTES:]}} for prefix in prefixes]
             if self.store.txn([{"key": key, "exists": True}], deletes).succeeded and (
                 data is not None
@@ -171,7 +171,7 @@ class DengineStorage(Backend, BaseStorage):
 
     def _wait_for_keys(self, end: float) -> list[bytes]:
         while (
-            not (page := self.store.scan(self._queue, limit=self._candidates)).items
+            not (page := self._latest.scan(self._queue, limit=self._candidates)).items
             and (left := end - time.monotonic()) > 0
         ):
             with (
@@ -212,8 +212,8 @@ class DengineStorage(Backend, BaseStorage):
             return None
         if outcome.results is None:  # of a deduplicated retry
             won = [
-                (key, self.store.get(self._tasks + key[-ID_BYTES:]))
-                for key, value in self.store.items(claimed)
+                (key, self._latest.get(self._tasks + key[-ID_BYTES:]))
+                for key, value in self._latest.items(claimed)
                 if value == attempt
             ]
         else:
@@ -247,14 +247,14 @@ class DengineStorage(Backend, BaseStorage):
         """Move the tasks of dead consumers back to their place in the queue."""
         prefixes: set[bytes] = set()  # one for each consumer, which may have thousands of claims
         start = b""
-        while items := self.store.scan(self._claimed, start, limit=RECOVERY_BATCH).items:
+        while items := self._latest.scan(self._claimed, start, limit=RECOVERY_BATCH).items:
             prefixes.update(key[:-ID_BYTES] for key, _ in items)
             start = max(prefixes) + b"\xff"
         for claims in prefixes:
             consumer = self._consumers + claims[len(self._claimed) : -1]
-            if self.store.get(consumer) is not None:
+            if self._latest.get(consumer) is not None:
                 continue
-            for key in list(self.store.keys(claims)):
+            for key in list(self._latest.keys(claims)):
                 self.store.txn(
                     [{"key": key, "exists": True}, {"key": consumer, "exists": False}],
                     [
@@ -273,9 +273,9 @@ class DengineStorage(Backend, BaseStorage):
             [{"count": {"prefix": prefix}} for prefix in (self._tasks, self._queue, self._claimed)],
         ).results
         if counts and counts[0] > counts[1] + counts[2]:
-            ids = {key[-ID_BYTES:] for key in self.store.keys(self._tasks)}
+            ids = {key[-ID_BYTES:] for key in self._latest.keys(self._tasks)}
             for prefix in (self._queue, self._claimed):  # in the order in which tasks move
-                ids.difference_update(key[-ID_BYTES:] for key in self.store.keys(prefix))
+                ids.difference_update(key[-ID_BYTES:] for key in self._latest.keys(prefix))
             for id in ids:
                 self.store.txn(
                     [{"key": self._tasks + id, "exists": True}],
@@ -283,11 +283,11 @@ class DengineStorage(Backend, BaseStorage):
                 )
 
     def queue_size(self) -> int:
-        return int(self.store.count(self._queue))
+        return int(self._latest.count(self._queue))
 
     def enqueued_items(self, limit: int | None = None) -> list[bytes]:
-        keys = list(self.store.keys(self._queue, limit=limit or None))
-        found = (self.store.get(self._tasks + key[-ID_BYTES:]) for key in keys)
+        keys = list(self._latest.keys(self._queue, limit=limit or None))
+        found = (self._latest.get(self._tasks + key[-ID_BYTES:]) for key in keys)
         return [data for data in found if data is not None]
 
     def flush_queue(self) -> None:
@@ -300,13 +300,13 @@ class DengineStorage(Backend, BaseStorage):
 
     def due_items(self, ts: datetime) -> list[tuple[bytes, bytes]]:
         """Return the keys and messages of the due tasks, leaving them in the schedule."""
-        return list(self.store.items(self._schedule, end=self._schedule + due(ts) + b"~"))
+        return list(self._latest.items(self._schedule, end=self._schedule + due(ts) + b"~"))
 
     def read_schedule(self, ts: datetime) -> list[bytes]:
         tasks: list[bytes] = []
         end = self._schedule + due(ts) + b"~"
         try:
-            while items := self.store.scan(self._schedule, end=end, limit=SCHEDULE_BATCH).items:
+            while items := self._latest.scan(self._schedule, end=end, limit=SCHEDULE_BATCH).items:
                 if self.store.txn(
                     [{"key": key, "exists": True} for key, _ in items],
                     [{"delete": {"key": key}} for key, _ in items],
@@ -318,10 +318,10 @@ class DengineStorage(Backend, BaseStorage):
         return tasks
 
     def schedule_size(self) -> int:
-        return int(self.store.count(self._schedule))
+        return int(self._latest.count(self._schedule))
 
     def scheduled_items(self, limit: int | None = None) -> list[bytes]:
-        return list(self.store.values(self._schedule, limit=limit or None))
+        return list(self._latest.values(self._schedule, limit=limit or None))
 
     def flush_schedule(self) -> None:
         self.store.delete_range(self._schedule)
@@ -332,7 +332,7 @@ class DengineStorage(Backend, BaseStorage):
 
     def put_if_empty(self, key: Key, value: bytes, ttl: float | None = None) -> bool:
         name = self._data + as_bytes(key)
-        while (entry := self.store.entry(name)) is None or unpack(entry.value) is EmptyData:
+        while (entry := self._latest.entry(name)) is None or unpack(entry.value) is EmptyData:
             deadline = FOREVER if ttl is None else DEADLINE.pack(time.time() + ttl)
             with suppress(ConflictError):
                 self.store.put(
@@ -345,12 +345,12 @@ class DengineStorage(Backend, BaseStorage):
         return False
 
     def peek_data(self, key: Key) -> Any:
-        return unpack(self.store.get(self._data + as_bytes(key)))
+        return unpack(self._latest.get(self._data + as_bytes(key)))
 
     def peek_many(self, keys: Iterable[Key]) -> dict[Key, bytes]:
         names, values = list(keys), []
         if len(names) <= FEW_KEYS:
-            get = self.store.get
+            get = self._latest.get
             return {
                 key: value
                 for key in names
@@ -368,7 +368,9 @@ class DengineStorage(Backend, BaseStorage):
 
     def pop_data(self, key: Key) -> Any:
         name = self._data + as_bytes(key)
-        while self.store.get(name) is not None and (entry := self.store.entry(name)) is not None:
+        while (
+            self._latest.get(name) is not None and (entry := self._latest.entry(name)) is not None
+        ):
             with suppress(ConflictError):
                 self.store.delete(name, if_revision=entry.mod_revision)
                 return unpack(entry.value)
@@ -393,12 +395,12 @@ class DengineStorage(Backend, BaseStorage):
         return True
 
     def result_store_size(self) -> int:
-        return int(self.store.count(self._data))
+        return int(self._latest.count(self._data))
 
     def result_items(self) -> dict[str, bytes]:
         return {
             key[len(self._data) :].decode(errors="backslashreplace"): value
-            for key, data in self.store.items(self._data)
+            for key, data in self._latest.items(self._data)
             if (value := unpack(data)) is not EmptyData
         }
 
@@ -427,11 +429,11 @@ class DengineStorage(Backend, BaseStorage):
         name = f"chord:{id}".encode()
         prefix, counter = self._data + name + b":", self._counters + name
         own, ended = b"%b%d" % (prefix, index), counter + b":ended"
-        while self.store.get(ended) is None:
+        while self._latest.get(ended) is None:
             results = []
             for other in reversed(range(size)):  # usually the last one is still missing
                 key = b"%b%d" % (prefix, other)
-                if (found := result if key == own else unpack(self.store.get(key))) is EmptyData:
+                if (found := result if key == own else unpack(self._latest.get(key))) is EmptyData:
                     break
                 results.append(found)
             else:
@@ -445,7 +447,7 @@ class DengineStorage(Backend, BaseStorage):
                     ],
                 )
             if (
-                self.store.get(own) is not None
+                self._latest.get(own) is not None
                 or self.store.txn(
                     [{"key": each, "exists": False} for each in (own, key, ended)],
                     [

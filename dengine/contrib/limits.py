@@ -95,20 +95,20 @@ class DengineStorage(
         if not outcome.succeeded:
             return amount
         # A deduplicated retry has no results. The current count is at least as high.
-        return int(outcome.results[0] if outcome.results else self.store.get(count) or amount)
+        return int(outcome.results[0] if outcome.results else self._latest.get(count) or amount)
 
     def get(self, key: str) -> int:
-        is_open = float(self.store.get(self._key("until", key)) or 0) > time()
-        return int(self.store.get(self._key("fixed", key)) or 0) if is_open else 0
+        is_open = float(self._latest.get(self._key("until", key)) or 0) > time()
+        return int(self._latest.get(self._key("fixed", key)) or 0) if is_open else 0
 
     def get_expiry(self, key: str) -> float:
-        return max(float(self.store.get(self._key("until", key)) or 0), time())
+        return max(float(self._latest.get(self._key("until", key)) or 0), time())
 
     # ----------------------------------------------------------------------------- moving window
     def _moving(self, key: str, expiry: int) -> tuple[bytes | None, float, int]:
         """Return the head, the time of the oldest hit in the window, and the cost since then."""
-        head, hits, now = self.store.get(self._key("moving", key)), self._key("hits", key), time()
-        oldest = self.store.scan(hits, f"{hits}/{stamp(now - expiry)}", limit=1).items
+        head, hits, now = self._latest.get(self._key("moving", key)), self._key("hits", key), time()
+        oldest = self._latest.scan(hits, f"{hits}/{stamp(now - expiry)}", limit=1).items
         if head is None or not oldest:
             return head, now, 0
         *_, at, before = oldest[0][0].split(b"/")
@@ -143,7 +143,7 @@ class DengineStorage(
         """Return the current window's key and value, the previous count, and the seconds left."""
         now = time()
         previous, current = self.sliding_window_keys(self._key("sliding", key), expiry, now)
-        value, count = self.store.get(current), int(self.store.get(previous) or 0)
+        value, count = self._latest.get(current), int(self._latest.get(previous) or 0)
         return current, value, count, max(0.0, now + expiry - now % expiry - time())
 
     def acquire_sliding_window_entry(

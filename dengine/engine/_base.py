@@ -83,7 +83,7 @@ class BaseEngine(AsyncDatabase, CoreBackend):
 
     # ------------------------------------------------------------------------------------ backend
     async def _get_many(self, keys: Iterable[Bytes], timeout: float | None) -> list[bytes | None]:
-        return many.from_pin(await self._pin(timeout=timeout), keys)
+        return many.from_pin(await self._pin(consistency="linearizable", timeout=timeout), keys)
 
     def _iterate(
         self,
@@ -106,10 +106,10 @@ class BaseEngine(AsyncDatabase, CoreBackend):
         return _read_pinned(Range(*of).page, self._pin(consistency=consistency, timeout=timeout))
 
     async def _reader(self, timeout: float | None) -> tuple[Any, bool]:
-        return AsyncPinReader(await self._pin(timeout=timeout)), True
+        return AsyncPinReader(await self._pin(consistency="linearizable", timeout=timeout)), True
 
     async def _read_mirror(self, prefix: Bytes) -> State:
-        pin = await self._pin()
+        pin = await self._pin(consistency="linearizable")
         scan, items = pin.scan(as_bytes(prefix)), dict[bytes, bytes]()
         while page := await resolve(scan.take(PAGE_ITEMS, PAGE_BYTES)):
             items.update(page)

@@ -54,6 +54,7 @@ class BaseStore(Database, CoreBackend, MutableMapping[Any, bytes]):
 
     _renewer: Renewer
     _run = staticmethod(run_blocking)
+    _reads_latest = True  # a Store ignores the node's default consistency
 
     if TYPE_CHECKING:  # a Store's iterators are also the views of a mapping
 

@@ -7,6 +7,7 @@ import pytest
 
 import dengine
 from dengine._security.ca import CertSpec, write_certificates
+from tests.contract import lagging as lagging_clients
 from tests.contract.bank import Bank
 from tests.contract.blocking import Blocking, loop_in_thread, run
 from tests.support.cluster import Cluster, request
@@ -21,7 +22,7 @@ VARIANTS = [
     "Engine-shared",
     *(
         f"{kind}-{transport}"
-        for transport in ("plain", "secure", "nginx")
+        for transport in ("plain", "secure", "nginx", "lagging")
         for kind in ("Client", "AsyncClient")
     ),
 ]
@@ -38,6 +39,18 @@ def plain(cluster):
     """Client arguments for a follower, which forwards every write."""
     follower = next(node for node in cluster.nodes.values() if node.id != cluster.wait_leader())
     return {"endpoints": f"http://127.0.0.1:{follower.http}"}
+
+
+@pytest.fixture(scope="package")
+def lagging(tmp_path_factory):
+    """Arguments for the clients of lagging.py."""
+    settings = {**MACHINES, "raft.read_consistency.default_policy": "EventualRead"}
+    with Cluster(tmp_path_factory.mktemp("lagging"), 3, settings=settings) as cluster:
+        leader, _, follower = sorted(cluster.nodes, key=cluster.wait_leader().__ne__)
+        yield {
+            "leader": f"127.0.0.1:{cluster.nodes[leader].http}",
+            "follower": f"127.0.0.1:{cluster.nodes[follower].http}",
+        }
 
 
 @pytest.fixture(scope="package")
@@ -77,15 +90,16 @@ def opened(variant, request, directory):
     kind, _, transport = variant.partition("-")
     login = request.getfixturevalue(transport) if "Client" in kind else {}
     embedded = {"shared": True, **MACHINES} if transport else {"machines": {"bank": Bank()}}
+    clients = lagging_clients if transport == "lagging" else dengine
     with ExitStack() as stack:
         if kind == "Store":
             yield stack.enter_context(dengine.open(directory, strategy="MemFirst", **embedded))
         elif kind == "Client":
-            yield stack.enter_context(dengine.Client(**login, timeout=20))
+            yield stack.enter_context(clients.Client(**login, timeout=20))
         else:
             loop = stack.enter_context(loop_in_thread())
             inner = (
-                dengine.AsyncClient(**login, timeout=20)
+                clients.AsyncClient(**login, timeout=20)
                 if login
                 else dengine.Engine.open(directory, **embedded)
             )

@@ -234,7 +234,7 @@ def keys(EngineBase engine not None, uint64_t id, *, timeout=None):
     cdef StateRead call = StateRead.__new__(StateRead)
     call.reader = read_keys
     call.lease = id
-    return submit_read(engine, call, None, timeout)
+    return submit_read(engine, call, "linearizable", timeout)
 
 
 def leases(EngineBase engine not None, uint64_t above, uint64_t limit, *, consistency=None,

@@ -98,7 +98,7 @@ cdef class SharedCalls(WriteCalls):
         return self.submit(self.read(text(key), ENTRY, None, policy, timeout))
 
     def _read(self, bytes key not None, uint64_t pin, timeout):
-        return self.submit(self.read(key, PINNED, pin, self.policy if pin else EVENTUAL, timeout))
+        return self.submit(self.read(key, PINNED, pin, LINEARIZABLE if pin else EVENTUAL, timeout))
 
     # ----------------------------------------------------------------------------------- writes
     cdef object write(self, bytes command, Result result, object timeout):

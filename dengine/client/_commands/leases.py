@@ -56,7 +56,7 @@ def keys_of(id: int) -> Request[list[bytes] | None]:
             ]
         )
 
-    return Request("GET", f"/leases/{id}", "", b"", keys)
+    return Request("GET", f"/leases/{id}?consistency=linearizable", "", b"", keys)
 
 
 def lock_position(key: bytes, token: int) -> Request[QueuePosition]:

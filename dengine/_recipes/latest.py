@@ -1,0 +1,23 @@
+"""Reads on which a decision rests, and which therefore ignore the nodes' default consistency."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+
+class Linearizable:
+    """Has those methods of a store or client that take `consistency`."""
+
+    def __init__(self, store: Any) -> None:
+        self._store = store
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_"):  # `copy` and `pickle` look for these before there is a store
+            raise AttributeError(name)
+        return partial(getattr(self._store, name), consistency="linearizable")
+
+
+def latest(store: Any) -> Any:
+    """Return an object whose reads of `store` are linearizable."""
+    return store if getattr(store, "_reads_latest", False) else Linearizable(store)
