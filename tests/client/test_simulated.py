@@ -217,6 +217,16 @@ def test_open_connection_outlives_its_name():
         busy(world, client, 30)
 
 
+def test_retry_is_not_sent_if_connecting_outlasts_the_window():
+    with client_in(world := World(1), ["n1"]) as client:
+        world.set_fault(node := world.nodes[0], "lossy")
+        world.later(0.01, world.set_fault, node, "gone")
+        world.later(40, world.set_fault, node, None)
+        with pytest.raises(errors.OutcomeUnknownError):
+            client.put("1", "", timeout=60)
+    assert world.own.applied == {"/kv/1": 1}
+
+
 def test_retry_after_is_obeyed():
     with client_in(world := World(1), ["n1"]) as client:
         world.set_fault(world.nodes[0], "busy")

@@ -57,7 +57,7 @@ def module_of(patch: Path) -> Path:
 
 def is_python(patch: Path) -> bool:
     package = patch.relative_to(PATCHES).parts[0] if patch.is_relative_to(PATCHES) else ""
-    return package.startswith("_") or package == "client"
+    return package.startswith("_") or package in ("client", "engine")
 
 
 def python_mutants() -> set[int]:

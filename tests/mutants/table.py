@@ -1415,9 +1415,9 @@ MUTANTS = {
         ("tests/machines/test_models.py::test_unset_fields_stay_if_a_union_needs_them",),
     ),
     602: Mutant(
-        "a client sends a request again on a connection after an interrupted send",
+        "the connection of an interrupted request returns to the pool",
         "Clients",
-        ("tests/contract/test_interrupts.py::test_every_point_of_a_call",),
+        ("tests/client/test_open_connections.py::test_interrupt_at_every_line",),
     ),
     610: Mutant(
         "a read-only transaction skips the read index",
@@ -1451,5 +1451,126 @@ MUTANTS = {
         "a read-only open shows expired keys",
         "The data directory",
         ("tests/store/test_readonly.py",),
+    ),
+    700: Mutant(
+        "a write whose connection was lost counts as not applied",
+        "Clients",
+        (
+            "tests/client/test_simulated.py::test_writes_are_applied_as_reported_and_only_by_the_own_cluster",
+        ),
+    ),
+    701: Mutant(
+        "a write that got a 504 counts as not applied",
+        "Clients",
+        (
+            "tests/client/test_simulated.py::test_writes_are_applied_as_reported_and_only_by_the_own_cluster",
+        ),
+    ),
+    702: Mutant(
+        "a write without a response counts as not applied",
+        "Clients",
+        (
+            "tests/client/test_simulated.py::test_writes_are_applied_as_reported_and_only_by_the_own_cluster",
+        ),
+    ),
+    703: Mutant(
+        "one node's rejection is final although another may have applied the write",
+        "Clients",
+        (
+            "tests/client/test_simulated.py::test_writes_are_applied_as_reported_and_only_by_the_own_cluster",
+        ),
+    ),
+    704: Mutant(
+        "a write is retried after the nodes have forgotten its key",
+        "Clients",
+        (
+            "tests/client/test_simulated.py::test_writes_are_applied_as_reported_and_only_by_the_own_cluster",
+        ),
+    ),
+    705: Mutant(
+        "a retry that is delayed while it connects is still sent",
+        "Clients",
+        (
+            "tests/client/test_simulated.py::test_retry_is_not_sent_if_connecting_outlasts_the_window",
+        ),
+    ),
+    706: Mutant(
+        "the attempt on an open connection does not start the retry window",
+        "Clients",
+        ("tests/client/test_open_connections.py::test_first_attempt_starts_the_retry_window",),
+    ),
+    707: Mutant(
+        "an abandoned attempt is closed without a reset",
+        "Clients",
+        (
+            "tests/client/test_simulated.py::test_writes_are_applied_as_reported_and_only_by_the_own_cluster",
+        ),
+    ),
+    708: Mutant(
+        "a deduplicated response replaces the results of a transaction",
+        "Clients",
+        ("tests/client/test_slow_nodes.py::test_results_of_the_first_attempt_are_awaited",),
+    ),
+    709: Mutant(
+        "a refusal counts as final although the proxy has tried another node",
+        "Clients",
+        (
+            "tests/client/test_simulated.py::test_writes_are_applied_as_reported_and_only_by_the_own_cluster",
+        ),
+    ),
+    710: Mutant(
+        "a client connects to a host's old address without a lookup",
+        "Clients",
+        (
+            "tests/client/test_simulated.py::test_writes_are_applied_as_reported_and_only_by_the_own_cluster",
+        ),
+    ),
+    711: Mutant(
+        "a client keeps the addresses of a name that does not exist",
+        "Clients",
+        (
+            "tests/client/test_simulated.py::test_writes_are_applied_as_reported_and_only_by_the_own_cluster",
+        ),
+    ),
+    712: Mutant(
+        "a client drops its addresses while the resolver is down",
+        "Clients",
+        (
+            "tests/client/test_simulated.py::test_last_addresses_are_used_while_the_resolver_is_down",
+        ),
+    ),
+    713: Mutant(
+        "an address that has closed its connection is used without a lookup",
+        "Clients",
+        (
+            "tests/client/test_simulated.py::test_closed_connection_makes_an_address_suspect_at_once",
+        ),
+    ),
+    714: Mutant(
+        "the search for the leader connects to outdated addresses",
+        "Clients",
+        ("tests/client/test_simulated.py::test_search_for_the_leader_stays_in_the_cluster",),
+    ),
+    715: Mutant(
+        "a client moves to any node that says that it leads",
+        "Clients",
+        (
+            "tests/client/test_simulated.py::test_client_moves_only_to_the_leader_that_its_node_names",
+        ),
+    ),
+    716: Mutant(
+        "a client's `transact` reads with the nodes' default consistency",
+        "Clients",
+        ("tests/node/test_eventual_default.py",),
+    ),
+    717: Mutant(
+        "`once` and caches decide on reads with the default consistency",
+        "Clients",
+        ("tests/node/test_eventual_default.py",),
+    ),
+    718: Mutant(
+        "an Engine's `transact` reads with the default consistency",
+        "Clients",
+        ("tests/node/test_eventual_default.py",),
     ),
 }
