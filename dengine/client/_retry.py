@@ -79,6 +79,7 @@ def send(
     """
     started, first, error = network.now(), None, None
     try:
+        # With a short timeout, the attempt on the next node is due before FIRST_WAIT_S has passed.
         for endpoint in endpoints if timeout >= FIRST_WAIT_S * (len(endpoints) + 1) else ():
             for address in endpoint.addresses:
                 if not address.failed:

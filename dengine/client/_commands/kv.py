@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Callable
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Generic, NamedTuple, TypeVar
 from urllib.parse import quote, unquote
@@ -37,7 +38,8 @@ class Condition(NamedTuple):
     revision: int
 
 
-class Request(NamedTuple, Generic[T]):
+@dataclass(slots=True)
+class Request(Generic[T]):
     """An HTTP request and the decoder of its response. Retries differ only in the Host header."""
 
     method: str
@@ -50,6 +52,8 @@ class Request(NamedTuple, Generic[T]):
     streamed: bool = False  # `result` is called after the headers, and streams the body
     needs_results: bool = False  # a transaction; a deduplicated attempt has none
     reads_only: bool = False  # although it is a POST
+
+    _replace = replace
 
     @property
     def write(self) -> bool:
@@ -123,9 +127,10 @@ def entry(key: Bytes, consistency: Consistency | None) -> Request[Entry | None]:
 def _read(
     key: Bytes, consistency: Consistency | None, result: Callable[[Response], T]
 ) -> Request[T]:
+    path = _path(key)
     if consistency:
         check_consistency(consistency)
-    path = _path(key) + "?consistency=" + consistency if consistency else _path(key)
+        path += "?consistency=" + consistency
     return Request("GET", path, "Accept: application/octet-stream\r\n", b"", result)
 
 
