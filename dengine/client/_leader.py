@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -50,34 +50,33 @@ class LeaderSearch:
 
     def steps(self) -> Generator[bool, None, None]:
         """One search. It yields instead of waiting."""
-        waiting, process, calls = [*self.endpoints], os.getpid(), 0
-        healthy = [each for endpoint in waiting for each in endpoint.addresses if not each.failed]
-        if not healthy or sum(len(each.addresses) or 1 for each in waiting) < 2:
+        known = [each for endpoint in self.endpoints for each in endpoint.addresses]
+        if (present := next((each for each in known if not each.failed), None)) is None:
             return
+        waiting = [each for each in self.endpoints if each.addresses != [present]]
         for endpoint in waiting:
             with ignoring(OSError, RuntimeError):  # too many files or threads
                 if endpoint.is_name:
                     endpoint.look_up()
         probes: list[Connection] = []
-        responses: dict[Address, Response] = {}
+        leaders: dict[str, Address] = {}  # by the ID of their process
+        process, calls = os.getpid(), 0
         try:
             while (waiting or probes) and process == os.getpid():
                 for endpoint in [each for each in waiting if not each.is_resolving()]:
                     waiting.remove(endpoint)
-                    self.start_probes(endpoint, probes)
-                for probe in [*probes]:
-                    try:
-                        response = probe.advance()
-                    except TransportError:
-                        probes.remove(probe)
-                        probe.abort()
-                        continue
-                    if response is not None:
-                        probes.remove(probe)
-                        probe.finish(response)
-                        responses[probe.address] = response
-                        with ignoring(*MALFORMED):  # or the present node has yet to respond
-                            self.consider(responses[healthy[0]], responses)
+                    for address in endpoint.addresses:
+                        if address is not present:
+                            self.ask(address, endpoint.resolved, probes)
+                for address, response in responses(probes):
+                    with ignoring(*MALFORMED):  # also for a node before 0.6, which names no leader
+                        node = json.loads(response.body)
+                        if address is present:
+                            if not node["is_leader"]:
+                                self.move(node["leader_process"], leaders[node["leader_process"]])
+                        elif self.is_wanted(address, response, node):
+                            leaders[node["leader_process"]] = address
+                            self.ask(present, present.responded, probes)
                 if (calls := calls + 1) > CALLS and self.now() >= self.due:
                     break
                 yield True
@@ -85,34 +84,44 @@ class LeaderSearch:
             for probe in probes:
                 probe.abort()
 
-    def start_probes(self, endpoint: Endpoint, probes: list[Connection]) -> None:
+    def ask(self, address: Address, confirmed: float, probes: list[Connection]) -> None:
+        """Send a probe. `confirmed` is when the address was last known to belong to its name."""
         now = self.now()
-        if not endpoint.is_name or (not endpoint.error and now < endpoint.resolved + CURRENT_S):
-            for address in endpoint.addresses:
-                with suppress(TransportError):
-                    probes.append(probe := address.reuse(now) or address.connect())
-                    probe.start(LEADER, now)
+        if not address.endpoint.is_name or now < confirmed + CURRENT_S:
+            with suppress(TransportError):
+                probes.append(probe := address.reuse(now) or address.connect())
+                probe.start(LEADER, now)
 
-    def consider(self, present: Response, responses: dict[Address, Response]) -> None:
-        """Move to the leader. A second address of the same one is a proxy, or no better."""
-        leader = json.loads(present.body)["leader_process"]  # nodes before 0.6 lack it
-        for address, response in responses.items():
-            if response.status != 200 or b"Server" in response.headers:  # only a proxy sends that
-                continue
-            node = json.loads(response.body)
-            if (
-                node["is_leader"]
-                and node.get("leader_process", "") == leader
-                and (self.writes or node["consistency"] != "eventual")
-                and (leader != self.chosen[0] or address is self.chosen[1])
-            ):
-                self.chosen, address.failed, endpoint = (leader, address), 0.0, address.endpoint
-                endpoint.addresses = sorted(
-                    endpoint.addresses, key=lambda each: each is not address
-                )
-                self.endpoints = sorted(self.endpoints, key=lambda each: each is not endpoint)
+    def is_wanted(self, address: Address, response: Response, node: dict[str, Any]) -> bool:
+        """Return whether this is a leader to move to. A second address of one may be a proxy."""
+        return bool(
+            node["is_leader"]
+            and b"Server" not in response.headers  # only a proxy sends that
+            and (self.writes or node["consistency"] != "eventual")
+            and (node["leader_process"] != self.chosen[0] or address is self.chosen[1])
+        )
+
+    def move(self, leader: str, address: Address) -> None:
+        self.chosen, address.failed, endpoint = (leader, address), 0.0, address.endpoint
+        endpoint.addresses = sorted(endpoint.addresses, key=lambda each: each is not address)
+        self.endpoints = sorted(self.endpoints, key=lambda each: each is not endpoint)
 
     def close(self) -> None:
         search, self.search = self.search, None
         if search is not None:
             search.close()
+
+
+def responses(probes: list[Connection]) -> Iterator[tuple[Address, Response]]:
+    """Advance the probes, and remove those that have ended."""
+    for probe in [*probes]:
+        try:
+            response = probe.advance()
+        except TransportError:
+            probes.remove(probe)
+            probe.abort()
+            continue
+        if response is not None:
+            probes.remove(probe)
+            probe.finish(response)
+            yield probe.address, response

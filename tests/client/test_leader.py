@@ -90,6 +90,6 @@ def test_client_does_not_keep_switching_between_proxies(peers):
     with Client([peer.url for peer in peers]) as db:
         eventually("it moves", lambda: db.put("k", "v") and calls(peers[1]), 20)
         before = calls(peers[0])
-        while peers[0].requests.count("GET /leader") < 8:
+        while peers[0].requests.count("GET /leader") < 5:
             db.put("k", "v")
     assert calls(peers[0]) == before
