@@ -35,7 +35,6 @@ from typing import (
     Protocol,
     Self,
     TypeVar,
-    get_origin,
     get_type_hints,
     overload,
 )
@@ -43,20 +42,21 @@ from typing import (
 import msgspec
 
 from dengine._machines import serialization
+from dengine._model import losses
+from dengine._model.decoders import decodable, decode_model, decoder_of, with_defaults
+from dengine._model.differences import Part, are_same, differences
 from dengine._model.interrupts import ignoring, pass_interrupt
-from dengine._model.losses import loss_check, omitted_fields, parts
 from dengine._model.models import decode_logged_model, encode_given
 from dengine._model.records import (
-    are_same,
-    decodable,
-    decode_model,
-    decoder_of,
+    by_field,
     encode_model,
     field_names,
     field_types,
     is_model,
     is_untyped,
+    keys_of,
     types_in,
+    within,
 )
 from dengine.errors import ConfigError, RequestError
 
@@ -72,6 +72,7 @@ DECODER = msgspec.msgpack.Decoder()
 KINDS = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 RESERVED = ("timeout", "consistency")  # reserved: every call accepts these
 ATOMS = frozenset((int, str, bytes, float, bool, type(None)))
+find_masked = losses.finder(Any)
 WATCHED_CALLS = 100  # the first calls of a method are checked for arguments that change their type
 
 
@@ -212,8 +213,13 @@ class Method(Generic[P, T]):
             or (self.changes and inspect.isgeneratorfunction(self.function))
         ):
             raise ConfigError(f"{title} must be a regular method, not async or a generator")
-        _, *parameters = inspect.signature(self.function).parameters.values()
-        hints = get_type_hints(self.function)
+        try:  # since Python 3.14, `signature` evaluates annotations too
+            _, *parameters = inspect.signature(self.function).parameters.values()
+            hints = get_type_hints(self.function)
+        except NameError as error:
+            raise ConfigError(
+                f"an annotation of {title} cannot be resolved: {error}; import it at run time"
+            ) from None
         for each in parameters:
             if each.kind not in KINDS:
                 raise ConfigError(
@@ -233,8 +239,8 @@ class Method(Generic[P, T]):
         self.result_decoder = None
         if not any(self.returns is kind for kind in (Any, *ATOMS)):
             with suppress(TypeError):  # msgspec does not support the annotation
-                self.result_decoder = decoder_of(msgspec.msgpack, decodable(self.returns))
-        self.check_result = loss_check(self.returns)
+                self.result_decoder = decoder_of(msgspec.msgpack, kind := decodable(self.returns))
+                self.find_result_losses = losses.finder(kind)
         self.reinitializes = self.result_decoder and any(
             map(has_initializer, types_in(self.returns))
         )
@@ -254,18 +260,11 @@ class Method(Generic[P, T]):
         self.models = [*filter(is_model, types_in(whole))]
         self.fields = {field.encode_name for each in records for field in each.fields}
         self.fields |= {name for each in self.models for name in each.model_fields}
-        self.omitted = {
-            field.encode_name
-            for each in records
-            for field in each.fields
-            if isinstance(each, msgspec.inspect.StructType)
-            and (get_origin(each.cls) or each.cls).__struct_config__.omit_defaults
-        }.union(*(omitted_fields(each) for each in types_in(whole) if isinstance(each, type)))
-        self.check_losses = loss_check(whole)
         self.is_untyped = any(map(is_untyped, declared))
         self.calls_to_watch = WATCHED_CALLS if self.changes and self.is_untyped else 0
         logged = self.with_defaults(kinds) if self.defaults else self.kinds
         self.decoder = decoder_of(msgspec.msgpack, logged)
+        self.find_losses = losses.finder(self.kinds, self.decoder.decode)
         self.log_decoder = decoder_of(msgspec.msgpack, logged, decode_logged_model)
         is_mutable = not {*map(type, self.defaults.values())} <= ATOMS
         self.decode = self.decode_unshared if is_mutable else self.log_decoder.decode
@@ -307,8 +306,11 @@ class Method(Generic[P, T]):
             if not unknown and tuple(map(type, args)) == self.exact:
                 return ENCODER.encode(args)
             data = self.pack(args)
-            self.check_losses(args, data, decoded := self.decoder.decode(data))
+            decoded = self.decoder.decode(data)
+            lost = self.find_losses(tuple(args), data, decoded)
             self.check_fields(args, decoded)
+            if lost:
+                losses.warn(lost)
             if self.calls_to_watch:
                 self.warn_of_changed_type(args, decoded)
             if unknown:
@@ -316,8 +318,7 @@ class Method(Generic[P, T]):
             # Log the fields that a dict omits, as a default such as uuid4 varies.
             with ignoring(TypeError, OverflowError, ValueError):
                 if self.fields and (complete := self.pack(decoded)) != data:
-                    self.check_losses(decoded, complete, again := self.decoder.decode(complete))
-                    data = complete if are_same(decoded, again) else data
+                    data = complete if are_same(decoded, self.decoder.decode(complete)) else data
         except (TypeError, OverflowError, ValueError, RecursionError) as error:
             pass_interrupt(error)
             raise self.argument_error(f": {error}") from None
@@ -338,19 +339,21 @@ class Method(Generic[P, T]):
 
     def warn_of_changed_type(self, args: Sequence[Any], decoded: Sequence[Any]) -> None:
         self.calls_to_watch = max(0, self.calls_to_watch - 1)
-        for name, *argument in zip(self.names, args, decoded, strict=True):
-            for path, given, read, _ in parts(*argument):
+        for name, argument, copy in zip(self.names, args, decoded, strict=True):
+            for part in differences(Part(argument, copy)):
+                given, read = part.written, part.read
                 if type(read) in (str, int, list) and not isinstance(given, (type(read), tuple)):
                     self.calls_to_watch = 0
                     log.warning(
                         "%s gets a %s in place of the %s in its argument %s; annotate that type",
-                        *(self.name, type(read).__name__, type(given).__name__, name + path),
+                        *(self.name, type(read).__name__, type(given).__name__, name + part.path),
                     )
                     return
 
     def check_fields(self, given: Sequence[Any], decoded: Sequence[Any]) -> None:
         """Raise ValueError if decoding dropped a field, such as one added by a subclass."""
-        if self.fields and (names := {*dropped(builtins(given), builtins(decoded))} - self.omitted):
+        names = {*dropped(builtins(given), builtins(decoded))} if self.fields else None
+        if names and (names := names.difference(*map(unencoded_fields, within(decoded)))):
             raise ValueError(f"the annotated type has no field {min(names)}")
 
     def without(self, unknown: Collection[str], decoded: Sequence[Any]) -> bytes:
@@ -370,30 +373,31 @@ class Method(Generic[P, T]):
         if named or len(args) != len(self.names):
             args = self.bind(args, named)
         try:
-            converted = tuple(
-                msgspec.convert(args, self.kinds, str_keys=True, dec_hook=decode_model)
+            converted: tuple[Any, ...] = with_defaults(
+                tuple(msgspec.convert(args, self.kinds, str_keys=True, dec_hook=decode_model))
             )
             self.check_fields(args, converted)
         except (TypeError, ValueError, RecursionError) as error:
             raise self.argument_error(f": {error}") from None
         return converted
 
-    def checked_result(self, value: Any) -> Any:
-        """Return `result`. Raise ValueError if that has lost a part, such as a secret."""
-        copy = self.result(value)
-        if self.result_decoder is not None:
-            self.check_result(value, b"", copy)
-        return copy
+    def result(self, value: Any, checked: bool = True) -> Any:
+        """Copy a result, converting it to the annotated type if possible. May raise TypeError.
 
-    def result(self, value: Any) -> Any:
-        """Copy a result, converting it to the annotated type if possible. May raise TypeError."""
-        if self.result_decoder is not None:
-            with suppress(msgspec.ValidationError):
-                copy = self.result_decoder.decode(data := ENCODER.encode(value))
-                if self.reinitializes and ENCODER.encode(copy) != data:
-                    undo_initializers(copy, builtins(value))
-                return copy
-        return plain(value)
+        If `checked`, raise ValueError if the copy has lost a part, such as a secret.
+        """
+        if self.result_decoder is None:
+            return plain(value, checked)
+        data = ENCODER.encode(value)
+        try:
+            copy = self.result_decoder.decode(data)
+            if self.reinitializes and ENCODER.encode(copy) != data:
+                undo_initializers(copy, builtins(value))
+        except msgspec.ValidationError:
+            copy = DECODER.decode(data)
+        if checked and (lost := self.find_result_losses(value, data, copy)):
+            losses.warn(lost)
+        return copy
 
     def argument_error(self, why: str) -> RequestError:
         until = (
@@ -609,16 +613,6 @@ def changes_when_decoded(key: Any) -> bool:
     return bool(again != key and builtins(again) != builtins(key))
 
 
-def by_field(kind: Any, names: tuple[str, ...], data: Any) -> dict[str, Any]:
-    """Return the parts of a record's plain form by field name."""
-    if getattr(kind, "__pydantic_root_model__", False):
-        return {"root": data}
-    if isinstance(data, list) and (config := getattr(kind, "__struct_config__", None)):
-        return dict(zip(names, data[config.tag is not None :], strict=False))
-    keys = zip(names, getattr(kind, "__struct_encode_fields__", names), strict=True)
-    return {name: data[key] for name, key in keys if isinstance(data, dict) and key in data}
-
-
 def dropped(given: Any, kept: Any) -> Iterator[str]:
     """Yield the names of the fields that `given` has and `kept` lacks."""
     if isinstance(given, dict) and isinstance(kept, dict):
@@ -632,6 +626,15 @@ def dropped(given: Any, kept: Any) -> Iterator[str]:
             yield from dropped(*pair)
 
 
+def unencoded_fields(value: Any) -> set[str]:
+    """Return the keys of the fields that a record has, but its encoding leaves out."""
+    kind = value.__class__
+    if not (names := (*(field_names(kind) or ()), *getattr(kind, "__private_attributes__", ()))):
+        return set()
+    encoded = by_field(kind, names, builtins(value))
+    return {keys_of(kind, name)[-1] for name in names if name not in encoded}
+
+
 def stripped(value: Any, names: Collection[str]) -> Any:
     """Return the value with the named fields removed at every depth."""
     if isinstance(value, dict):
@@ -639,6 +642,11 @@ def stripped(value: Any, names: Collection[str]) -> Any:
     return [stripped(each, names) for each in value] if isinstance(value, list) else value
 
 
-def plain(value: Any) -> Any:
-    """Copy a result so that it shares nothing with the state. Raise TypeError if unencodable."""
-    return value if type(value) in ATOMS else DECODER.decode(ENCODER.encode(value))
+def plain(value: Any, checked: bool = False) -> Any:
+    """Copy a result so that it shares nothing with the state. Raise as `Method.result` does."""
+    if type(value) in ATOMS:
+        return value
+    copy = DECODER.decode(data := ENCODER.encode(value))
+    if checked:
+        find_masked(value, data, copy)
+    return copy

@@ -52,12 +52,10 @@ class ResultCache:
         self, number: int, at_ms: int, value: Any, ok: bool, seed: int = 0, detail: str = ""
     ) -> None:
         """Store a command's result, or its exception if not `ok`, and evict old entries."""
-        returned, (value, ok) = value, for_caller(value, ok, checked=False)
-        if ok and type(returned) is Typed:
-            try:  # the entry itself stays as 0.4 computes it
-                returned.method.check_result(returned.value, b"", value)
-            except ValueError as error:
-                detail = str(unencodable_result(error))
+        returned, was_ok, (value, ok) = value, ok, for_caller(value, ok)
+        if was_ok and not ok:  # the entry itself stays as 0.4 computes it
+            refusal, (value, ok) = value, for_caller(returned, True, checked=False)
+            detail = str(refusal) if ok else detail
         kind = "" if ok else "refused" if isinstance(value, Refused) else "failed"
         try:
             result = ENCODER.encode((kind, value if ok else message_of(value)))
@@ -104,8 +102,8 @@ def for_caller(value: Any, ok: bool, checked: bool = True) -> tuple[Any, bool]:
         return value, False
     try:
         if type(value) is not Typed:
-            return plain(value), True
-        return (value.method.checked_result if checked else value.method.result)(value.value), True
+            return plain(value, checked), True
+        return value.method.result(value.value, checked), True
     except Exception as error:  # encoding a user's object can raise anything
         pass_interrupt(error)
         return unencodable_result(error), False
@@ -117,7 +115,7 @@ def run_query(machine: Machine, method: Method[Any, Any], args: Any) -> Any:
     Where possible, the new exception is also an instance of the original class.
     """
     try:
-        return method.checked_result(method.function(machine, *args))
+        return method.result(method.function(machine, *args))
     except (Error, KeyboardInterrupt):
         raise
     except BaseException as error:

@@ -46,12 +46,12 @@ def decode_error(key: str, error: Exception) -> DecodeError:
 
 
 def codec_of(
-    name: CodecName, kind: Any = Any, *, for_cache: bool = True, for_display: bool = False
+    name: CodecName, kind: Any = Any, *, for_cache: bool = True, for_result: bool = False
 ) -> Codec:
     """Return the named codec for values of the type `kind`, which pickle does not check.
 
-    The others refuse a value that does not decode, or that is destroyed; see losses.py. With
-    `for_display`, an undeclared pydantic model is encoded as a web framework would send it.
+    The others refuse a value that does not decode, and report what it loses; see losses.py. With
+    `for_result`, they are for a memoized function, and refuse every loss; see results.py.
     """
     if name == "pickle":
         import pickle
@@ -60,7 +60,7 @@ def codec_of(
     if name not in ("json", "msgpack"):
         raise ArgumentError(f"codec must be 'json', 'msgpack' or 'pickle', not {name!r}")
     try:
-        encode, decode = msgspec_codec(name, kind, for_display)
+        encode, decode = msgspec_codec(name, kind, for_result)
     except TypeError as error:
         raise TypeError(f"{error}; codec='pickle' accepts any type") from None
 
@@ -88,77 +88,63 @@ def checked_codec(name: CodecName, kind: Any) -> Codec:
     return Codec(dumps, codec.loads) if name == "pickle" else codec
 
 
-def msgspec_codec(name: str, kind: Any, for_display: bool = False) -> Codec:
+def msgspec_codec(name: str, kind: Any, for_result: bool = False) -> Codec:
     with suppress(TypeError):  # an annotation need not be hashable
-        return new_codec(name, kind, for_display)
-    return new_codec.__wrapped__(name, kind, for_display)
+        return new_codec(name, kind, for_result)
+    return new_codec.__wrapped__(name, kind, for_result)
 
 
 @lru_cache(256)  # a program may make a view for each request
-def new_codec(name: str, kind: Any, for_display: bool) -> Codec:
+def new_codec(name: str, kind: Any, for_result: bool) -> Codec:
     import msgspec  # lazy, so that importing a client stays fast
 
-    from dengine._model import records
-    from dengine._model.losses import loss_check
+    from dengine._model import decoders, losses, records, results
+    from dengine._model.differences import are_same
 
     module, types = getattr(msgspec, name), records.types_in(kind)
-    models = tuple(filter(records.is_model, types))
-
-    def display(value: Any) -> Any:
-        is_shown = not isinstance(value, models)
-        return records.encode_model(value, by_alias=is_shown, round_trip=not is_shown)
-
-    hook = display if for_display and records.is_untyped(kind) else records.encode_model
+    models, decodable = tuple(filter(records.is_model, types)), decoders.decodable(kind)
+    is_shown = for_result and records.is_untyped(kind)
+    hook = partial(results.encode_model, models, is_shown) if for_result else records.encode_model
     encode = module.Encoder(enc_hook=hook).encode
-    decode = records.decoder_of(module, records.decodable(kind)).decode
-    if name == "json" and records.is_model(kind):
-        encode, decode = model_codec(kind, encode)
-    if for_display and models and hook is not display:
-        encode = keeping_unset(module, encode, decode)
-    check = loss_check(kind, is_json=name == "json")
+    decode = decoders.decoder_of(module, decodable).decode
+    if name == "json" and records.is_model(kind) and not records.is_table(kind):
+        check = partial(results.refuse_related_rows, models) if for_result else None
+        encode, decode = model_codec(kind, encode, check)
+    if for_result and models and not is_shown:
+        encode = results.keeping_unset(module, encode, decode)
+    find_losses = losses.finder(decodable, decode, is_json=name == "json")
+    report = losses.refuse if for_result else losses.warn
     has_factories = any(map(records.has_default_factory, types))
 
     def dumps(value: Any) -> bytes:
         if type(value) is OrderedDict:  # msgspec ignores `move_to_end`
             value = dict(value)
         data: bytes = encode(value)
-        check(value, data, read := decode(data))  # msgspec checks types only when decoding
+        read = decode(data)  # msgspec checks types only when decoding
+        if lost := find_losses(value, data, read):
+            report(lost)
         if has_factories and (complete := encode(read)) != data:
             # Store the defaults that plain data lacks, or each read would make others.
             with ignoring(ValueError):
-                check(read, complete, again := decode(complete))
-                data = complete if records.are_same(read, again) else data
+                data = complete if are_same(read, decode(complete)) else data
         return data
 
-    return Codec(dumps, decode)
+    return Codec(
+        results.converting(kind, dumps, decode) if for_result and models else dumps, decode
+    )
 
 
-def keeping_unset(
-    module: Any, encode: Callable[[Any], bytes], decode: Callable[[bytes], Any]
-) -> Callable[[Any], bytes]:
-    """Leave out the unset fields of models if nothing else changes, for `exclude_unset`."""
-    from dengine._model.records import are_same, encode_model
-
-    encode_set = module.Encoder(enc_hook=partial(encode_model, exclude_unset=True)).encode
-
-    def dumps(value: Any) -> bytes:
-        whole = encode(value)
-        with ignoring(ValueError):
-            read, expected = decode(sparse := encode_set(value)), decode(whole)
-            if are_same(read, expected) and encode(read) == encode(expected):
-                return bytes(sparse)
-        return whole
-
-    return dumps
-
-
-def model_codec(kind: Any, encode: Callable[[Any], bytes]) -> Codec:
+def model_codec(
+    kind: Any, encode: Callable[[Any], bytes], check: Callable[[Any], None] | None
+) -> Codec:
     """Let pydantic read and write the JSON of a model. `encode` is for plain data."""
-    from dengine._model.records import validator_of
+    from dengine._model.decoders import validator_of
 
     def dumps(value: Any) -> bytes:
         if not isinstance(value, kind):
             return encode(value)
+        if check:
+            check(value)
         data: bytes = validator_of(kind).dump_json(
             value, by_alias=False, round_trip=True, warnings=False
         )
@@ -171,7 +157,7 @@ def advice(failed: str, kind: Any, value: Any) -> str:
     """Name a codec that can store the value, after trying it."""
     other = "json" if failed == "msgpack" else "msgpack"
     with suppress(ArgumentError, TypeError):
-        codec = msgspec_codec(other, kind)
+        codec = msgspec_codec(other, kind, for_result=True)  # which logs nothing
         if codec.loads(codec.encode("", value)) == value:
             return f"codec={other!r} can store it"
     with suppress(ArgumentError):

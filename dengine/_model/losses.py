@@ -1,63 +1,125 @@
-"""Refuses a value that encoding would destroy. Every other conversion is up to its library.
+"""Decides which differences between a written and a decoded value are losses, and reports them.
 
-- In JSON, undeclared bytes become base64 text, and text is read as base64 if bytes are declared.
-- A field is omitted or masked: a private one of attrs, or a private, excluded or secret one of
-  pydantic, which also turns NaN and infinity into None.
-- A field with an alias is not found under its name, or another field's value is.
-- A member of a union of models is read as another member that has the same fields.
+A difference is no loss if the manual lists it as a conversion, or if the value's own validators
+cause it. These losses are certain, so the value is refused:
 
-Comparing two values in Python is slow, so the type and the encoded data decide when it is needed.
+- A field is omitted, masked, or not found behind an alias.
+- Bytes become their base64, text is read as base64, or a duration changes its unit.
+- NaN or infinity in a model becomes None.
+- A model in a union is read as another member.
+
+Any other loss may be intended, as with a serializer that rounds, and gets a warning.
 """
 
 from __future__ import annotations
 
-from collections import abc, deque
-from collections.abc import Callable, Iterator
-from functools import lru_cache
+import logging
+import re
+from base64 import b64encode, urlsafe_b64encode
+from collections import deque
+from collections.abc import Callable, Sequence
+from datetime import datetime, timedelta
+from functools import cache, lru_cache
 from math import isfinite
-from types import NoneType
-from typing import Any, get_args
+from types import NoneType, UnionType
+from typing import Any, NamedTuple, Union, get_args, get_origin
 
 import msgspec
 
+from dengine._model.decoders import validator_of, with_typed_rows
+from dengine._model.differences import (
+    MISSING,
+    Part,
+    alternatives,
+    are_equal,
+    differences,
+    hints_of,
+    is_comparable,
+    is_reliable,
+    is_resized,
+)
+from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._model.records import (
     CLASSES,
+    PydanticType,
+    aliases_of,
+    encode_model,
     field_names,
     field_types,
     fields_of,
     is_model,
+    is_record,
+    is_table,
     is_untyped,
+    members,
     types_in,
 )
 
+log = logging.getLogger("dengine.values")
 BINARY = (bytes, bytearray, memoryview)
-SETS = (set, frozenset)
+UNIONS = (Union, UnionType)
+PLAIN = (Any, object, dict, list, str, int, float, bool, NoneType, *UNIONS)
+MAY_BE_BYTES_OR_NAN = re.compile(rb"[\xc4-\xc6]|\xcb[\x7f\xff]")  # in msgpack
 MASK = b"*" * 10  # what pydantic writes for a secret
+UNIT_RATIO = 10  # no rounding changes a duration by this factor, and every change of unit does
 pack = msgspec.msgpack.Encoder(enc_hook=lambda _: None).encode
-Part = tuple[str, Any, Any, bool]  # its path, as written, as read, and whether a model holds it
+Places = set[tuple[Any, ...]]
 
 
-def loss_check(kind: Any, is_json: bool = False) -> Callable[[Any, bytes, Any], None]:
-    """Return a function that raises ValueError if encoding a value as `data` destroyed it."""
+class Loss(NamedTuple):
+    """The field of a class that has lost something. Outside any record, it is a stand-in."""
+
+    kind: Any
+    name: str
+
+    def __str__(self) -> str:
+        if self.name:
+            place = f"the field {self.kind.__qualname__}.{self.name}"
+        else:
+            place = f"a value of type {self.kind.declared}"
+        return f"{place} is not read back as it was written"
+
+
+def warn(lost: Sequence[Loss]) -> None:
+    for loss in lost:
+        warn_once(loss)
+
+
+@lru_cache(CLASSES)
+def warn_once(loss: Loss) -> None:
+    log.warning("%s; unless that is intended, check its type and its serializers", loss)
+
+
+def refuse(lost: Sequence[Loss]) -> None:
+    raise ValueError(str(lost[0]))
+
+
+def finder(
+    kind: Any, decode: Callable[[bytes], Any] | None = None, is_json: bool = False
+) -> Callable[[Any, bytes, Any], Sequence[Loss]]:
+    """Return a function that takes a value, its encoding and what that was decoded to.
+
+    It raises ValueError for a certain loss, and returns the others. msgspec has no options that
+    alter a value, so its own types are compared only if they may hold bytes or a secret.
+    """
     types = types_in(kind)
-    omits = any(map(omitted_fields, classes(types)))
-    loses_nan = any(is_model(each) and watched_fields(each) for each in types)
-    compares_bytes = is_json and not is_model(kind)  # pydantic writes bytes as their own text
+    has_options = any(is_model(each) or has_private_fields(each) for each in types)
     declares_bytes = any(each in BINARY for each in types)
-    unions = [{*filter(is_model, get_args(each))} for each in types]
-    alternatives = {member for union in unions if len(union) > 1 for member in union}
-    checks_classes = alternatives or any(map(is_base_model, types))
+    # These are first called after decoding, which resolves forward references.
+    trusts_eq, trusts_data = cache(lambda: is_reliable(kind)), cache(lambda: is_unambiguous(kind))
 
-    def check(written: Any, data: bytes, read: Any) -> None:
-        for path, given, found, _ in parts(written, read) if checks_classes else ():
-            is_other = {type(given), type(found)} <= alternatives
-            if (is_other and not isinstance(given, type(found))) or is_base_model(type(found)):
-                raise changed(given, found, path)
+    def find(written: Any, data: bytes, read: Any) -> Sequence[Loss]:
         is_masked = MASK[0] in data and MASK in data  # one byte is found much faster
-        if is_masked or (compares_bytes and may_differ_in_bytes(written, read)):
-            refuse_losses(parts(written, read))
-        elif omits or (loses_nan and (not is_json or b"null" in data)):
-            refuse_losses(parts(written, read, watched_fields))
+        if not (has_options or is_masked or (is_json and may_differ_in_bytes(written, read))):
+            return ()
+        are_alike = are_equal if is_masked else are_equal_when_plain
+        if trusts_eq() and are_alike(written, read):
+            return ()
+        if has_options and trusts_data() and is_plain_data(written):
+            return ()
+        root = Part(written, read, hints=[kind])
+        root.hints = alternatives([kind], root)
+        return Comparison(root, lambda: decode(data) if decode else read).losses(are_alike)
 
     def may_differ_in_bytes(written: Any, read: Any) -> bool:
         try:
@@ -67,77 +129,316 @@ def loss_check(kind: Any, is_json: bool = False) -> Callable[[Any, bytes, Any], 
         except (OverflowError, TypeError):  # JSON has larger integers
             return True
 
-    return check
+    return find
 
 
-def refuse_losses(found: Iterator[Part]) -> None:
-    for path, written, read, in_model in found:
-        if isinstance(written, BINARY) and isinstance(read, str):
-            is_lost = written != read.encode()
-        elif isinstance(written, str) and isinstance(read, BINARY):
-            is_lost = written.encode() != read
-        elif isinstance(written, float):
-            is_lost = in_model and read is None and not isfinite(written)
-        else:
-            is_lost = is_secret(type(written)) and written != read
-        if is_lost:
-            raise changed(written, read, path)
-        if (omitted := omitted_fields(read.__class__)) and (given := fields_of(written)):
-            kept = fields_of(read) or {}
-            for name in omitted:
-                if name in given and (name not in kept or given[name] != kept[name]):
-                    raise ValueError(f"the encoding omits or alters the field `${path}.{name}`")
+class Comparison:
+    """Judges the differences of one value. Each validation that it needs runs once."""
+
+    def __init__(self, root: Part, decode: Callable[[], Any]) -> None:
+        self.root, self.decode = root, decode
+        self.dumps: dict[Part, dict[str, Any] | None] = {}
+        self.validated: dict[Part, Places | None] = {}
+        self.varying: Places | None = None
+
+    def losses(self, are_alike: Callable[[Any, Any], bool]) -> list[Loss]:
+        found: dict[Loss, None] = {}
+        for part in differences(self.root, are_alike):
+            written, lineage = part.written, part.lineage
+            in_model = any(is_model(type(each.read)) for each in lineage[:-1])
+            if is_secret(written) or (in_model and is_nan_as_none(part)):
+                raise changed(part)
+            if any(is_dumped(each) for each in lineage[:-1]):
+                continue
+            if (is_converted := is_conversion(part)) and not is_record(written):
+                continue
+            self.refuse_omitted(lineage)
+            if is_converted or not is_comparable(part):
+                continue
+            if is_other_model(part) or is_recoded(written, part.read):
+                raise changed(part)
+            loss, is_certain = loss_at(lineage), is_destroyed(part)
+            if (is_certain or loss not in found) and self.is_lost(part, is_certain):
+                if is_certain:
+                    raise changed(part)
+                found[loss] = None
+        return [*found]
+
+    def refuse_omitted(self, lineage: list[Part]) -> None:
+        by_pydantic = False  # msgspec encodes a dataclass outside a model, with all its fields
+        for outer, part in zip(lineage, lineage[1:], strict=False):  # noqa: RUF007
+            by_pydantic = by_pydantic or is_model(type(outer.written))
+            if is_record(outer.written) and is_record(outer.read):
+                is_omitted = is_hidden(outer.read, part.key) or (
+                    by_pydantic and self.is_excluded(outer, part.key)
+                )
+            else:  # a declared key of a TypedDict
+                is_omitted = part.read is MISSING and any(
+                    hasattr(each, "__total__") and part.key in field_types(get_origin(each) or each)
+                    for each in (hints_of(outer) if by_pydantic else ())
+                )
+            if is_omitted:
+                raise ValueError(f"the encoding omits or alters the field `${part.path}`")
+
+    def is_excluded(self, record: Part, name: str) -> bool:
+        dump = self.dump(record) if name in (field_names(record.read.__class__) or ()) else None
+        return dump is not None and name not in dump
+
+    def dump(self, part: Part) -> dict[str, Any] | None:
+        """Return the fields of a written record as pydantic encodes them, or None."""
+        if part not in self.dumps:
+            value, dump = part.written, None
+            with ignoring(Exception):  # a dataclass may need the configuration of its model
+                if is_model(type(value)):
+                    dump = None if value.__pydantic_root_model__ else encode_model(value)
+                elif is_record(value):
+                    options = {"mode": "json", "by_alias": False, "warnings": False}
+                    dump = validator_of(value.__class__).dump_python(value, **options)
+            self.dumps[part] = dump if isinstance(dump, dict) else None
+        return self.dumps[part]
+
+    def is_lost(self, part: Part, is_certain: bool) -> bool:
+        """Return whether the encoding has caused a difference, and not a validator."""
+        lineage = part.lineage
+        checks = [each for each in lineage if is_validated(each)]
+        if not checks:  # the only other cause is `__post_init__`
+            return is_certain
+        if is_other_member(part) or (part.read is MISSING and is_table(lineage[-2].read.__class__)):
+            return True
+        verdicts = []
+        for each in checks:
+            if each not in self.validated:
+                self.validated[each] = self.validate(each)
+            if (places := self.validated[each]) is not None:
+                verdicts.append(is_among(part, places))
+                if not verdicts[-1]:
+                    return False
+        # If no validator takes what was written, a value of a wrong type has been converted.
+        is_typed = type(part.written) is type(part.read) or is_declared(part)
+        if not (verdicts or is_certain or is_typed or part.read is MISSING):
+            return False
+        if self.varying is None:  # as with a validator that stamps the time
+            self.varying = changed_places(
+                Part(self.decode(), self.root.read, hints=self.root.hints)
+            )
+        return not is_among(part, self.varying)
+
+    def validate(self, part: Part) -> Places | None:
+        """Validate a written part. Return where that differs from reading it, or None if it fails.
+
+        A field of a model is validated among the others in their encoded form, since a type such
+        as `Json` does not accept its own result.
+        """
+        given, outer = as_input(part.written), part.parent
+        with ignoring(Exception):
+            if outer is None or not is_model(type(outer.read)):
+                value = validated(stand_in_of(part), given)
+            else:
+                dump = self.dump(outer) if is_model(type(outer.written)) else None
+                whole = as_input(outer.written) if dump is None else dump | {part.key: given}
+                value = (fields_of(validated(type(outer.read), whole)) or {}).get(part.key, MISSING)
+            return changed_places(Part(value, part.read, outer, part.key, hints=hints_of(part)))
+        return None
 
 
-def changed(written: Any, read: Any, path: str) -> ValueError:
-    other = "a different " if type(written) is type(read) else ""
-    return ValueError(
-        f"`{type(written).__name__}` would be read as {other}`{type(read).__name__}` - at `${path}`"
+def is_validated(part: Part) -> bool:
+    """Return whether a part is a field of a declared model, or has a stand-in as its type."""
+    is_field = part.parent is not None and is_model(type(part.parent.read))
+    return is_field or stand_in_of(part) is not None
+
+
+def stand_in_of(part: Part) -> Any:
+    return next((each for each in hints_of(part) if isinstance(each, PydanticType)), None)
+
+
+def validated(kind: Any, given: Any) -> Any:
+    return with_typed_rows(validator_of(kind).validate_python(given, strict=False, by_name=True))
+
+
+def as_input(value: Any) -> Any:
+    """Return a copy of a value with dicts for its records, which pydantic would not validate."""
+    if getattr(value.__class__, "__pydantic_root_model__", False):
+        return as_input(value.root)
+    for kind in (list, tuple, deque):
+        if isinstance(value, kind):
+            return kind(map(as_input, value))
+    if isinstance(value, set):
+        return {*value}
+    if isinstance(value, frozenset) or (fields := members(value)) is None:
+        return value
+    private = getattr(value.__class__, "__private_attributes__", ())
+    return {name: as_input(each) for name, each in fields.items() if name not in private}
+
+
+def changed_places(part: Part) -> Places:
+    found = differences(part)
+    return {each.place for each in found if is_comparable(each) and not is_conversion(each)}
+
+
+def is_among(part: Part, places: Places) -> bool:
+    """Return whether a part is at one of the places, or inside one."""
+    place = part.place
+    return any(place[:depth] in places for depth in range(len(place) + 1))
+
+
+def loss_at(lineage: list[Part]) -> Loss:
+    for part in reversed(lineage):
+        if part.parent is not None and is_record(record := part.parent.read):
+            kind = type(record)  # the names of extra fields are data, and have no bound
+            is_extra = part.key in (getattr(part.parent.written, "model_extra", None) or ())
+            return Loss(kind, "model_extra" if is_extra else part.key)
+    return Loss(next(filter(None, map(stand_in_of, lineage)), None), "")
+
+
+def changed(part: Part) -> ValueError:
+    written, read = type(part.written).__name__, type(part.read).__name__
+    other = "a different " if type(part.written) is type(part.read) else ""
+    return ValueError(f"`{written}` would be read as {other}`{read}` - at `${part.path}`")
+
+
+# ------------------------------------------------------------------- differences that lose nothing
+def is_unambiguous(kind: Any) -> bool:
+    """Return whether plain data has only one reading as this type, and keeps all its fields."""
+    return not any(
+        each in BINARY
+        or has_private_fields(each)
+        or (get_origin(each) in UNIONS and sum(a is not NoneType for a in get_args(each)) > 1)
+        for each in types_in(kind)
     )
 
 
-def parts(
-    written: Any,
-    read: Any,
-    names_of: Callable[[Any], abc.Collection[str] | None] = lambda _: None,
-    path: str = "",
-    in_model: bool = False,
-) -> Iterator[Part]:
-    """Yield a value and its parts with what each was read as.
+def is_plain_data(value: Any) -> bool:
+    """Return whether a value has no model, bytes or NaN, as is usual for a dict in a model's place.
 
-    `names_of` limits the fields of a declared class that are visited.
+    No serializer sees such data, so comparing it would only cost time.
     """
-    yield path, written, read, in_model
-    if isinstance(read, SETS) and isinstance(written, (list, tuple, *SETS)):
-        written, read = (sorted(each, key=json_of) for each in (written, read))
-    given, kept = members(written), members(read)
-    if given and kept:
-        names, in_model = names_of(read.__class__), in_model or is_model(type(read))
-        # A name or key that the encoding changes keeps its place among the others of its kind.
-        renamed = dict(
-            zip((n for n in given if n not in kept), (n for n in kept if n not in given))  # noqa: B905
-        )
-        for name, value in given.items():
-            other = renamed.get(name, name)
-            if other in kept and (names is None or other in names):
-                place = f"{path}.{name:.50}" if isinstance(name, str) else f"{path}[{name!r:.50}]"
-                if other is not name and isinstance(written, dict) and isinstance(read, dict):
-                    yield place, name, other, in_model
-                yield from parts(value, kept[other], names_of, place, in_model)
+    try:
+        if not MAY_BE_BYTES_OR_NAN.search(msgspec.msgpack.encode(value)):
+            return True
+        data = msgspec.to_builtins(value, builtin_types=BINARY, str_keys=True)
+        return pack(data) == pack(msgspec.json.decode(msgspec.json.encode(data)))
+    except (OverflowError, TypeError) as error:
+        pass_interrupt(error)
+        return False
 
 
-def members(value: Any) -> abc.Mapping[Any, Any] | None:
-    if isinstance(value, (list, tuple, deque, *SETS)):
-        return dict(enumerate(value))
-    return value if isinstance(value, dict) else fields_of(value)
+def are_equal_when_plain(written: Any, read: Any) -> bool:
+    """Compare two values, but the undeclared fields of a model in their plain form.
+
+    This only saves time, since such fields often hold a date or a UUID.
+    """
+    if type(written) is not type(read) or not (names := undeclared_fields(read.__class__)):
+        return are_equal(written, read)
+    import pydantic_core
+
+    try:
+        if (given := vars(written)) != vars(read):
+            given = given | {name: pydantic_core.to_jsonable_python(given[name]) for name in names}
+            if given != vars(read):
+                return False
+        return bool(written.__pydantic_extra__ == read.__pydantic_extra__)
+    except Exception as error:  # as for an array
+        pass_interrupt(error)
+        return False
 
 
-def json_of(value: Any) -> bytes:
-    return msgspec.json.encode(value, enc_hook=repr)
+@lru_cache(CLASSES)
+def undeclared_fields(kind: Any) -> list[str]:
+    """Return the fields that declare only JSON's own types, of a model without private ones."""
+    if not is_model(kind) or is_base_model(kind) or kind.__private_attributes__:
+        return []
+    hints = field_types(kind).items()
+    return [
+        name
+        for name, hint in hints
+        if is_untyped(hint) and all((get_origin(each) or each) in PLAIN for each in types_in(hint))
+    ]
 
 
-def classes(types: list[Any]) -> Iterator[Any]:
-    return (each for each in types if isinstance(each, type))
+def is_conversion(part: Part) -> bool:
+    """Return whether an undeclared class has become a declared one, or its own plain form."""
+    written, read = part.written, part.read
+    if isinstance(written, datetime) and isinstance(read, datetime):  # `==` may deny it in a fold
+        return None not in (written.utcoffset(), read.utcoffset()) and not written - read
+    if type(written) is type(read) or read is MISSING or is_declared(part):
+        return False
+    if members(written) is not None and members(read) is not None:
+        return not (is_resized(part) or is_base_model(type(read)))
+    if isinstance(written, BINARY):
+        return isinstance(read, str) and written == read.encode()
+    if part.is_key and isinstance(read, str):
+        return True
+    with ignoring(TypeError, ValueError):
+        if are_equal(msgspec.to_builtins(written, enc_hook=encode_model), read):
+            return True
+    with ignoring(ImportError, ValueError):
+        from pydantic_core import to_jsonable_python
+
+        return are_equal(to_jsonable_python(written), read)
+    return False
+
+
+def is_dumped(part: Part) -> bool:
+    """Return whether a model is read as its `model_dump`, as no model is declared for it."""
+    return is_model(type(part.written)) and not is_record(part.read)
+
+
+def is_declared(part: Part) -> bool:
+    """Return whether the written class is declared, or its base class, which is not read."""
+    kind, classes = type(part.written), [get_origin(each) or each for each in hints_of(part)]
+    return kind in classes or (
+        is_record(part.written)
+        and not isinstance(part.written, type(part.read))
+        and any(base in classes and field_names(base) for base in kind.__mro__)
+    )
+
+
+# ------------------------------------------------------------------------------------------ losses
+def is_other_member(part: Part) -> bool:
+    """Return whether a record in a union is read as another member with the same plain form."""
+    written, read = part.written, part.read
+    if type(read) is type(written) or not is_record(written):
+        return False
+    is_root = getattr(written, "__pydantic_root_model__", False)
+    return (is_root or members(read) is not None) and is_declared(part)
+
+
+def is_other_model(part: Part) -> bool:
+    return is_model(type(part.written)) and is_model(type(part.read)) and is_other_member(part)
+
+
+def is_recoded(written: Any, read: Any) -> bool:
+    """Return whether bytes have become their base64 or hex, or the reverse.
+
+    No validator excuses that, since `Base64Bytes` decodes its own result again.
+    """
+
+    def is_text_of(text: Any, data: Any) -> bool:
+        forms = b64encode(data), urlsafe_b64encode(data), data.hex().encode()
+        return any(text in (form, form.rstrip(b"=")) for form in forms)
+
+    are_bytes = isinstance(written, BINARY) and isinstance(read, BINARY)
+    return are_bytes and (is_text_of(read, written) or is_text_of(written, read))
+
+
+def is_destroyed(part: Part) -> bool:
+    """Return whether no one can intend this difference, unless a validator causes it."""
+    written, read = part.written, part.read
+    if isinstance(written, BINARY) and isinstance(read, str):
+        return bool(written != read.encode())
+    if isinstance(written, str) and isinstance(read, BINARY):
+        return bool(written.encode() != read)
+    if isinstance(written, timedelta) and isinstance(read, timedelta) and written and read:
+        return not 1 / UNIT_RATIO < read / written < UNIT_RATIO
+    return is_secret(read)
+
+
+def is_nan_as_none(part: Part) -> bool:
+    return isinstance(part.written, float) and part.read is None and not isfinite(part.written)
+
+
+def is_secret(value: Any) -> bool:
+    return hasattr(type(value), "get_secret_value")
 
 
 def is_base_model(kind: Any) -> bool:
@@ -145,69 +446,19 @@ def is_base_model(kind: Any) -> bool:
     return is_model(kind) and not hasattr(kind, "__private_attributes__")
 
 
-def is_secret(kind: Any) -> bool:
-    return hasattr(kind, "get_secret_value")
+def has_private_fields(kind: Any) -> bool:
+    """Return whether this is an attrs class with fields that msgspec does not encode."""
+    is_attrs = isinstance(kind, type) and hasattr(kind, "__attrs_attrs__")
+    return is_attrs and any(n[0] == "_" for n in field_names(kind) or ())
 
 
-@lru_cache(CLASSES)
-def omitted_fields(kind: Any) -> frozenset[str]:
-    """Return the fields that a class does not encode, or encodes by code of its own."""
-    if not is_model(kind) or is_base_model(kind):
-        private = (name for name in field_names(kind) or () if name[0] == "_")
-        return frozenset(private if hasattr(kind, "__attrs_attrs__") else ())
-    decorators = kind.__pydantic_decorators__
-    serialized = {n for each in decorators.field_serializers.values() for n in each.info.fields}
-    return (
-        frozenset(kind.__private_attributes__)
-        | misread_fields(kind)
-        | {
-            name
-            for name, field in kind.model_fields.items()
-            if field.exclude
-            or getattr(field, "exclude_if", None)
-            or decorators.model_serializers
-            or {name, "*"} & serialized
-            or any(type(each).__name__.endswith("Serializer") for each in field.metadata)
-            or any(map(is_secret, types_in(field.annotation, in_records=False)))
-        }
-    )
-
-
-def misread_fields(kind: Any) -> set[str]:
-    """Return the fields of a model that may not be read back from the names that we store."""
-    fields, types, decorators = kind.model_fields, types_in(kind), kind.__pydantic_decorators__
-    validators = *decorators.model_validators.values(), *decorators.field_validators.values()
-    annotations = *types, *(each for field in fields.values() for each in field.metadata)
-    # Below these, pydantic knows only the aliases. Later versions have fixed that for validators.
-    if (
-        kind.__pydantic_custom_init__
-        or any(each.info.mode == "wrap" for each in validators)
-        or any(type(each).__name__ == "WrapValidator" for each in annotations)
-    ) and any(
-        aliases_of(f) for each in filter(is_model, types) for f in each.model_fields.values()
-    ):
-        return {*fields}
-    return {name for name, field in fields.items() if aliases_of(field) & fields.keys() - {name}}
-
-
-def aliases_of(field: Any) -> set[Any]:
-    """Return the keys, other than its name, under which pydantic looks for a field."""
-    choices = getattr(field.validation_alias, "choices", [field.validation_alias])
-    return {getattr(each, "path", [each])[0] for each in choices} - {None}
-
-
-@lru_cache(CLASSES)
-def watched_fields(kind: Any) -> frozenset[str] | None:
-    """Return a record's fields below which something may be lost, or None for other classes."""
-
-    def is_watched(declared: Any) -> bool:
-        types = types_in(declared)
-        return (
-            is_untyped(declared)
-            or any(map(omitted_fields, classes(types)))
-            or any(NoneType in get_args(each) and float in types_in(each) for each in types)
-        )
-
-    if (names := field_names(kind)) is None:
-        return None
-    return frozenset(name for name in names if is_watched(field_types(kind).get(name, Any)))
+def is_hidden(read: Any, name: str) -> bool:
+    """Return whether a field is private, or cannot have been read from the key with its name."""
+    kind = type(read)
+    if not is_model(kind):
+        return name[0] == "_" and hasattr(kind, "__attrs_attrs__")
+    if name not in kind.model_fields:
+        return name in kind.__private_attributes__
+    aliases = aliases_of(kind.model_fields[name]) - {name}
+    is_missed = name not in read.model_fields_set or name in (read.model_extra or ())
+    return bool(aliases and (is_missed or aliases & kind.model_fields.keys()))

@@ -9,15 +9,9 @@ from typing import Any
 
 import msgspec
 
-from dengine._model.records import (
-    CLASSES,
-    are_same,
-    decode_model,
-    encode_model,
-    fields_of,
-    is_model,
-    validator_of,
-)
+from dengine._model.decoders import decode_model, typing_rows, validator_of
+from dengine._model.differences import are_same
+from dengine._model.records import CLASSES, encode_model, fields_of, is_model
 
 encode_whole = msgspec.msgpack.Encoder(enc_hook=encode_model).encode
 encode_sparse = msgspec.msgpack.Encoder(
@@ -79,7 +73,7 @@ def timeless_validator(kind: Any) -> Any:
         return part
 
     schema = copied(validator_of(kind).core_schema)
-    return SchemaValidator(schema) if any(checks) else validator_of(kind)
+    return typing_rows(kind, SchemaValidator(schema)) if any(checks) else validator_of(kind)
 
 
 decode_logged_model = partial(decode_model, validator_of=timeless_validator)

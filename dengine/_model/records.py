@@ -7,19 +7,41 @@ the program uses it.
 from __future__ import annotations
 
 import dataclasses
-from collections import abc
-from contextlib import suppress
+from collections import abc, deque
+from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
 from typing import Any, Literal, TypeVar, get_args, get_origin, get_type_hints
 
 import msgspec
 
+from dengine._model.interrupts import ignoring
+
 CLASSES = 1024  # bounds the caches, as programs may create classes without end
 UNTYPED = (Any, object, dict, list, tuple, set, frozenset)
+SEQUENCES = (list, tuple, deque, set, frozenset)
+
+
+class PydanticType(type):
+    """Stands in for a type that msgspec lacks, such as a union of models."""
+
+    declared: Any
+
+    def __instancecheck__(cls, _: object) -> bool:
+        return True
 
 
 def is_model(kind: object) -> bool:
     return isinstance(kind, type) and hasattr(kind, "model_validate_json")
+
+
+@lru_cache(CLASSES)
+def is_table(kind: Any) -> bool:
+    """Return whether this is a table class of SQLModel, whose instances are rows."""
+    return is_model(kind) and hasattr(kind, "__mapper__")
+
+
+def is_record(value: Any) -> bool:
+    return field_names(value.__class__) is not None
 
 
 @lru_cache(CLASSES)
@@ -46,11 +68,74 @@ def fields_of(value: Any) -> dict[str, Any] | None:
     return fields
 
 
-@lru_cache(CLASSES)
+def members(value: Any) -> Mapping[Any, Any] | None:
+    """Return the items of a container or the fields of a record, or None for any other value."""
+    if isinstance(value, SEQUENCES):
+        return dict(enumerate(value))
+    if is_table(value.__class__):  # only those that are loaded
+        return {
+            name: each for name, each in vars(value).items() if name in type(value).model_fields
+        }
+    return value if isinstance(value, Mapping) else fields_of(value)
+
+
+def within(value: Any) -> Iterator[Any]:
+    """Yield a value, its members, theirs and so on, each once."""
+    found, seen = [value], {id(value)}
+    for each in found:
+        yield each
+        for member in (members(each) or {}).values():
+            if id(member) not in seen:
+                seen.add(id(member))
+                found.append(member)
+
+
+def by_field(kind: Any, names: Iterable[str], data: Any) -> dict[str, Any]:
+    """Return the parts of a record's plain form by field name."""
+    if getattr(kind, "__pydantic_root_model__", False):
+        return {"root": data}
+    if isinstance(data, (list, tuple)) and (config := getattr(kind, "__struct_config__", None)):
+        fields = data[config.tag is not None :]
+        return dict(zip(kind.__struct_fields__, fields, strict=False))
+    if not isinstance(data, Mapping):
+        return {}
+    return {name: data[key] for name in names for key in keys_of(kind, name) if key in data}
+
+
+def keys_of(kind: Any, name: str) -> list[Any]:
+    """Return the keys that a field may have in a record's plain form. We write the last one."""
+    if name in (names := getattr(kind, "__struct_fields__", ())):
+        return [kind.__struct_encode_fields__[names.index(name)]]
+    if is_model(kind) and (field := kind.model_fields.get(name)):
+        return [field.serialization_alias or name, *aliases_of(field), name]
+    return [name]
+
+
+def aliases_of(field: Any) -> set[Any]:
+    """Return the keys, other than its name, under which pydantic looks for a field."""
+    choices = getattr(field.validation_alias, "choices", [field.validation_alias])
+    return {getattr(each, "path", [each])[0] for each in choices} - {None}
+
+
+def related_rows(row: Any, load: bool = False) -> dict[str, Any]:
+    """Return a row's relationships that are not empty. They are no fields, and are not encoded."""
+    found = {}
+    for name in row.__mapper__.relationships.keys():  # noqa: SIM118 - it iterates over values
+        with ignoring(Exception):  # its session is closed, or is async
+            if related := getattr(row, name) if load else vars(row).get(name):
+                found[name] = related
+    return found
+
+
 def field_types(kind: Any) -> dict[str, Any]:
     """Return the annotations of a class, as far as they can be resolved."""
-    if is_model(kind):
+    if is_model(kind):  # not cached, as pydantic resolves forward references on first use
         return {name: field.annotation for name, field in kind.model_fields.items()}
+    return type_hints(kind)
+
+
+@lru_cache(CLASSES)
+def type_hints(kind: Any) -> dict[str, Any]:
     try:
         return get_type_hints(kind)
     except (NameError, TypeError):
@@ -60,7 +145,8 @@ def field_types(kind: Any) -> dict[str, Any]:
 def has_default_factory(kind: Any) -> bool:
     """Return whether a default of a record may differ each time, as an ID or a timestamp does."""
     if dataclasses.is_dataclass(kind):
-        found = [each.default_factory for each in dataclasses.fields(kind)]
+        fields = dataclasses.fields(kind)  # a default may be pydantic's `Field`
+        found = [getattr(f.default, "default_factory", f.default_factory) for f in fields]
     elif is_model(kind):
         found = [each.default_factory for each in kind.model_fields.values()]
     else:
@@ -72,7 +158,7 @@ def has_default_factory(kind: Any) -> bool:
 
 def types_in(kind: Any, *, in_records: bool = True) -> list[Any]:
     """Return a type and all those that it is made of. `list[int]` does not yield a bare `list`."""
-    found = [kind]
+    found, by_hash = [kind], {hash_of(kind): [kind]}  # an API's models may have a thousand
     for each in found:
         origin = get_origin(each)
         parts = [*map(type, get_args(each))] if origin is Literal else [*get_args(each)]
@@ -82,10 +168,21 @@ def types_in(kind: Any, *, in_records: bool = True) -> list[Any]:
             parts += filter(
                 None, (getattr(each, name, None) for name in ("__supertype__", "__value__"))
             )
+        elif isinstance(each, PydanticType):
+            parts.append(each.declared)
         elif in_records or field_names(each) is None:
             parts += field_types(each).values()
-        found += [part for part in parts if part not in found]
+        for part in [part for part in parts if part not in by_hash.get(hash_of(part), ())]:
+            found.append(part)
+            by_hash.setdefault(hash_of(part), []).append(part)
     return found
+
+
+def hash_of(kind: Any) -> int:
+    try:
+        return hash(kind)
+    except TypeError:  # an annotation need not be hashable
+        return 0
 
 
 def is_untyped(kind: Any) -> bool:
@@ -98,64 +195,14 @@ def is_untyped(kind: Any) -> bool:
     )
 
 
-def are_same(first: Any, second: Any) -> bool:
-    """Compare two decoded values, which may hold NaN or records without an `__eq__`."""
-    return bool(first == second) or repr(first) == repr(second)
-
-
 def encode_model(value: Any, **options: Any) -> Any:
     """The `enc_hook` of msgspec."""
     if not is_model(type(value)):
         raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
+    if is_table(value.__class__):
+        from sqlalchemy import inspect
+
+        for name in [*inspect(value).expired_attributes]:  # by a commit; they would be left out
+            getattr(value, name)
     options = {"by_alias": False, "round_trip": True} | options
     return value.model_dump(mode="json", warnings=False, **options)
-
-
-class PydanticType(type):
-    """Stands in for a type that msgspec lacks, such as a union of models."""
-
-    declared: Any
-
-    def __instancecheck__(cls, _: object) -> bool:
-        return True
-
-
-def decodable(kind: Any) -> Any:
-    """Return the type, or a stand-in if only pydantic can decode it."""
-    if any(map(is_model, types_in(kind))):
-        try:
-            decoder_of(msgspec.msgpack, kind)
-        except TypeError:
-            return PydanticType("PydanticType", (), {"declared": kind})
-    return kind
-
-
-@lru_cache(CLASSES)
-def validator_of(kind: Any) -> Any:
-    """Return pydantic's validator for a model or a stand-in."""
-    from pydantic import TypeAdapter
-
-    adapter = TypeAdapter(kind.declared if isinstance(kind, PydanticType) else kind)
-    adapter.rebuild()
-    return adapter
-
-
-def decode_model(kind: Any, value: Any, validator_of: Any = validator_of) -> Any:
-    """The `dec_hook` of msgspec, which rejects a result that is not of the type `kind`."""
-    if isinstance(kind, PydanticType) or (is_model(kind) and not isinstance(value, kind)):
-        data = msgspec.json.encode(value, enc_hook=encode_model)
-        return validator_of(kind).validate_json(data, by_name=True)
-    return value
-
-
-def decoder_of(module: Any, kind: Any, hook: Any = decode_model) -> Any:
-    """Return a decoder of `msgspec.json` or `msgspec.msgpack`, leaving the classes as they were.
-
-    msgspec caches an object in each class that keeps joblib, Dask and Ray from pickling it.
-    """
-    decoder = module.Decoder(kind, dec_hook=hook)
-    for each in types_in(kind):
-        if "__msgspec_cache__" in getattr(each, "__dict__", ()):
-            with suppress(AttributeError):  # another thread was faster
-                del each.__msgspec_cache__
-    return decoder

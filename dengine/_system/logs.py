@@ -51,6 +51,7 @@ LOGGERS = (
     "dengine.storage",
     "dengine.store",
     "dengine.tls",
+    "dengine.values",
 )
 FLUSH_TIMEOUT_S = 1.0  # how long a blocking call or a closing node waits for the handlers
 PAUSE_S, LONGEST_PAUSE_S = 60.0, 3600.0  # initial and maximum interval between repeats

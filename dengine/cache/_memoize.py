@@ -172,7 +172,7 @@ class Results:
         """Called on first use, to allow forward references."""
         codec: Codec = self.cache._codec
         if (name := self.cache._codec_name) in ("json", "msgpack"):
-            codec = codec_of(name, result_type(self.__wrapped__), for_display=True)
+            codec = codec_of(name, result_type(self.__wrapped__), for_result=True)
         self.codec = codec
         return codec
 

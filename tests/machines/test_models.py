@@ -42,6 +42,10 @@ class Profile(dengine.Machine):
         return Login(password="4711")
 
     @dengine.command
+    def logins(self):
+        return [Login(password="4711")]
+
+    @dengine.command
     def rank(self, bids: dict) -> None: ...
 
 
@@ -97,3 +101,17 @@ def test_an_undeclared_argument_that_changes_its_type_is_logged_once(caplog):
     assert caplog.messages == [
         "rank gets a str in place of the Decimal in its argument bids.ann; annotate that type"
     ]
+
+
+def test_a_secret_in_an_undeclared_result_is_not_masked(db):
+    with pytest.raises(errors.RequestError, match=r"command was done.*\$\[0\]\.password"):
+        db.machine("m", Profile).logins()
+
+
+def test_an_annotation_that_cannot_be_resolved_is_named():
+    class Broken(dengine.Machine):
+        @dengine.command
+        def add(self, entry: "Undefined") -> None: ...  # noqa: F821
+
+    with pytest.raises(errors.ConfigError, match=r"Broken\.add.*Undefined"):
+        methods_of(Broken)

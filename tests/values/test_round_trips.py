@@ -4,7 +4,7 @@ from collections import OrderedDict
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime
 from math import inf, isnan, nan
-from typing import Annotated, Any
+from typing import Any
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
@@ -66,7 +66,6 @@ class Measurement(pydantic.BaseModel):
 
 class Draft(pydantic.BaseModel):
     notes: str = pydantic.Field("", exclude=True)
-    card: Annotated[str, pydantic.PlainSerializer(lambda text: "x" * len(text))] = ""
 
 
 class TwoArguments(Exception):
@@ -118,7 +117,6 @@ def test_json_never_turns_bytes_into_other_text(store, containers, pair):
         (Login, Login(password="secret")),
         (dict, {"login": Login(password="secret")}),
         (Data[Draft], Data(Draft(notes="urgent"))),
-        (Draft, Draft(card="4111")),
         (Measurement, Measurement(value=[nan])),
         (list[Measurement], [Measurement(error=inf)]),
     ],

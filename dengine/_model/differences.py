@@ -1,0 +1,262 @@
+"""Finds the places where a value differs from what it was read as. losses.py judges them."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Iterator, Mapping
+from enum import Enum
+from functools import lru_cache
+from itertools import zip_longest
+from types import NoneType, UnionType
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    ForwardRef,
+    Literal,
+    NotRequired,
+    Required,
+    TypeVar,
+    Union,
+    get_args,
+    get_origin,
+)
+
+import msgspec
+
+from dengine._model.interrupts import pass_interrupt
+from dengine._model.records import (
+    CLASSES,
+    SEQUENCES,
+    PydanticType,
+    by_field,
+    field_names,
+    field_types,
+    fields_of,
+    is_record,
+    is_table,
+    members,
+    related_rows,
+    types_in,
+)
+
+MISSING: Any = object()  # what a part is read as if it is gone
+SCALARS = frozenset((str, int, float, bool, bytes, NoneType))
+GENERATED = ("__eq__", "__create_fn__.<locals>.__eq__")  # by attrs, and by dataclasses
+
+
+@dataclasses.dataclass(slots=True, eq=False)
+class Part:
+    """A value or a part of it, as it was written and as it was read."""
+
+    written: Any
+    read: Any
+    parent: Part | None = None
+    key: Any = None  # its name, index or key in the parent
+    is_key: bool = False  # it is that key of a dict, and not the value under it
+    hints: list[Any] | None = None  # the types that may be declared for it, once they are known
+
+    @property
+    def lineage(self) -> list[Part]:
+        """This part and those that contain it, the outermost first."""
+        return [*self.parent.lineage, self] if self.parent else [self]
+
+    @property
+    def place(self) -> tuple[Any, ...]:
+        return tuple((each.key, each.is_key) for each in self.lineage[1:])
+
+    @property
+    def path(self) -> str:
+        keys = (each.key for each in self.lineage[1:])
+        return "".join(f".{k:.50}" if type(k) is str else f"[{k!r:.50}]" for k in keys)
+
+
+def are_equal(written: Any, read: Any) -> bool:
+    try:
+        return bool(read == written)
+    except Exception as error:  # as for an array
+        pass_interrupt(error)
+        return False
+
+
+def differences(
+    part: Part, are_alike: Callable[[Any, Any], bool] = are_equal, is_reliable: bool = False
+) -> Iterator[Part]:
+    """Yield the unequal scalars, and the containers and records whose class or size has changed.
+
+    It does not enter a part whose values `are_alike`, if their `==` is reliable.
+    """
+    written, read, kind = part.written, part.read, part.read.__class__
+    if (is_reliable or has_reliable_eq(kind)) and are_alike(written, read):
+        return
+    given, kept = paired(written, read)
+    if given is None or kept is None:
+        if written is not read and not (given is kept and are_equal(written, read)):
+            yield part
+        return
+    is_mapping = isinstance(written, Mapping) and isinstance(read, Mapping)
+    if type(written) is not type(read) or is_resized(part):
+        yield part
+    if is_mapping:  # a key that the encoding changes keeps its place among the others that it does
+        old, new = [k for k in given if k not in kept], [k for k in kept if k not in given]
+        renamed = dict(zip_longest(old, new[: len(old)], fillvalue=MISSING))
+    reliable = reliable_fields(kind)
+    for name, value in given.items():
+        key = renamed.get(name, name) if is_mapping else name
+        if key is not name and key is not MISSING:
+            yield from differences(Part(name, key, part, key, is_key=True))
+        if key in kept:
+            if not (type(value) in SCALARS and are_equal(value, kept[key])):
+                inner = Part(value, kept[key], part, key)
+                yield from differences(inner, are_alike, is_reliable or key in reliable)
+        elif is_mapping or (is_record(read) and should_have(read, written, name)):
+            yield Part(value, MISSING, part, name)
+
+
+def are_same(first: Any, second: Any) -> bool:
+    """Compare two decoded values, which may hold NaN or records with an `__eq__` of their own."""
+    return not any(map(is_comparable, differences(Part(first, second))))
+
+
+def is_comparable(part: Part) -> bool:
+    """Return False if `==` cannot tell, as for NaN, arrays and objects without an `__eq__`."""
+    written, read = part.written, part.read
+    if type(written) is not type(read) or isinstance(written, Enum):
+        return True
+    return type(written).__eq__ is not object.__eq__ and (  # type: ignore[comparison-overlap]
+        are_equal(written, written) or are_equal(read, read)
+    )
+
+
+def paired(written: Any, read: Any) -> tuple[Mapping[Any, Any] | None, Mapping[Any, Any] | None]:
+    """Return the members of both values, such that those that correspond have the same key."""
+    if isinstance(read, (set, frozenset)) and isinstance(written, SEQUENCES):
+        written, read = (sorted(each, key=json_of) for each in (written, read))
+    given, kept = members(written), members(read)
+    if given is not None and is_record(written) and not is_record(read):
+        return given, by_field(written.__class__, given, read)
+    if kept is not None and is_record(read) and not is_record(written):
+        return by_field(read.__class__, kept, written), kept
+    if extra := getattr(read, "model_extra", None) if is_record(read) else None:
+        # A field that is not found under its name leaves an extra one of that name.
+        kept = {**(kept or {}), **{name: vars(read)[name] for name in extra if name in vars(read)}}
+    if is_table(read.__class__) and is_table(written.__class__):
+        given, kept = {**(fields_of(written) or {}), **related_rows(written)}, fields_of(read)
+    return given, kept
+
+
+def should_have(read: Any, written: Any, name: Any) -> bool:
+    """Return whether a record lacks this field although its class is meant to hold it."""
+    return isinstance(read, type(written)) or name in getattr(read, "__private_attributes__", ())
+
+
+def is_resized(part: Part) -> bool:
+    sized = (Mapping, *SEQUENCES)
+    both = isinstance(part.written, sized) and isinstance(part.read, sized)
+    return both and len(part.written) != len(part.read)
+
+
+def json_of(value: Any) -> bytes:
+    return msgspec.json.encode(value, enc_hook=repr)
+
+
+# ---------------------------------------------------------------------------- what `==` can prove
+@lru_cache(CLASSES)
+def has_reliable_eq(kind: Any) -> bool:
+    """Return whether `==` compares everything in a record. False for any other class."""
+    return field_names(kind) is not None and is_reliable(kind)
+
+
+@lru_cache(CLASSES)
+def reliable_fields(kind: Any) -> frozenset[str]:
+    hints = field_types(kind) if field_names(kind) else {}
+    return frozenset(name for name, hint in hints.items() if is_reliable(hint))
+
+
+def is_reliable(hint: Any) -> bool:
+    """Return whether `==` compares everything in the decoded values of a type."""
+    return all(
+        compares_all_fields(each)
+        if isinstance(each, type) and field_names(each) is not None
+        else not isinstance(each, (TypeVar, ForwardRef, str))
+        for each in types_in(hint)
+    )
+
+
+def compares_all_fields(kind: Any) -> bool:
+    if issubclass(kind, msgspec.Struct):
+        return kind.__eq__ is msgspec.Struct.__eq__
+    if getattr(kind.__eq__, "__module__", None) in ("pydantic.main", "pydantic.root_model"):
+        return not is_table(kind)  # which ignores related rows
+    code = getattr(vars(kind).get("__eq__"), "__code__", None)
+    if code is None or code.co_qualname not in GENERATED:
+        return False
+    if dataclasses.is_dataclass(kind):
+        return all(each.compare for each in dataclasses.fields(kind))
+    return all(each.eq and not each.eq_key for each in getattr(kind, "__attrs_attrs__", ()))
+
+
+# ---------------------------------------------------------------------------------- declared types
+def hints_of(part: Part) -> list[Any]:
+    """Return the types that are declared for a part: several for a union, and none if unknown."""
+    if part.hints is None:
+        assert part.parent is not None
+        outer, hints = part.parent.read, hints_of(part.parent)
+        if is_record(outer):
+            generic = [each for each in hints if get_origin(each) is type(outer)]
+            hints = generic or [type(outer)]
+        found = [inner for each in hints for inner in member_hints(each, outer, part)]
+        part.hints = alternatives(found, part.lineage[0])
+    return part.hints
+
+
+def member_hints(hint: Any, outer: Any, part: Part) -> list[Any]:
+    """Return the type of a part if the value around it, `outer`, was read as the type `hint`."""
+    origin, arguments = get_origin(hint) or hint, get_args(hint)
+    is_typed_dict = hasattr(origin, "__total__")
+    try:
+        if not isinstance(outer, dict if is_typed_dict else origin):
+            return []
+    except TypeError as error:  # it is Any, a protocol or no class
+        pass_interrupt(error)
+        return []
+    if is_typed_dict or field_names(origin) is not None or hasattr(origin, "_fields"):
+        name = origin._fields[part.key] if hasattr(origin, "_fields") else part.key
+        fields = {} if part.is_key else field_types(origin)
+        return [applied(fields[name], hint)] if name in fields else []
+    if origin is tuple and ... not in arguments:
+        return [*arguments[part.key : part.key + 1]]
+    is_value = isinstance(outer, Mapping) and not part.is_key
+    return list(arguments[1:] if is_value else arguments[:1])
+
+
+def alternatives(hints: list[Any], root: Part) -> list[Any]:
+    """Return the types with what their unions, aliases and wrappers stand for."""
+    found = [*hints]
+    for each in found:
+        origin, arguments, inner = get_origin(each), get_args(each), []
+        if origin in (Union, UnionType):
+            inner = [*arguments]
+        elif origin in (Annotated, Final, Required, NotRequired):
+            inner = [arguments[0]]
+        elif origin is Literal:
+            inner = [*map(type, arguments)]
+        elif isinstance(each, PydanticType):
+            inner = [each.declared]
+        elif isinstance(each, (ForwardRef, str)) and root.hints:  # as in a recursive alias
+            inner = [each for each in types_in(root.hints[0]) if not isinstance(each, PydanticType)]
+        elif not isinstance(origin or each, type):
+            names = [name for name in ("__supertype__", "__value__") if hasattr(each, name)]
+            inner = [applied(getattr(each, name), each) for name in names]
+        found += [part for part in inner if part not in found]
+    return found
+
+
+def applied(hint: Any, generic: Any) -> Any:
+    """Return a type with the arguments of `generic`, such as `Box[int]`, for its variables."""
+    variables = getattr(get_origin(generic), "__parameters__", ())
+    known = dict(zip(variables, get_args(generic), strict=False))
+    if isinstance(hint, TypeVar):
+        return known.get(hint, Any)
+    own = getattr(hint, "__parameters__", ()) if known and get_origin(hint) else ()
+    return hint[tuple(known.get(each, each) for each in own)] if own else hint

@@ -1,0 +1,226 @@
+"""A value is compared with what it is read as. A loss is refused, or stored with one warning."""
+
+import base64
+import itertools
+from dataclasses import dataclass
+from datetime import date, timedelta
+from decimal import Decimal
+from typing import Annotated, Any
+from uuid import UUID
+
+import numpy
+import pydantic
+import pytest
+from pydantic import AfterValidator, BaseModel, Field, Json, PlainSerializer, create_model
+from typing_extensions import TypedDict
+
+import dengine
+from dengine import errors
+from dengine._machines.base import methods_of
+from dengine._model.losses import warn_once
+from dengine._model.records import CLASSES
+
+codecs = pytest.mark.parametrize("codec", ["json", "msgpack"])
+Money = Annotated[Decimal, PlainSerializer(lambda amount: f"{amount:.2f}", when_used="json")]
+Minutes = Annotated[timedelta, PlainSerializer(lambda duration: duration.total_seconds() / 60)]
+Samples = Annotated[
+    Any, pydantic.PlainValidator(numpy.array), PlainSerializer(numpy.ndarray.tolist)
+]
+ticks = itertools.count()
+
+
+def holding(hint, value, **settings):
+    return create_model(f"Holder{next(ticks)}", field=(hint, ...), __config__=settings)(field=value)
+
+
+def assigned(hint, first, then, **settings):
+    """Return a model whose field has not been validated."""
+    model = holding(hint, first, **settings)
+    model.field = then
+    return model
+
+
+class User(BaseModel):
+    id: int = 1
+    password_hash: str = Field("", exclude=True)
+
+    def __eq__(self, other):
+        return self.id == other.id
+
+
+@dataclass
+class Session:
+    token: Annotated[str, Field(exclude=True)] = ""
+
+
+class Options(TypedDict, total=False):
+    token: Annotated[str, Field(exclude=True)]
+
+
+@dataclass
+class Found:
+    text: str
+
+
+@dataclass
+class Failed:
+    text: str
+
+
+def stored(store, value, codec):
+    view = store.typed("v/", type(value), codec=codec)
+    view["k"] = value
+    return view["k"]
+
+
+@codecs
+@pytest.mark.parametrize(
+    ("value", "message"),
+    [
+        (holding(list[User], [User(password_hash="x")]), r"omits.*field\[0\].password_hash"),
+        (holding(Session, Session("x")), "omits.*field.token"),
+        (holding(Options, {"token": "x"}), "omits.*field.token"),
+        (holding(Any, [pydantic.SecretStr("x")]), "`SecretStr` would be read as `str`"),
+        (holding(bytes, b"abc", ser_json_bytes="base64"), "a different `bytes`"),
+        (holding(bytes, b"abc", ser_json_bytes="hex"), "a different `bytes`"),
+        (holding(bytes, b"abcd", val_json_bytes="base64"), "a different `bytes`"),
+        (holding(pydantic.Base64Bytes, b"WVdKag==", val_json_bytes="base64"), "different `bytes`"),
+        (holding(Minutes | None, timedelta(hours=1)), "a different `timedelta`"),
+    ],
+)
+def test_a_certain_loss_is_refused(store, codec, value, message):
+    with pytest.raises(errors.ArgumentError, match=message):
+        stored(store, value, codec)
+    assert store.count("v/") == 0
+
+
+@codecs
+@pytest.mark.skipif(pydantic.VERSION.startswith("2.11"), reason="the setting is new in 2.12")
+def test_a_duration_in_milliseconds_is_refused(store, codec):
+    value = holding(timedelta, timedelta(seconds=30), ser_json_temporal="milliseconds")
+    with pytest.raises(errors.ArgumentError, match="a different `timedelta`"):
+        stored(store, value, codec)
+
+
+@codecs
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [
+        (Money, "0.0049"),
+        (list[Money | None], ["0.0049", "0.0051"]),
+        (Json[list[Money]], '["0.0049"]'),
+        (date | str, "2000-01-02"),
+        (Found | Failed, Failed("no")),
+        (Annotated[dict, PlainSerializer(lambda _: {})], {"a": 1}),
+    ],
+)
+def test_any_other_loss_is_stored_with_one_warning(store, caplog, codec, hint, value):
+    model = holding(hint, value)
+    assert stored(store, model, codec) == stored(store, model, codec) != model
+    [message] = caplog.messages
+    assert f"the field {type(model).__name__}.field is not read back" in message
+
+
+@codecs
+@pytest.mark.parametrize(
+    "value",
+    [
+        holding(Money, "0.50"),
+        holding(list[User], [User()]),
+        holding(dict[str, Any], {"id": UUID(int=1), "pair": (1, 2), "on": {date.min}}),
+        holding(list[Any], [Found("a"), User(password_hash="x")]),
+        holding(Annotated[str, AfterValidator(lambda text: "#" + text)], "a"),
+        holding(Annotated[int, AfterValidator(lambda _: next(ticks))], 0),
+        holding(Samples, [1, 2]),
+        holding(pydantic.Base64Bytes, base64.b64encode(b"abcd")),
+        assigned(Annotated[str, AfterValidator(str.strip)], "", " a ", extra="forbid"),
+        assigned(
+            Annotated[list[timedelta], AfterValidator(sorted)], [], [timedelta(99), timedelta(1)]
+        ),
+        assigned(str, "", UUID(int=1)),
+        assigned(int, 0, "5"),
+    ],
+)
+def test_conversions_and_validators_lose_nothing(store, caplog, codec, value):
+    stored(store, value, codec)
+    assert caplog.messages == []
+
+
+def test_looking_for_a_loss_leaves_the_value_alone(store):
+    def sort(numbers):
+        numbers.sort()
+        return numbers
+
+    model = assigned(Annotated[Any, AfterValidator(sort)], [], [2, 1])
+    assert (stored(store, model, "json").field, model.field) == ([1, 2], [2, 1])
+
+
+def test_a_view_may_be_made_before_its_forward_references_are_resolved(store, monkeypatch):
+    inner = create_model("Inner", owner=("Later", ...), __module__=__name__)
+    outer = create_model("Outer", inner=(inner, ...))
+    view = store.typed("v/", outer)
+    monkeypatch.setitem(globals(), "Later", User)
+    with pytest.raises(errors.ArgumentError, match=r"omits.*inner\.owner\.password_hash"):
+        view["k"] = outer(inner={"owner": {"password_hash": "x"}})
+
+
+def test_the_names_of_extra_fields_do_not_multiply_the_warnings(store, caplog):
+    class Prices(BaseModel, extra="allow"):
+        @pydantic.model_serializer
+        def rounded(self):
+            return {name: round(price) for name, price in self}
+
+    for name in "ab":
+        stored(store, Prices(**{name: 0.1}), "json")
+    assert len(caplog.messages) == 1
+    assert warn_once.cache_info().maxsize == CLASSES
+
+
+def test_a_machine_warns_of_its_arguments_and_results(caplog):
+    given, returned = holding(Money, "0.001"), holding(Money, "0.001")
+
+    class Till(dengine.Machine):
+        @dengine.command
+        def take(self, price: type(given)) -> type(returned): ...
+
+    method = methods_of(Till)["take"]
+    for _ in range(2):
+        method.encode([given], {})
+    assert len(caplog.messages) == 1
+    method.result(returned)
+    assert len(caplog.messages) == 2
+
+
+@codecs
+@pytest.mark.parametrize("slots", [False, True])
+def test_a_pydantic_dataclass_gets_the_defaults_of_new_fields(store, codec, slots):
+    @pydantic.dataclasses.dataclass(slots=slots)
+    class Member:
+        photo: bytes = Field(min_length=1)
+        roles: list[str] = Field(default_factory=list)
+        is_admin: bool = False
+
+        def __post_init__(self):
+            self.is_admin = bool(self.roles)
+
+    old, new = store.typed("v/", codec=codec), store.typed("v/", list[Member], codec=codec)
+    old.update(ada=[{"photo": "/w==" if codec == "json" else b"\xff"}], bob=[{}])
+    assert new["ada"] == [Member(b"\xff")]
+    with pytest.raises(errors.DecodeError, match="photo"):
+        new["bob"]
+
+
+@codecs
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [
+        (str, b"Ada"),
+        (Any, [b"Ada"]),
+        (float | None, float("-inf")),
+        (User, User(password_hash="x")),
+    ],
+)
+def test_a_dict_in_the_place_of_a_model_loses_nothing_either(store, codec, hint, value):
+    view = store.typed("v/", create_model("Holder", field=(hint, ...)), codec=codec)
+    with pytest.raises(errors.ArgumentError, match=r"\$\.field"):
+        view["k"] = {"field": value}
