@@ -13,17 +13,20 @@ from __future__ import annotations
 
 import logging
 import os
+import sys
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from copy import copy
 from functools import partial, wraps
 from inspect import iscoroutinefunction, unwrap
+from math import inf
 from time import monotonic
-from typing import Any, ParamSpec, TypeVar, get_type_hints
+from typing import Any, NoReturn, ParamSpec, TypeVar, get_type_hints
 from zlib import crc32
 
 from dengine._model.arguments import Duration
 from dengine._model.codecs import Codec, codec_of
+from dengine._model.interrupts import pass_interrupt
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.once import Turn, exclusively, is_async, is_held, not_async
 from dengine.cache._entries import LONG_KEY, Entries, deadline_after
@@ -58,8 +61,9 @@ class MemoizeMethod:
     ) -> Callable[[Callable[P, R]], Callable[P, R]]:
         """Return a decorator that caches results. Concurrent callers wait for one computation.
 
-        Results are decoded to the function's annotated result type. Exceptions are not cached. If
-        a result cannot be encoded, or the store is full or unavailable, it is returned uncached.
+        Results are decoded to the function's annotated result type. Exceptions are not cached. A
+        result is returned uncached if that type cannot be used, if encoding would lose a part of
+        it, or if the store is full or unavailable.
 
         The key covers the function's name, code, defaults, captured values and arguments, unless
         you pass a function `key` that maps the arguments to a str. Most methods need that, and it
@@ -162,7 +166,7 @@ class Results:
             code = getattr(function, "__code__", None) if name.endswith("<lambda>") else None
             self.owner = crc32(repr((name, code and examine_code(code)[0])).encode()) or 1
         self.codec: Codec | None = None
-        self.resume_at = 0.0  # after an outage
+        self.resume_at = 0.0  # after an outage, or never if the result type cannot be used
         self.has_warned = False  # of a result that cannot be encoded
 
     def __getstate__(self) -> dict[str, Any]:
@@ -172,7 +176,12 @@ class Results:
         """Called on first use, to allow forward references."""
         codec: Codec = self.cache._codec
         if (name := self.cache._codec_name) in ("json", "msgpack"):
-            codec = codec_of(name, result_type(self.__wrapped__), for_result=True)
+            try:
+                codec = codec_of(name, result_type(self.__wrapped__), for_result=True)
+            except Exception as error:  # evaluating an annotation can raise anything
+                pass_interrupt(error)
+                self.warn(f"its annotation cannot be used: {error}")
+                codec, self.resume_at = Codec(unusable, unusable), inf
         self.codec = codec
         return codec
 
@@ -213,10 +222,15 @@ class Results:
     def is_paused(self) -> bool:
         return monotonic() < self.resume_at
 
+    def warn(self, reason: object) -> None:
+        if not self.has_warned:
+            self.has_warned = True
+            log.warning("a result of %s is not cached: %s", name_of(self.__wrapped__), reason)
+
     def note(self, key: str, error: Error) -> None:
         log.warning("the result for %.200r is not cached: %s", key, error)
         if not isinstance(error, (NoSpaceError, OverloadedError, TooLargeError)):  # these are quick
-            self.resume_at = monotonic() + PAUSE_S
+            self.resume_at = max(self.resume_at, monotonic() + PAUSE_S)
 
 
 class Miss:
@@ -285,10 +299,7 @@ class Miss:
             self.value = codec.decode(self.key, payload)  # a miss returns the types of a hit
         except (ArgumentError, DecodeError) as error:
             self.value = result
-            if not self.results.has_warned:
-                self.results.has_warned = True
-                name = name_of(self.results.__wrapped__)
-                log.warning("a result of %s is not cached: %s", name, error)
+            self.results.warn(error)
             return
         try:
             if self.takes_lock and not self.results.is_paused():
@@ -319,8 +330,15 @@ def result_type(function: Callable[..., Any]) -> Any:
     def stub() -> None: ...
 
     function = unwrap(function)
-    stub.__annotations__ = {"return": getattr(function, "__annotations__", {}).get("return", Any)}
-    try:
-        return get_type_hints(stub, getattr(function, "__globals__", {}))["return"]
-    except NameError as error:
-        raise ArgumentError(f"cannot resolve the result type of {function!r}: {error}") from None
+    if sys.version_info >= (3, 14) and hasattr(function, "__annotate__"):
+        from annotationlib import Format, get_annotations
+
+        annotations = get_annotations(function, format=Format.FORWARDREF)
+    else:
+        annotations = getattr(function, "__annotations__", {})
+    stub.__annotations__ = {"return": annotations.get("return", Any)}
+    return get_type_hints(stub, getattr(function, "__globals__", {}))["return"]
+
+
+def unusable(_: object) -> NoReturn:
+    raise TypeError("the function's annotation cannot be used")
