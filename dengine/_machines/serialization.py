@@ -10,22 +10,27 @@ import dataclasses
 import io
 import logging
 import pickle
+import re
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from fractions import Fraction
-from functools import cache, cached_property
+from functools import cache, cached_property, partial
 from inspect import getattr_static, isdatadescriptor, ismemberdescriptor
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
+from pathlib import PurePath
+from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
 
 import msgspec
 
 from dengine._digest import blake2b
-from dengine._model.records import is_model
+from dengine._model.records import is_model, is_table
 
 log = logging.getLogger("dengine.machines")
 
@@ -60,8 +65,11 @@ PLAIN = frozenset(
         Decimal,
         Fraction,
         UUID,
+        re.Pattern,
     )
 )
+TEXT = (PurePath, IPv4Address, IPv4Network, IPv6Address, IPv6Network)
+PYDANTIC_TYPES = ("pydantic.types", "pydantic.networks")  # such as ByteSize and NameEmail
 
 
 @cache
@@ -69,8 +77,18 @@ def is_plain(kind: object) -> bool:
     """Return whether instances of this class count as plain data."""
     if not isinstance(kind, type):
         return False
-    fields = field_names(kind)
-    return kind in PLAIN or issubclass(kind, Enum) or fields is not None or is_offset(kind)
+    if field_names(kind) is not None or is_text(kind) or is_offset(kind):
+        return True
+    return kind in PLAIN or issubclass(kind, Enum) or kind.__module__ in PYDANTIC_TYPES
+
+
+@cache
+def is_text(kind: type) -> bool:
+    """Return whether this is a path, an IP address, a URL or similar, which is saved as text."""
+    return issubclass(kind, TEXT) or any(
+        base.__module__.startswith(("pydantic.", "pydantic_core.")) and hasattr(base, "scheme")
+        for base in kind.__mro__
+    )
 
 
 def is_offset(kind: type) -> bool:
@@ -80,11 +98,13 @@ def is_offset(kind: type) -> bool:
 
 @cache
 def field_names(kind: type) -> tuple[str, ...] | None:
-    """Return the field names of a dataclass, struct, pydantic model or named tuple, or None."""
+    """Return the field names of a record or a named tuple, or None."""
     if issubclass(kind, Enum):
         return None
     if dataclasses.is_dataclass(kind) and not issubclass(kind, (dict, list, set)):
         return tuple(each.name for each in dataclasses.fields(kind))
+    if hasattr(kind, "__attrs_attrs__") and not issubclass(kind, (dict, list, set)):
+        return tuple(each.name for each in kind.__attrs_attrs__)
     if is_model(kind):
         return tuple(kind.model_fields)  # type: ignore[attr-defined]
     if issubclass(kind, msgspec.Struct):
@@ -102,7 +122,7 @@ def record(kind: Any, values: dict[str, Any]) -> Any:
     known = values | (values[""][2] or {}) if private else values
     unset = values.get(UNSET, ())
     new = [name for name in (*names, *private) if name not in known and name not in unset]
-    if not new or dataclasses.is_dataclass(kind):
+    if not new or is_dataclass_or_attrs(kind):
         return restore(kind, values)
     Copier(out := io.BytesIO(), PROTOCOL).dump(values)
     copy = pickle.loads(out.getvalue())
@@ -148,20 +168,51 @@ def restore(kind: Any, values: dict[str, Any]) -> Any:
     values = dict(values)
     unset = [name for name in values.pop(UNSET, ()) if name in names and name not in values]
     values |= dict.fromkeys(unset)
-    build = dataclass_from if dataclasses.is_dataclass(kind) else struct_or_tuple_from
+    build = dataclass_from if is_dataclass_or_attrs(kind) else struct_or_tuple_from
     instance = model_from(kind, values) if is_model(kind) else build(kind, names, values)
     for name in unset:
         (delattr if issubclass(kind, msgspec.Struct) else object.__delattr__)(instance, name)
     return instance
 
 
+def is_dataclass_or_attrs(kind: Any) -> bool:
+    return dataclasses.is_dataclass(kind) or hasattr(kind, "__attrs_attrs__")
+
+
+@cache
+def defaults_of(kind: Any) -> dict[str, Callable[[dict[str, Any]], Any]]:
+    """Return, for each field that has a default, a function that makes it from the others."""
+
+    def fixed(default: Any, _: dict[str, Any]) -> Any:
+        return default
+
+    def made(factory: Any, takes_self: bool, values: dict[str, Any]) -> Any:
+        return factory(SimpleNamespace(**values)) if takes_self else factory()
+
+    def from_pydantic(field: Any, values: dict[str, Any]) -> Any:
+        return field.get_default(call_default_factory=True, validated_data=values)
+
+    found: dict[str, Callable[[dict[str, Any]], Any]] = {}
+    for each in getattr(kind, "__attrs_attrs__", ()):
+        if hasattr(each.default, "factory"):
+            found[each.name] = partial(made, each.default.factory, each.default.takes_self)
+        elif each.default is not sys.modules["attr"].NOTHING:
+            found[each.name] = partial(fixed, each.default)
+    for each in dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ():
+        if field := getattr(kind, "__pydantic_fields__", {}).get(each.name):
+            found |= {} if field.is_required() else {each.name: partial(from_pydantic, field)}
+        elif callable(each.default_factory):
+            found[each.name] = partial(made, each.default_factory, False)
+        elif each.default is not dataclasses.MISSING:
+            found[each.name] = partial(fixed, each.default)
+    return found
+
+
 def dataclass_from(kind: Any, names: tuple[str, ...], values: dict[str, Any]) -> Any:
     instance = object.__new__(kind)
-    for each in dataclasses.fields(kind):
-        if each.name not in values and callable(each.default_factory):
-            values[each.name] = each.default_factory()
-        elif each.name not in values and each.default is not dataclasses.MISSING:
-            values[each.name] = each.default
+    for name, default in defaults_of(kind).items():
+        if name not in values:
+            values[name] = default(values)
     managed = {name: values.pop(name) for name in with_setters(kind) if name in values}
     for name, value in values.items():
         if name in names or hasattr(instance, "__dict__"):
@@ -189,7 +240,7 @@ def with_setters(kind: Any) -> list[str]:
 
 def model_from(kind: Any, values: dict[str, Any]) -> Any:
     given, extra, private = values[""]
-    model = kind.__new__(kind)
+    model = kind() if is_table(kind) else kind.__new__(kind)
     fields = vars(model)
     for name, field in kind.model_fields.items():
         if name in values or name in (extra or ()):
@@ -239,11 +290,10 @@ def without_post_init(kind: Any) -> Any:
 
 def is_filled_in(value: Any, name: str) -> bool:
     """Return whether loading would give this field a value if none was saved."""
-    if not dataclasses.is_dataclass(value):
-        return True
-    each = value.__dataclass_fields__[name]
-    has_default = callable(each.default_factory) or each.default is not dataclasses.MISSING
-    return has_default and name not in with_setters(type(value))  # type: ignore[arg-type]
+    kind: Any = type(value)
+    return not is_dataclass_or_attrs(kind) or (
+        name in defaults_of(kind) and name not in with_setters(kind)
+    )
 
 
 class ByName(pickle.Pickler):
@@ -257,6 +307,10 @@ class ByName(pickle.Pickler):
             return type(value), (value._value_,)
         if is_offset(type(value)):
             return timezone, (value.utcoffset(None),)
+        if type(value) is re.Pattern:
+            return re.compile, (value.pattern, value.flags)
+        if is_text(type(value)):  # type: ignore[arg-type]
+            return type(value), (str(value),)
         if names is None:
             return NotImplemented
         values = {name: getattr(value, name) for name in names if hasattr(value, name)}
@@ -268,6 +322,7 @@ class ByName(pickle.Pickler):
             values[UNSET] = unset
         values |= getattr(value, "__dict__", {})
         values.pop("__orig_class__", None)  # left by a call such as Box[int](1)
+        values.pop("_sa_instance_state", None)  # a row's link to its session
         return self.build, (type(value), values)
 
 
@@ -283,7 +338,8 @@ class Canonical(ByName):
     def persistent_id(self, value: object) -> object:
         if type(value) in (set, frozenset):  # their order differs between processes
             return sorted(map(canonical, value))  # type: ignore[call-overload]
-        if value is not record and not is_plain(value if isinstance(value, type) else type(value)):
+        kind = value if isinstance(value, type) else type(value)
+        if not (is_plain(kind) or value is record or value is re.compile):
             raise TypeError(f"{value!r:.60} is not plain data")
         return None
 
@@ -297,7 +353,7 @@ class Restricted(pickle.Unpickler):
         found: Any = sys.modules.get(module)
         for part in name.split("."):
             found = getattr(found, part, None)
-        if not isinstance(found, type) or not is_plain(found):
+        if found is not re.compile and not (isinstance(found, type) and is_plain(found)):
             raise TypeError(f"the saved state needs the class {module}.{name}")
         return found
 

@@ -1,11 +1,14 @@
 """The initializers and defaults of an application's classes change no state, argument or result."""
 
+import re
 from collections import namedtuple
 from dataclasses import dataclass, field
 from functools import cached_property
+from pathlib import Path
 from typing import Generic, TypeVar
 from uuid import UUID, uuid4
 
+import attrs
 import msgspec
 import pydantic
 import pytest
@@ -262,3 +265,51 @@ def test_result_that_cannot_be_rebuilt_is_plain_data(kind, value, expected):
         def read(self) -> kind: ...
 
     assert methods_of(Book)["read"].result(value) == expected
+
+
+@pytest.mark.parametrize(
+    ("hint", "given"),
+    [
+        (pydantic.HttpUrl, "https://example.org/a?b"),
+        (pydantic.PostgresDsn, "postgres://a:1,b:2/db"),
+        (pydantic.IPvAnyAddress, "2001:db8::1"),
+        (pydantic.IPvAnyInterface, "192.0.2.1/24"),
+        (pydantic.IPvAnyNetwork, "192.0.2.0/24"),
+        (pydantic.ByteSize, "1 KiB"),
+        (pydantic.SecretStr, "4711"),
+        (Path, "/a/b"),
+        (re.Pattern, re.compile("a", re.IGNORECASE)),
+    ],
+)
+def test_the_types_that_a_model_may_hold_are_saved(hint, given):
+    value = pydantic.TypeAdapter(hint).validate_python(given)
+    assert (type(reloaded(value)), reloaded(value)) == (type(value), value)
+
+
+@attrs.frozen
+class AttrsCart:
+    _items: list
+
+
+@pydantic.dataclasses.dataclass
+class CheckedCart:
+    items: list
+
+
+def test_an_attrs_class_is_saved_and_gets_new_defaults(monkeypatch):
+    @attrs.frozen
+    class Cart:
+        _items: list
+        note: str = "none"
+        count: int = attrs.Factory(lambda self: len(self._items), takes_self=True)
+
+    assert upgraded(monkeypatch, AttrsCart([7]), Cart) == Cart([7], "none", 1)
+
+
+def test_a_pydantic_dataclass_gets_new_defaults(monkeypatch):
+    @pydantic.dataclasses.dataclass
+    class Cart:
+        items: list
+        notes: list = pydantic.Field(default_factory=list)
+
+    assert upgraded(monkeypatch, CheckedCart([7]), Cart) == Cart([7], [])

@@ -1,0 +1,135 @@
+"""The table classes of SQLModel, which validate nothing and have related rows."""
+
+from datetime import date
+from decimal import Decimal
+from typing import Any, Optional
+from uuid import UUID
+
+import pytest
+from pydantic import BaseModel
+from sqlalchemy.orm import load_only
+from sqlmodel import Field, Relationship, Session, SQLModel, create_engine, select
+
+import dengine
+from dengine._machines.base import methods_of
+
+
+class InvoiceBase(SQLModel):
+    due: date = date.min
+
+
+class Invoice(InvoiceBase, table=True):
+    id: int = Field(default=None, primary_key=True)
+    customer: UUID = UUID(int=7)
+    total: Decimal = Decimal("9.50")
+    lines: list["Line"] = Relationship(back_populates="invoice")
+
+
+class Line(SQLModel, table=True):
+    text: str = Field(primary_key=True)
+    invoice_id: int | None = Field(default=None, foreign_key="invoice.id")
+    invoice: Optional[Invoice] = Relationship(back_populates="lines")  # noqa: UP045
+
+
+class LineShown(SQLModel):
+    text: str
+
+
+class InvoiceShown(InvoiceBase):
+    lines: list[LineShown] = Field([])
+
+
+class Page(BaseModel):
+    invoices: list[Invoice]
+
+
+class Books(dengine.Machine):
+    @dengine.command
+    def add(self, page: Page) -> None:
+        self.invoices = page.invoices
+
+
+@pytest.fixture
+def session():
+    SQLModel.metadata.create_all(engine := create_engine("sqlite://"))
+    with Session(engine) as opened:
+        opened.add_all([Invoice(id=1, lines=[Line(text="tea")]), Invoice(id=2)])
+        opened.commit()
+        yield opened
+    engine.dispose()
+
+
+def memoized(store, kind, result, codec="msgpack"):
+    """Return the results of two calls, and whether the second was a hit."""
+    runs = []
+
+    def handler() -> kind:
+        runs.append(None)
+        return result
+
+    function = dengine.Cache(store, codec=codec).memoize(key=str)(handler)
+    return function(), function(), len(runs) == 1
+
+
+@pytest.mark.parametrize("codec", ["json", "msgpack"])
+def test_a_row_is_read_with_its_declared_types(store, caplog, codec):
+    rows, pages = store.typed("r/", Invoice, codec=codec), store.typed("p/", Page, codec=codec)
+    rows["k"], pages["k"] = Invoice(due="0001-01-01"), Page(invoices=[Invoice()])
+    assert rows["k"].model_dump() == pages["k"].invoices[0].model_dump() == Invoice().model_dump()
+    assert caplog.messages == []
+
+
+def test_a_row_that_a_commit_has_expired_is_stored_whole(store, session):
+    session.add(row := Invoice(id=3, total=Decimal(2)))
+    session.commit()
+    store.typed("v/", Invoice)["k"] = row
+    assert store.typed("v/", Invoice)["k"].total == 2
+
+
+def test_a_view_warns_that_it_drops_related_rows(store, caplog):
+    store.typed("v/", Invoice)["k"] = Invoice(lines=[Line(text="tea")])
+    assert "the field Invoice.lines is not read back" in caplog.text
+
+
+def test_a_machine_gets_and_saves_rows():
+    method, books, loaded = methods_of(Books)["add"], Books(), Books()
+    books.add(*method.decode(method.encode([Page(invoices=[Invoice(id=1)])], {})))
+    loaded.load(books.save())
+    assert loaded.invoices[0].model_dump() == Invoice(id=1).model_dump()
+
+
+def test_a_memoized_row_is_converted_from_its_attributes(store, session):
+    shown = [InvoiceShown(lines=[LineShown(text="tea")])]
+    assert memoized(store, list[InvoiceShown], [session.get(Invoice, 1)]) == (shown, shown, True)
+
+
+def test_a_memoized_row_may_be_declared_as_its_base_class(store, session):
+    base = InvoiceBase()
+    assert memoized(store, InvoiceBase, session.get(Invoice, 1)) == (base, base, True)
+
+
+@pytest.mark.parametrize("kind", [Any, Invoice])
+def test_a_memoized_row_never_loses_its_related_rows(store, session, caplog, kind):
+    first, second, _ = memoized(store, kind, row := session.get(Invoice, 1))
+    assert first is second is row
+    assert caplog.text.count("the related rows in Invoice.lines would be lost") == 1
+    assert memoized(store, kind, session.get(Invoice, 2))[2]
+
+
+@pytest.mark.parametrize("codec", ["json", "msgpack"])
+@pytest.mark.parametrize("kind", [Any, Page])
+def test_a_memoized_page_never_loses_related_rows(store, session, kind, codec):
+    page = Page(invoices=[session.get(Invoice, 1)])
+    assert memoized(store, kind, page, codec) == (page, page, False)
+
+
+def test_columns_that_were_not_loaded_are_not_needed(store, session):
+    session.expunge_all()
+    row = session.exec(select(Line).options(load_only(Line.text))).one()
+    session.close()
+    assert memoized(store, LineShown, row) == (LineShown(text="tea"), LineShown(text="tea"), True)
+
+
+def test_a_row_may_lack_a_required_column(store, caplog):
+    store.typed("v/", Line)["k"] = Line(invoice_id=1)
+    assert (store.typed("v/", Line)["k"].text, caplog.messages) == (None, [])
