@@ -9,4 +9,4 @@ def blake2b(data: bytes, size: int) -> bytes:
     except (AttributeError, TypeError, ValueError):  # it is missing, replaced or disabled
         from dengine._core.base.digest import hashed  # lazy, as a client may lack the core
 
-        return hashed(data, size)
+        return hashed(bytes(data), size)

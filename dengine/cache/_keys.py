@@ -22,20 +22,24 @@ from decimal import Decimal
 from enum import Enum
 from functools import cached_property, lru_cache, partial
 from inspect import unwrap
+from pickle import PickleBuffer
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any
 from uuid import UUID
 
+from dengine._digest import blake2b
 from dengine._model.interrupts import pass_interrupt
 from dengine.cache._entries import digest
 from dengine.errors import ArgumentError
 
 log = logging.getLogger("dengine.cache")
 PLAIN = frozenset((str, int, float, bool, bytes, type(None)))  # their reprs identify them
-PRINTABLE = PLAIN | {Decimal, UUID, date, timedelta, type(...)}
+UNBUFFERED = PLAIN - {bytes}
+PRINTABLE = UNBUFFERED | {Decimal, UUID, date, timedelta, type(...)}
 WITHOUT_DATA = {object, type(threading.Lock()), type(threading.RLock())}
 SCRIPTS = ("__main__", "__mp_main__")
 LONG_TEXT = 500  # is hashed, as a text repeats every object that is shared
+LARGE_BYTES = 64 << 10  # a larger buffer in an argument is hashed, and never turned into text
 FUNCTIONS = 1024  # bounds the caches
 Variable = tuple[Callable[[], Any], Any]  # a function that reads it, and the value that it had
 _names: set[str] = set()  # of the functions that were memoized so far
@@ -68,11 +72,15 @@ class Keys:
         prefix = prefix or self._examine(known)
         try:
             if named:
-                if PLAIN.issuperset(map(type, (*args, *named.values()))):
+                values = (*args, *named.values())
+                if UNBUFFERED.issuperset(map(type, values)) or are_short(values):
                     return f"{prefix}{args!r}{sorted(named.items())!r}"
-            elif len(args) == 1 and type(args[0]) in PLAIN:  # a quicker form of the next case
+            elif len(args) == 1 and (  # a quicker form of the next case
+                (kind := type(args[0])) in UNBUFFERED
+                or (kind is bytes and len(args[0]) <= LARGE_BYTES)
+            ):
                 return f"{prefix}({args[0]!r},)"
-            elif PLAIN.issuperset(map(type, args)):
+            elif UNBUFFERED.issuperset(map(type, args)) or are_short(args):
                 return f"{prefix}{args!r}"
             return prefix + Describer(self._identity).describe((args, named))
         except (TypeError, ValueError, RecursionError) as error:
@@ -103,6 +111,14 @@ class Keys:
     def _identity(self, value: Any) -> str:
         warn_unshared(self.name, type(value).__qualname__)
         return identity(value)
+
+
+def are_short(values: tuple[Any, ...]) -> bool:
+    """Return whether all values are plain, and none is a large buffer."""
+    for each in values:
+        if type(each) not in PLAIN or (type(each) is bytes and len(each) > LARGE_BYTES):
+            return False
+    return True
 
 
 def describe_defaults(function: Any, store: object) -> str | None:
@@ -150,8 +166,10 @@ class Describer:
 
     def describe(self, value: Any) -> str:
         """Raise TypeError for an object without a value, unless it is captured."""
-        if type(value) in PRINTABLE:
+        if (kind := type(value)) in PRINTABLE:
             return repr(value)
+        if kind is bytes:
+            return f"bytes#{hashed(value)}" if self._is_large(len(value)) else repr(value)
         if seen := self.seen.get(place := (id(value), self.is_captured)):
             self.repeated.add(seen[0])
             return seen[0]
@@ -205,7 +223,11 @@ class Describer:
         if kind in (datetime, time):
             return [repr(value), str(value.utcoffset())]
         if kind is memoryview:
+            if self._is_large(value.nbytes):
+                return [repr((value.format, value.shape)), hashed(value)]
             return [repr((value.format, value.shape, value.tobytes()))]
+        if kind is PickleBuffer or (kind is bytearray and self._is_large(len(value))):
+            return [hashed(PickleBuffer(value).raw())]
         if isinstance(value, Enum):
             return [repr(value.name), self.captured(value.value)]
         if isinstance(value, ModuleType):
@@ -247,7 +269,9 @@ class Describer:
         """Describe what pickle would store. Its own bytes differ between equal values."""
         try:
             reducer = copyreg.dispatch_table.get(type(value))
-            reduced: Any = reducer(value) if reducer else value.__reduce_ex__(4)
+            size = getattr(value, "nbytes", 0) if hasattr(type(value), "nbytes") else 0
+            protocol = 5 if type(size) is int and self._is_large(size) else 4  # 5 copies no buffer
+            reduced: Any = reducer(value) if reducer else value.__reduce_ex__(protocol)
         except Exception as error:
             pass_interrupt(error)
             raise TypeError(error) from None
@@ -261,6 +285,9 @@ class Describer:
             self.describe([each for each in arguments if each is not type(value)]),
             *(self.describe([*each] if isinstance(each, Iterator) else each) for each in rest),
         ]
+
+    def _is_large(self, size: int) -> bool:
+        return size > LARGE_BYTES and not self.is_captured
 
     def _function(self, function: FunctionType) -> list[str]:
         code, used, assigned = examine_code(function.__code__)
@@ -321,6 +348,10 @@ def examine_code(code: CodeType) -> tuple[str, set[str], set[str]]:
     )
 
 
+def hashed(buffer: Any) -> str:
+    return blake2b(buffer if memoryview(buffer).c_contiguous else buffer.tobytes(), 20).hex()
+
+
 def name_of(function: Any) -> str:
     """Return the module and name of a callable. A script's module is its path."""
     while isinstance(function, partial):
@@ -357,6 +388,7 @@ def body_of(kind: type) -> dict[str, Any]:
     return {
         name: each
         for name, each in vars(kind).items()
+        if not name.startswith("__annotate")  # lazy annotations, which capture the whole class
         if (type(each) in PLAIN and name[:2] != "__")
         or (type(each) is FunctionType and each.__code__.co_qualname.startswith(kind.__qualname__))
     }

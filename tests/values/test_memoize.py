@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 import threading
+import tracemalloc
 from collections import OrderedDict, defaultdict, namedtuple
 from concurrent.futures import ThreadPoolExecutor
 from copy import deepcopy
@@ -553,3 +554,31 @@ def test_clear_outdates_an_async_computation_in_a_shared_store(tmp_path):
             return [await price() for _ in range(3)]
 
     assert asyncio.run(main()) == [1, 2, 2]
+
+
+@pytest.mark.parametrize(
+    "make", [bytes, bytearray, memoryview, lambda data: numpy.frombuffer(data, "u1")]
+)
+def test_a_large_buffer_is_hashed_without_a_copy(make):
+    size, keys = 1 << 20, Keys(nest, None)
+    first, same, other = (make(bytes(size - 1) + end) for end in (b"a", b"a", b"b"))
+    assert keys.key((first,), {}) == keys.key((same,), {}) != keys.key((other,), {})
+    tracemalloc.start()
+    try:
+        keys.key((first,), {}), keys.key((1,), {"data": first})
+        assert tracemalloc.get_traced_memory()[1] < size / 4
+    finally:
+        tracemalloc.stop()
+
+
+def test_large_arrays_differ_by_their_layout():
+    data = numpy.arange(1 << 16)
+    square = data.reshape(256, 256)
+    arrays = [data, data.view("f8"), square, square.T, data[::2], data[1::2], data.tobytes()]
+    assert len({Keys(nest, None).key((each,), {}) for each in arrays}) == len(arrays)
+
+
+def test_bytes_up_to_64_kib_keep_their_key():
+    data, keys = bytes(64 << 10), Keys(nest, None)
+    assert keys.key((data,), {}).endswith(repr((data,)))
+    assert keys.key((data, 1), {"a": data}).endswith(f"{(data, 1)!r}{[('a', data)]!r}")
