@@ -1414,6 +1414,66 @@ MUTANTS = {
         "State machines",
         ("tests/machines/test_models.py::test_unset_fields_stay_if_a_union_needs_them",),
     ),
+    1400: Mutant(
+        "a loss that is not certain gets no warning",
+        "Python values",
+        ("tests/values/test_losses.py::test_any_other_loss_is_stored_with_one_warning",),
+    ),
+    1401: Mutant(
+        "a record's own `__eq__` hides a loss",
+        "Python values",
+        ("tests/values/test_losses.py::test_a_certain_loss_is_refused",),
+    ),
+    1402: Mutant(
+        "an excluded field is stored with a warning",
+        "Python values",
+        ("tests/values/test_losses.py::test_a_certain_loss_is_refused",),
+    ),
+    1403: Mutant(
+        "a masked secret is taken for a conversion",
+        "Python values",
+        ("tests/values/test_losses.py::test_a_certain_loss_is_refused",),
+    ),
+    1404: Mutant(
+        "bytes may come back as their base64",
+        "Python values",
+        ("tests/values/test_losses.py::test_a_certain_loss_is_refused",),
+    ),
+    1405: Mutant(
+        "a duration may change its unit",
+        "Python values",
+        ("tests/values/test_losses.py::test_a_certain_loss_is_refused",),
+    ),
+    1406: Mutant(
+        "a field that no validator accepts loses in silence",
+        "Python values",
+        ("tests/values/test_losses.py::test_any_other_loss_is_stored_with_one_warning",),
+    ),
+    1407: Mutant(
+        "a memoized result is cached with a loss",
+        "Python values",
+        ("tests/values/test_results.py::test_the_caller_gets_its_own_result_with_one_warning",),
+    ),
+    1408: Mutant(
+        "a memoized result is not converted from its attributes",
+        "Python values",
+        ("tests/values/test_results.py::test_another_class_is_converted_from_its_attributes",),
+    ),
+    1409: Mutant(
+        "a memoized response is converted to the declared model",
+        "Python values",
+        ("tests/values/test_results.py::test_the_caller_gets_its_own_result_with_one_warning",),
+    ),
+    1410: Mutant(
+        "a memoized row loses its related rows",
+        "Python values",
+        ("tests/values/test_rows.py::test_a_memoized_row_never_loses_its_related_rows",),
+    ),
+    1411: Mutant(
+        "an annotation that cannot be used fails a memoized call",
+        "Python values",
+        ("tests/values/test_results.py::test_the_caller_gets_its_own_result_with_one_warning",),
+    ),
     602: Mutant(
         "the connection of an interrupted request returns to the pool",
         "Clients",
