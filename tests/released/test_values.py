@@ -11,6 +11,7 @@ DESTROYED = re.compile(
     r"`(bytes|bytearray)` would be read as `str`|`str` would be read as `bytes`"
     r"|omits or alters the field `\S*_value`"
 )
+TAGGED = "'type': 'Struct'"  # until 0.5, bytes in such an undeclared struct became their base64
 
 
 def run(tree, *arguments):
@@ -27,7 +28,8 @@ def compare(old, before, after):
     assert not [
         (was, now)
         for was, now in changed
-        if old.name != "5ba338b" or not DESTROYED.search(now.get("error", ""))
+        if not (old.name == "5ba338b" or TAGGED in was["read"])
+        or not DESTROYED.search(now.get("error", ""))
     ]
 
 
