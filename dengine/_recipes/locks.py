@@ -15,6 +15,7 @@ import logging
 import os
 import re
 import socket
+import sys
 import threading
 import time
 from abc import ABC, abstractmethod
@@ -562,8 +563,13 @@ def consists_of(error: BaseException, kinds: type[Error] | tuple[type[Error], ..
 
 def call_main(main: Callable[..., T], lock: object) -> T:
     """Call `main`, passing the lock if it has a required parameter or one named lock or lead."""
+    options: dict[str, Any] = {}
+    if sys.version_info >= (3, 14):  # it would evaluate lazy annotations
+        from annotationlib import Format
+
+        options["annotation_format"] = Format.FORWARDREF
     try:
-        parameters = signature(main).parameters.values()
+        parameters = signature(main, **options).parameters.values()
     except (TypeError, ValueError):  # some built-in functions have no signature
         return main()
     positional = Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD
