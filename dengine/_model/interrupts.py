@@ -7,6 +7,7 @@ Ctrl-C and the time limits of task queues raise at any point of a call, and with
 from __future__ import annotations
 
 from contextlib import suppress
+from inspect import CO_VARARGS
 from traceback import walk_tb
 from types import FrameType
 from typing import Any
@@ -52,7 +53,8 @@ class ignoring_watch_timeout(suppress):
 def _is_handler(frame: FrameType) -> bool:
     """Python passes a handler the frame that it has interrupted, which no ordinary call does."""
     code = frame.f_code
-    names = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount + 1]  # with any *args
+    has_varargs = bool(code.co_flags & CO_VARARGS)
+    names = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount + has_varargs]
     return frame.f_back is not None and any(
         each is frame.f_back
         for value in map(frame.f_locals.get, names)

@@ -11,6 +11,7 @@ from itertools import count
 import pytest
 
 import dengine
+from dengine._model.interrupts import ignoring
 from dengine._recipes import locks
 from tests.support.cluster import eventually
 
@@ -95,3 +96,14 @@ def test_a_thread_does_not_wait_behind_an_interrupted_one(store):
         eventually("the thread waits", lambda: len(queue) == 2, 20)
         lease.__exit__(None, None, None)
         waiter.result()
+
+
+def test_function_that_looks_at_its_caller_is_no_signal_handler():
+    """pydantic's TypeAdapter does that."""
+
+    def fail():
+        caller = sys._getframe(1)
+        raise ValueError(caller)
+
+    with ignoring(ValueError):
+        fail()
