@@ -3,9 +3,9 @@
     python -m tests.mutants.plant TREE
 
 The shipped code contains no mutants. They are patches: `patches/PACKAGE/MODULE.diff` for a module
-of the core, and the same for a Python module of `dengine/_PACKAGE`, `dengine/cache`, `dengine/client`
-or `dengine/engine`. Each hunk begins with a line `@@`. Its lines begin with a space, a minus or a
-plus, as in a diff, and there are no line numbers. A hunk must match exactly once; comments are
+of the core, and the same for a Python module of `dengine/_PACKAGE`, `cache`, `client` or `engine`.
+Each hunk begins with a line `@@`. Its lines begin with a space, a minus or a plus, as in a diff,
+and there are no line numbers. A hunk must match exactly once; comments are
 ignored. A mutant is active only where `MUTANT(n)` is true: see mutant.h.
 """
 
