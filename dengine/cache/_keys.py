@@ -140,6 +140,7 @@ def describe_defaults(function: Any, store: object) -> str | None:
     describer.captured(
         [getattr(function, name, None) for name in ("__defaults__", "__kwdefaults__")]
     )
+    describer.stand_in = identity  # a reference cycle would keep the store open
     return None if None in found else "".join(map(str, found))
 
 

@@ -1,12 +1,15 @@
 """The keys and results of memoized functions."""
 
 import asyncio
+import gc
 import os
+import pickle
 import shutil
 import subprocess
 import sys
 import threading
 import tracemalloc
+import weakref
 from collections import OrderedDict, defaultdict, namedtuple
 from concurrent.futures import ThreadPoolExecutor
 from copy import deepcopy
@@ -582,3 +585,20 @@ def test_bytes_up_to_64_kib_keep_their_key():
     data, keys = bytes(64 << 10), Keys(nest, None)
     assert keys.key((data,), {}).endswith(repr((data,)))
     assert keys.key((data, 1), {"a": data}).endswith(f"{(data, 1)!r}{[('a', data)]!r}")
+
+
+def test_a_memoized_function_needs_no_collection_to_release_its_store(tmp_path):
+    """A worker of joblib gets a copy of both with each task, and then idles."""
+    with dengine.connect(tmp_path) as db:
+        copy = pickle.loads(pickle.dumps(db))
+        gc.disable()
+        try:
+            assert dengine.Cache(copy).memoize()(only_for_workers)(3) == 3
+            handle, copy = weakref.ref(copy), None
+            assert handle() is None
+        finally:
+            gc.enable()
+
+
+def only_for_workers(n):
+    return n
