@@ -117,6 +117,9 @@ life: $(BUILT_TESTS) $(INSTALLED) ## test failover, sick nodes and membership ch
 	$(RUN) -m tests.life.once --evidence $(EVIDENCE)/life.json
 	$(RUN) -m tests.life.once --nginx --evidence $(EVIDENCE)/life.json
 	$(RUN) -m tests.shared.campaign --evidence $(EVIDENCE)/life.json
+	$(RUN) -m tests.shared.readers --evidence $(EVIDENCE)/life.json
+	$(RUN) -m tests.shared.readers --cluster --faults 60 --evidence $(EVIDENCE)/life.json
+	$(RUN) -m tests.shared.fuzzer --evidence $(EVIDENCE)/life.json
 	$(RUN) -m tests.life.handover --evidence $(EVIDENCE)/life.json
 	$(RUN) -m tests.life.isolate --evidence $(EVIDENCE)/life.json
 	$(RUN) -m tests.life.members --evidence $(EVIDENCE)/life.json

@@ -266,6 +266,7 @@ REAL_TIME = (
     "torture/",
     "check/history_client",
     "shared/campaign",
+    "shared/readers",
     "released/uses",
 )
 MAY_SLEEP = {
@@ -278,7 +279,7 @@ MAY_SLEEP = {
     "test_stream_outlives_all_proxy_timeouts": "a slow server",
     "test_slow_reader_gets_the_whole_response": "a slow client",
     "test_write_queued_behind_slowly_read_responses_is_stale": "a slow client",
-    "test_key_is_cached_no_longer_than_its_ttl": "outlasts a TTL",
+    "test_overdue_key_is_not_read": "outlasts a TTL",
     "test_deadlines_hold_across_a_restart": "outlasts a TTL",
     "test_lease_that_is_granted_too_late_is_lost": "outlasts a TTL",
     "test_short_ttl_survives_downtime_that_is_not_counted": "outlasts a TTL",

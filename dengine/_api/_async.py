@@ -332,7 +332,11 @@ class AsyncDatabase(Backend):
             outcome = await self.txn(compare, then, fence=fence, timeout=each)
             return outcome.succeeded
 
-        return await run_async(function, lambda: self._reader(each), commit, Retries(self, timeout))
+        def begin() -> Any:
+            return self._reader(each) if retries.conflicts else self._first_reader(each)
+
+        retries = Retries(self, timeout)
+        return await run_async(function, begin, commit, retries)
 
     # ------------------------------------------------------------------------------------ watches
     def watch(

@@ -325,7 +325,11 @@ class Database(Backend):
             outcome = self.txn(compare, then, fence=fence, timeout=each)
             return outcome.succeeded
 
-        return run(function, lambda: self._reader(each), commit, Retries(self, timeout))
+        def begin() -> Any:
+            return self._reader(each) if retries.conflicts else self._first_reader(each)
+
+        retries = Retries(self, timeout)
+        return run(function, begin, commit, retries)
 
     # ------------------------------------------------------------------------------------ watches
     def watch(

@@ -70,6 +70,10 @@ class Backend(ABC):
     def _reader(self, timeout: float | None) -> Any:
         """Return a reader for `transact`, and whether it reads from a single revision."""
 
+    def _first_reader(self, timeout: float | None) -> Any:
+        """The same for the first attempt, whose reader may give up with RevisionGoneError."""
+        return self._reader(timeout)
+
     # ------------------------------------------------------------------------------------ watches
     @abstractmethod
     def _watch(

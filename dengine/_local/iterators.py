@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Iterable
 from typing import TYPE_CHECKING, TypeVar
 
 from dengine._model.types import PAGE_BYTES, PAGE_ITEMS
@@ -22,11 +22,13 @@ T = TypeVar("T")
 class EngineRangeIterator(AsyncRangeIterator[T]):
     """Iterates over a pinned revision. Copies a page at a time and yields to the loop between."""
 
-    def __init__(self, of: Range, part: int, pinned: Awaitable[Pin]) -> None:
-        self._pinned: Awaitable[Pin] | None = pinned  # None once it has been awaited
+    def __init__(
+        self, of: Range, part: int, pinned: Awaitable[Pin] | None, rows: Iterable[T] = ()
+    ) -> None:
+        self._pinned = pinned  # None once it has been awaited, or if `rows` is the whole range
         self._range, self._part = of, part
         self._scan: Scan[T] | None = None
-        self._buffer: deque[T] = deque()  # not returned yet
+        self._buffer: deque[T] = deque(rows)  # not returned yet
         self._lock = asyncio.Lock()
 
     async def __anext__(self) -> T:
@@ -60,7 +62,7 @@ class EngineRangeIterator(AsyncRangeIterator[T]):
         elif self._scan is not None and not self._scan.ended:
             await asyncio.sleep(0)
         async with self._lock:  # the pages of a shared Engine must be requested one by one
-            if self._scan is None:  # closed
+            if self._scan is None:  # closed, or it needed none
                 return False
             page = await resolve(self._scan.take(PAGE_ITEMS, PAGE_BYTES))
         self._buffer.extend(page)

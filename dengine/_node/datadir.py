@@ -553,6 +553,11 @@ class SnapshotRequest:
         return False
 
 
+def all_closed() -> bool:
+    """Return whether this process has closed every directory that it opened."""
+    return all(directory._closing for directory in _instances)
+
+
 def _after_fork() -> None:
     for directory in list(_instances):
         directory.forked()

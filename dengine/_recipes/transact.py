@@ -14,7 +14,7 @@ import weakref
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import AsyncExitStack, ExitStack
 from contextvars import ContextVar
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, NoReturn, Protocol, TypeVar
 
 from dengine._model.arguments import Duration, LeaseOrId, as_bytes, check_range, is_empty_range
 from dengine._model.interrupts import pass_interrupt
@@ -33,7 +33,7 @@ Read = tuple[bytes, bytes, int]  # the fields of a KeyValue, which takes longer 
 
 
 class RevisionGoneError(UnavailableError):
-    """A restarted node no longer has the revision that a reader was using."""
+    """The node no longer has the revision that a reader was using."""
 
 
 class KeyValue(NamedTuple):
@@ -70,6 +70,7 @@ class Record:
         self.is_closed = False  # the function has returned
         self.result: Any = None  # this or its exception counts only if the reads are still valid
         self.error: Exception | None = None
+        self.is_outdated = False  # a read lost its revision, even if the function caught the error
 
     def to_read(self, limit: int | None) -> int | None:
         """Return the limit of a read that leaves `limit` keys despite the transaction's deletes."""
@@ -145,6 +146,13 @@ class Record:
             return self.compare(), []
         return None
 
+    def fail_read(self, error: RevisionGoneError) -> NoReturn:
+        self.is_outdated = True
+        raise error
+
+    def must_repeat(self) -> bool:
+        return self.is_outdated or isinstance(self.error, RevisionGoneError)
+
     def finish(self) -> Any:
         if self.error is not None:
             raise self.error
@@ -196,7 +204,10 @@ class Transaction(BaseTransaction):
         """Return the key's value as bytes, or `default` if the key does not exist."""
         name = as_bytes(key)
         if not self._record.has_key(name):
-            self._record.reads.setdefault(name, self._reader.entry(name))
+            try:
+                self._record.reads.setdefault(name, self._reader.entry(name))
+            except RevisionGoneError as error:
+                self._record.fail_read(error)
         return self._record.value(name, default)
 
     def __getitem__(self, key: Bytes) -> bytes:
@@ -223,7 +234,11 @@ class Transaction(BaseTransaction):
         bounds = check_range(prefix, start, end or b"", limit, False)[:3]
         if self._record.needs_range(bounds, limit):
             count = self._record.to_read(limit)
-            bounds = self._record.add_range(bounds, self._reader.range(bounds, count), count)
+            try:
+                found = self._reader.range(bounds, count)
+                bounds = self._record.add_range(bounds, found, count)
+            except RevisionGoneError as error:
+                self._record.fail_read(error)
         return iter(self._record.items(bounds, limit))
 
 
@@ -241,7 +256,10 @@ class AsyncTransaction(BaseTransaction):
         """Return the key's value as bytes, or `default` if the key does not exist."""
         name = as_bytes(key)
         if not self._record.has_key(name):
-            self._record.reads.setdefault(name, await self._reader.entry(name))
+            try:
+                self._record.reads.setdefault(name, await self._reader.entry(name))
+            except RevisionGoneError as error:
+                self._record.fail_read(error)
         return self._record.value(name, default)
 
     async def items(
@@ -259,7 +277,11 @@ class AsyncTransaction(BaseTransaction):
         bounds = check_range(prefix, start, end or b"", limit, False)[:3]
         if self._record.needs_range(bounds, limit):
             count = self._record.to_read(limit)
-            bounds = self._record.add_range(bounds, await self._reader.range(bounds, count), count)
+            try:
+                found = await self._reader.range(bounds, count)
+                bounds = self._record.add_range(bounds, found, count)
+            except RevisionGoneError as error:
+                self._record.fail_read(error)
         return self._record.items(bounds, limit)
 
 
@@ -338,15 +360,15 @@ def run(
 
     `begin` returns a reader and whether it reads from a single revision. `commit` returns whether
     the comparisons held. Only a conflict causes a retry. Other errors propagate, because
-    retrying after an unknown outcome could apply the writes twice. A restart of the node during a
-    read counts as a conflict.
+    retrying after an unknown outcome could apply the writes twice. A read whose revision is gone
+    counts as a conflict.
     """
     held = None
     try:
         while True:
             retries.ran_at, record = monotonic(), Record()
             one_revision = _attempt(function, begin, record)
-            if not isinstance(record.error, RevisionGoneError) and (
+            if not record.must_repeat() and (
                 (txn := record.txn(one_revision)) is None or commit(*txn)
             ):
                 result: T = record.finish()
@@ -381,7 +403,7 @@ async def run_async(
                 record.error = error
             record.is_closed = True
             del reader  # see `_attempt`
-            if not isinstance(record.error, RevisionGoneError) and (
+            if not record.must_repeat() and (
                 (txn := record.txn(one_revision)) is None or await commit(*txn)
             ):
                 result: T = record.finish()

@@ -37,6 +37,7 @@ from dengine._node.join import cluster_to_join
 from dengine._node.node import Node
 from dengine._server.application import application_server, create_admission
 from dengine._server.shared import SharedServer
+from dengine._server.shared_memory import free_memory, share_memory
 from dengine._shared.launch import PID, REPORT, helper_user, is_reserved
 from dengine._shared.options import Options
 from dengine._system import logs
@@ -113,6 +114,7 @@ class Helper:
             raise ClosedError("the process that opened the store has stopped waiting") from None
         finally:
             self.loop.remove_reader(self.starter)
+        share_memory()
         self.node = Node(
             self.config,
             self.loop,
@@ -330,6 +332,7 @@ def main(directory: str) -> Any:
     status = uvloop.run(serve(files, options, starter))
     with suppress(OSError):
         sys.stdout.flush()
+    free_memory()
     os._exit(status)  # freeing a large store would keep the last user waiting
 
 

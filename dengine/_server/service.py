@@ -31,6 +31,7 @@ from dengine._server.health_port import BACKLOG, HealthPort, create_engine
 from dengine._server.http.idempotency import HANDSHAKES
 from dengine._server.response_memory import response_memory
 from dengine._server.shared import SharedServer
+from dengine._server.shared_memory import free_memory, share_memory
 from dengine._shared.launch import reserve
 from dengine._shared.options import options_of
 from dengine._system import logs
@@ -66,12 +67,14 @@ def run(config: Config, log_level: str) -> int:
     raise_file_limit()
     gc.freeze()  # exclude imported modules from collection
     gc.set_threshold(GC_THRESHOLD, 10, 10)
-    return uvloop.run(serve(config))
+    status = uvloop.run(serve(config, share_memory))
+    free_memory()
+    return status
 
 
-async def serve(config: Config) -> int:
+async def serve(config: Config, before_open: Callable[[], object] = lambda: None) -> int:
     try:
-        await Service(config).run()
+        await Service(config, before_open).run()
     except RemovedError as error:
         logger.warning("%s", error)  # intentional, so exit 0 to avoid a restart
     except (Error, OSError) as error:
@@ -101,8 +104,8 @@ class Service:
     runner: "AsyncRunner | None" = None  # runs the state machines, if any
     spans: "Spans | None" = None  # set if tracing is enabled
 
-    def __init__(self, config: Config) -> None:
-        self.config = config
+    def __init__(self, config: Config, before_open: Callable[[], object]) -> None:
+        self.config, self.before_open = config, before_open
         self.loop = asyncio.get_running_loop()
         self.loop.set_exception_handler(logs.log_loop_error)
         self.systemd = Systemd(os.environ, self.loop)
@@ -187,6 +190,7 @@ class Service:
             ]
         to_join = await cluster_to_join(self.config)
         stack.enter_context(reserve(directory))  # it may have been shared meanwhile
+        self.before_open()
         self.node = await self.when_unlocked(
             lambda: Node(
                 self.config,

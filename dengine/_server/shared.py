@@ -1,6 +1,6 @@
 """Serves a node's socket, DIR/socket, to attached processes and to HTTP clients.
 
-Any user who may write to the directory can connect, and an attached process has all permissions.
+The owner of the directory and root can connect, and an attached process has all permissions.
 HTTP requests are subject to access control, as on the client port. For the protocol, see
 dengine/_shared/handshake.py and _core/shared/wire.pxd.
 """
@@ -14,6 +14,7 @@ import os
 import resource
 import socket
 from collections.abc import Callable
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls.engine import EngineBase
@@ -21,7 +22,9 @@ from dengine._core.shared.server import Connection
 from dengine._core.shared.table import NodeTable
 from dengine._node.datadir import SOCKET_BACKLOG
 from dengine._server.shared_calls import Calls, Handle, ServerState
-from dengine._shared.handshake import GREETING, MAGIC, PROTOCOL, WELCOME
+from dengine._server.shared_memory import read_only_copy
+from dengine._shared.handshake import GREETING, MAGIC, PROTOCOL, WELCOME, layout
+from dengine._system.backend import peer_user
 from dengine.version import VERSION
 
 if TYPE_CHECKING:
@@ -66,6 +69,7 @@ class SharedServer(ServerState):
                 "options": options,
                 "served": on_last_close is None,
                 "pins_with_reads": True,
+                "layout": layout(),
             }
         ).encode()
         self._welcome = WELCOME.pack(MAGIC, PROTOCOL, os.urandom(16), len(description))
@@ -88,8 +92,8 @@ class SharedServer(ServerState):
             transport.abort()
             return
         try:
-            with socket.socket(fileno=os.dup(fd)) as own:
-                sent = socket.send_fds(own, [self._welcome], [self._table.fd])
+            with socket.socket(fileno=os.dup(fd)) as own, ExitStack() as stack:
+                sent = socket.send_fds(own, [self._welcome], self._files_for(own, stack))
         except OSError:  # the process has gone, or descriptors have run out; it will retry
             transport.abort()
             return
@@ -98,6 +102,17 @@ class SharedServer(ServerState):
         connection.calls = Calls(self, connection, handle)
         transport.set_protocol(connection)  # type: ignore[arg-type]
         transport.write(self._welcome[sent:])
+
+    def _files_for(self, peer: socket.socket, stack: ExitStack) -> list[int]:
+        """Another user gets the store read-only, as its pointers would control this process."""
+        table, *store = self._table.fds
+        if store and peer_user(peer)[0] not in (0, os.geteuid()):
+            try:
+                store = [read_only_copy(*store)]
+            except OSError:
+                return [table]
+            stack.callback(os.close, *store)
+        return [table, *store]
 
     def _has_room(self, fd: int) -> bool:
         """Return whether a connection may keep `fd`, the lowest descriptor that was free."""

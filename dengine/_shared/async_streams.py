@@ -54,7 +54,7 @@ class AsyncSharedWatch(BaseWatch, AsyncWatch):
         attachment.check()
         self._fresh: list[bool] = []
         if since is None:
-            since = attachment.cache.revision
+            since = attachment.node.revision
             since = calls._call("state", blocking=True)[0] if since is None else since
             if (loop := asyncio._get_running_loop()) is not None:
                 self._fresh.append(True)

@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec import msgpack
 
-from dengine._core.shared.cache import ReadCache
 from dengine._core.shared.channel import Channel
+from dengine._core.shared.direct import NodeMemory
 from dengine._core.shared.link import Disconnected, Link
 from dengine._core.shared.pool import Pool, start_stream
 from dengine._model.interrupts import ignoring, pass_time_limit
 from dengine._model.remote_errors import unpack_error
 from dengine._node.datadir import has_node, read_meta
-from dengine._shared.handshake import PROTOCOL, NotListening, Welcome, greet, may_be_busy
+from dengine._shared.handshake import PROTOCOL, NotListening, Welcome, greet, layout, may_be_busy
 from dengine._shared.launch import REPORT, launch
 from dengine._shared.options import Options, check_agreement
 from dengine._system.clock import monotonic
@@ -49,7 +49,6 @@ from dengine.version import VERSION
 if TYPE_CHECKING:
     import asyncio
 
-CACHE_BYTES = 32 << 20
 CONNECT_S = 60.0  # for a node that another process is starting, or that is paused
 LEAVE_S = 5.0  # for the node to confirm that a handle has closed
 EXIT_S = 60.0  # for a helper to sync its log and exit
@@ -87,7 +86,6 @@ class Attachment(Pool):
             raise ArgumentError(f"cache_bytes must be a number of bytes, not {cache_bytes!r}")
         self.directory = os.path.abspath(directory)
         self.options, self.wanted, self.lock_timeout = options, wanted, lock_timeout
-        self.cache_bytes = CACHE_BYTES if cache_bytes is None else min(cache_bytes, 1 << 62)
         self.closed = closed  # the message of ClosedError
         self.cluster = ""  # the ID of the store, once attached
         self.is_served = False  # it first attached to `dengine serve`, which others restart
@@ -98,28 +96,31 @@ class Attachment(Pool):
 
     def _begin(self) -> None:
         self.handle = os.urandom(16)
-        self.process = b""  # the node's process that `cache` belongs to
+        self.process = b""  # the node's process that `node` belongs to
         self.has_connected = False
-        self.links: weakref.WeakSet[Link] = weakref.WeakSet()
+        # Not a WeakSet, whose callback is Python code and would swallow Ctrl-C.
+        self._links: set[weakref.ref[Link]] = set()
         self.channels = {}
         _attachments.add(self)
 
     def __reduce__(self) -> tuple[Any, ...]:
         return (
             Attachment,
-            (
-                self.directory,
-                self.options,
-                self.wanted,
-                self.lock_timeout,
-                self.cache_bytes,
-                self.closed,
-            ),
+            (self.directory, self.options, self.wanted, self.lock_timeout, None, self.closed),
             (self.usable, self.cluster, self.is_served),
         )
 
     def __setstate__(self, state: tuple[bool, str, bool]) -> None:
         self.usable, self.cluster, self.is_served = state
+
+    @property
+    def links(self) -> list[Link]:
+        return [link for each in self._links.copy() if (link := each()) is not None]
+
+    @property
+    def has_history(self) -> bool:
+        """Whether the node can rebuild a pin of a recent revision."""
+        return bool(self.options.settings["watch"]["history_bytes"] >= 1 << 20)
 
     def closed_error(self) -> ClosedError:
         return ClosedError(self.closed)
@@ -151,6 +152,7 @@ class Attachment(Pool):
 
         hold()
         while True:
+            self.node.unmap_if_dead()  # before its successor loads the data again
             try:
                 self.check_directory()
                 if welcome := greet(self.directory, self.handle, check):
@@ -232,17 +234,17 @@ class Attachment(Pool):
             os.close(welcome.fd)
             raise
         finally:
-            os.close(welcome.table)
-        link = Link(welcome.fd, self.cache)  # owns the descriptor, even if Ctrl-C discards it
-        self.links.add(link)
+            welcome.close_files()
+        link = Link(welcome.fd, self.node)  # owns the descriptor, even if Ctrl-C discards it
+        self._links.add(weakref.ref(link, self._links.discard))
         self.has_connected = True
         if not self.usable:  # closed meanwhile
-            self.cache = ReadCache()
+            self._replace_node(NodeMemory())
             raise self.closed_error()
         return link
 
     def _adopt(self, welcome: Welcome) -> None:
-        """Check a node's process that this handle has not met, and start a cache for it."""
+        """Check a node's process that this handle has not met, and map its memory."""
         node = json.loads(welcome.description)
         if welcome.protocol != PROTOCOL:
             raise ConfigError(
@@ -254,13 +256,20 @@ class Attachment(Pool):
             raise self._replaced_error()
         options = Options(*node["options"])._replace(user=welcome.user)
         check_agreement(self.directory, self.wanted, options)
-        cache = ReadCache(welcome.table, self.cache_bytes, "pins_with_reads" in node)
+        table, *store = welcome.files
+        memory = NodeMemory(table, node.get("layout") == layout(), "pins_with_reads" in node)
+        if store:
+            memory.map(*store)
         if not self.cluster:
             self.cluster, self.is_served = node["cluster"], node["served"]
         if self.is_served == node["served"]:
             self.options = options
         if welcome.process != self.process:  # another thread may have been faster
-            self.cache, self.process = cache, welcome.process
+            self._replace_node(memory, welcome.process)
+
+    def _replace_node(self, memory: NodeMemory, process: bytes = b"") -> None:
+        old, self.node, self.process = self.node, memory, process
+        old.unmap()  # its connections may live on
 
     def _replaced_error(self) -> StorageError:
         return StorageError(
@@ -314,39 +323,43 @@ class Attachment(Pool):
 
     # ------------------------------------------------------------------------------ fork and close
     def after_fork(self) -> None:
-        """Drop the parent's connections and sessions. Its cache stays valid."""
-        for link in list(self.links):
+        """Drop the parent's connections, sessions and mapping."""
+        for link in self.links:
             link.close()
-        process, self.pid = self.process, os.getpid()
+        self.pid = os.getpid()
         self.idle, self.sessions, self.notices = [], [], []
         self._begin()
-        self.process = process
+        self._replace_node(NodeMemory())
 
     def close(self, wait: bool = True) -> None:
         """Close the handle. With `wait`, stop a helper that has no other, and wait for its exit."""
         if self.pid != os.getpid():
             self.after_fork()
-        was_open, self.usable, self.cache = self.usable, False, ReadCache()
-        for link in list(self.links):
+        was_open, self.usable = self.usable, False
+        self._replace_node(NodeMemory())
+        for link in self.links:
             link.shutdown()
         self.idle.clear()
         self._in_loops(Channel.close)
         self.channels.clear()
         if was_open and wait and self.has_connected:
-            with ignoring(NotListening, OSError, Disconnected, Error):
-                self._leave()
+            with ignoring(OSError, Error):
+                self.check_directory()
+                leave(self.directory, self.handle)
 
-    def _leave(self) -> None:
-        end = monotonic() + LEAVE_S
 
-        def check() -> None:
-            if monotonic() > end:
-                raise self._timeout_error(LEAVE_S)
+def leave(directory: str, handle: bytes) -> None:
+    """Tell the node that a handle is closed. Wait for a helper to exit if it has no other."""
+    end = monotonic() + LEAVE_S
 
-        self.check_directory()
-        if welcome := greet(self.directory, self.handle, check):
-            os.close(welcome.table)
-            link = Link(welcome.fd, self.cache)
+    def check() -> None:
+        if monotonic() > end:
+            raise UnavailableError("the node did not respond")
+
+    with ignoring(NotListening, OSError, Disconnected, Error):
+        if welcome := greet(directory, handle, check):
+            welcome.close_files()
+            link = Link(welcome.fd, NodeMemory())
             start_stream(link, msgpack.encode(("leave", ())), LEAVE_S)
             if link.receive(LEAVE_S):
                 link.receive(EXIT_S)  # raises Disconnected when the process has exited

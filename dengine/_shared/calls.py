@@ -6,13 +6,14 @@ Each returns its result or, for an Engine, an awaitable of it.
 from __future__ import annotations
 
 import importlib
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls.store import as_bytes
-from dengine._model.arguments import RangeArguments, check_keys
-from dengine._model.types import Page, item_of
+from dengine._core.store.scan import Part
+from dengine._model.arguments import RangeArguments
+from dengine._model.types import PAGE_ITEMS, Page, item_of
 from dengine._recipes.interfaces import MachineProxy
 from dengine._recipes.locks import QueuePosition
 from dengine._shared.attachment import Attachment
@@ -55,10 +56,13 @@ class NodeCalls(SharedCalls):
             "item", as_bytes(key), convert=item_of, consistency=consistency, timeout=timeout
         )
 
-    def _get_many(self, keys: Iterable[Any], timeout: float | None) -> Any:
-        return self._call("get_many", check_keys(keys), consistency="linearizable", timeout=timeout)
-
     def _scan(self, of: RangeArguments, consistency: str | None, timeout: float | None) -> Any:
+        limit, reverse = PAGE_ITEMS if of[3] is None else of[3], of[4]
+        more = (*of[:3], limit + 1, reverse)  # the key after a page is where the next one begins
+        if limit and (found := self._direct_range(more, Part.PAIRS, consistency, timeout)):
+            rows, revision = found
+            bound = rows[limit - reverse][0] if len(rows) > limit else None
+            return self._finished(Page(rows[:limit], revision, bound))
         return self._call(
             "scan",
             of,

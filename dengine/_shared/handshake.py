@@ -3,8 +3,9 @@
 The attached process sends GREETING: MAGIC, its protocol version and the ID of its handle. No HTTP
 request begins like that, so the socket serves both. The node responds with WELCOME: MAGIC, its own
 protocol version, an ID of its process and the size of a description in JSON, which follows. The
-descriptor of its change counters comes with the first byte. These layouts never change, so that any
-two versions can tell that they differ. For the frames that follow, see _core/shared/wire.pxd.
+descriptors of its table and perhaps its store come with the first byte (_core/store/published.pxd).
+These layouts never change, so that any two versions can tell that they differ. For the frames that
+follow, see _core/shared/wire.pxd.
 """
 
 from __future__ import annotations
@@ -17,14 +18,16 @@ import struct
 from collections.abc import Callable
 from typing import NamedTuple
 
-from dengine._model.interrupts import pass_time_limit
+from dengine._model.interrupts import ignoring, pass_time_limit
 from dengine._model.names import SOCKET_FILE
 from dengine._system.backend import NO_SIGNAL, PORTABLE, peer_user
 from dengine._system.readiness import is_readable
 from dengine._system.unix import address_of
+from dengine.version import VERSION
 
 MAGIC = b"\0dengine"
 PROTOCOL = 1
+LAYOUT = 1  # of the shared memory
 GREETING = struct.Struct("<8sI16s")
 WELCOME = struct.Struct("<8sI16sI")
 MAX_DESCRIPTION = 1 << 20
@@ -33,18 +36,30 @@ NO_LISTENER = errno.ENOENT, errno.ECONNREFUSED, errno.ENOTDIR, errno.ENOTSOCK
 
 
 class Welcome(NamedTuple):
-    """An established connection. The receiver must close both descriptors."""
+    """An established connection. The receiver must close all descriptors."""
 
     fd: int
-    table: int  # descriptor of the change counters
+    files: list[int]  # descriptors of the node's table and, if it shares that, of its store
     protocol: int
     process: bytes
     description: bytes
     user: list[int]  # the uid and gid of the node's process, according to the kernel
 
+    def close_files(self) -> None:
+        while self.files:
+            os.close(self.files.pop())
+
 
 class NotListening(Exception):
     """No process has the directory's socket open; but see `may_be_busy`."""
+
+
+def layout() -> str:
+    """Return what two processes must have in common for one to read the other's memory."""
+    clocks = b""  # a time namespace shifts the clock by which leases are checked
+    with ignoring(OSError), open("/proc/self/timens_offsets", "rb") as file:
+        clocks = b" ".join(word for word in file.read().split() if word.strip(b"-0").isdigit())
+    return f"{VERSION} {LAYOUT} {os.uname().machine} {struct.calcsize('P')} {clocks.decode()}"
 
 
 def greet(directory: str, handle: bytes, check: Callable[[], object]) -> Welcome | None:
@@ -68,7 +83,8 @@ def greet(directory: str, handle: bytes, check: Callable[[], object]) -> Welcome
                 raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
             description = receive(connection, size, fds, check)
             user = peer_user(connection)
-            return Welcome(connection.detach(), fds.pop(), protocol, process, description, user)
+            files, fds = fds, []
+            return Welcome(connection.detach(), files, protocol, process, description, user)
         except OSError as error:
             pass_time_limit(error)
             if error.errno in NO_LISTENER:
@@ -97,12 +113,12 @@ def may_be_busy(directory: str) -> bool:
 def receive(
     connection: socket.socket, size: int, fds: list[int], check: Callable[[], object]
 ) -> bytes:
-    """Return `size` bytes, and append any descriptor that came with them to `fds`."""
+    """Return `size` bytes, and append any descriptors that came with them to `fds`."""
     data = b""
     while len(data) < size:
         while not is_readable(connection.fileno(), WAIT_S):
             check()
-        piece, found, _, _ = socket.recv_fds(connection, size - len(data), 1)
+        piece, found, _, _ = socket.recv_fds(connection, size - len(data), 2)
         fds += found
         if not piece:
             raise ConnectionResetError

@@ -47,7 +47,7 @@ class Connection:
         self._check_at = monotonic() + CHECK_S
         if self._directory is not None and (store := self.current) is not None:
             try:
-                store.get(b"\0")  # usually from this process's read cache
+                store.get(b"\0")  # usually from the node's memory
             except (StorageError, ClosedError) as error:
                 log.warning("opening the store again: %s", error)
                 self._open(store)

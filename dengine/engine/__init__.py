@@ -179,8 +179,8 @@ class Engine(EngineBase, BaseEngine):
         `health_host` with care.
 
         With `shared=True`, any number of processes on this machine share one node, as described for
-        `dengine.open`, and `loop` has no effect. The properties, `status` and a `get_eventual` that
-        misses the cache then block for a round trip to the node's process.
+        `dengine.open`, and `loop` has no effect. The properties and `status` then block for a round
+        trip to the node's process, as does a `get_eventual` that cannot read its memory.
 
         Raises ConfigError. Starting the engine may raise LockedError, FormatError or StorageError.
         """

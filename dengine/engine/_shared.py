@@ -94,13 +94,20 @@ class SharedEngine(NodeCalls, calls.EngineCalls, BaseEngine):
         consistency: Consistency | None,
         timeout: float | None,
     ) -> AsyncRangeIterator[Any]:
+        if found := self._direct_range(of, PARTS[part], consistency, timeout):
+            return EngineRangeIterator(Range(*of), PARTS[part], None, found[0])
         pinned = RemotePin(self, timeout).take_with_page(of, PARTS[part], consistency)
         return EngineRangeIterator(Range(*of), PARTS[part], pinned)
 
     async def _reader(self, timeout: float | None) -> tuple[Any, bool]:  # noqa: ASYNC109
-        if self._attachment.cache.pins_with_reads:
-            return AsyncSharedReader(self, timeout), True
+        if self._attachment.node.pins_with_reads:
+            return AsyncSharedReader(self, timeout, False), True
         return await super()._reader(timeout)
+
+    async def _first_reader(self, timeout: float | None) -> tuple[Any, bool]:  # noqa: ASYNC109
+        if self._attachment.node.is_mapped:
+            return AsyncSharedReader(self, timeout, self._attachment.has_history), True
+        return await self._reader(timeout)
 
     def _watch(
         self, keys: WatchedKeys, since: int | None, previous: bool, timeout: float | None

@@ -59,8 +59,8 @@ def open_store(
 
     With `shared=True`, any number of processes can have the store open. It survives `fork` and can
     be pickled. The first of them starts a helper process that runs the store, and the options that
-    later ones omit are those of the first. Each caches up to `cache_bytes` of values (32 MiB by
-    default). `machines` then names classes or their import paths, such as "shop.ledger:Ledger".
+    later ones omit are those of the first. They read the helper's memory, so `cache_bytes` has no
+    effect. `machines` then names classes or their import paths, such as "shop.ledger:Ledger".
     Instead of a directory, a shared store also accepts the .toml file of a cluster member. Its
     helper can serve `health_port`, as described for `Engine.open`.
 

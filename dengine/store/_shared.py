@@ -69,14 +69,21 @@ class SharedStore(NodeCalls, calls.StoreCalls, BaseStore):
         timeout: float | None,
     ) -> Any:
         view = VIEWS[part]
+        if found := self._direct_range(of, view._part, consistency, timeout):
+            return view(WholeRange(found[0]))
         pin = RemotePin(self, timeout).take_with_page(of, view._part, consistency)
         is_whole = pin.page is not None and pin.page[2]
         return view(WholeRange(pin.page[0]) if is_whole else PinnedRange(pin, Range(*of)))
 
     def _reader(self, timeout: float | None) -> tuple[Any, bool]:
-        if self._attachment.cache.pins_with_reads:
-            return SharedReader(self, timeout), True
+        if self._attachment.node.pins_with_reads:
+            return SharedReader(self, timeout, False), True
         return super()._reader(timeout)
+
+    def _first_reader(self, timeout: float | None) -> tuple[Any, bool]:
+        if self._attachment.node.is_mapped:
+            return SharedReader(self, timeout, self._attachment.has_history), True
+        return self._reader(timeout)
 
     def _watch(
         self, keys: WatchedKeys, since: int | None, previous: bool, timeout: float | None

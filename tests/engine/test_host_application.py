@@ -157,11 +157,11 @@ def test_python_without_memfd_create(tmp_path: Path, monkeypatch: pytest.MonkeyP
     monkeypatch.delattr(os, "memfd_create", raising=False)
     with dengine.open(tmp_path) as store:
         table = NodeTable(store._driver)
-        before = os.pread(table.fd, 1 << 24, 0)
+        before = os.pread(table.fds[0], 1 << 24, 0)
         store["k"] = "v"
-        assert os.pread(table.fd, 1 << 24, 0) != before
+        assert os.pread(table.fds[0], 1 << 24, 0) != before
         with pytest.raises(PermissionError):  # it is sealed
-            os.ftruncate(table.fd, 0)
+            os.ftruncate(table.fds[0], 0)
         table.close()
 
 

@@ -4,7 +4,7 @@
 
 Eight processes, half of them with an Engine and several tasks, put, compare-and-swap, add and read
 a few keys. No call may fail, so only a killed process leaves an operation with an unknown outcome.
-The history must be linearizable, cached reads included, and the counters exact. A ninth process,
+The history must be linearizable, direct reads included, and the counters exact. A ninth process,
 which is only paused, must see every revision once in its watch, and the reopened store must hold
 what that watch reported. The exit status is 1 on any violation.
 """

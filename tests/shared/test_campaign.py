@@ -1,4 +1,4 @@
-"""The short form of campaign.py, and that its checks detect what they should."""
+"""The short forms of campaign.py, readers.py and fuzzer.py."""
 
 import re
 
@@ -12,16 +12,26 @@ pytestmark = pytest.mark.long
 
 
 def test_short_campaign(strategy):
-    process = child(
-        "import sys; from tests.shared.campaign import main; sys.exit(main())",
-        "--faults",
-        8,
-        "--strategy",
-        strategy,
-    )
+    output = succeeds("campaign", "--faults", 8, "--strategy", strategy)
+    assert re.search(rb"^snapshots +[1-9]", output, re.MULTILINE)
+
+
+@pytest.mark.parametrize(
+    "arguments", [("readers", "--faults", 12), ("readers", "--faults", 6, "--cluster")], ids=len
+)
+def test_readers_see_whole_batches(arguments):
+    succeeds(*arguments)
+
+
+def test_reader_survives_any_memory():
+    succeeds("fuzzer", "--rounds", 300)
+
+
+def succeeds(name, *arguments):
+    process = child(f"import sys, tests.shared.{name} as it; sys.exit(it.main())", *arguments)
     output, errors = process.communicate()  # all of its waits are limited
     assert process.returncode == 0, (output, errors.decode())
-    assert re.search(rb"^snapshots +[1-9]", output, re.MULTILINE)
+    return output
 
 
 def check(read="b", total=1, lost=False):

@@ -169,7 +169,7 @@ def test_cluster_of_shared_engines(tmp_path):
     asyncio.run(main())
 
 
-def test_only_eventual_reads_hit_in_a_cluster(tmp_path):
+def test_only_eventual_reads_are_direct_in_a_cluster(tmp_path):
     async def main():
         async with three(cluster) as engines:
             await engines[0].put("k", "v")
@@ -192,7 +192,7 @@ def test_only_eventual_reads_hit_in_a_cluster(tmp_path):
     asyncio.run(main())
 
 
-def test_installed_snapshot_invalidates_the_cache(tmp_path):
+def test_installed_snapshot_is_seen(tmp_path):
     async def fill(engine, count):
         for _ in range(count):
             await engine.put("filler", os.urandom(500_000))
@@ -210,7 +210,8 @@ def test_installed_snapshot_invalidates_the_cache(tmp_path):
                         await each._call("snapshot")
             await follower.get("other", consistency="linearizable")
             assert follower.status()["counters"]["snapshots_installed"] > 0
-            assert follower.get_eventual("k") == b"new"
+            with paused(node_pid(node_of(follower, cluster).data)):
+                assert follower.get_eventual("k") == b"new"
 
     cluster = Cluster(
         tmp_path, settings={"raft.snapshot.keep_bytes": 0, "log.segment_bytes": 1 << 20}

@@ -178,7 +178,7 @@ def test_connections_leave_descriptors_for_the_log_and_snapshots(path):
     with dengine.open(path, shared=True, strategy="MemFirst") as store, ExitStack() as stack:
         resource.prlimit(node_pid(path), resource.RLIMIT_NOFILE, (64, 64))
         while welcome := greet(str(path), bytes(16), lambda: None):
-            os.close(welcome.table)
+            welcome.close_files()
             stack.callback(os.close, welcome.fd)
         for _ in range(6):  # needs new log segments
             store["k"] = bytes(8 * MIB)

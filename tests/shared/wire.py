@@ -57,7 +57,7 @@ def read_in_txn(key, *session):
 class Wire:
     def __init__(self, path):
         welcome = greet(str(path), os.urandom(16), lambda: None)
-        os.close(welcome.table)
+        welcome.close_files()
         self.socket = socket.socket(fileno=welcome.fd)
         self.socket.settimeout(WAIT_S)
         self.file = self.socket.makefile("rb")

@@ -8,9 +8,11 @@
 #include <fcntl.h>
 #include <pthread.h>
 #include <semaphore.h>
+#include <stdint.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
+#include <sys/mman.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -32,6 +34,10 @@
 #define is_portable() 1
 #define MADV_HUGEPAGE MADV_NORMAL
 #define MADV_NOHUGEPAGE MADV_NORMAL
+#define MADV_COLLAPSE MADV_NORMAL
+#define MADV_DONTDUMP MADV_NORMAL
+#define MADV_REMOVE MADV_NORMAL
+#define move_mapping(at, size, new_size, to) MAP_FAILED
 #define SIOCOUTQ 0
 #define pthread_mutexattr_setrobust(attributes, robust) ENOTSUP
 #define sem_init(semaphore, shared, value) ((void)0)
@@ -47,6 +53,11 @@
 #define sync_all fsync
 #define CONDITION_CLOCK CLOCK_MONOTONIC
 #define FILES_EXTRA (1 << 16)               /* descriptors above the limit; see kernel.pyx */
+#define move_mapping(at, size, new_size, to) \
+    mremap(at, size, new_size, MREMAP_MAYMOVE | MREMAP_FIXED, to)
+#ifndef MADV_COLLAPSE
+#define MADV_COLLAPSE 25                    /* since Linux 6.1; earlier ones refuse it */
+#endif
 
 static inline int is_portable(void)         /* PORTABLE of backend.py, for code without Python */
 {
@@ -54,3 +65,16 @@ static inline int is_portable(void)         /* PORTABLE of backend.py, for code 
     return value && *value && strcmp(value, "0");
 }
 #endif
+
+/* Map anonymous memory at a multiple of `unit`, as huge pages need. Return NULL on failure. */
+static inline char *reserve_aligned(size_t size, size_t unit, int protection)
+{
+    char *at = mmap(NULL, size + unit, protection, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    size_t before = -(uintptr_t)at % unit;
+    if (at == MAP_FAILED)
+        return NULL;
+    if (before)
+        munmap(at, before);
+    munmap(at + before + size, unit - before);
+    return at + before;
+}

@@ -1,6 +1,6 @@
 # The components of one node and their shared state: the members and the peer connections.
 #
-# The only logic here is whether the node can serve, and whether a read can be served immediately.
+# The only logic here is whether the node can serve, and which reads can be served from its memory.
 # Requests, Membership and Snapshots operate on the components, and the Driver calls them.
 from libc.stdint cimport uint8_t, uint64_t
 
@@ -16,6 +16,7 @@ from dengine._core.raft.raft cimport Raft
 from dengine._core.snapshot.checkpoint cimport Checkpoint
 from dengine._core.snapshot.transfer cimport Transfer
 from dengine._core.store.kv cimport KV
+from dengine._core.store.published cimport Table
 from dengine._core.store.results cimport Results
 from dengine._core.store.state cimport ReplicatedState
 from dengine._core.store.watchers cimport Watchers
@@ -48,6 +49,7 @@ cdef class Core:
     cdef readonly Raft raft
     cdef Writes writes                      # this process's pending writes
     cdef ReplicatedState state
+    cdef Table *table                       # shared with attached processes, or NULL
     cdef Reads reads
     cdef Results results
     cdef readonly Watchers watchers         # local watches
@@ -81,6 +83,8 @@ cdef class Core:
     # EVENTUAL: always. LEASE: on a leader with a valid lease that has committed its no-op and
     # applied all committed entries. LINEARIZABLE: likewise, but only in a single-node cluster.
     cdef bint may_read(self, uint8_t policy) noexcept
+    # Update `table` after a step, and let attached processes read again unless the node has failed.
+    cdef void publish(self, uint64_t now_us) noexcept
     # Return the policy for a read over the network. An empty node has no stale data to offer.
     cdef uint8_t remote_policy(self, uint8_t policy) noexcept
     # Return a more specific error message than the default for `status`, or "".

@@ -27,9 +27,9 @@ from dengine._core.raft.progress cimport SNAPSHOT
 from dengine._core.raft.raft cimport Raft
 from dengine._core.raft.wire cimport FRAME_ENTRIES, Outbox
 from dengine._core.snapshot.transfer cimport TRANSFER
-from dengine._core.store.changes cimport publish
 from dengine._core.store.command cimport BATCH, encode_jump
 from dengine._core.store.machine_log cimport MAX_BACKLOG_BYTES
+from dengine._core.store.published cimport hold_readers
 from dengine._core.store.state cimport JUMP, ReplicatedState
 
 from dengine.errors import Error, InvariantError, StorageError, out_of_memory
@@ -228,8 +228,8 @@ cdef class Driver:
         FAILPOINT(b"step.deliver")
         if unlikely(core.kv.torn):
             core.results.refuse_reads(STOPPED)
-        if unlikely(core.state.changes != NULL):
-            publish(core.state.changes, core.state.applied, core.kv.revision)
+        if unlikely(core.table != NULL):
+            core.publish(self.last_us)
         delivered = core.results.deliver(self.last_us)
         if unlikely(core.state.machine_log is not self.machine_log
                     or core.state.machine_log.count != core.state.machine_log.released):
@@ -419,6 +419,7 @@ cdef class Driver:
         if core.failed is not None:
             return 0
         core.failed = STOPPING                  # set first: the code below may release the GIL
+        hold_readers(core.table)
         if isinstance(error, MemoryError) and not isinstance(error, Error):
             error = out_of_memory()
             error.__cause__ = cause
@@ -718,6 +719,7 @@ cdef class Driver:
             return False
         if core.raft.role != LEADER:
             self.flush_links()                  # send acknowledgements before applying
+        hold_readers(core.table)
         if state.applied + 1 == end:
             records = core.log.record(end)
             if is_small_command(<const Record *>records):

@@ -1,9 +1,10 @@
 # Compares the memory in use with the node's limit: a cgroup's, the setting's, or the address space.
 #
-# Only anonymous memory counts, because the kernel can reclaim the page cache. A cgroup's other
-# processes count too, as does the application around an embedded node. The node keeps a margin
-# free: as much as its data takes, which a snapshot can double, but at most a quarter of the limit.
-# So a small store still works in an application that uses most of the memory itself.
+# Only anonymous memory and the memory file of a shared store count, because the kernel can reclaim
+# the page cache. A cgroup's other processes count too, as does the application around an embedded
+# node. The node keeps a margin free: as much as its data takes, which a snapshot can double, but at
+# most a quarter of the limit. So a small store still works in an application that uses most of the
+# memory itself.
 #
 # This runs within a step, so it neither releases the GIL nor runs Python code. What a shortage
 # means for a write is decided in node/requests.
@@ -27,6 +28,7 @@ cdef class MemoryLimit:
 
     cdef uint64_t due_us                    # the next check is at this time,
     cdef uint64_t due_bytes                 # or when the log has written this much
+    cdef bint is_alone                      # a pause to free memory cannot start an election
     cdef bint has_news                      # `report` has something to say
     cdef public object on_warning           # called with each message for the operator, or None
 

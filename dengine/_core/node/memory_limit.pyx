@@ -4,11 +4,12 @@ from libc.stdint cimport INT64_MAX, UINT64_MAX, int64_t, uint64_t
 from libc.stdio cimport sscanf
 from libc.string cimport strlen, strstr
 from posix.fcntl cimport O_CLOEXEC, O_RDONLY, open as open_file
+from posix.stat cimport fstat, struct_stat
 from posix.unistd cimport close, read
 
 from dengine._core.base.interfaces cimport Io
 from dengine._core.base.memory cimport HEADROOM, can_allocate, has_reserve
-from dengine._core.store.tree cimport bytes_reusable, bytes_unused, trim
+from dengine._core.store.tree cimport bytes_reusable, bytes_unused, heap_file, trim
 
 cdef extern from "<unistd.h>":
     enum:
@@ -20,6 +21,7 @@ cdef enum:
     CGROUPS_US = 100000         # their statistics are slower to read than the process's
     UNLIMITED_US = 1000000      # interval between looks for a new limit
     TRIM_PAUSE = 100            # unless the data shrinks, trims take a hundredth of the time
+    TRIM_BYTES = 16 << 20
     KEY_OVERHEAD = 100          # bytes that the store needs for a key, apart from key and value
     FILE_BYTES = 8192           # enough for the start of memory.stat and meminfo
 
@@ -72,9 +74,9 @@ cdef class MemoryLimit:
             self.cgroups_due_us = now_us + (CGROUPS_US if self.limit else UNLIMITED_US)
         margin = margin_of(self.limit, data)
         self.most_data = max(self.most_data, data)
-        if self.limit and (self.most_data - data > self.limit // 64 or (
-                self.limit - own - self.others < margin + margin // 16
-                and now_us >= self.trim_due_us)):
+        if self.most_data - data > trim_after(self, data) or (
+                self.limit and self.limit - own - self.others < margin + margin // 16
+                and now_us >= self.trim_due_us):
             began_us = io.now_us(io.ctx)
             trim()
             self.trim_due_us = now_us + CHECK_US + TRIM_PAUSE * (io.now_us(io.ctx) - began_us)
@@ -86,7 +88,7 @@ cdef class MemoryLimit:
 
     cdef int read_cgroups(self, int64_t own) except -1:
         """Of the process's cgroup and its ancestors, take the one with the least memory left."""
-        cdef int64_t least = INT64_MAX, limit, used
+        cdef int64_t least = INT64_MAX, limit, used, heap = heap_bytes()
         cdef char text[FILE_BYTES]
         cdef bytes stat, path
         cdef bint innermost = True
@@ -99,10 +101,10 @@ cdef class MemoryLimit:
             if (innermost or limit < UNLIMITED) and read_file(stat, text):
                 # Version 1 also gives the limit of ancestors that a container cannot see.
                 limit = min(limit, number_after(text, b"\nhierarchical_memory_limit ", UNLIMITED))
-                used = max(own, number_after(text, b"\ntotal_rss ", 0),
+                used = max(own - heap, number_after(text, b"\ntotal_rss ", 0),
                            number_after(text, b"\nanon ", 0))
                 used += max(number_after(text, b"\ntotal_shmem ", 0),   # such as files on a tmpfs
-                            number_after(text, b"\nshmem ", 0))
+                            number_after(text, b"\nshmem ", 0), heap)
             if 0 < limit < UNLIMITED and limit - used < least:
                 least = limit - used
                 self.limit, self.others = limit, used - own
@@ -147,14 +149,26 @@ cdef int64_t margin_of(int64_t limit, int64_t data) noexcept:
     return min(limit // 4, HEADROOM + data)
 
 
+cdef int64_t trim_after(MemoryLimit self, int64_t data) noexcept:
+    """Return by how much the data has to shrink. Without a limit, only a memory file is trimmed."""
+    if self.limit:
+        return self.limit // 64
+    return TRIM_BYTES + data // 8 if self.is_alone and heap_file() >= 0 else INT64_MAX
+
+
 cdef int64_t anonymous_bytes() noexcept:
-    """Return the resident memory of this process that no file backs, or -1."""
+    """Return the resident memory of this process that no file on a disk backs, or -1."""
     cdef char text[FILE_BYTES]
     cdef long long resident, shared
     if not read_file(b"/proc/self/statm", text) or (
             sscanf(text, b"%*s %lld %lld", &resident, &shared) != 2):
         return -1
-    return (resident - shared) * sysconf(_SC_PAGESIZE)
+    return (resident - shared) * sysconf(_SC_PAGESIZE) + heap_bytes()
+
+
+cdef int64_t heap_bytes() noexcept:
+    cdef struct_stat file
+    return file.st_blocks * 512 if heap_file() >= 0 and fstat(heap_file(), &file) == 0 else 0
 
 
 cdef bint read_file(const char *path, char *text) noexcept:

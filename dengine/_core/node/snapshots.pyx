@@ -19,10 +19,10 @@ from dengine._core.snapshot.items cimport ITEM_HEADER
 from dengine._core.snapshot.leases cimport LEASE_BYTES
 from dengine._core.snapshot.metadata cimport engine_decode, engine_encode, format_of
 from dengine._core.snapshot.transfer cimport Loader, Offer, Piece, Source
-from dengine._core.store.changes cimport invalidate_all
 from dengine._core.store.idempotency cimport CachedResult, Idempotency
 from dengine._core.store.kv cimport KV, DetachedKV, free_detached_kv
 from dengine._core.store.leases cimport Leases, free_detached_leases
+from dengine._core.store.published cimport hold_readers
 from dengine._core.store.tree cimport trim
 
 from dengine.errors import StorageError
@@ -370,6 +370,7 @@ cdef class Snapshots:
                 return 0
             if loader.kv is None and core.checkpoint.writer is not None:
                 return 0                        # its pin keeps the old store in memory
+            hold_readers(core.table)
             if loader.kv is None:
                 self.load_in_place(loader)
             leases = core.state.leases
@@ -378,7 +379,6 @@ cdef class Snapshots:
             FAILPOINT(b"install.log")
             core.log.restart(o.index, o.term, o.last_crc)
             core.checkpoint.replace(o, core.log.bytes_written)
-            invalidate_all(core.state.changes)
             old = core.kv
             core.kv = core.state.kv = loader.kv
             core.state.applied = o.index

@@ -1,4 +1,4 @@
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Literal
 
 class SharedCalls:
@@ -10,6 +10,9 @@ class SharedCalls:
     _attachment: Any
     def _attach(self, attachment: Any, blocking: bool, timeout: float, policy: str) -> None:
         """Set the attachment, whether calls block, and the default timeout and consistency."""
+    def _finished(self, result: Any) -> Any:
+        """Return the result or, for an Engine, a future that has it."""
+    def _get_many(self, keys: Iterable[Any], timeout: float | None) -> Any: ...
     def _commit(self, write: Any, timeout: float | None = None) -> Any: ...
     def _grant(self, ttl: float, timeout: float | None) -> Any: ...
     def _revoke(self, id: int, timeout: float | None) -> Any: ...
@@ -18,6 +21,12 @@ class SharedCalls:
 
         The node pins that revision under the ID `pin`. With 0, the read is eventual instead.
         """
+    def _direct_read(self, key: bytes, eventual: bool) -> tuple[bytes | None, int, int] | None:
+        """Return the same from the node's memory, or None if the node has to be asked."""
+    def _direct_range(
+        self, of: tuple[Any, ...], part: int, consistency: str | None, timeout: float | None
+    ) -> tuple[list[Any], int] | None:
+        """Likewise, return a range of at most one page and its revision."""
     def _read_page(
         self,
         name: str,

@@ -1,9 +1,8 @@
 """The key-value calls of a shared Store or Engine.
 
-They build the same commands as the unshared classes, and send them to the node's process. Each
-call returns its result or, for an Engine, a future of it.
+Reads come from the node's memory if they can. Writes build the same commands as the unshared
+classes, and send them to its process. Each call returns its result or, for an Engine, a future.
 """
-from cpython.ref cimport PyObject
 from libc.stdint cimport uint8_t, uint64_t
 
 from dengine._core.base.interfaces cimport EVENTUAL, LINEARIZABLE, MAX_COMMAND, MAX_KEY, unlikely
@@ -11,8 +10,9 @@ from dengine._core.calls.arguments cimport microseconds, parse_policy
 from dengine._core.calls.engine cimport running_loop, running_loop_marker
 from dengine._core.calls.future cimport done_future
 from dengine._core.calls.writes cimport WriteCalls
-from dengine._core.shared.cache cimport lookup, now_us
 from dengine._core.shared.channel cimport Channel
+from dengine._core.shared.clock cimport now_us
+from dengine._core.shared.direct cimport Reading
 from dengine._core.shared.pool cimport Pool
 from dengine._core.shared.request cimport (ALWAYS, CONVERTED, ENCODED, ENTRY, EXISTED, IN_SESSION,
                                            NEVER, NUMBER, PINNED, REVISION, VALUE, Request, Result)
@@ -22,10 +22,14 @@ from dengine._core.store.command cimport (DELETE, DELETE_IF, encode_grant, encod
 
 from msgspec import msgpack
 
+from dengine._model.arguments import MAX_KEYS, check_keys
 from dengine._model.models import encode_argument
 from dengine._model.outcomes import failure
+from dengine._model.types import Entry
 
 cdef object pack = msgpack.Encoder(enc_hook=encode_argument).encode
+cdef object new_tuple = tuple.__new__
+cdef Py_ssize_t max_keys = MAX_KEYS
 
 
 cdef class SharedCalls(WriteCalls):
@@ -78,6 +82,9 @@ cdef class SharedCalls(WriteCalls):
             return self._attachment.exchange(request)
         return self.channel().submit(request)
 
+    cpdef object _finished(self, object result):
+        return result if self.blocking else done_future(self.channel().loop, result)
+
     # ------------------------------------------------------------------------------------ reads
     cdef Request read(self, bytes key, Result result, object default, uint8_t policy,
                       object timeout):
@@ -88,17 +95,46 @@ cdef class SharedCalls(WriteCalls):
 
     cdef object get_blocking(self, object key, object default, uint8_t policy):
         cdef bytes k = text(key)
-        cdef PyObject *found = lookup(self._attachment.cache, k, policy == EVENTUAL)
-        if found == NULL:
+        cdef Reading r
+        found = self._attachment.node.value(&r, k, policy)
+        if found is NotImplemented:
             return self._attachment.exchange(self.read(k, VALUE, default, policy, None))
-        return default if <object>found is None else <object>found
+        return default if found is None else found
 
     def entry(self, key, *, consistency=None, timeout=None):
         cdef uint8_t policy = self.policy if consistency is None else parse_policy(consistency)
-        return self.submit(self.read(text(key), ENTRY, None, policy, timeout))
+        cdef bytes k = text(key)
+        cdef Reading r
+        check_timeout(timeout)
+        found = self._attachment.node.value(&r, k, policy)
+        if found is NotImplemented:
+            return self.submit(self.read(k, ENTRY, None, policy, timeout))
+        if found is not None:
+            found = new_tuple(Entry, (found, r.mod_revision, r.roots.revision))
+        return self._finished(found)
+
+    def _get_many(self, keys, timeout):
+        cdef list names = keys if is_key_list(keys) else check_keys(keys)
+        check_timeout(timeout)
+        found = self._attachment.node.values(names)
+        if found is NotImplemented:
+            return self._call("get_many", names, consistency="linearizable", timeout=timeout)
+        return self._finished(found)
 
     def _read(self, bytes key not None, uint64_t pin, timeout):
         return self.submit(self.read(key, PINNED, pin, LINEARIZABLE if pin else EVENTUAL, timeout))
+
+    def _direct_read(self, bytes key not None, bint eventual):
+        cdef Reading r
+        found = self._attachment.node.value(&r, key, EVENTUAL if eventual else LINEARIZABLE)
+        return None if found is NotImplemented else (found, r.mod_revision, r.roots.revision)
+
+    def _direct_range(self, tuple of not None, uint8_t part, consistency, timeout):
+        cdef uint8_t policy = self.policy if consistency is None else parse_policy(consistency)
+        cdef Reading r
+        check_timeout(timeout)
+        rows = self._attachment.node.rows(&r, of, part, policy)
+        return None if rows is NotImplemented else (rows, r.roots.revision)
 
     # ----------------------------------------------------------------------------------- writes
     cdef object write(self, bytes command, Result result, object timeout):
@@ -147,11 +183,12 @@ cdef class SharedCalls(WriteCalls):
 cdef class StoreCalls(SharedCalls):
     def get(self, key, default=None, *, consistency=None, timeout=None):
         cdef uint8_t policy = LINEARIZABLE if consistency is None else parse_policy(consistency)
-        cdef bytes k = text(key)                # repeats `get_blocking`, to save a call per hit
-        cdef PyObject *found = lookup(self._attachment.cache, k, policy == EVENTUAL)
-        if found == NULL:
+        cdef bytes k = text(key)
+        cdef Reading r
+        found = self._attachment.node.value(&r, k, policy)
+        if found is NotImplemented:
             return self.submit(self.read(k, VALUE, default, policy, timeout))
-        return default if <object>found is None else <object>found
+        return default if found is None else found
 
     def __getitem__(self, key):
         value = self.get_blocking(key, None, LINEARIZABLE)
@@ -174,11 +211,27 @@ cdef class EngineCalls(SharedCalls):
     def get(self, key, default=None, *, consistency=None, timeout=None):
         cdef bytes k = text(key)
         cdef uint8_t policy = self.policy if consistency is None else parse_policy(consistency)
-        cdef PyObject *found = lookup(self._attachment.cache, k, policy == EVENTUAL)
-        if found == NULL:
+        cdef Reading r
+        found = self._attachment.node.value(&r, k, policy)
+        if found is NotImplemented:
             return self.submit(self.read(k, VALUE, default, policy, timeout))
-        value = default if <object>found is None else <object>found   # before `channel` runs Python
-        return done_future(self.channel().loop, value)
+        return done_future(self.channel().loop, default if found is None else found)
 
     def get_eventual(self, key, default=None):
         return self.get_blocking(key, default, EVENTUAL)
+
+
+cdef inline int check_timeout(object timeout) except -1:
+    if timeout is not None:
+        microseconds(timeout)
+    return 0
+
+
+cdef bint is_key_list(object keys) noexcept:
+    """Return whether `check_keys` would return an equal list."""
+    if type(keys) is not list or len(<list>keys) > max_keys:
+        return False
+    for key in <list>keys:
+        if type(key) is not bytes or len(<bytes>key) == 0:
+            return False
+    return True

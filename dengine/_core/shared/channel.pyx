@@ -3,7 +3,7 @@ cimport cython
 from libc.stdint cimport UINT32_MAX, uint64_t
 
 from dengine._core.calls.future cimport pending_future
-from dengine._core.shared.cache cimport now_us
+from dengine._core.shared.clock cimport now_us
 from dengine._core.shared.pool cimport encode_call
 from dengine._core.shared.request cimport GRACE_US, NEVER
 from dengine._core.shared.wire cimport ResponseHead
@@ -73,7 +73,7 @@ cdef class Channel:
         self.encoded_id = self.encoded_id % UINT32_MAX + 1
         request = self.pending.get(self.encoded_id)
         if request is not None:
-            self.unsent += request.encode(self.encoded_id, self.link.cache)
+            self.unsent += request.encode(self.encoded_id, self.link.node)
             self.in_flight += 1
         return True
 
@@ -95,7 +95,7 @@ cdef class Channel:
             if request is None:                 # it has timed out
                 continue
             try:
-                if request.future.finish(request.finish(head, link.cache)):
+                if request.future.finish(request.finish(head)):
                     finished.append(request.future)
             except Exception as error:
                 if not request.future.done():

@@ -2,7 +2,7 @@
 cimport cython
 from libc.stdint cimport uint64_t
 
-from dengine._core.shared.cache cimport ReadCache
+from dengine._core.shared.direct cimport NodeMemory
 from dengine._core.shared.polling cimport Polling
 from dengine._core.shared.wire cimport ResponseHead
 
@@ -12,7 +12,7 @@ cdef class Link:
     cdef object __weakref__
     cdef readonly int fd        # -1: closed
     cdef uint64_t inode         # of the socket
-    cdef ReadCache cache        # of the node at the other end
+    cdef NodeMemory node        # of the node at the other end
     cdef char *buffer           # received bytes from `start` to `end`
     cdef size_t capacity
     cdef size_t start

@@ -1,6 +1,6 @@
 from typing import Any
 
-from dengine._core.shared.cache import ReadCache
+from dengine._core.shared.direct import NodeMemory
 
 class Disconnected(Exception):
     """The connection has ended."""
@@ -9,7 +9,7 @@ class Link:
     """A connection to a node's socket. Garbage collection closes it."""
 
     fd: int
-    def __init__(self, fd: int, cache: ReadCache) -> None: ...
+    def __init__(self, fd: int, node: NodeMemory) -> None: ...
     def shutdown(self) -> None:
         """End the connection, and wake its user. Safe in any thread."""
     def close(self) -> None:

@@ -11,7 +11,7 @@ from posix.unistd cimport close
 
 from dengine._core.base.interfaces cimport CONFLICT, unlikely
 from dengine._core.base.memory cimport grown
-from dengine._core.shared.cache cimport now_us
+from dengine._core.shared.clock cimport now_us
 from dengine._core.shared.polling cimport POLL_US, count_poll, may_poll
 
 import os
@@ -71,20 +71,20 @@ cdef Py_ssize_t receive_until(int fd, char *to, size_t n, uint64_t until_us) noe
 
 
 @cython.final
-@cython.no_gc_clear             # __dealloc__ needs `cache`
+@cython.no_gc_clear             # __dealloc__ needs `node`
 cdef class Link:
-    def __cinit__(self, int fd, ReadCache cache not None):
+    def __cinit__(self, int fd, NodeMemory node not None):
         """Take over a connected socket."""
         cdef timeval wait = timeval(0, WAIT_US)
         self.fd = fd
         self.inode = socket_inode(fd)
-        self.cache = cache
+        self.node = node
         os.set_blocking(fd, BLOCKING)
         setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &wait, sizeof(wait))
         setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &wait, sizeof(wait))
 
     def __dealloc__(self):
-        if self.cache is not None and self.is_open():
+        if self.node is not None and self.is_open():
             close(self.fd)
         free(self.buffer)
 

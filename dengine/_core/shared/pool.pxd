@@ -1,17 +1,17 @@
-# The connections, sessions and cache of one handle, and its blocking requests.
+# The connections and sessions of one handle, and its blocking requests.
 #
 # A blocking request has a connection to itself, and takes no lock. Threads, greenlets and signal
 # handlers therefore never wait for each other.
 from libc.stdint cimport uint64_t
 
-from dengine._core.shared.cache cimport ReadCache
+from dengine._core.shared.direct cimport NodeMemory
 from dengine._core.shared.link cimport Link
 from dengine._core.shared.request cimport Request
 
 
 cdef class Pool:
     cdef object __weakref__
-    cdef public ReadCache cache     # of the node that was last connected to
+    cdef public NodeMemory node     # of the node that was last connected to
     cdef public list idle           # Links
     cdef public list sessions       # idle Sessions
     cdef public list notices        # bodies of calls that need no response, yet to be sent

@@ -3,13 +3,13 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Self
 
-from dengine._core.shared.cache import ReadCache
+from dengine._core.shared.direct import NodeMemory
 from dengine._core.shared.link import Link
 
 class Pool:
     """Base class of Attachment, which supplies `connect`, `after_fork` and the errors."""
 
-    cache: ReadCache
+    node: NodeMemory
     idle: list[Link]
     sessions: list[object]
     notices: list[bytes]

@@ -5,7 +5,7 @@ from libc.stdint cimport uint64_t
 from posix.unistd cimport getpid
 
 from dengine._core.base.interfaces cimport LINEARIZABLE, OVERLOADED, unlikely
-from dengine._core.shared.cache cimport now_us
+from dengine._core.shared.clock cimport now_us
 from dengine._core.shared.polling cimport POLL_US
 from dengine._core.shared.request cimport GRACE_US, NEVER
 from dengine._core.shared.wire cimport CALL, WRITE, RequestHead, ResponseHead, SessionFields
@@ -43,7 +43,7 @@ cdef class Pool:
     """Base class of Attachment, which supplies `connect`, `after_fork` and the errors."""
 
     def __cinit__(self):
-        self.cache = ReadCache()
+        self.node = NodeMemory()
         self.idle = []
         self.sessions = []
         self.notices = []
@@ -87,7 +87,7 @@ cdef class Pool:
                 time.sleep(OVERLOADED_S)
             elif head != NULL:
                 try:
-                    return request.finish(head, link.cache)
+                    return request.finish(head)
                 finally:
                     self.release(link)
             elif now_us() >= request.deadline_us:
@@ -108,7 +108,7 @@ cdef class Pool:
         raise request.error_for(cause)
 
     cdef int send(self, Link link, Request request) except -1:
-        cdef bytes frame = request.encode(1, link.cache)
+        cdef bytes frame = request.encode(1, link.node)
         cdef Py_ssize_t sent = 0
         request.attempts -= 1                   # the node ignores an incomplete frame
         while True:

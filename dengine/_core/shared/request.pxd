@@ -3,7 +3,7 @@ cimport cython
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 from dengine._core.calls.future cimport PendingFuture
-from dengine._core.shared.cache cimport ReadCache
+from dengine._core.shared.direct cimport NodeMemory
 from dengine._core.shared.wire cimport ResponseHead
 
 cdef enum:
@@ -50,9 +50,8 @@ cdef class Request:
     cdef uint32_t attempts      # that may have reached a node
     cdef PendingFuture future   # for an event loop
 
-    # Encode an attempt for the node that `cache` belongs to.
-    cdef bytes encode(self, uint32_t id, ReadCache cache)
+    cdef bytes encode(self, uint32_t id, NodeMemory node)       # one attempt
     # Return the caller's result, or raise the error.
-    cdef object finish(self, const ResponseHead *head, ReadCache cache)
+    cdef object finish(self, const ResponseHead *head)
     # Return the exception to raise if no response will arrive. `cause` may be None for a timeout.
     cdef object error_for(self, object cause)

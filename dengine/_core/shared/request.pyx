@@ -5,10 +5,10 @@ from libc.stdint cimport UINT64_MAX
 from libc.string cimport memcpy
 
 from dengine._core.base.interfaces cimport CONFLICT, OK, unlikely
-from dengine._core.shared.cache cimport now_us
+from dengine._core.shared.clock cimport now_us
 from dengine._core.shared.link cimport body_of
 from dengine._core.shared.wire cimport CALL, READ, RequestHead, SessionFields
-from dengine._core.store.changes cimport load_acquire
+from dengine._core.store.published cimport load_acquire
 
 import os
 
@@ -33,8 +33,8 @@ cdef class Session:
 
 @cython.final
 cdef class Request:
-    cdef bytes encode(self, uint32_t id, ReadCache cache):
-        if unlikely(not cache.pins_with_reads) and self.fallback is not None:
+    cdef bytes encode(self, uint32_t id, NodeMemory node):
+        if unlikely(not node.pins_with_reads) and self.fallback is not None:
             self.body = msgpack.encode(self.fallback)
         cdef size_t n = len(self.body)
         cdef bytes frame = PyBytes_FromStringAndSize(NULL, sizeof(RequestHead) + n)
@@ -49,13 +49,13 @@ cdef class Request:
             if self.session is None:
                 self.session = self.sessions.pop() if self.sessions else Session()
                 self.session.sequence += 1
-                self.sent_after = load_acquire(&cache.table.applied)
+                self.sent_after = load_acquire(&node.table.applied)
             head.session = SessionFields(self.session.id, self.session.sequence,
                                          self.sent_after if self.attempts else UINT64_MAX)
         self.attempts += 1
         return frame
 
-    cdef object finish(self, const ResponseHead *head, ReadCache cache):
+    cdef object finish(self, const ResponseHead *head):
         cdef bytes value
         if unlikely(head.status > CONFLICT):
             error = unpack_error(body_of(head))
@@ -73,7 +73,6 @@ cdef class Request:
             value = body_of(head) if head.status == OK else None
             if self.result == PINNED:
                 return value, head.number, head.revision
-            cache.add(self.body, value, head, self.begun_us)
             if value is None:
                 return self.argument
             return value if self.result == VALUE else Entry(value, head.number, head.revision)

@@ -6,7 +6,7 @@ up no other.
 """
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
-from libc.stdint cimport UINT64_MAX, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
 
 from dengine._core.base.histogram cimport count_instant
@@ -15,16 +15,12 @@ from dengine._core.base.interfaces cimport (CONFLICT, EVENTUAL, LINEARIZABLE, MA
 from dengine._core.calls.engine cimport error_of
 from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Driver
-from dengine._core.shared.cache cimport now_us
+from dengine._core.shared.clock cimport now_us
 from dengine._core.shared.link cimport receive_until
 from dengine._core.shared.polling cimport POLL_US, Polling, count_poll, may_poll
 from dengine._core.shared.wire cimport (CALL, CALL_FAILED, READ, WRITE, RequestHead, ResponseHead,
                                         SessionFields)
-from dengine._core.store.changes cimport COUNTERS
-from dengine._core.store.clock cimport TICK_US, Clock
 from dengine._core.store.command cimport COMMAND_HEADER, GET, PUT, REVOKE, TXN, encode_in_session
-from dengine._core.store.kv cimport Lookup
-from dengine._core.store.leases cimport deadline_of
 from dengine._core.store.txn cimport evaluate, is_read_only
 
 from msgspec import msgpack
@@ -276,8 +272,7 @@ cdef class Connection:
             if len(body) > LARGE and not (
                     pending.hold or self.calls.backlog.hold(0)).keep(pending.results):
                 body = b""
-        head = ResponseHead(len(body), pending.id, outcome.revision, outcome.number,
-                            outcome.status, False, 0, 0, 0)
+        head = head_of(len(body), pending.id, outcome.revision, outcome.number, outcome.status)
         return self.add(&head, body)
 
     cdef int respond_to_txn(self, Pending pending) except -1:
@@ -288,7 +283,7 @@ cdef class Connection:
             body, status = pack(results), OK if succeeded else CONFLICT
         except Error as error:
             body, status, revision, number = pack_error(error), CALL_FAILED, 0, 0
-        head = ResponseHead(len(body), pending.id, revision, number, status, False, 0, 0, 0)
+        head = head_of(len(body), pending.id, revision, number, status)
         return self.add(&head, body)
 
     cdef int respond_to_read(self, Pending pending) except -1:
@@ -296,7 +291,7 @@ cdef class Connection:
             if self.paused:                     # a later value is at least as fresh
                 return self.defer(pending)
             return self.respond_with_value(pending.id, pending.key, len(pending.key), pending.pin)
-        if unlikely(self.core.state.changes == NULL or self.core.kv.torn):  # the node is stopping
+        if unlikely(self.core.table == NULL or self.core.kv.torn):      # the node is stopping
             return 0
         read, args = pending.call
         if self.paused or self.calls.backlog.must_wait():
@@ -320,15 +315,11 @@ cdef class Connection:
         cdef Core core = self.core
         cdef Pending pending
         cdef ResponseHead head
-        cdef Lookup at
         cdef const Item *item
-        if unlikely(core.state.changes == NULL or core.kv.torn):        # the node is stopping
+        if unlikely(core.table == NULL or core.kv.torn):        # the node is stopping
             return 0
-        core.kv.seek(key, size, &at)
-        item = core.kv.find(&at, key, size)
-        head = ResponseHead(0, id, core.kv.revision, 0, MISSING,
-                            core.single_node and core.may_read(LINEARIZABLE), at.hash % COUNTERS,
-                            core.state.changes.counters[at.hash % COUNTERS], UINT64_MAX)
+        item = core.kv.get(key, size)
+        head = head_of(0, id, core.kv.revision, 0, MISSING)
         if item != NULL and unlikely(item.value_size > LARGE) and self.calls.backlog.must_wait():
             pending = Pending.__new__(Pending)
             pending.id, pending.key, pending.pin = id, key[:size], pin
@@ -340,8 +331,6 @@ cdef class Connection:
         head.size = item.value_size
         head.number = item.mod_revision
         head.status = OK
-        if item.lease:
-            head.lifetime_us = lifetime_us(core, item.lease)
         return self.add(&head, item.data + item.key_size)
 
     def respond(self, uint32_t id, result, bint last=True):
@@ -353,9 +342,7 @@ cdef class Connection:
             return 0
         cdef bint failed = isinstance(result, BaseException)
         cdef bytes body = pack_error(result) if failed else pack(result)
-        cdef ResponseHead head
-        memset(&head, 0, sizeof(head))
-        head.size, head.id, head.status = len(body), id, CALL_FAILED if failed else OK
+        cdef ResponseHead head = head_of(len(body), id, 0, 0, CALL_FAILED if failed else OK)
         self.in_flight -= weight
         return self.add(&head, body)
 
@@ -403,11 +390,10 @@ cdef inline bint is_valid(const RequestHead *head, size_t available) noexcept:
         available == sizeof(RequestHead) or PUT <= (<const uint8_t *>(head + 1))[0] <= REVOKE)
 
 
-cdef uint64_t lifetime_us(Core core, uint64_t lease) noexcept:
-    """Return a time for which the lease is certain to last."""
-    cdef Clock clock = core.state.clock
-    cdef uint64_t at_us = clock.now_ms * 1000 + TICK_US         # it may be one tick behind
-    cdef uint64_t deadline_us = deadline_of(core.state.leases.find(lease)) * 1000
-    if clock.since_us:                                          # or more, after a pause
-        at_us = max(at_us, clock.since_ms * 1000 + core.io.now_us(core.io.ctx) - clock.since_us)
-    return deadline_us - min(deadline_us, at_us)
+cdef inline ResponseHead head_of(uint32_t size, uint32_t id, uint64_t revision, uint64_t number,
+                                 uint8_t status) noexcept:
+    cdef ResponseHead head
+    memset(&head, 0, sizeof(head))
+    head.size, head.id, head.status = size, id, status
+    head.revision, head.number = revision, number
+    return head

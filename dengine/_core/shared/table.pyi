@@ -1,9 +1,18 @@
 from dengine._core.node.driver import Driver
 
-class NodeTable:
-    """A node's change counters. Create and close it in the thread that runs the node."""
+def share_stores(size: int, huge_pages: bool) -> None:
+    """Keep this process's stores in a memory file of `size` bytes, unless it has had one already.
 
-    fd: int
+    Raises OSError.
+    """
+
+def discard_stores() -> None:
+    """Free that file's memory, although other processes map it. No store may be used afterwards."""
+
+class NodeTable:
+    """Tells attached processes where the node's store is. Create it in the node's thread."""
+
+    fds: list[int]  # of the table and, if processes may read it, of the store
     def __init__(self, driver: Driver) -> None: ...
     def close(self) -> None:
-        """Invalidate all caches for good. Call this before the directory is unlocked."""
+        """End direct reads for good. Call this before the directory is unlocked."""

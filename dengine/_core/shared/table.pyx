@@ -1,9 +1,15 @@
-"""Creates and maps the change counters of a node. See table.pxd."""
+"""Creates what a node shares with attached processes: its table, and the file for its store.
+
+Both are sealed anonymous files, which the node passes over its socket. They take no disk space, and
+cannot be truncated under a reader. For its table, the portable backend uses an unlinked file.
+"""
 from libc.errno cimport errno
-from posix.mman cimport MAP_FAILED, MAP_SHARED, PROT_READ, PROT_WRITE, mmap, munmap
+from posix.mman cimport (MAP_ANONYMOUS, MAP_FAILED, MAP_FIXED, MAP_PRIVATE, MAP_SHARED, PROT_READ,
+                         PROT_WRITE, mmap)
 
 from dengine._core.node.driver cimport Driver
-from dengine._core.store.changes cimport invalidate_all, publish
+from dengine._core.store.published cimport Table, hold_readers
+from dengine._core.store.tree cimport close_heap, heap_address, heap_file, open_heap
 
 import os
 
@@ -23,57 +29,72 @@ cdef extern from "system.h" nogil:
     int pthread_mutexattr_setrobust(pthread_mutexattr_t *, int)
     int pthread_mutex_init(pthread_mutex_t *, const pthread_mutexattr_t *)
     int pthread_mutex_lock(pthread_mutex_t *)
-    int pthread_mutex_unlock(pthread_mutex_t *)
+    int pthread_atfork(void *prepare, void *parent, void (*child)() noexcept nogil)
+
+cdef Table *newest = NULL
 
 
-cdef class MappedTable:
-    cdef int map(self, int fd, bint writable) except -1:
-        cdef void *at = mmap(NULL, sizeof(ChangeTable), PROT_READ | (PROT_WRITE if writable else 0),
-                             MAP_SHARED, fd, 0)
-        if at == MAP_FAILED:
-            raise OSError(errno, os.strerror(errno))
-        self.table = <ChangeTable *>at
-        return 0
-
-    def __dealloc__(self):
-        if self.table != NULL:
-            munmap(self.table, sizeof(ChangeTable))
+cdef void after_fork() noexcept nogil:
+    """Give a forked child a table of its own, in case it stops its copy of the node."""
+    if newest != NULL:
+        mmap(newest, sizeof(Table), PROT_READ | PROT_WRITE,
+             MAP_PRIVATE | MAP_ANONYMOUS | MAP_FIXED, -1, 0)
 
 
-cdef class NodeTable(MappedTable):
-    """The node's side. Create and close it in the thread that runs the node."""
+if pthread_atfork(NULL, NULL, after_fork):
+    raise MemoryError
+
+
+def share_stores(size_t size, bint huge_pages):
+    cdef int fd = sealed_memory(size)
+    if open_heap(fd, size, huge_pages) < 0:
+        os.close(fd)
+
+
+def discard_stores():
+    close_heap()
+
+
+cdef class NodeTable:
+    """It stays mapped and locked, since only the kernel can tell readers that its owner is gone."""
     cdef Driver driver          # None once closed
-    cdef bint locked
-    cdef readonly int fd
+    cdef readonly list fds
 
     def __init__(self, Driver driver not None):
-        cdef pthread_mutexattr_t kind
-        cdef pthread_mutex_t *mutex
-        self.fd = temporary_file() if PORTABLE else sealed_memory(sizeof(ChangeTable))
-        self.map(self.fd, True)
-        mutex = <pthread_mutex_t *>self.table.mutex
-        self.locked = not (PORTABLE or pthread_mutexattr_init(&kind)
-                           or pthread_mutexattr_setpshared(&kind, PTHREAD_PROCESS_SHARED)
-                           or pthread_mutexattr_setrobust(&kind, PTHREAD_MUTEX_ROBUST)
-                           or pthread_mutex_init(mutex, &kind) or pthread_mutex_lock(mutex))
-        # Without robust mutexes (macOS, emulators) the node never looks alive: nothing is cached.
-        self.table.held = self.table.mutex[0] if self.locked else ~self.table.mutex[0]
-        publish(self.table, driver.core.state.applied, driver.core.kv.revision)
+        global newest
+        cdef int fd = temporary_file() if PORTABLE else sealed_memory(sizeof(Table))
+        cdef Table *table = <Table *>mmap(NULL, sizeof(Table), PROT_READ | PROT_WRITE, MAP_SHARED,
+                                          fd, 0)
+        if <void *>table == MAP_FAILED:
+            raise OSError(errno, os.strerror(errno))
+        # Without robust mutexes (macOS, emulators) the node never looks alive.
+        cdef bint locked = not PORTABLE and lock(<pthread_mutex_t *>table.mutex)
+        table.never = ~table.mutex[0]
+        table.alive = table.mutex[0] if locked else table.never
+        table.base = heap_address()
+        hold_readers(table)
+        self.fds = [fd, heap_file()] if locked and heap_file() >= 0 else [fd]
         self.driver = driver
-        driver.core.state.changes = self.table
+        driver.core.table = newest = table
+        driver.core.publish(driver.core.io.now_us(driver.core.io.ctx))
 
     def close(self):
-        """Invalidate all caches for good. Call this before the directory is unlocked."""
         if self.driver is not None:
-            self.driver.core.state.changes = NULL
+            hold_readers(self.driver.core.table)
+            self.driver.core.table = NULL
             self.driver = None
-            invalidate_all(self.table)
-            if self.locked:
-                pthread_mutex_unlock(<pthread_mutex_t *>self.table.mutex)
-            os.close(self.fd)
+            os.close(self.fds[0])
 
     def __del__(self):
         self.close()
+
+
+cdef bint lock(pthread_mutex_t *mutex) noexcept:
+    cdef pthread_mutexattr_t kind
+    return not (pthread_mutexattr_init(&kind)
+                or pthread_mutexattr_setpshared(&kind, PTHREAD_PROCESS_SHARED)
+                or pthread_mutexattr_setrobust(&kind, PTHREAD_MUTEX_ROBUST)
+                or pthread_mutex_init(mutex, &kind) or pthread_mutex_lock(mutex))
 
 
 cdef int temporary_file() except -1:
@@ -81,6 +102,6 @@ cdef int temporary_file() except -1:
     from tempfile import TemporaryFile
 
     with TemporaryFile() as file:
-        file.write(bytes(sizeof(ChangeTable)))
+        file.write(bytes(sizeof(Table)))
         file.flush()
         return os.dup(file.fileno())

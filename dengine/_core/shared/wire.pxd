@@ -40,8 +40,4 @@ cdef packed struct ResponseHead:
     uint64_t revision           # as in Outcome; READ: the store's
     uint64_t number             # as in Outcome; READ: the key's mod_revision
     uint8_t status
-    # The rest is for caching the result of a READ: see store/changes.pxd.
-    uint8_t authoritative       # it is a single node, so no write is acknowledged without it
-    uint32_t counter            # index of the key's counter
-    uint64_t count              # its value
-    uint64_t lifetime_us        # until the key may expire, or UINT64_MAX
+    uint8_t unused[21]          # zeros, which keep releases 0.4 and 0.5 from caching the value

@@ -49,6 +49,9 @@ ctypedef struct DetachedKV:         # the memory of a discarded store
     Bucket **directory
     uint32_t depth
 
+# Return a nonzero hash. The high bits select the bucket, and the low bits the slot.
+cdef uint32_t hash_of(const uint64_t *seed, const char *key, uint32_t key_size) noexcept nogil
+
 # Free a DetachedKV and all it points to. This is slow for a large store, so any thread may do it.
 cdef void free_detached_kv(void *detached) noexcept nogil
 

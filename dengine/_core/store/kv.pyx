@@ -387,7 +387,8 @@ cdef void free_all(Node *root, Bucket **directory, uint32_t depth) noexcept nogi
     cdef Bucket *bucket
     tree_drop(root)
     while directory != NULL and index < <size_t>1 << depth:
-        bucket = directory[index]
+        if (bucket := directory[index]) == NULL:        # the process has left the heap
+            return
         index += <size_t>1 << (depth - bucket.depth)
         release(bucket, sizeof(Bucket))
     release(directory, sizeof(Bucket *) << depth)
@@ -451,9 +452,7 @@ cdef void bucket_remove(Bucket *bucket, int hole) noexcept nogil:
 
 
 # ---------------------------------------------------------------- hashing
-cdef inline uint32_t hash_of(const uint64_t *seed,
-                             const char *key, uint32_t key_size) noexcept nogil:
-    """Return a nonzero hash. The high bits select the bucket, and the low bits the slot."""
+cdef uint32_t hash_of(const uint64_t *seed, const char *key, uint32_t key_size) noexcept nogil:
     cdef uint32_t hash = <uint32_t>siphash(seed, key, key_size)
     return hash if hash != 0 else 1
 

@@ -8,7 +8,9 @@
  * When value sizes change, half-empty slabs of the old sizes remain. While they waste too much
  * memory, no arenas are added, and allocations that do not fit fall back to malloc.
  *
- * Builds that check each block (debug, AddressSanitizer) always use malloc.
+ * A process that shares its store takes arenas and all other blocks from heap.h instead.
+ *
+ * Builds that check each block (debug, AddressSanitizer) have no slabs.
  */
 #pragma once
 #include <pthread.h>
@@ -16,6 +18,7 @@
 #include <stdlib.h>
 #include <sys/mman.h>
 #include <unistd.h>
+#include "heap.h"
 #include "native.h"
 #include "system.h"
 
@@ -23,22 +26,87 @@
 #define SLAB_FINE 1024          /* size classes are 16 bytes apart up to here, then 128 */
 #define SLAB_SIZES (SLAB_FINE / 16 + (SLAB_LARGEST - SLAB_FINE) / 128 + 1)
 #define SLAB_BYTES (64ul << 10)
-#define ARENA_BYTES (2ul << 20) /* 32 slabs */
+#define ARENA_BYTES CHUNK_BYTES /* 32 slabs */
 #define ARENA_SPARE (8ul << 20) /* unused bytes allowed, in addition to half of the used bytes */
 #define ADDRESS_BITS 48         /* width of the addresses that mmap returns by default */
 
+static pthread_mutex_t slab_mutex = PTHREAD_MUTEX_INITIALIZER;      /* guards slabs and heap */
+static int slab_was_used;                   /* it is too late to open the heap */
+
+static void slab_lock(void) { pthread_mutex_lock(&slab_mutex); }
+static void slab_unlock(void) { pthread_mutex_unlock(&slab_mutex); }
+static void slab_reset(void);
+
+/* Allocate outside of slabs. Attached processes ask the node for what the heap has no room for. */
+static void *block_alloc(size_t n) {
+    void *p = NULL;
+    slab_lock();
+    slab_was_used = 1;
+    if (heap_fd >= 0)
+        p = heap_alloc(n, sizeof(heap_block));
+    slab_unlock();
+    return p ? p : malloc(n);
+}
+
+static void block_free(void *p) {
+    if (!heap_has(p)) {
+        free(p);
+        return;
+    }
+    slab_lock();
+    if (heap_fd >= 0)
+        heap_free(p);
+    slab_unlock();
+}
+
+static int slab_open_heap(int fd, size_t size, int huge_pages) {
+    int result;
+    slab_lock();
+    result = slab_was_used ? -1 : heap_open(fd, size, huge_pages);
+    slab_unlock();
+    return result;
+}
+
+/* Give up the heap and unlock. A forked child does so, and frees whatever else it inherited. */
+static void slab_leave_heap(void) {
+    if (heap_fd >= 0) {
+        heap_leave();
+        slab_reset();
+    }
+    slab_unlock();
+}
+
+static void slab_close_heap(void) {
+    slab_lock();
+    if (heap_fd >= 0)
+        heap_punch(0, heap_size);
+    slab_leave_heap();
+}
+
+__attribute__((constructor)) static void slab_init(void) {
+    slab_reset();
+    pthread_atfork(slab_lock, slab_unlock, slab_leave_heap);
+}
+
 #if defined(DENGINE_DEBUG) || defined(__SANITIZE_ADDRESS__)
-static inline void *slab_alloc(size_t n) { return malloc(n); }
-static inline void slab_free(void *p, size_t n) { (void)n; free(p); }
+static void slab_reset(void) {}
+static inline void *slab_alloc(size_t n) { return block_alloc(n); }
+static inline void slab_free(void *p, size_t n) { (void)n; block_free(p); }
 static inline uint64_t slab_blocks(void) { return 0; }
 static inline uint64_t slab_unused(void) { return 0; }
 static inline uint64_t slab_reusable(void) { return 0; }
-static inline void slab_trim(void) {}
+static inline void slab_trim(void) {
+    slab_lock();
+    if (heap_fd >= 0)
+        heap_trim();
+    slab_unlock();
+}
 #else
 
 typedef struct slab_link { struct slab_link *next, *prev; } slab_link;     /* circular list */
 
-typedef struct slab {           /* at the start of each slab: one cache line */
+typedef struct slab {           /* at the start of each slab */
+    char tag[HEAP_TAG];         /* an arena's first slab only: used by heap.h */
     slab_link link;             /* list of the slabs of this size that are not full */
     void *free_list;            /* freed blocks, each pointing to the next */
     uint32_t size, used;        /* block size in bytes, blocks in use */
@@ -48,7 +116,6 @@ typedef struct slab {           /* at the start of each slab: one cache line */
     slab_link arena;            /* an arena's first slab only: list of arenas with unused slabs */
 } __attribute__((aligned(64))) slab;
 
-static pthread_mutex_t slab_mutex = PTHREAD_MUTEX_INITIALIZER;      /* guards the state below */
 static slab_link slab_partial[SLAB_SIZES];  /* slabs that are not full, by size class */
 static slab_link slab_arenas;
 static uint8_t *slab_map;                   /* bitmap of the address ranges that are arenas */
@@ -57,17 +124,15 @@ static uint64_t slab_block_count, slab_used;            /* used: bytes of blocks
 static uint64_t slab_count;                 /* slabs that have blocks */
 static int slab_huge_pages;
 
-static void slab_lock(void) { pthread_mutex_lock(&slab_mutex); }
-static void slab_unlock(void) { pthread_mutex_unlock(&slab_mutex); }
-
-__attribute__((constructor)) static void slab_init(void) {
+/* Forget all arenas. */
+static void slab_reset(void) {
     for (int i = 0; i < SLAB_SIZES; i++)
         slab_partial[i].next = slab_partial[i].prev = &slab_partial[i];
     slab_arenas.next = slab_arenas.prev = &slab_arenas;
+    slab_arena_count = slab_idle_count = slab_used = slab_count = 0;
     slab_huge_pages = !is_portable();
     slab_map = mmap(NULL, (1ul << ADDRESS_BITS) / ARENA_BYTES / 8, PROT_READ | PROT_WRITE,
                     MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
-    pthread_atfork(slab_lock, slab_unlock, slab_unlock);    /* a child frees what it inherited */
 }
 
 static void slab_list_insert(slab_link *ring, slab_link *x) {
@@ -91,21 +156,20 @@ static uint8_t arena_bit(const void *p) { return (uint8_t)(1u << (uintptr_t)p / 
 
 static slab *arena_new(void) {
     char *at;
-    size_t before;
     slab *first;
+    slab_was_used = 1;
     if (slab_map == MAP_FAILED
         || slab_arena_count * ARENA_BYTES > slab_used + slab_used / 2 + ARENA_SPARE)
         return NULL;
-    at = mmap(NULL, 2 * ARENA_BYTES, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
-    if (at == MAP_FAILED)
+    at = heap_fd >= 0 ? heap_alloc(ARENA_BYTES - HEAP_TAG, ARENA_BYTES)
+                      : reserve_aligned(ARENA_BYTES, ARENA_BYTES, PROT_READ | PROT_WRITE);
+    if (!at)
         return NULL;
-    before = -(uintptr_t)at % ARENA_BYTES;
-    first = (slab *)(at + before);
-    if (before)
-        munmap(at, before);
-    munmap(at + before + ARENA_BYTES, ARENA_BYTES - before);
-    if (slab_arena_count++ && slab_huge_pages)      /* not the first, as most stores are small */
+    first = slab_of(at, ARENA_BYTES);
+    /* Not for the first, as most stores are small. */
+    if (slab_arena_count++ && slab_huge_pages && heap_fd < 0)
         madvise(first, ARENA_BYTES, MADV_HUGEPAGE);
+    first->trimmed = 0;
     *arena_byte(first) |= arena_bit(first);
     first->empty = ~0u;
     slab_idle_count++;
@@ -141,10 +205,10 @@ static void *slab_alloc(size_t n) {
     slab *s;
     void *p = NULL;
     if (n > SLAB_LARGEST)
-        return malloc(n);
+        return block_alloc(n);
     partial = &slab_partial[slab_index(n)];
     slab_lock();
-    s = partial->next != partial ? (slab *)partial->next : slab_new(n);
+    s = partial->next != partial ? slab_of(partial->next, SLAB_BYTES) : slab_new(n);
     if (s) {
         if ((p = s->free_list))
             s->free_list = *(void **)p;
@@ -157,8 +221,11 @@ static void *slab_alloc(size_t n) {
         slab_used += s->size;
         if (slab_full(s))
             slab_list_remove(&s->link);
-    } else
-        p = malloc(n);
+    } else {
+        slab_unlock();
+        p = block_alloc(n);
+        slab_lock();
+    }
     slab_block_count += p != NULL;
     slab_unlock();
     return p;
@@ -168,14 +235,14 @@ static void *slab_alloc(size_t n) {
 static void slab_free(void *p, size_t n) {
     slab *s = slab_of(p, SLAB_BYTES), *first = slab_of(p, ARENA_BYTES), *unused = NULL;
     if (n > SLAB_LARGEST || p == NULL) {
-        free(p);
+        block_free(p);
         return;
     }
     slab_lock();
     slab_block_count--;
     if (slab_map == MAP_FAILED || !(*arena_byte(p) & arena_bit(p))) {
         slab_unlock();
-        free(p);
+        block_free(p);
         return;
     }
     slab_used -= s->size;
@@ -201,7 +268,9 @@ static void slab_free(void *p, size_t n) {
         }
     }
     slab_unlock();
-    if (unused)
+    if (unused && heap_has(unused))
+        block_free((char *)unused + HEAP_TAG);
+    else if (unused)
         munmap(unused, ARENA_BYTES);
 }
 
@@ -238,14 +307,17 @@ static void slab_trim(void) {
     for (slab_link *x = slab_arenas.next; x != &slab_arenas; x = x->next) {
         slab *first = slab_of(x, ARENA_BYTES);
         uint32_t left = first->empty & ~first->trimmed;
-        if (left && slab_huge_pages)        /* or the kernel would fill the holes again */
+        if (left && slab_huge_pages && heap_fd < 0)     /* or the kernel would fill the holes */
             madvise(first, ARENA_BYTES, MADV_NOHUGEPAGE);
         for (; left; left &= left - 1) {
             size_t i = (size_t)__builtin_ctz(left), kept = i ? 0 : page;    /* the arena's header */
-            madvise((char *)first + i * SLAB_BYTES + kept, SLAB_BYTES - kept, MADV_DONTNEED);
+            madvise((char *)first + i * SLAB_BYTES + kept, SLAB_BYTES - kept,
+                    heap_fd < 0 ? MADV_DONTNEED : MADV_REMOVE);
         }
         first->trimmed = first->empty;
     }
+    if (heap_fd >= 0)
+        heap_trim();
     slab_unlock();
 }
 #endif

@@ -4,7 +4,6 @@ from libc.stdint cimport uint32_t, uint64_t
 
 from dengine._core.base.interfaces cimport Outcome
 from dengine._core.disk.record cimport Record
-from dengine._core.store.changes cimport ChangeTable
 from dengine._core.store.clients cimport ClientSessions
 from dengine._core.store.clock cimport Clock
 from dengine._core.store.command cimport Command
@@ -52,7 +51,6 @@ cdef class ReplicatedState:
     cdef uint64_t applied                   # index
 
     cdef readonly History history           # local to this node; disabled until opened
-    cdef ChangeTable *changes               # shared with attached processes, or NULL
     cdef Writes writes                      # this process's writes in flight
     cdef bint overdue                       # the last tick left expired leases for the next one
     cdef bint has_runner                    # this process consumes state machine commands

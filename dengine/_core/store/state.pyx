@@ -11,7 +11,6 @@ from dengine._core.base.interfaces cimport (CONFLICT, KEYS_FULL, LEASE_GONE, LOC
                                             unlikely)
 from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP, ENTRY_RENEWAL,
                                         ENTRY_TICK, Record, is_switch)
-from dengine._core.store.changes cimport invalidate, invalidate_all
 from dengine._core.store.clients cimport ClientSession
 from dengine._core.store.command cimport (BATCH, COMPACT, DELETE, DELETE_IF, EXISTS, GRANT,
                                           MACHINE_COMMAND, MAX_CHANGES, MAX_VERSION, PUT, PUT_IF,
@@ -158,7 +157,6 @@ cdef class ReplicatedState:
         return 0
 
     cdef int reconfigure(self, const char *payload, size_t n) except -1:
-        invalidate_all(self.changes)            # a new member ends a single node's local reads
         self.sessions.reconfigure(payload, n)
         if self.writes.id != 0 and self.sessions.find(self.writes.id) == NULL:
             self.writes.end()                   # ID 0 is the session of a single-node cluster
@@ -217,7 +215,6 @@ cdef class ReplicatedState:
         return 0
 
     cdef void skip_revisions(self, uint64_t count) noexcept:
-        invalidate_all(self.changes)
         self.kv.revision += count
         if self.cluster_version > 1:            # version 1 snapshots omit it: see `apply_switch`
             self.leases.next_id += count
@@ -439,8 +436,6 @@ cdef inline int set_item(ReplicatedState self, const Command *c, const Lookup *a
                          uint64_t lease) except -1:
     """Set the key's value, and record the change in the history."""
     cdef const Item *before
-    if unlikely(self.changes != NULL):
-        invalidate(self.changes, at.hash)
     if self.history.limit:
         before = self.kv.find(at, c.key, c.key_size)
         self.history.add(self.kv.revision + 1, before, c.key, c.key_size, c.value,
@@ -456,8 +451,6 @@ cdef inline int set_item(ReplicatedState self, const Command *c, const Lookup *a
 
 cdef bint remove(ReplicatedState self, const Command *c, const Lookup *at) except -1:
     cdef const Item *before
-    if unlikely(self.changes != NULL):
-        invalidate(self.changes, at.hash)
     if self.history.limit:
         before = self.kv.find(at, c.key, c.key_size)
         if before != NULL:

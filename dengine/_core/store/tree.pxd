@@ -75,6 +75,10 @@ cdef const Item *tree_seek_below(const Node *root, Cursor *at,
 cdef const Item *tree_next(Cursor *at) noexcept nogil
 cdef const Item *tree_previous(Cursor *at) noexcept nogil
 
+# Return the first slot that a node's prefixes leave for the key, and set `high` to the end of them.
+# Only the node itself is read.
+cdef int narrow(const Node *node, const char *key, uint32_t key_size, int *high) noexcept nogil
+
 # The allocator of the whole store. Returns NULL if out of memory or if `allowance` is used up.
 cdef void *allocate(size_t n) noexcept nogil
 cdef void release(void *p, size_t n) noexcept nogil     # `n` as allocated; ignores NULL
@@ -82,4 +86,10 @@ cdef uint64_t blocks_in_use() noexcept nogil            # across all stores; see
 cdef uint64_t bytes_unused() noexcept nogil             # free slab bytes, reusable for small items
 cdef uint64_t bytes_reusable() noexcept nogil           # those of them that `trim` cannot return
 cdef void trim() noexcept nogil                         # return freed memory to the kernel
+# Allocate from an empty memory file, unless it is too late. Return 0 or -1. See heap.h.
+cdef int open_heap(int fd, size_t size, bint huge_pages) noexcept nogil
+cdef void close_heap() noexcept nogil                   # free all that is in it
+cdef int heap_file() noexcept nogil                     # its descriptor, or -1
+cdef uint64_t heap_address() noexcept nogil
+cdef uint64_t heap_end() noexcept nogil                 # no block ends beyond this offset
 cdef int64_t allowance          # allocations until one fails; only tests lower it

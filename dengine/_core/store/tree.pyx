@@ -16,6 +16,11 @@ cdef extern from "slabs.h" nogil:
     uint64_t slab_unused()
     uint64_t slab_reusable()
     void slab_trim()
+    int slab_open_heap(int fd, size_t size, int huge_pages)
+    void slab_close_heap()
+    int heap_fd
+    char *heap_base
+    uint64_t heap_extent
 
 cdef extern from * nogil:
     """
@@ -31,6 +36,7 @@ cdef extern from "native.h" nogil:
     int32_t add_relaxed(int32_t *at, int32_t x)
     int32_t add_acq_rel(int32_t *at, int32_t x)
     void prefetch_all(const void *at, size_t n)
+    uint64_t load_acquire(const uint64_t *at)
 
 cdef extern from "system.h":
     uint64_t be64toh(uint64_t x) noexcept nogil
@@ -420,22 +426,8 @@ cdef int search(const Node *node, const char *key, uint32_t key_size, bint *foun
 
     Set `found` to whether that slot has this very key.
     """
-    cdef int first = first_key(node)
-    cdef int low = first, n = node.count - first, high, middle
-    cdef int c = order_common(node, key, key_size)
-    cdef uint32_t prefix
+    cdef int high, middle, c, low = narrow(node, key, key_size, &high)
     found[0] = False
-    if c != 0 or n == 0:
-        return n if c < 0 else 0
-    prefix = prefix_of(key, key_size, node.common_size)
-    while n > 1:                # compiles to a conditional move, which cannot be mispredicted
-        middle = low + (n >> 1)
-        low = middle if node.prefix[middle] < prefix else low
-        n -= n >> 1
-    low += node.prefix[low] < prefix
-    high = low
-    while high < node.count and node.prefix[high] == prefix:
-        high += 1
     while low < high:
         middle = (low + high) >> 1
         c = order(node.item[middle], key, key_size)
@@ -446,7 +438,27 @@ cdef int search(const Node *node, const char *key, uint32_t key_size, bint *foun
             low = middle + 1
         else:
             high = middle
-    return low - first
+    return low - first_key(node)
+
+
+cdef int narrow(const Node *node, const char *key, uint32_t key_size, int *high) noexcept nogil:
+    cdef int low = first_key(node), n = node.count - low, middle
+    cdef int c = order_common(node, key, key_size)
+    cdef uint32_t prefix
+    if c != 0 or n == 0:
+        high[0] = node.count if c < 0 else low
+        return high[0]
+    prefix = prefix_of(key, key_size, node.common_size)
+    while n > 1:                # compiles to a conditional move, which cannot be mispredicted
+        middle = low + (n >> 1)
+        low = middle if node.prefix[middle] < prefix else low
+        n -= n >> 1
+    low += node.prefix[low] < prefix
+    middle = low
+    while middle < node.count and node.prefix[middle] == prefix:
+        middle += 1
+    high[0] = middle
+    return low
 
 
 cdef inline int order_common(const Node *node, const char *key, uint32_t key_size) noexcept nogil:
@@ -593,3 +605,23 @@ cdef uint64_t bytes_reusable() noexcept nogil:
 cdef void trim() noexcept nogil:
     slab_trim()
     malloc_trim(0)
+
+
+cdef int open_heap(int fd, size_t size, bint huge_pages) noexcept nogil:
+    return slab_open_heap(fd, size, huge_pages)
+
+
+cdef void close_heap() noexcept nogil:
+    slab_close_heap()
+
+
+cdef int heap_file() noexcept nogil:
+    return heap_fd
+
+
+cdef uint64_t heap_address() noexcept nogil:
+    return <uint64_t>heap_base
+
+
+cdef uint64_t heap_end() noexcept nogil:
+    return load_acquire(&heap_extent)

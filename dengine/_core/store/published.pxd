@@ -1,0 +1,54 @@
+# The page in which a node tells attached processes where its store is, and whether to read it.
+#
+# The store itself is in a memory file (heap.h). Only the node writes to either. shared/table
+# creates this page, and shared/direct reads both. For the rules, see docs/internals/decisions.md.
+# A change to this page, or to the structs of the store, needs a new LAYOUT in _shared/handshake.py.
+from libc.stdint cimport uint64_t
+
+cdef extern from "native.h" nogil:
+    uint64_t load_acquire(const uint64_t *at)
+    void store_release(uint64_t *at, uint64_t x)
+
+cdef extern from "seqlock.h" nogil:
+    void begin_write(uint64_t *sequence)
+    void end_write(uint64_t *sequence)
+    uint64_t begin_read(const uint64_t *sequence)
+    bint end_read(const uint64_t *sequence, uint64_t begun)
+    void copy_once(void *to, const void *source, size_t n)
+
+ctypedef struct Roots:          # addresses are those of the node's process
+    uint64_t revision
+    uint64_t extent             # the store is in this many bytes at the start of the file
+    uint64_t directory
+    uint64_t depth
+    uint64_t seed[2]
+    uint64_t tree
+    uint64_t leases
+    uint64_t earliest_ms        # no lease has an earlier deadline
+
+ctypedef struct Table:
+    # A robust pthread mutex that the node holds until it exits. Its first word contains the
+    # holder's thread ID on glibc and musl, and the kernel marks that word when the thread dies.
+    uint64_t mutex[15]
+    # Releases 0.4 and 0.5 know the fields up to `counter`. They use their read cache while the
+    # first word of the mutex equals `never`.
+    uint64_t never
+    uint64_t applied            # the node's applied index after its latest step
+    uint64_t revision           # likewise
+    uint64_t _padding[14]
+    uint64_t counter[8]
+    uint64_t alive              # the first word of the mutex while the node is alive
+    uint64_t base               # the address of the file in the node's process
+    # It is a single node that has applied its log, so no write is acknowledged without it.
+    # Otherwise its memory is only good for eventual reads.
+    uint64_t authoritative
+    uint64_t clock_offset_us    # with CLOCK_BOOTTIME, at least the replicated time; signed
+    uint64_t _padding2[4]
+    uint64_t sequence           # guards `roots` and all that they lead to
+    Roots roots
+
+
+cdef inline void hold_readers(Table *table) noexcept nogil:
+    """Send readers to the socket until the node's step ends. `table` may be NULL."""
+    if table != NULL:
+        begin_write(&table.sequence)
