@@ -11,6 +11,7 @@ from dengine import config as configuration
 from dengine._core.calls.store import LocalStore
 from dengine._core.node import downtime, readonly
 from dengine._model.interrupts import pass_interrupt
+from dengine._model.names import SOCKET_FILE
 from dengine._node.datadir import read_meta, refuse_empty_member, setup_of
 from dengine._node.downtime import Downtime
 from dengine._recipes.leases import Renewer
@@ -76,13 +77,19 @@ class ReadOnlyStore(Store):
 
 def load(path: str, lock_timeout: float) -> Driver:
     """Load a store under a shared lock. Raise LockedError, or another StorageError."""
-    lock_wait = LockTimeout(lock_timeout)
+    lock_wait, is_first = LockTimeout(lock_timeout), True
     while True:
         try:
             with Files(os.path.abspath(path)) as files, shared_lock(files):
                 return load_locked(files)
         except LockedError as error:
-            time.sleep(lock_wait.next_delay(error))
+            if is_first and os.path.exists(os.path.join(path, SOCKET_FILE)):
+                from dengine._shared.attachment import leave  # only a shared store needs it
+
+                leave(path, os.urandom(16))  # a helper outlives users that exit without closing
+            else:
+                time.sleep(lock_wait.next_delay(error))
+            is_first = False
         except MemoryError as error:
             raise out_of_memory() from error
         except OSError as error:

@@ -19,7 +19,7 @@ from dengine._system.dirlock import shared_lock
 from dengine._system.files import Files
 from tests.shared.ledger import Ledger
 from tests.support.cluster import Cluster, eventually
-from tests.support.processes import in_fork
+from tests.support.processes import child, finish, in_fork
 from tests.torture import corrupt
 from tests.torture.directories import HOW
 from tests.torture.start import PATH
@@ -137,6 +137,13 @@ def test_open_store_is_refused(path, shared, lock_file):
             (path / "lock").unlink()
         with pytest.raises(errors.LockedError, match=r"dengine\.connect"):
             dengine.open(path, readonly=True)
+
+
+def test_helper_without_users_gives_way(path):
+    code = "import os, sys, dengine; db = dengine.connect(sys.argv[1]); db['k'] = 'v'; os._exit(0)"
+    assert finish(child(code, path))[0] == 0
+    with dengine.open(path, readonly=True) as store:
+        assert store["k"] == b"v"
 
 
 @pytest.mark.parametrize("shared", [False, True])
