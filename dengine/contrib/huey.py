@@ -69,7 +69,6 @@ RECOVERY_BATCH = 100
 ID_BYTES = 48
 NO_PRIORITY = sortable(0).encode()
 MIN_CANDIDATES, MAX_CANDIDATES = 4, 64
-FEW_KEYS = 2  # are read one by one, which a shared store serves from its cache
 Key = str | bytes
 Move = tuple[list[Any], list[Any]]  # comparisons and operations that an `enqueue` includes
 _move: ContextVar[Move | None] = ContextVar("move", default=None)
@@ -349,13 +348,6 @@ class DengineStorage(Backend, BaseStorage):
 
     def peek_many(self, keys: Iterable[Key]) -> dict[Key, bytes]:
         names, values = list(keys), []
-        if len(names) <= FEW_KEYS:
-            get = self._latest.get
-            return {
-                key: value
-                for key in names
-                if (value := unpack(get(self._data + as_bytes(key)))) is not EmptyData
-            }
         for start in range(0, len(names), MAX_KEYS):
             values += self.store.get_many(
                 [self._data + as_bytes(key) for key in names[start : start + MAX_KEYS]]
