@@ -1,8 +1,8 @@
 """Everyday calls of one caller: `connect` and `dengine.open` beside SQLite, lmdb and diskcache.
 
-Keys have 16 bytes and are chosen uniformly, and values have 256 random bytes. From 70,000 keys on,
-they do not fit in the read cache of `connect`. SQLite is in WAL mode. The load and the scan are per
-key. Only the rows "with fsync" sync each commit, as `connect` does by default.
+Keys have 16 bytes and are chosen uniformly, and values have 256 random bytes. SQLite is in WAL
+mode. The load and the scan are per key. Only the rows "with fsync" sync each commit, as `connect`
+does by default.
 """
 
 import sqlite3
@@ -39,7 +39,7 @@ def compare(options: Namespace, kind: str, peers: list[str], fsync: bool) -> pro
 
 
 def main() -> None:
-    parser = program.argument_parser(__doc__, rounds=5, seconds=0.2, keys=500_000, rows=9)
+    parser = program.argument_parser(__doc__, rounds=5, seconds=0.2, keys=500_000, rows=10)
     parser.add_argument("--only", choices=PEERS)
     program.add_against(parser)
     options = parser.parse_args()

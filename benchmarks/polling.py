@@ -1,6 +1,6 @@
 """What the brief polling of a shared store costs when it cannot help. Use it with --against.
 
-The callers read and write in turns, without a cache and without fsync. CPU time is that of the
+The callers read and write in turns, through the socket and without fsync. CPU time is that of the
 callers and the helper together, per second.
 """
 
@@ -18,12 +18,12 @@ from benchmarks.harness import program
 # Prints its number of calls for each line of input, which has the seconds and the pause per call.
 CALLER = """
 import sys, time, dengine
-db = dengine.open(sys.argv[1], shared=True, strategy="MemFirst", cache_bytes=0)
+db = dengine.open(sys.argv[1], shared=True, strategy="MemFirst")
 print(0, flush=True)
 for seconds, pause in (map(float, line.split()) for line in sys.stdin):
     calls, began = 0, time.perf_counter()
     while (now := time.perf_counter() - began) < seconds:
-        db.put("k", "v") if calls % 2 else db.get("k")
+        db.put("k", "v") if calls % 2 else db.item("k")
         calls += 1
         if pause:
             time.sleep(max(0, calls * pause - now))

@@ -4,7 +4,6 @@
     client    Client against redis-py with hiredis, both over TCP, in one and in four processes
     async     AsyncClient against redis.asyncio, with 100 tasks on the standard event loop
     attach    the time after the imports to open a store that is already open, and read one key
-    memory    the growth of an attached process that reads every key of a large store
 
 Keys are uniformly random. dengine uses MemFirst, Redis an append-only file that it syncs every
 second, and lmdb and diskcache never sync.
@@ -40,15 +39,13 @@ from benchmarks.rivals import redis, stores
 from benchmarks.rivals.stores import Loops
 from tests.support.cluster import Cluster
 
-ROWS = ("shared", "client", "async", "attach", "memory")
+ROWS = ("shared", "client", "async", "attach")
 PROCESSES = 4
 TASKS = 100
 ATTACH_S = 0.010  # the goal
-CACHE_BYTES = 32 << 20  # the default size of a process's cache, and the goal for its growth
-LARGE_VALUE_BYTES = 4000  # in the large store
 PROBE_S = 300.0
 
-# These run in new interpreters, so that nothing has been imported or allocated before.
+# It runs in a new interpreter, so that nothing has been imported or allocated before.
 ATTACH = """
 import sys, time
 import dengine.store._shared    # imports are not timed here, but in benchmarks.startup
@@ -57,15 +54,6 @@ started = time.perf_counter()
 with open(sys.argv[1], strategy="MemFirst", shared=True) as store:
     store[b"0"]
     print(time.perf_counter() - started)
-"""
-READ_ALL = """
-import os, sys, dengine
-from benchmarks.harness.machine import resident_bytes
-with dengine.open(sys.argv[1], strategy="MemFirst", shared=True) as store:
-    before = resident_bytes(os.getpid())
-    for i in range(int(sys.argv[2])):
-        store[b"%d" % i]
-    print(max(resident_bytes(os.getpid()) - before, 1))
 """
 
 
@@ -145,19 +133,16 @@ def compare_clients(options: Namespace, pool: Pool, peers: dict[str, str]) -> Me
         return {name: in_turns(name, options.rounds, each) for name, each in workloads.items()}
 
 
-def probe(options: Namespace, program: str, keys: int, rounds: int) -> list[float]:
-    """Fill a shared store, keep it open, and return what `program` prints in each round."""
-    value = bytes(LARGE_VALUE_BYTES)
+def attach_times(options: Namespace) -> list[float]:
     with (
         scratch(options) as directory,
         dengine.open(directory / "dengine", strategy="MemFirst", shared=True) as store,
     ):
-        for i in range(keys):
-            store[b"%d" % i] = value
-        command = [sys.executable, "-c", program, str(directory / "dengine"), str(keys)]
+        store[b"0"] = bytes(options.value_bytes)
+        command = [sys.executable, "-c", ATTACH, str(directory / "dengine")]
         return [
             float(subprocess.check_output(command, cwd=ROOT, timeout=PROBE_S))
-            for _ in range(rounds)
+            for _ in range(options.rounds)
         ]
 
 
@@ -175,9 +160,7 @@ def installed_peers() -> dict[str, str]:
 
 
 def main() -> None:
-    parser = argument_parser(
-        __doc__, rounds=7, seconds=0.5, keys=10_000, value_bytes=256, store_mb=500
-    )
+    parser = argument_parser(__doc__, rounds=7, seconds=0.5, keys=10_000, value_bytes=256)
     parser.add_argument(
         "--only",
         type=comma_separated(str),
@@ -206,11 +189,8 @@ def main() -> None:
             ),
         )
     if "attach" in options.only:
-        seconds = probe(options, ATTACH, 1, options.rounds)
+        seconds = attach_times(options)
         results["shared attach"] = {"dengine": seconds, LIMIT: [ATTACH_S] * len(seconds)}
-    if "memory" in options.only:
-        growth = probe(options, READ_ALL, options.store_mb * 10**6 // LARGE_VALUE_BYTES, 1)
-        results["shared memory"] = {"dengine": growth, LIMIT: [CACHE_BYTES]}
     print(*tables.goals(Run("", "", measurements=results).rows()), "", sep="\n")
     save(options, results, peers)
 

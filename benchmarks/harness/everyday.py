@@ -19,6 +19,7 @@ from typing import Any
 
 BATCH, VALUE = 500, os.urandom(256)
 LOAD, SCAN = "load in batches of 500", "scan of all keys"
+HOT, HOT_KEYS = "get of 1,000 hot keys", 1000
 MAX_SHUFFLED = 1_000_000  # more keys are loaded in order, or SQLite would take many minutes
 Calls = dict[str, Callable[..., object]]
 
@@ -39,7 +40,7 @@ def dengine_calls(kind: str, where: str, keys: list[bytes]) -> Calls:
         if kind == "client"
         else dengine.open(where, strategy=strategy, shared=kind == "connect")
     )
-    any_key, some = chooser(keys)
+    (any_key, some), (hot_key, _) = chooser(keys), chooser(keys[:HOT_KEYS])
 
     def load(part: list[bytes]) -> None:
         with db.batch() as batch:
@@ -56,6 +57,7 @@ def dengine_calls(kind: str, where: str, keys: list[bytes]) -> Calls:
     return {
         LOAD: load,
         "get": lambda: db.get(any_key()),
+        **({} if kind == "client" else {HOT: lambda: db.get(hot_key())}),
         "get_many of 20": lambda: db.get_many(some()),
         "range of 10": lambda: list(db.items(any_key()[:-1])),
         SCAN: lambda: sum(1 for _ in db.items("user/")),
@@ -142,32 +144,43 @@ def lmdb_calls(where: str, keys: list[bytes]) -> Calls:
 
     sync, (any_key, some) = where.endswith("-fsync"), chooser(keys)
     env = lmdb.open(where, map_size=1 << 34, sync=sync, writemap=not sync, map_async=not sync)
+    begin, hot_key = env.begin, chooser(keys[:HOT_KEYS])[0]  # dropping a transaction ends it
 
-    def within(write: bool, function: Callable[..., object]) -> Callable[..., object]:
-        def call(*arguments: object) -> object:
-            with env.begin(write=write) as txn:
-                return function(txn, *arguments)
+    def load(part: list[bytes]) -> None:
+        with begin(write=True) as txn:
+            txn.cursor().putmulti([(key, VALUE) for key in part])
 
-        return call
-
-    def ten(txn: Any) -> list[Any]:
-        (cursor := txn.cursor()).set_range(any_key()[:-1])
+    def ten() -> list[Any]:
+        (cursor := begin().cursor()).set_range(any_key()[:-1])
         return list(islice(cursor, 10))
 
-    def swap(txn: Any) -> None:
+    def put() -> None:
+        txn = begin(write=True)  # `with` is slower
+        txn.put(any_key(), VALUE)
+        txn.commit()
+
+    def add() -> None:
+        txn = begin(write=True)
+        txn.put(b"n", b"%d" % (int(txn.get(b"n", 0)) + 1))
+        txn.commit()
+
+    def swap() -> None:
+        txn = begin(write=True)
         first, second = txn.get(a := any_key()), txn.get(b := any_key())
         txn.put(a, second)
         txn.put(b, first)
+        txn.commit()
 
     return {
-        LOAD: within(True, lambda txn, part: [txn.put(key, VALUE) for key in part]),
-        "get": within(False, lambda txn: txn.get(any_key())),
-        "get_many of 20": within(False, lambda txn: list(map(txn.get, some()))),
-        "range of 10": within(False, ten),
-        SCAN: within(False, lambda txn: sum(1 for _ in txn.cursor())),
-        "put": within(True, lambda txn: txn.put(any_key(), VALUE)),
-        "add": within(True, lambda txn: txn.put(b"n", b"%d" % (int(txn.get(b"n", 0)) + 1))),
-        "transact on 2 keys": within(True, swap),
+        LOAD: load,
+        "get": lambda: begin().get(any_key()),
+        HOT: lambda: begin().get(hot_key()),
+        "get_many of 20": lambda: list(map(begin().get, some())),
+        "range of 10": ten,
+        SCAN: lambda: sum(1 for _ in begin().cursor()),
+        "put": put,
+        "add": add,
+        "transact on 2 keys": swap,
     }
 
 

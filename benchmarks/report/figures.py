@@ -15,7 +15,8 @@ import numpy as np
 Unit = Literal["s", "/s", "B"]  # more is better only for "/s"
 NGINX = "Three nodes behind Nginx, fsync"
 CLIENT = "Client, three nodes, fsync"
-CONNECT = 'connect("./data"), keys not cached'
+CONNECT = 'connect("./data")'
+READERS = 'connect("./data"), four processes'
 OPEN = "dengine.open"
 SERVERS = "Three nodes, direct, fsync"
 ENGINE = "Embedded cluster, no fsync"
@@ -90,7 +91,8 @@ FIGURES = [
         "s",
         ("**put with fsync", "SQLite", "connect: put"),
         ("put with fsync", "lmdb"),
-        ("**get", "lmdb", "connect: get, not cached"),
+        ("**get", "lmdb", "connect: get"),
+        ("get of 1,000 hot keys", "lmdb"),
         ("*get", "SQLite"),
         ("get", "SQLite with mmap"),
         *(
@@ -102,6 +104,14 @@ FIGURES = [
         ("transact on 2 keys", "SQLite"),
         ("free lock", "diskcache"),
     ),
+    *figures(
+        READERS,
+        "readers: {}",
+        "/s",
+        ("256 B", "lmdb", "connect: reads, 4 processes"),
+        *((label, "lmdb") for label in ("256 B, 5% puts", "4 kB", "100 kB")),
+    ),
+    Figure(READERS, "own memory of a reader", "readers: memory", "B", LIMIT),
     *figures(
         OPEN,
         "open: {}",
@@ -149,15 +159,7 @@ FIGURES = [
     Figure(STORE, "put, fsync", "store put, fsync", "/s", "lmdb", 2),
     Figure(STORE, "put, fsync", "store put, fsync", "/s", "SQLite"),
     Figure(STORE, "put, fsync, 100 threads", "store put, fsync, 100 threads", "/s", "lmdb", 25),
-    Figure(
-        PROCESSES,
-        "shared get, cached",
-        "shared get",
-        "/s",
-        "lmdb",
-        1.5,
-        "connect: cached reads, 4 processes",
-    ),
+    Figure(PROCESSES, "shared get", "shared get", "/s", "lmdb", 1.5),
     Figure(PROCESSES, "shared, 5% puts", "shared, 5% puts", "/s", "lmdb"),
     Figure(PROCESSES, "shared, 5% puts", "shared, 5% puts", "/s", "diskcache", 5),
     Figure(PROCESSES, "shared put", "shared put", "/s", "redis-py", 2),
@@ -175,7 +177,6 @@ FIGURES = [
         )
     ),
     Figure(PROCESSES, "attach to a shared store", "shared attach", "s", LIMIT),
-    Figure(PROCESSES, "memory after reading it all", "shared memory", "B", LIMIT),
 ]
 
 
