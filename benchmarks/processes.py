@@ -1,6 +1,6 @@
 """Several processes on one store: shared=True and the clients against lmdb, diskcache and Redis.
 
-    shared    four processes on one directory; redis-py uses a Unix socket
+    shared    four processes write to one directory; redis-py uses a Unix socket
     client    Client against redis-py with hiredis, both over TCP, in one and in four processes
     async     AsyncClient against redis.asyncio, with 100 tasks on the standard event loop
     attach    the time after the imports to open a store that is already open, and read one key
@@ -87,21 +87,10 @@ def compare_shared(options: Namespace, pool: Pool, peers: dict[str, str]) -> Mea
             stack.enter_context(redis.running(directory, "--unixsocket", path))
             systems["redis-py"] = partial(redis.open_client, value, unix_socket_path=path)
         stack.enter_context(pool.opened(systems, options.keys))
-        return {
-            name: in_turns(
-                name,
-                options.rounds,
-                {
-                    system: partial(pool.rate, PROCESSES, system, load, options.seconds)
-                    for system in systems
-                },
-            )
-            for name, load in (
-                ("shared get", "get"),
-                ("shared, 5% puts", "mixed"),
-                ("shared put", "put"),
-            )
+        rates = {
+            name: partial(pool.rate, PROCESSES, name, "put", options.seconds) for name in systems
         }
+        return {"shared put": in_turns("shared put", options.rounds, rates)}
 
 
 def compare_clients(options: Namespace, pool: Pool, peers: dict[str, str]) -> Measurements:

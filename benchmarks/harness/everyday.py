@@ -19,7 +19,7 @@ from typing import Any
 
 BATCH, VALUE = 500, os.urandom(256)
 LOAD, SCAN = "load in batches of 500", "scan of all keys"
-HOT, HOT_KEYS = "get of 1,000 hot keys", 1000
+HOT, HOT_KEYS = "get of hot keys", 1000
 MAX_SHUFFLED = 1_000_000  # more keys are loaded in order, or SQLite would take many minutes
 Calls = dict[str, Callable[..., object]]
 

@@ -22,7 +22,6 @@ from benchmarks.rivals.stores import Loops
 
 CALLS = 100_000  # random keys per process, which are then repeated
 BLOCK = 100  # calls between two readings of the clock
-MIXED = 20  # in the mixed load, one call in this many is a put
 Open = Callable[[], AbstractContextManager[Loops]]
 AsyncCalls = dict[str, Callable[[bytes], Awaitable[object]]]  # "get" and "put"
 OpenAsync = Callable[[], AbstractAsyncContextManager[AsyncCalls]]
@@ -66,7 +65,7 @@ class Pool:
             self.run(len(self.workers), _close)
 
     def rate(self, processes: int, name: str, load: str, seconds: float) -> float:
-        """Return the total calls per second of the load "get", "put" or "mixed"."""
+        """Return the total calls per second of the load "get" or "put"."""
         return sum(self.run(processes, _rate, name, load, self.keys, seconds))
 
     def async_rate(self, open_: OpenAsync, tasks: int, load: str, seconds: float) -> float:
@@ -93,13 +92,7 @@ def _call(name: str, load: str, keys: Sequence[Any]) -> None:
 
 def _rate(name: str, load: str, keys: Sequence[Any], seconds: float) -> float:
     loops, chosen = _opened[name], random.choices(keys, k=CALLS)
-
-    def mixed(block: Sequence[bytes]) -> None:
-        for i in range(0, BLOCK, MIXED):
-            loops.put(block[i : i + 1])
-            loops.get(block[i + 1 : i + MIXED])
-
-    loop = mixed if load == "mixed" else getattr(loops, load)
+    loop = getattr(loops, load)
     blocks = cycle([chosen[i : i + BLOCK] for i in range(0, CALLS, BLOCK)])
     calls, started = 0, time.perf_counter()
     while (elapsed := time.perf_counter() - started) < seconds or not calls:

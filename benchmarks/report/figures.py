@@ -92,7 +92,7 @@ FIGURES = [
         ("**put with fsync", "SQLite", "connect: put"),
         ("put with fsync", "lmdb"),
         ("**get", "lmdb", "connect: get"),
-        ("get of 1,000 hot keys", "lmdb"),
+        ("get of hot keys", "lmdb"),
         ("*get", "SQLite"),
         ("get", "SQLite with mmap"),
         *(
@@ -159,9 +159,6 @@ FIGURES = [
     Figure(STORE, "put, fsync", "store put, fsync", "/s", "lmdb", 2),
     Figure(STORE, "put, fsync", "store put, fsync", "/s", "SQLite"),
     Figure(STORE, "put, fsync, 100 threads", "store put, fsync, 100 threads", "/s", "lmdb", 25),
-    Figure(PROCESSES, "shared get", "shared get", "/s", "lmdb", 1.5),
-    Figure(PROCESSES, "shared, 5% puts", "shared, 5% puts", "/s", "lmdb"),
-    Figure(PROCESSES, "shared, 5% puts", "shared, 5% puts", "/s", "diskcache", 5),
     Figure(PROCESSES, "shared put", "shared put", "/s", "redis-py", 2),
     Figure(PROCESSES, "shared put", "shared put", "/s", "diskcache", 2),
     Figure(PROCESSES, "shared put", "shared put", "/s", "lmdb"),

@@ -219,7 +219,7 @@ def test_an_embedded_node_reports_samples_and_errors(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("rows", "measured"), [("client,async", "Client"), ("shared,attach,memory", "shared")]
+    ("rows", "measured"), [("client,async", "Client"), ("shared,attach", "shared")]
 )
 def test_processes_measures_its_figures(tmp_path: Path, rows: str, measured: str) -> None:
     subprocess.run(
@@ -235,8 +235,6 @@ def test_processes_measures_its_figures(tmp_path: Path, rows: str, measured: str
             "0.01",
             "--keys",
             "10",
-            "--store-mb",
-            "1",
             "--json",
             tmp_path / "json",
         ],
@@ -338,7 +336,12 @@ def test_a_ratio_whose_interval_includes_1_is_a_tie() -> None:
 @needs_program("redis-server")
 @pytest.mark.parametrize(
     ("name", "prefix"),
-    [("proxied", "Nginx,"), ("remote", "Client:"), ("local", ("connect:", "open:"))],
+    [
+        ("proxied", "Nginx,"),
+        ("remote", "Client:"),
+        ("local", ("connect:", "open:")),
+        ("readers", "readers:"),
+    ],
 )
 def test_the_programs_of_make_bench_measure_their_figures(tmp_path: Path, name, prefix) -> None:
     arguments = *select("quick", [name])[name], "--json", tmp_path / "json"
