@@ -55,6 +55,7 @@ class ServerState:
     handles: dict[bytes, Handle] = field(default_factory=dict)
     watches: set[WatchStream] = field(default_factory=set)
     transports: set[asyncio.Transport] = field(default_factory=set)
+    served: int = 0  # connections so far, without those that only came to leave
 
 
 class Call(NamedTuple):
@@ -76,6 +77,7 @@ class Calls:
         self.on_resume: Callable[[], object] = lambda: None  # these two are for a stream
         self.on_close: Callable[[], object] = lambda: None
         handle.connections += 1
+        server.served += 1
 
     def start(
         self, id: int, name: str, args: tuple[Any, ...], policy: int, timeout: float, session: bytes
@@ -114,9 +116,10 @@ class Calls:
             del self.server.handles[self.handle.id]
 
     def do_leave(self, _: Call) -> bool:
-        """Close the handle. Return whether this process exits now."""
+        """Close the handle. Return whether this process exits now; it waits for its first user."""
         self.server.handles.pop(self.handle.id, None)
-        if self.server.handles or self.server.on_last_close is None:
+        self.server.served -= 1
+        if self.server.handles or not self.server.served or self.server.on_last_close is None:
             return False
         _until_exit.append(os.dup(self.transport.get_extra_info("socket").fileno()))
         self.server.on_last_close()

@@ -15,6 +15,7 @@ import pytest
 import dengine
 from dengine import errors
 from dengine._node.downtime import read_offsets, write_offsets
+from dengine._shared.attachment import Attachment
 from dengine._system.dirlock import shared_lock
 from dengine._system.files import Files
 from tests.shared.ledger import Ledger
@@ -144,6 +145,19 @@ def test_helper_without_users_gives_way(path):
     assert finish(child(code, path))[0] == 0
     with dengine.open(path, readonly=True) as store:
         assert store["k"] == b"v"
+
+
+def test_helper_waits_for_its_starter(path, monkeypatch):
+    def start_and_try_to_read(*arguments):
+        is_started = start(*arguments)
+        with pytest.raises(errors.LockedError):
+            dengine.open(path, readonly=True)
+        return is_started
+
+    start = Attachment._start
+    monkeypatch.setattr(Attachment, "_start", start_and_try_to_read)
+    with dengine.connect(path) as db:
+        assert db.put("k", "v") == 3
 
 
 @pytest.mark.parametrize("shared", [False, True])
