@@ -1,5 +1,6 @@
 """The memory file of a shared store: who may change it, and when its memory is freed."""
 
+import ctypes
 import gc
 import mmap
 import os
@@ -16,7 +17,7 @@ from dengine._core.shared.direct import NodeMemory
 from dengine._core.shared.table import NodeTable, discard_stores
 from dengine._shared.handshake import greet
 from dengine.errors import NoMemoryError
-from tests.shared.processes import WAIT_S, kill, node_pid, paused
+from tests.shared.processes import WAIT_S, kill, memory_mib, node_pid, paused
 from tests.support.cluster import Cluster, eventually
 from tests.support.processes import child, finish, in_fork
 from tests.support.requirements import needs_root
@@ -124,6 +125,33 @@ def test_deleted_data_returns_to_the_kernel(path, limit):
                 assert all(db[key] == value for key, value in DATA.items())
             db.clear()
             eventually("it is freed", lambda: mib(store) < 8, WAIT_S)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("size", [1000, 10_000])
+def test_memory_returns_when_an_iterator_ends(path, size):
+    with opened(path) as db, files_of(path) as (_, store):
+        db.update(data := {b"%06d" % i: bytes(size) for i in range(60 * MIB // size)})
+        keys = db.keys()
+        db._write([(key, None) for i, key in enumerate(data) if i % (MIB // size)])
+        db["large"] = bytes(2 * MIB)  # memory is checked after each MiB of log
+        db["k"] = "v"
+        assert mib(store) > 60
+        keys.close()
+        del keys
+        eventually("it is freed", lambda: mib(store) < 20, WAIT_S)
+
+
+def test_locked_mapping_is_unlocked_before_it_grows(path):
+    """After mlockall, the kernel would give memory to all of the sparse file."""
+    with opened(path) as db, files_of(path) as (_, store):
+        maps = [line.split() for line in Path("/proc/self/maps").read_text().splitlines()]
+        [at] = [each[0] for each in maps if each[4] == str(os.fstat(store).st_ino)]
+        start = ctypes.c_void_p(int(at.partition("-")[0], 16))
+        assert ctypes.CDLL(None).mlock(start, 2 * MIB) == 0
+        db["large"] = bytes(3 * MIB)
+        assert len(db["large"]) == 3 * MIB
+        assert memory_mib(os.getpid(), "VmLck") == 0
 
 
 def test_blocks_of_any_size_are_reused(path):

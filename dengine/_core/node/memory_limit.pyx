@@ -63,7 +63,7 @@ cdef class MemoryLimit:
 
     cdef int measure(self, const Io *io, int64_t data, uint64_t now_us) except -1:
         """Update the figures. Freed memory counts until it is trimmed, so do that first."""
-        cdef int64_t own = anonymous_bytes(), margin
+        cdef int64_t own = anonymous_bytes(), margin, live = data
         cdef uint64_t began_us
         if own < 0:                             # out of descriptors: keep the last figures
             return 0
@@ -73,14 +73,16 @@ cdef class MemoryLimit:
             self.read_machine()
             self.cgroups_due_us = now_us + (CGROUPS_US if self.limit else UNLIMITED_US)
         margin = margin_of(self.limit, data)
-        self.most_data = max(self.most_data, data)
-        if self.most_data - data > trim_after(self, data) or (
+        if not self.limit:                      # releasing a pin frees memory too
+            live -= bytes_unused() - bytes_reusable()
+        self.most_data = max(self.most_data, live)
+        if self.most_data - live > trim_after(self, data) or (
                 self.limit and self.limit - own - self.others < margin + margin // 16
                 and now_us >= self.trim_due_us):
             began_us = io.now_us(io.ctx)
             trim()
             self.trim_due_us = now_us + CHECK_US + TRIM_PAUSE * (io.now_us(io.ctx) - began_us)
-            self.most_data = data
+            self.most_data = live
             own = max(anonymous_bytes(), 0) or own
         self.spare = self.limit - own - self.others - margin // 2
         self.used = max(own + self.others - <int64_t>bytes_reusable(), 0)

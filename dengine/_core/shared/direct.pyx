@@ -5,7 +5,7 @@ from libc.errno cimport errno
 from libc.stdint cimport SIZE_MAX, UINT64_MAX, uint32_t
 from libc.string cimport memcpy
 from posix.mman cimport (MAP_FAILED, MAP_FIXED, MAP_SHARED, PROT_NONE, PROT_READ, PROT_WRITE,
-                         madvise, mmap, mprotect, munmap)
+                         madvise, mmap, mprotect, munlock, munmap)
 from posix.resource cimport RLIM_INFINITY, RLIMIT_AS, getrlimit, rlimit
 from posix.stat cimport fstat, struct_stat
 
@@ -112,6 +112,7 @@ cdef class NodeMemory:
         """Map at least `extent` bytes. Unused address space would count against a later limit."""
         cdef size_t size = min(extent, <uint64_t>self.file_size)
         cdef char *to
+        munlock(self.memory, self.size)         # after mlockall, growing would fill the holes
         size = min(size + size // 4 // HUGE_PAGE * HUGE_PAGE, self.file_size)
         if size <= self.size or not may_map():
             return False

@@ -31,6 +31,7 @@ enum { CHUNK_ABSENT, CHUNK_USED, CHUNK_IDLE };      /* idle: free, but still in 
 static char *heap_base;
 static size_t heap_size;            /* 0: there has never been a heap */
 static uint64_t heap_extent;        /* no block has ever ended beyond this offset; atomic */
+static uint64_t heap_used;          /* bytes in allocated blocks */
 static int heap_fd = -1;            /* -1: the heap is not in use */
 static int heap_huge_pages;
 static heap_block *heap_lists[HEAP_CLASSES];
@@ -100,6 +101,7 @@ static void *heap_alloc(size_t n, size_t unit) {
                 continue;
             heap_unlist(b);
             heap_use_chunks(start, start + n);
+            heap_used += n;
             if (first < start)
                 heap_mark(first, start, 1);
             heap_mark(start, start + n, 0);
@@ -114,6 +116,7 @@ static void *heap_alloc(size_t n, size_t unit) {
 static void heap_free(void *p) {
     size_t start = heap_offset(p) - HEAP_TAG, end = start + heap_at(start)->size;
     size_t first = start - heap_at(start)->before, last = end;      /* with its free neighbours */
+    heap_used -= end - start;
     if (first < start)
         heap_unlist(heap_at(first));
     if (end < heap_size && heap_at(end)->is_free) {
@@ -146,17 +149,25 @@ static void heap_trim(void) {
         }
 }
 
+/* Map over a range. Unlocking comes first, since mlockall would fill all of it. Return 0 or -1. */
+static int heap_map(char *at, size_t size, int flags, int fd) {
+    if (mmap(at, size, PROT_NONE, flags | MAP_FIXED, fd, 0) == MAP_FAILED)
+        return -1;
+    munlock(at, size);
+    madvise(at, size, MADV_DONTDUMP);       /* and so would a core dump */
+    return mprotect(at, size, PROT_READ | PROT_WRITE);
+}
+
 /* Allocate from the empty file `fd` from now on, and take it over. Return 0, or -1 on failure. */
 static int heap_open(int fd, size_t size, int huge_pages) {
     char *at;
     if (heap_size || size % CHUNK_BYTES || size / CHUNK_BYTES > HEAP_MAX_CHUNKS
         || !(at = reserve_aligned(size, CHUNK_BYTES, PROT_NONE)))
         return -1;
-    if (mmap(at, size, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_FIXED, fd, 0) == MAP_FAILED) {
+    if (heap_map(at, size, MAP_SHARED, fd)) {
         munmap(at, size);
         return -1;
     }
-    madvise(at, size, MADV_DONTDUMP);       /* a core dump would fill the holes */
     heap_base = at;
     heap_size = size;
     heap_fd = fd;
@@ -167,9 +178,9 @@ static int heap_open(int fd, size_t size, int huge_pages) {
 
 /* Let go of the file without changing it. Objects that are freed later find zeros in its place. */
 static void heap_leave(void) {
-    if (mmap(heap_base, heap_size, PROT_READ | PROT_WRITE,
-             MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE | MAP_FIXED, -1, 0) == MAP_FAILED)
+    if (heap_map(heap_base, heap_size, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1))
         munmap(heap_base, heap_size);
     close(heap_fd);
     heap_fd = -1;
+    heap_used = heap_extent;
 }

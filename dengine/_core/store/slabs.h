@@ -264,13 +264,14 @@ static void slab_free(void *p, size_t n) {
         } else {
             slab_arena_count--;
             *arena_byte(first) &= (uint8_t)~arena_bit(first);
-            unused = first;
+            if (heap_has(first))
+                heap_free((char *)first + HEAP_TAG);
+            else
+                unused = first;
         }
     }
     slab_unlock();
-    if (unused && heap_has(unused))
-        block_free((char *)unused + HEAP_TAG);
-    else if (unused)
+    if (unused)
         munmap(unused, ARENA_BYTES);
 }
 
@@ -282,11 +283,11 @@ static uint64_t slab_blocks(void) {
     return n;
 }
 
-/* Return the arena bytes that are not in any allocated block. */
+/* Return the bytes of arenas and of the heap's used part that are not in any allocated block. */
 static uint64_t slab_unused(void) {
     uint64_t n;
     slab_lock();
-    n = slab_arena_count * ARENA_BYTES - slab_used;
+    n = slab_arena_count * ARENA_BYTES - slab_used + (heap_extent - heap_used);
     slab_unlock();
     return n;
 }
