@@ -21,6 +21,7 @@ from dengine._model.arguments import CONSISTENCIES
 from dengine._model.types import Event
 from dengine._recipes.transact import RevisionGoneError
 from dengine._server.response_memory import Backlog
+from dengine._shared.handshake import OPTIONAL_PIN
 from dengine.errors import Error, RequestError
 
 if TYPE_CHECKING:
@@ -127,15 +128,16 @@ class Calls:
 
     # -------------------------------------------------------------------------------------- reads
     def read_pin(self, call: Call, id: int, revision: int, read: Callable[[Pin], Any]) -> Any:
-        """Read from a pin. Rebuild it first if it was taken in another process."""
+        """Read from a pin. Rebuild it first if this process does not have it."""
         pins = self.handle.pins
 
         async def read_later(pin: Pin | None) -> object:
             if pin is None:
                 await self.engine._pin(consistency="linearizable", timeout=call.timeout)
-                if (pin := pin_at(self.node.driver, revision)) is None:
+                if (pin := pin_at(self.node.driver, revision, bool(id & OPTIONAL_PIN))) is None:
+                    why = "has moved on" if id & OPTIONAL_PIN else "was restarted"
                     raise RevisionGoneError(
-                        f"the node was restarted during a read of revision "
+                        f"the node {why} during a read of revision "
                         f"{revision}, which it no longer has; read again"
                     )
                 pins[id] = pin

@@ -18,14 +18,14 @@ from dengine._local.ranges import Range
 from dengine._local.read_view import AsyncPinReader, PinReader
 from dengine._model.arguments import RangeArguments, as_bytes
 from dengine._model.types import PAGE_ITEMS
-from dengine._recipes.transact import Bounds, KeyValue, Read, RevisionGoneError
+from dengine._recipes.transact import Bounds, KeyValue, Read
+from dengine._shared.handshake import OPTIONAL_PIN
 
 if TYPE_CHECKING:
     from dengine._core.shared.calls import SharedCalls
 
 FIRST_PAGE_ITEMS = 100  # an iterator's pages grow from here, since many are abandoned early
 PAGE_BYTES = 160 << 10  # of an iterator; a page fits the socket's buffer and the CPU's cache
-MAX_UNDONE = 2000  # revisions that the node undoes to rebuild a pin for `transact`
 Page = tuple[list[Any], bytes | None, bool]  # items, the bound of the rest, and whether it is last
 Found = tuple[bytes | None, int, int]  # a value, its mod_revision, and the store's revision
 T = TypeVar("T")
@@ -59,8 +59,8 @@ class RemotePin:
     revision = _count = 0
     page: Page | None = None  # that came with the pin, for its first scan
 
-    def __init__(self, calls: SharedCalls, timeout: float | None) -> None:
-        self._calls, self._timeout, self._unpin = calls, timeout, PinId(calls._attachment)
+    def __init__(self, calls: SharedCalls, timeout: float | None, flags: int = 0) -> None:
+        self._calls, self._timeout, self._unpin = calls, timeout, PinId(calls._attachment, flags)
         self.id = self._unpin.id
 
     def take(self, consistency: str | None = None) -> Any:
@@ -207,7 +207,7 @@ class LazyReader:
     """The reads of `transact`, at the revision of the first. Only a changed key needs a pin.
 
     The first read takes one, unless the reader is `optimistic` and can read the node's memory. The
-    node then rebuilds the pin from its history when it is needed.
+    node then rebuilds the pin from its history when it is needed, unless much has changed.
     """
 
     def __init__(self, calls: SharedCalls, timeout: float | None, optimistic: bool) -> None:
@@ -250,9 +250,7 @@ class LazyReader:
     def _pin(self) -> Any:
         revision, pin = self._first[0]
         if pin is None:
-            if (self._calls._attachment.node.revision or 0) - revision > MAX_UNDONE:
-                raise RevisionGoneError(f"revision {revision} is no longer available; read again")
-            pin = RemotePin(self._calls, self._timeout)
+            pin = RemotePin(self._calls, self._timeout, OPTIONAL_PIN)
             pin.revision = revision
             self._first[0] = revision, pin
         return pin

@@ -1,4 +1,4 @@
-"""Rebuilds the pins of attached processes after their node was restarted."""
+"""Rebuilds the pins that attached processes took before a restart, or did not take at all."""
 from libc.stdint cimport uint64_t
 
 from dengine._core.base.interfaces cimport Item
@@ -7,8 +7,11 @@ from dengine._core.store.history cimport NONE, Edit, History, Position, value_be
 from dengine._core.store.kv cimport Pin
 from dengine._core.store.tree cimport item_drop, item_new, tree_insert, tree_remove
 
+cdef enum:
+    BRIEF_BYTES = 128 << 10     # of the history; undoing them takes at most a few milliseconds
 
-def pin_at(Driver driver not None, uint64_t revision):
+
+def pin_at(Driver driver not None, uint64_t revision, bint briefly):
     """Rebuild a pin of an earlier revision from the history. Return None if that is impossible."""
     cdef History history = driver.core.state.history
     cdef Pin pin = driver.core.kv.pin()
@@ -18,6 +21,8 @@ def pin_at(Driver driver not None, uint64_t revision):
     if revision == pin.revision:
         return pin
     if not history.limit or not history.base <= revision < pin.revision:
+        return None
+    if briefly and is_far_back(history, revision):
         return None
     pin.kv.least_pinned = pin.revision      # its own root shares items with the store
     history.seek(revision, &at)
@@ -29,6 +34,17 @@ def pin_at(Driver driver not None, uint64_t revision):
             undo(pin, e, pin.entry(key) is not None)
     pin.revision = revision
     return pin
+
+
+cdef bint is_far_back(History history, uint64_t revision) except -1:
+    cdef const Edit *e
+    cdef Position at
+    cdef size_t size = 0
+    history.seek(revision, &at)
+    while size <= BRIEF_BYTES and (e := history.read(&at)) != NULL:
+        at.offset += e.size
+        size += e.size
+    return size > BRIEF_BYTES
 
 
 cdef int undo(Pin pin, const Edit *e, bint exists) except -1:

@@ -150,10 +150,11 @@ cdef class PinId:
     cdef Pool pool
     cdef readonly uint64_t id
 
-    def __cinit__(self, Pool pool not None):
+    def __cinit__(self, Pool pool not None, uint64_t flags=0):
         global last_pin
         self.pool = pool
-        self.id = last_pin = last_pin + 1
+        last_pin += 1
+        self.id = last_pin | flags
 
     def cancel(self):
         self.pool = None
