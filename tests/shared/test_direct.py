@@ -1,9 +1,11 @@
 """A read from the node's memory has the guarantees of a read through its socket."""
 
+import asyncio
 import os
 import pickle
 import random
 import struct
+import subprocess
 import sys
 import time
 
@@ -12,12 +14,13 @@ import pytest
 import dengine
 from dengine._core.shared.direct import NodeMemory
 from dengine._core.shared.table import NodeTable
-from dengine._shared import attachment, pins
+from dengine._shared import attachment
 from dengine._shared.handshake import greet
 from dengine.errors import ArgumentError, ClosedError, TooLargeError, UnavailableError
 from tests.shared.processes import WAIT_S, engine_on, kill, node_pid, paused
 from tests.support.cluster import Cluster, free_ports
 from tests.support.engines import run, until
+from tests.support.processes import child, finish
 
 MISS_S = 0.01  # the timeout of a read that a paused node cannot serve
 
@@ -93,7 +96,13 @@ def test_bad_arguments_are_refused(path):
         for keys in (["a"] * 3, [b""], [b"b"] * 10_001):
             with pytest.raises(TooLargeError):
                 db.get_many(keys)
-        for read in (db.entry, db.keys, db.scan, lambda key, **more: db.get_many([key], **more)):
+        for read in (
+            db.get,
+            db.entry,
+            db.keys,
+            db.scan,
+            lambda key, **more: db.get_many([key], **more),
+        ):
             with pytest.raises(ValueError, match="timeout"):
                 read("b", timeout=-1)
         with pytest.raises(ValueError, match="consistency"):
@@ -235,22 +244,74 @@ def test_another_layout_uses_the_socket(path, monkeypatch):
 
 
 @pytest.mark.parametrize("lost", [False, True])
-def test_transact_sees_one_revision_without_a_pin(path, monkeypatch, lost):
+def test_transact_sees_one_revision_without_a_pin(path, lost):
     def read(t):
         first, runs[:] = t["a"], [*runs, 1]
         db.txn(then=[{"add": {"key": "a"}}, {"add": {"key": "b"}}])
+        db.update(dict.fromkeys(map(str, range(5000 * lost)), "too many to undo"))
         try:
             return first, t["b"], [*t.items("b")]
         except dengine.errors.Error:
             return "a default"
 
-    if lost:
-        monkeypatch.setattr(pins, "MAX_UNDONE", 0)
     with dengine.connect(path) as db:
         db.update(a="0", b="0")
         runs, seen = [], b"%d" % lost
         assert db.transact(read) == (seen, seen, [(b"b", seen)])
         assert len(runs) == 1 + lost
+
+
+POLLS = {
+    "get": lambda db: db.get("k"),
+    "entry": lambda db: db.entry("k"),
+    "get_many": lambda db: db.get_many(["k"]),
+    "keys": lambda db: db.keys("k"),
+    "transact": lambda db: db.transact(lambda t: t.get("k")),
+}
+
+
+@pytest.mark.parametrize("poll", POLLS)
+def test_polling_task_lets_others_run(path, poll):
+    async def main():
+        async with dengine.connect_async(path) as db:
+            asyncio.get_running_loop().call_soon(ran.append, True)
+            for _ in range(2000):
+                await POLLS[poll](db)
+            assert ran
+
+    ran = []
+    run(main())
+
+
+def test_polling_greenlet_lets_others_run(path):
+    code = """if True:
+        from gevent import monkey, spawn; monkey.patch_all()
+        import sys, dengine
+        with dengine.connect(sys.argv[1]) as db:
+            other = spawn(int)
+            print(any(db.entry("k") or other.dead for _ in range(2000)))"""
+    assert finish(child(code, path)) == (0, "True\n", "")
+
+
+def test_finalizer_closes_the_handle_during_a_read(path):
+    code = """if True:
+        import gc, sys, dengine
+        class Owner:
+            def __init__(self, db): self.db, self.cycle = db, self
+            def __del__(self): self.db.close()
+        keys = [b"k"]
+        with dengine.connect(sys.argv[1]):
+            for n in range(20):
+                db = dengine.connect(sys.argv[1])
+                gc.collect()
+                kept = [[] for _ in range(100 + n)]
+                Owner(db)
+                try:
+                    for _ in range(100_000): kept.append(db.get_many(keys))
+                except dengine.errors.ClosedError:
+                    print(end=".")"""
+    command = [sys.executable, "-Xdev", "-c", code, path]  # which overwrites freed memory
+    assert subprocess.check_output(command, timeout=WAIT_S) == b"." * 20
 
 
 def test_cache_bytes_has_no_effect(path):

@@ -3,6 +3,7 @@
 Reads come from the node's memory if they can. Writes build the same commands as the unshared
 classes, and send them to its process. Each call returns its result or, for an Engine, a future.
 """
+cimport cython
 from libc.stdint cimport uint8_t, uint64_t
 
 from dengine._core.base.interfaces cimport EVENTUAL, LINEARIZABLE, MAX_COMMAND, MAX_KEY, unlikely
@@ -12,13 +13,16 @@ from dengine._core.calls.future cimport done_future
 from dengine._core.calls.writes cimport WriteCalls
 from dengine._core.shared.channel cimport Channel
 from dengine._core.shared.clock cimport now_us
-from dengine._core.shared.direct cimport Reading
+from dengine._core.shared.direct cimport NodeMemory, Reading
+from dengine._core.shared.link cimport uses_gevent
 from dengine._core.shared.pool cimport Pool
 from dengine._core.shared.request cimport (ALWAYS, CONVERTED, ENCODED, ENTRY, EXISTED, IN_SESSION,
                                            NEVER, NUMBER, PINNED, REVISION, VALUE, Request, Result)
 from dengine._core.shared.wire cimport CALL, READ, WRITE
 from dengine._core.store.command cimport (DELETE, DELETE_IF, encode_grant, encode_put,
                                           encode_revoke, text)
+
+import time
 
 from msgspec import msgpack
 
@@ -27,6 +31,11 @@ from dengine._model.models import encode_argument
 from dengine._model.outcomes import failure
 from dengine._model.types import Entry
 
+cdef enum:
+    READS_PER_TURN = 1024       # of single keys, after which other tasks get to run
+    RANGE_READS = 16            # what a range counts as
+
+cdef NodeMemory NO_MEMORY = NodeMemory()
 cdef object pack = msgpack.Encoder(enc_hook=encode_argument).encode
 cdef object new_tuple = tuple.__new__
 cdef Py_ssize_t max_keys = MAX_KEYS
@@ -39,6 +48,7 @@ cdef class SharedCalls(WriteCalls):
     cdef uint8_t policy         # default read consistency
     cdef uint64_t timeout_us    # default
     cdef Channel last           # the most recently used one
+    cdef size_t reads           # direct ones, since the last turn of other tasks
 
     def __cinit__(self):
         self._attachment = Pool()
@@ -86,6 +96,18 @@ cdef class SharedCalls(WriteCalls):
         return result if self.blocking else done_future(self.channel().loop, result)
 
     # ------------------------------------------------------------------------------------ reads
+    @cython.final
+    cdef inline NodeMemory memory(self, size_t reads):
+        """Now and then, send a task to the socket or yield a greenlet. It may be polling a key."""
+        self.reads += reads
+        if unlikely(self.reads > READS_PER_TURN + reads):
+            self.reads = 0
+            if not self.blocking:
+                return NO_MEMORY
+            if uses_gevent():
+                time.sleep(0)
+        return self._attachment.node
+
     cdef Request read(self, bytes key, Result result, object default, uint8_t policy,
                       object timeout):
         # No key is that long, so a shorter one that is still too long is equally missing.
@@ -96,7 +118,8 @@ cdef class SharedCalls(WriteCalls):
     cdef object get_blocking(self, object key, object default, uint8_t policy):
         cdef bytes k = text(key)
         cdef Reading r
-        found = self._attachment.node.value(&r, k, policy)
+        cdef NodeMemory node = self.memory(1) if self.blocking else self._attachment.node
+        found = node.value(&r, k, policy)
         if found is NotImplemented:
             return self._attachment.exchange(self.read(k, VALUE, default, policy, None))
         return default if found is None else found
@@ -106,7 +129,7 @@ cdef class SharedCalls(WriteCalls):
         cdef bytes k = text(key)
         cdef Reading r
         check_timeout(timeout)
-        found = self._attachment.node.value(&r, k, policy)
+        found = self.memory(1).value(&r, k, policy)
         if found is NotImplemented:
             return self.submit(self.read(k, ENTRY, None, policy, timeout))
         if found is not None:
@@ -116,7 +139,7 @@ cdef class SharedCalls(WriteCalls):
     def _get_many(self, keys, timeout):
         cdef list names = keys if is_key_list(keys) else check_keys(keys)
         check_timeout(timeout)
-        found = self._attachment.node.values(names)
+        found = self.memory(1 + len(names)).values(names)
         if found is NotImplemented:
             return self._call("get_many", names, consistency="linearizable", timeout=timeout)
         return self._finished(found)
@@ -126,14 +149,14 @@ cdef class SharedCalls(WriteCalls):
 
     def _direct_read(self, bytes key not None, bint eventual):
         cdef Reading r
-        found = self._attachment.node.value(&r, key, EVENTUAL if eventual else LINEARIZABLE)
+        found = self.memory(1).value(&r, key, EVENTUAL if eventual else LINEARIZABLE)
         return None if found is NotImplemented else (found, r.mod_revision, r.roots.revision)
 
     def _direct_range(self, tuple of not None, uint8_t part, consistency, timeout):
         cdef uint8_t policy = self.policy if consistency is None else parse_policy(consistency)
         cdef Reading r
         check_timeout(timeout)
-        rows = self._attachment.node.rows(&r, of, part, policy)
+        rows = self.memory(RANGE_READS).rows(&r, of, part, policy)
         return None if rows is NotImplemented else (rows, r.roots.revision)
 
     # ----------------------------------------------------------------------------------- writes
@@ -185,7 +208,8 @@ cdef class StoreCalls(SharedCalls):
         cdef uint8_t policy = LINEARIZABLE if consistency is None else parse_policy(consistency)
         cdef bytes k = text(key)
         cdef Reading r
-        found = self._attachment.node.value(&r, k, policy)
+        check_timeout(timeout)
+        found = self.memory(1).value(&r, k, policy)
         if found is NotImplemented:
             return self.submit(self.read(k, VALUE, default, policy, timeout))
         return default if found is None else found
@@ -212,7 +236,8 @@ cdef class EngineCalls(SharedCalls):
         cdef bytes k = text(key)
         cdef uint8_t policy = self.policy if consistency is None else parse_policy(consistency)
         cdef Reading r
-        found = self._attachment.node.value(&r, k, policy)
+        check_timeout(timeout)
+        found = self.memory(1).value(&r, k, policy)
         if found is NotImplemented:
             return self.submit(self.read(k, VALUE, default, policy, timeout))
         return done_future(self.channel().loop, default if found is None else found)

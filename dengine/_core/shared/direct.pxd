@@ -4,8 +4,8 @@
 # the node is alive. It writes nothing and waits for nobody. Until that check, the memory may hold
 # anything, so every pointer and length is checked before its use, and every loop is bounded.
 #
-# A read keeps the GIL and creates only bytes objects, which start no garbage collection. So no
-# finalizer or thread can unmap the memory under it.
+# An attempt keeps the GIL and creates no containers, which could start a garbage collection. So no
+# finalizer or thread can unmap the memory under it. The caller must hold a reference to the object.
 #
 # Each read returns NotImplemented if the node has to be asked instead.
 cimport cython

@@ -37,6 +37,8 @@ cdef class Link:
     cdef int not_ready(self, int error, bint wait, bint sending) except -1
 
 
+cdef bint uses_gevent() except -1
+
 # Receive without sleeping and without the GIL. Return as `recv` does, with -1 at `until_us`.
 cdef Py_ssize_t receive_until(int fd, char *to, size_t n, uint64_t until_us) noexcept
 

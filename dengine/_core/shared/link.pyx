@@ -52,7 +52,7 @@ class Disconnected(Exception):
     """The connection has ended. Not an OSError, which a signal handler could raise too."""
 
 
-cdef inline bint uses_gevent() except -1:
+cdef bint uses_gevent() except -1:
     cdef object monkey = (<dict>modules).get("gevent.monkey")
     return monkey is not None and monkey.is_module_patched("socket")
 
