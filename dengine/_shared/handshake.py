@@ -57,6 +57,8 @@ class NotListening(Exception):
 
 def layout() -> str:
     """Return what two processes must have in common for one to read the other's memory."""
+    if PORTABLE:
+        return "portable"
     clocks = b""  # a time namespace shifts the clock by which leases are checked
     with ignoring(OSError), open("/proc/self/timens_offsets", "rb") as file:
         clocks = b" ".join(word for word in file.read().split() if word.strip(b"-0").isdigit())
