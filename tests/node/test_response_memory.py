@@ -9,7 +9,7 @@ import signal
 import socket
 import struct
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -257,7 +257,9 @@ def test_value_counts_once_until_it_is_replaced(node: Node) -> None:
     ],
     ids=["get", "get_many", "item", "txn"],
 )
-def test_attached_process_waits_for_memory(node: Node, read: Callable[[Any], Any]) -> None:
+def test_attached_process_waits_for_memory(node, read, monkeypatch):
+    monkeypatch.setattr("dengine._shared.attachment.layout", str)  # so that it asks the node
+
     async def main() -> None:
         async with dengine.Engine.open(node.nodes[1].config, shared=True) as db:
             with ExitStack() as stack:

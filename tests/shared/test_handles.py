@@ -189,7 +189,7 @@ def test_cancelled_and_overdue_calls(path):
     async def main():
         async with engine_on(path) as engine, engine.watch("k") as watch:
             with paused(node_pid(path)):
-                for pending in (engine.add("n"), engine.get("k"), engine.count(), anext(watch)):
+                for pending in (engine.add("n"), engine.item("k"), engine.count(), anext(watch)):
                     with pytest.raises(TimeoutError):
                         await asyncio.wait_for(pending, 0.01)
                 with pytest.raises(OutcomeUnknownError):
@@ -261,7 +261,7 @@ def test_revision_that_a_restarted_node_no_longer_has(store, path):
             kill(node_pid(path))
         return t["001"]
 
-    store.update({b"%03d" % i: b"v" for i in range(500)})
+    store.update({b"%03d" % i: b"v" for i in range(1500)})
     items, runs = store.items(), []
     next(items)
     assert (store.transact(read), runs) == (b"v", [b"v", b"changed"])
