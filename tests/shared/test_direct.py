@@ -97,7 +97,6 @@ def test_bad_arguments_are_refused(path):
             with pytest.raises(TooLargeError):
                 db.get_many(keys)
         for read in (
-            db.get,
             db.entry,
             db.keys,
             db.scan,
@@ -107,6 +106,19 @@ def test_bad_arguments_are_refused(path):
                 read("b", timeout=-1)
         with pytest.raises(ValueError, match="consistency"):
             db.keys("b", consistency="quick")
+
+
+def test_get_without_a_request_ignores_its_timeout(path):
+    """Release 0.5 did so for a cached key, as when a caller's deadline has just passed."""
+
+    async def main():
+        async with dengine.connect_async(path) as engine:
+            assert await engine.get("k", timeout=-1) == b"v"
+
+    with dengine.connect(path) as db:
+        db["k"] = "v"
+        assert db.get("k", timeout=-1) == b"v"
+        run(main())
 
 
 def test_every_kind_of_put_is_seen(path):

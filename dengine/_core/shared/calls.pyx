@@ -208,7 +208,6 @@ cdef class StoreCalls(SharedCalls):
         cdef uint8_t policy = LINEARIZABLE if consistency is None else parse_policy(consistency)
         cdef bytes k = text(key)
         cdef Reading r
-        check_timeout(timeout)
         found = self.memory(1).value(&r, k, policy)
         if found is NotImplemented:
             return self.submit(self.read(k, VALUE, default, policy, timeout))
@@ -236,7 +235,6 @@ cdef class EngineCalls(SharedCalls):
         cdef bytes k = text(key)
         cdef uint8_t policy = self.policy if consistency is None else parse_policy(consistency)
         cdef Reading r
-        check_timeout(timeout)
         found = self.memory(1).value(&r, k, policy)
         if found is NotImplemented:
             return self.submit(self.read(k, VALUE, default, policy, timeout))
