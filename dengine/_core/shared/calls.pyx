@@ -137,7 +137,7 @@ cdef class SharedCalls(WriteCalls):
         return self._finished(found)
 
     def _get_many(self, keys, timeout):
-        cdef list names = keys if is_key_list(keys) else check_keys(keys)
+        cdef list names = keys[:] if is_key_list(keys) else check_keys(keys)    # `memory` may yield
         check_timeout(timeout)
         found = self.memory(1 + len(names)).values(names)
         if found is NotImplemented:
