@@ -53,5 +53,10 @@ class CoreBackend(Backend):
     def _watch_key(self, key: bytes, since: int, timeout: float) -> Any:
         return self._watch((key, None, None, None), since, False, timeout)
 
+    def _join_lock(
+        self, key: bytes, value: str, lease: int, ttl: float, timeout: float | None
+    ) -> Any:
+        return self._commit(writes.lock(key, value, lease, ttl), timeout)
+
     def _lock_entry(self, key: bytes, timeout: float) -> Any:
         return self._item(key, "linearizable", timeout)

@@ -110,6 +110,7 @@ class Setup(Struct, kw_only=True):
     waiting_reads: int
     waiting_bytes: int
     idempotency_retention_ms: int
+    idempotency_bytes: int = 1 << 30
     mmap: int = 1  # an index into MMAP
     first_version: int = HIGHEST_VERSION  # version of a new cluster, if all members support it
     history_bytes: int = 0  # 0 disables the history, and therefore watches
@@ -172,6 +173,7 @@ def setup_of(config: Config, *, from_directory: bool = False, to_join: int = 0) 
         waiting_reads=config.limits.waiting_reads,
         waiting_bytes=config.limits.waiting_bytes,
         idempotency_retention_ms=config.http.idempotency_retention_ms,
+        idempotency_bytes=config.limits.idempotency_bytes,
         mmap=MMAP.index(config.log.mmap),
         history_bytes=config.watch.history_bytes,
         memory_bytes=0 if PORTABLE else config.limits.memory_bytes,

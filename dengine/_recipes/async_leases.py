@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import Awaitable, Collection, Coroutine
+from collections.abc import Awaitable, Callable, Collection, Coroutine
 from types import TracebackType
 from typing import Any, Protocol, Self
 
@@ -62,8 +62,12 @@ class AsyncLease(BaseLease):
         self._backend, self._timeout = backend, timeout
         self._cancelled = False  # this lease has cancelled the block
         self._exited = False  # the block has ended, so there is nothing to cancel
+        self._timer: asyncio.Handle | None = None
 
     async def __aenter__(self) -> Self:
+        return await self._enter(self._backend._grant)
+
+    async def _enter(self, grant: Callable[[float, float | None], Awaitable[int]]) -> Self:
         if self._id:
             raise RuntimeError(ALREADY_USED)
         task = asyncio.current_task()
@@ -71,9 +75,8 @@ class AsyncLease(BaseLease):
         self._task, self._loop = task, asyncio.get_running_loop()
         self._cancelling = task.cancelling()  # cancellations that were already pending
         sent = now()
-        self._begin(await self._backend._grant(self.ttl, self._timeout), sent)
-        self._renewer = self._current_renewer()
-        self._renewer.hold(self._id, self)
+        self._begin(await grant(self.ttl, self._timeout), sent)
+        self._current_renewer().hold(self._id, self)
         self._timer = self._loop.call_soon(self._check_lost)  # it may already be lost
         return self
 
@@ -98,7 +101,8 @@ class AsyncLease(BaseLease):
         trace: TracebackType | None,
     ) -> None:
         self._exited, self._block = True, ENDED_BLOCK
-        self._timer.cancel()
+        if self._timer is not None:
+            self._timer.cancel()
         if self._process != os.getpid():
             return
         lost = self.lost and self._why != ENDED
@@ -111,7 +115,7 @@ class AsyncLease(BaseLease):
             raise self._lost_error() from error
 
     async def _release(self, lost: bool) -> None:
-        await self._renewer.drop(self._id)
+        await self._current_renewer().drop(self._id)
         try:
             await self._backend._revoke(self._id, REVOKE_TIMEOUT_S if lost else self._timeout)
         except Error as error:
@@ -125,7 +129,7 @@ class AsyncLease(BaseLease):
     async def revoke(self) -> None:
         """End the lease now and delete its keys."""
         id = self.id
-        await self._renewer.drop(id)
+        await self._current_renewer().drop(id)
         await self._backend._revoke(id, self._timeout)
         self._lose(ENDED)
 

@@ -299,12 +299,15 @@ class Lease(BaseLease):
         self._backend, self._timeout = backend, timeout
 
     def __enter__(self) -> Self:
+        return self._enter(self._backend._grant)
+
+    def _enter(self, grant: Callable[[float, float | None], int]) -> Self:
         if self._id:
             raise RuntimeError(ALREADY_USED)
         sent = now()
         if self._block is NO_BLOCK:  # otherwise it is that of a lock
             self._block = block_of(self)
-        self._begin(self._backend._grant(self.ttl, self._timeout), sent)
+        self._begin(grant(self.ttl, self._timeout), sent)
         self._backend._renewer.hold(self._id, self)
         return self
 

@@ -3,7 +3,8 @@
 Each contender creates a key from the lock's name and the id of its own lease, and attaches the key
 to that lease. The oldest key holds the lock. Its revision is the fencing token, which therefore
 grows with each holder. A waiter watches only the key just ahead of its own, and within a process
-only the first waiter watches at all, so a release wakes a single waiter.
+only the first waiter watches at all, so a release wakes a single waiter. From cluster version 5,
+one commit creates the lease and the key, and says whether the key is the oldest.
 
 BaseLock has the protocol. Lock adds waiting for threads, and async_locks.py for asyncio tasks.
 """
@@ -49,6 +50,7 @@ from dengine._recipes.leases import (
     BlockExit,
     Lease,
     block_of,
+    now,
 )
 from dengine._recipes.transact import KeyValue
 from dengine._system.clock import monotonic
@@ -57,6 +59,7 @@ from dengine.errors import (
     ConflictError,
     Error,
     LeaseLostError,
+    NotProposedError,
     RequestError,
     UnavailableError,
 )
@@ -66,6 +69,7 @@ T = TypeVar("T")
 
 MAX_NAME_BYTES = 4096 - len(WAITERS) - 16  # the lease id takes 16 hex digits
 LEASE_ID = re.compile(b"[0-9a-f]{16}")
+CHOSEN_IDS = 2**52  # contenders choose lease ids below this, where the generated ones begin
 RETRY_DELAY_S = 0.5  # delay after a transient failure
 RECHECK_S = 60.0  # a waiter rechecks its position this often, in case it missed an event
 # The requests of a lock with a short timeout get what is left of it, but at least the minimum.
@@ -93,6 +97,14 @@ class Backend(Protocol):
     ) -> int: ...
     def delete(self, key: Bytes) -> bool: ...
     def _revoke(self, id: int, timeout: float | None) -> bool: ...
+    def _join_lock(
+        self, key: bytes, value: str, lease: int, ttl: float, timeout: float | None
+    ) -> tuple[int, bool]:
+        """Create the lease and its key. Return the token, and whether the key is surely the oldest.
+
+        Raise RequestError if the node or the cluster version is too old for that.
+        """
+
     def _lock_entry(self, key: bytes, timeout: float) -> Any: ...
     def _lock_position(
         self, prefix: bytes, key: bytes, token: int, timeout: float
@@ -145,6 +157,10 @@ def owner() -> str:
     return f"{socket.gethostname()} {os.getpid()}"
 
 
+def new_lease_id() -> int:
+    return int.from_bytes(os.urandom(8)) % CHOSEN_IDS or 1
+
+
 def key_ahead(waiting: Iterable[KeyValue], key: bytes, token: int) -> bytes | None:
     """Compute `QueuePosition.ahead` from all keys of a lock, for nodes that cannot report it."""
     found = {each.revision: each.key for each in waiting if each.revision <= token}
@@ -195,6 +211,7 @@ class BaseLock(ABC):
         self._abandoned = 0  # an earlier lease of this contender that may still be in the queue
         self._queue: Queue = []  # this process's waiters
         self._revision = 0  # of our key; it becomes the token once we hold the lock
+        self._is_first = False  # the commit that created our key found no other
         self.token: int = 0
         """The fencing token, which grows with each holder. It is 0 until the lock is acquired."""
 
@@ -239,6 +256,7 @@ class BaseLock(ABC):
         is_retry = False
         while True:
             self._lease = self._backend.lease(self._lease.ttl)
+            self._revision, self._is_first = 0, False
             try:
                 await self._revoke_abandoned()
                 self._lease._timeout = self._request_timeout(end)
@@ -276,11 +294,34 @@ class BaseLock(ABC):
         left = end - monotonic()
         return max(left, MIN_REQUEST_S) if self._timeout and left < SHORT_TIMEOUT_S else None
 
-    async def _wait(self, end: float, event: Any, loop: object = None) -> None:
-        """Join the queue and return once we hold the lock. `event` is a thread's or a task's."""
+    async def _grant(self, ttl: float, seconds: float | None) -> int:
+        """Create the lease, and if possible our key with it. Return the lease's id."""
+        lease, id = self._lease, new_lease_id()
+        try:
+            lease._timeout = REVOKE_TIMEOUT_S
+            lease._begin(id, now())  # so that it is revoked after a lost response or an interrupt
+            self._revision, self._is_first = await resolve(
+                self._backend._join_lock(self._name.key(id), owner(), id, ttl, seconds)
+            )
+        except (RequestError, NotProposedError) as error:
+            lease._id = lease._process = 0  # there is nothing to revoke, or it is not ours
+            if isinstance(error, NotProposedError):
+                raise
+        return lease._id or int(await resolve(self._backend._grant(ttl, seconds)))
+
+    async def _wait(self, end: float, new_event: Callable[[], Any], loop: object = None) -> None:
+        """Return once we hold the lock. The event is a thread's or a task's."""
         key = self._name.key(self._lease.id)
         self._lease._timeout = REVOKE_TIMEOUT_S if self._timeout else None  # in case we give up
-        self._revision = await self._retry(partial(self._enqueue, key), end)
+        if not self._revision:
+            self._revision = await self._retry(partial(self._enqueue, key), end)
+        if not self._is_first:
+            await self._wait_in_queue(end, new_event(), loop)
+        self._lease.check()  # the process may have been paused
+        self.token = self._revision
+        self._lease._lock, self._lease._timeout = (key, self.token), None
+
+    async def _wait_in_queue(self, end: float, event: Any, loop: object) -> None:
         name = id(self._backend), self._name.raw, loop
         with queued(name, self._revision, event, self._lease) as self._queue:
             await self._wait_for_event(event, end)
@@ -297,9 +338,6 @@ class BaseLock(ABC):
                     await resolve(self._backend.delete(position.ahead))
                 else:
                     await self._wait_for_change(position.ahead, position.revision, end)
-        self._lease.check()  # the process may have been paused
-        self.token = self._revision
-        self._lease._lock, self._lease._timeout = (key, self.token), None
 
     async def _retry(self, request: Callable[[float | None], Any], end: float) -> Any:
         while True:
@@ -354,6 +392,8 @@ class BaseLock(ABC):
         is_loss = consists_of(error, LeaseLostError)
         if not consists_of(error, INTERRUPTIONS):
             return True
+        if is_table_full(error):
+            return False
         with suppress(Error):
             return (is_loss or not self._lease._shows_outage()) and not (
                 await self._position(None if is_loss else SIDE_TIMEOUT_S)
@@ -449,8 +489,9 @@ class Lock(BaseLock):
     async def _wait_with_lease(self, end: float) -> None:
         try:
             self._lease._block = self._user["block"][0]
-            self._lease.__enter__()  # inside the try: KeyboardInterrupt can arrive at any point
-            await self._wait(end, threading.Event())
+            # Inside the try: KeyboardInterrupt can arrive at any point.
+            self._lease._enter(lambda ttl, seconds: run_blocking(self._grant(ttl, seconds)))
+            await self._wait(end, threading.Event)
         except BaseException as error:
             self._lease.__exit__(type(error), error, error.__traceback__)
             raise
@@ -559,6 +600,13 @@ def consists_of(error: BaseException, kinds: type[Error] | tuple[type[Error], ..
     if isinstance(error, BaseExceptionGroup):
         return all(consists_of(each, kinds) for each in error.exceptions)
     return isinstance(error, kinds)
+
+
+def is_table_full(error: BaseException) -> bool:
+    """Return whether a write found no room for its idempotency key, which passes like an outage."""
+    if isinstance(error, BaseExceptionGroup):
+        return any(map(is_table_full, error.exceptions))
+    return isinstance(error, Error) and error.outcome == "NO_MORE_KEYS"
 
 
 def call_main(main: Callable[..., T], lock: object) -> T:

@@ -97,6 +97,10 @@ async def revoke_lease(
         return await leases.submit_revocation(engine, command)
     except LeaseLostError:  # it was out of scope when the command was applied
         raise forbidden_lease(caller, WRITE, id) from None
+    except Error as error:
+        if error.outcome != "NO_MORE_KEYS":
+            raise
+    return await revoke_lease(engine, caller, id)  # locks must be released, and twice is harmless
 
 
 async def renew_leases(

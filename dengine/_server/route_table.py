@@ -20,7 +20,7 @@ from dengine._server.http.handler import Handler, Request, Response, with_proble
 from dengine._server.http.leader import NodeRole, role
 from dengine._server.http.leases import LeaseInfo, LeasePage, Leases, Renewal, Revocation, only_post
 from dengine._server.http.limits import Limits, NodeLimits
-from dengine._server.http.locks import QueuePosition, Waiters
+from dengine._server.http.locks import Holder, Locks, QueuePosition, Waiter
 from dengine._server.http.machines import Machines
 from dengine._server.http.openapi import (
     BOOL,
@@ -28,8 +28,10 @@ from dengine._server.http.openapi import (
     DELETED,
     JSON,
     LEASE,
+    NAME,
     NUMBER,
     OBJECT,
+    PARAMETERS,
     TEXT,
     TXN_OPERATIONS,
     WRITTEN,
@@ -73,11 +75,19 @@ def on_leases(method: Callable[..., Awaitable[Response]]) -> Callable[[Node], Ha
     return lambda node: with_problems(partial(method, Leases(node.engine)), "bad_lease")
 
 
+def on_locks(method: Callable[..., Awaitable[Response]], code: str) -> Callable[[Node], Handler]:
+    return lambda node: with_problems(partial(method, Locks(node.engine, node.config)), code)
+
+
 def describe(_: Request) -> Response:
     return Response(description())
 
 
-STRUCTS = Post, LeaseInfo, LeasePage, Renewal, Revocation, NodeLimits, NodeRole, QueuePosition
+STRUCTS = (
+    *(Post, LeaseInfo, LeasePage, Renewal, Revocation, NodeLimits, NodeRole),
+    *(Holder, QueuePosition, Waiter),
+)
+WAIT = {"type": "number", "minimum": 0, "description": "Seconds, below the request timeout."}
 NO_KEY, NO_MACHINES = "The key does not exist.", "This node has no state machines."
 ROUTES: tuple[Route, ...] = (
     Route(
@@ -318,9 +328,46 @@ ROUTES: tuple[Route, ...] = (
     ),
     Route(
         CLIENT,
+        "POST /locks/{name}",
+        WRITE,
+        on_locks(Locks.acquire, "bad_lock"),
+        Operation(
+            "acquireLock",
+            "Take a lock, which is held until its lease ends",
+            "The fencing token.",
+            {JSON: ref("Holder")},
+            body={JSON: fields("lease", closed=True, lease=LEASE, wait=WAIT)},
+            not_found="The lease does not exist.",
+            conflict="The lock is held. The lease keeps its place in the queue.",
+            idempotency_key=False,
+            overrides={"name": (NAME, "The name of the lock, percent-encoded.")},
+        ),
+    ),
+    Route(
+        CLIENT,
+        "POST /waiter",
+        WRITE,
+        on_locks(Locks.join, "bad_query"),
+        Operation(
+            "addWaiter",
+            "Join a lock's queue with a new lease",
+            "The waiter's fencing token, and whether it holds the lock.",
+            {JSON: ref("Waiter")},
+            ["key", "ttl"],
+            {BYTES: TEXT},
+            optional_body=True,
+            errors=[412],
+            overrides={
+                "key": (TEXT, "The waiter's key, `NAME/lock@ID`, with the ID for the new lease."),
+                "ttl": (PARAMETERS["ttl"][0], "The lease's TTL, in seconds."),
+            },
+        ),
+    ),
+    Route(
+        CLIENT,
         "GET /waiter",
         READ,
-        lambda node: Waiters(node.engine),
+        on_locks(Locks.position, "bad_query"),
         Operation(
             "getWaiter",
             "Read a waiter's position in a lock's queue",

@@ -18,6 +18,7 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls.engine import EngineBase
+from dengine._core.node.status import cluster_version
 from dengine._core.shared.server import Connection
 from dengine._core.shared.table import NodeTable
 from dengine._node.datadir import SOCKET_BACKLOG
@@ -62,18 +63,15 @@ class SharedServer(ServerState):
         self._next_warning = 0.0
         self._table = NodeTable(node.driver)
         self._listener: asyncio.Server | None = None
-        description = json.dumps(
-            {
-                "version": VERSION,
-                "cluster": node.status()["cluster_id"],
-                "options": options,
-                "served": on_last_close is None,
-                "pins_with_reads": True,
-                "layout": layout(),
-            }
-        ).encode()
-        self._welcome = WELCOME.pack(MAGIC, PROTOCOL, os.urandom(16), len(description))
-        self._welcome += description
+        self._process = os.urandom(16)
+        self._description = {
+            "version": VERSION,
+            "cluster": node.status()["cluster_id"],
+            "options": options,
+            "served": on_last_close is None,
+            "pins_with_reads": True,
+            "layout": layout(),
+        }
         self._start_snapshot: Any = node.driver.snapshots.on_snapshot
         node.driver.snapshots.on_snapshot = self._before_snapshot
         self._timer = node.loop.call_soon(self._report_progress)
@@ -91,9 +89,12 @@ class SharedServer(ServerState):
         if not self._has_room(fd):  # the process will retry
             transport.abort()
             return
+        level = cluster_version(self.node.driver)
+        description = json.dumps(self._description | {"level": level}).encode()
+        welcome = WELCOME.pack(MAGIC, PROTOCOL, self._process, len(description)) + description
         try:
             with socket.socket(fileno=os.dup(fd)) as own, ExitStack() as stack:
-                sent = socket.send_fds(own, [self._welcome], self._files_for(own, stack))
+                sent = socket.send_fds(own, [welcome], self._files_for(own, stack))
         except OSError:  # the process has gone, or descriptors have run out; it will retry
             transport.abort()
             return
@@ -101,7 +102,7 @@ class SharedServer(ServerState):
         connection = Connection(self.node.driver, transport, handle.pins, bool(self.on_last_close))
         connection.calls = Calls(self, connection, handle)
         transport.set_protocol(connection)  # type: ignore[arg-type]
-        transport.write(self._welcome[sent:])
+        transport.write(welcome[sent:])
 
     def _files_for(self, peer: socket.socket, stack: ExitStack) -> list[int]:
         """Another user gets the store read-only, as its pointers would control this process."""

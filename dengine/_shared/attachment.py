@@ -98,6 +98,7 @@ class Attachment(Pool):
         self.handle = os.urandom(16)
         self.process = b""  # the node's process that `node` belongs to
         self.has_connected = False
+        self.level = 0  # the cluster version when it met the node's process; 0 before release 0.6
         # Not a WeakSet, whose callback is Python code and would swallow Ctrl-C.
         self._links: set[weakref.ref[Link]] = set()
         self.channels = {}
@@ -264,6 +265,7 @@ class Attachment(Pool):
             self.cluster, self.is_served = node["cluster"], node["served"]
         if self.is_served == node["served"]:
             self.options = options
+        self.level = node.get("level", 0)
         if welcome.process != self.process:  # another thread may have been faster
             self._replace_node(memory, welcome.process)
 

@@ -10,9 +10,11 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from dengine._core.calls import writes
 from dengine._core.calls.store import as_bytes
 from dengine._core.store.scan import Part
 from dengine._model.arguments import RangeArguments
+from dengine._model.outcomes import failure
 from dengine._model.types import PAGE_ITEMS, Page, item_of
 from dengine._recipes.interfaces import MachineProxy
 from dengine._recipes.locks import QueuePosition
@@ -76,6 +78,13 @@ class NodeCalls(SharedCalls):
 
     def _keys_of(self, id: int, timeout: float | None) -> Any:
         return self._call("lease_keys", id, consistency="linearizable", timeout=timeout)
+
+    def _join_lock(
+        self, key: bytes, value: str, lease: int, ttl: float, timeout: float | None
+    ) -> Any:
+        if self._attachment.level < 5:  # a node of 0.5 would close the connection
+            raise failure("NOT_UPGRADED")
+        return self._commit(writes.lock(key, value, lease, ttl), timeout)
 
     def _lock_position(self, prefix: bytes, key: bytes, token: int, timeout: float) -> Any:
         return self._call(

@@ -20,7 +20,7 @@ ESSENTIAL = ("cluster.node_id", "cluster.name", "access.required", "tls.", "mach
 IGNORED = ("cluster.db_root_dir", "cluster.lock_timeout_ms")
 TO_CHANGE = "the options take effect once all processes have closed the store"
 # Processes of 0.3 cannot read options with these settings, so their defaults are left out.
-NEWER = ("limits", "memory_bytes"), ("etcd", "max_txn_ops")
+NEWER = ("limits", "memory_bytes"), ("limits", "idempotency_bytes"), ("etcd", "max_txn_ops")
 
 
 class Options(NamedTuple):

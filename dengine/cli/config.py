@@ -4,6 +4,7 @@ import os
 
 import click
 
+from dengine._core.node.status import IDEMPOTENCY_RESULT_BYTES
 from dengine._fsck.scan import lock_holder
 from dengine._node import ports
 from dengine._node.datadir import read_meta
@@ -11,6 +12,8 @@ from dengine._system.dirlock import ancestors
 from dengine.cli.serve import node_id_option
 from dengine.config import Config, load, reference
 from dengine.errors import ConfigError
+
+DEFAULT_RATE = 200_000  # writes per second that the default settings allow at least
 
 
 @click.group()
@@ -36,7 +39,7 @@ def check(file: str, node_id: int | None) -> None:
             f"cluster.db_root_dir = {c.cluster.db_root_dir}: belongs to node {owner},"
             f" not to node {c.cluster.node_id}; use this node's own directory"
         )
-    for warning in startup_warnings(c):
+    for warning in startup_warnings(c) + rate_warnings(c):
         click.echo(f"warning: {warning}", err=True)
     host = f"[{c.http.host}]" if ":" in c.http.host else c.http.host
     click.echo(
@@ -66,6 +69,18 @@ def startup_warnings(c: Config) -> list[str]:
         if isinstance(error, ports.NoAddressError) or not lock_holder(directory):
             found.append(str(error))
     return found
+
+
+def rate_warnings(c: Config) -> list[str]:
+    """Return a warning if the settings allow fewer writes than the defaults do."""
+    size, retention = c.limits.idempotency_bytes, c.http.idempotency_retention_ms
+    if (rate := size // IDEMPOTENCY_RESULT_BYTES * 1000 // retention) >= DEFAULT_RATE:
+        return []
+    return [
+        f"limits.idempotency_bytes = {size} and http.idempotency_retention_ms = {retention} allow "
+        f"{rate:,} writes per second from clients and proxies; for more, raise the first or lower "
+        "the second"
+    ]
 
 
 @config.command()

@@ -60,7 +60,7 @@ def renew(ids: tuple[int, ...], endpoint: str, timeout: float) -> None:
 def end(lease: int, endpoint: str, timeout: float) -> None:
     """Revoke a lease and delete its keys."""
     with open_client(endpoint, timeout, write=True) as client:
-        if not client._request(leases.revoke(lease), None):
+        if not client._request(leases.revoke(lease, keyed=True), None):
             exit_not_found(lease)
 
 

@@ -258,7 +258,7 @@ def query(url: str, timeout: float) -> dict[str, Any]:
 
 
 def described(url: str, node: dict[str, Any]) -> dict[str, Any]:
-    words = ("recovering", "disk_full", "memory_full", "ready")
+    words = ("recovering", "disk_full", "memory_full", "idempotency_full", "ready")
     state = next((word for word in words if node.get(word)), "not ready")
     return {
         "url": url,

@@ -21,6 +21,7 @@ from dengine._model.arguments import (
     check_timeout,
 )
 from dengine._model.interrupts import watch_timeout
+from dengine._model.outcomes import failure
 from dengine._model.types import Bytes, Consistency, Event
 from dengine._recipes import many
 from dengine._recipes.blocking import resolve
@@ -42,6 +43,7 @@ from dengine.client._network import Network
 from dengine.client._retry import Latency, RetryLoop, Steps, send
 
 STREAMS: dict[str, Any] = {"items": ranges.items, "keys": ranges.keys, "values": ranges.values}
+REJOIN_S = 60.0  # after a refusal, until it is tried again to take a lock in one commit
 T = TypeVar("T")
 
 
@@ -53,6 +55,7 @@ class BaseClient(Backend):
 
     _writes = SimpleNamespace(put=kv.put, delete=kv.delete, add=txn.add, txn=txn.request)
     _network = Network()
+    _joins_at = float("-inf")
 
     def __init__(
         self,
@@ -230,6 +233,21 @@ class BaseClient(Backend):
             return await resolve(self._request(leases.keys_of(id), timeout)) or []
 
         return self._run(read())
+
+    def _join_lock(
+        self, key: bytes, value: str, lease: int, ttl: float, timeout: float | None
+    ) -> Any:
+        async def join() -> Any:
+            if monotonic() < self._joins_at:
+                raise failure("NOT_UPGRADED")
+            try:
+                request = leases.join_lock(key, value, ttl)
+                return await resolve(self._request_for_lease(request, timeout))
+            except errors.RequestError:
+                self._joins_at = monotonic() + REJOIN_S
+                raise
+
+        return self._run(join())
 
     def _lock_entry(self, key: bytes, timeout: float) -> Any:
         return self._drive(kv.entry(key, "linearizable"), timeout)

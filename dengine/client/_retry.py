@@ -465,7 +465,10 @@ class RetryLoop(Generic[T]):
         reasons = "; ".join(f"{target.url}: {why}" for target, why in self.reasons.items())
         reasons = reasons or f"timeout = {self.timeout} expired before the first attempt"
         effect = f"{outcome.data.value}: " if outcome.data.value else ""
-        return error_of(outcome, f"{effect}{reasons}; {advice}")
+        error = error_of(outcome, f"{effect}{reasons}; {advice}")
+        if OUTCOMES["NO_MORE_KEYS"].what in self.reasons.values():
+            error.outcome = "NO_MORE_KEYS"
+        return error
 
 
 def is_result(response: Response, request: Request[T]) -> bool:

@@ -501,6 +501,17 @@ class Limits(Section, frozen=True, kw_only=True):
             "the check",
         ),
     ] = -1
+    idempotency_bytes: Annotated[
+        int,
+        _int(
+            "bytes",
+            160 * MIB,
+            1 << 36,
+            "Size of the table of idempotency results from which the leader refuses writes with a "
+            "new Idempotency-Key. Each takes 80 bytes for `http.idempotency_retention_ms`. Below "
+            "cluster version 5, the limit is 160 MiB",
+        ),
+    ] = 1024 * MIB
 
 
 class Log(Section, frozen=True, kw_only=True):

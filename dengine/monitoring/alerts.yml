@@ -93,6 +93,17 @@ groups:
           description: "Delete keys or raise the limit. At about 75%, new data is refused."
           runbook: docs/troubleshooting.md#denginememoryhigh
 
+      - alert: DengineIdempotencyTableHigh
+        expr: dengine_idempotency_bytes / dengine_idempotency_limit_bytes > 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The table of idempotency results of {{ $labels.instance }} of {{ $labels.job }}
+            is {{ $value | humanizePercentage }} full"
+          description: "Write in batches, or raise limits.idempotency_bytes. Once it is full, writes
+            from clients and proxies are refused."
+          runbook: docs/troubleshooting.md#dengineidempotencytablehigh
+
       - alert: DengineDataGrowing
         expr: dengine_memory_bytes + 86400 * (deriv(dengine_data_bytes[6h]) > 0)
           > 0.75 * (dengine_memory_limit_bytes > 0)

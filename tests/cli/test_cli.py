@@ -293,6 +293,12 @@ def test_config_check(tmp_path):
     assert "did you mean http.port?" in bad.stderr
 
 
+def test_config_check_says_that_a_longer_retention_lowers_the_write_rate(monkeypatch):
+    assert "writes per second" not in dengine("config", "check", NODES[0]).stderr
+    monkeypatch.setenv("DENGINE__HTTP__IDEMPOTENCY_RETENTION_MS", "600000")
+    assert "allow 22,369 writes per second" in dengine("config", "check", NODES[0]).stderr
+
+
 def test_version():
     assert dengine("version").output.startswith("dengine")
     assert dengine("--version").output == dengine("version").output

@@ -266,6 +266,7 @@ def test_wrong_key_or_value(text, parts):
     ("http.host", "[::]", ["must not contain [, ]", "without port or brackets"]),
     ("cluster.db_root_dir", "", ['cluster.db_root_dir = ""']),
     ("http.idempotency_retention_ms", 19_999, ["20000 to"]),
+    ("limits.idempotency_bytes", 2**21 * 80 - 1, ["167772160 to"]),
     ("http.request_timeout_ms", 13_751, ["retention_ms = 55000", "at least four times"]),
     ("http.port", 10001, ["--port", "http.health_port = 10001", "change one"]),
     ("raft.persistence.flush_policy", BATCH, ['strategy = "DiskFirst"', '"MemFirst"']),

@@ -42,14 +42,14 @@ def test_first_new_operation_raises_the_version(make, strategy):
     assert wait_for(c, *requests) == [OK] * 3
     assert max(x.ended_us - x.began_us for x in requests) < 150 * MS
     converge(c)
-    assert [c.cluster_version(i) for i in range(3)] == [4] * 3
+    assert [c.cluster_version(i) for i in range(3)] == [5] * 3
     assert c.counts["switch proposed"] == 1
 
 
 def test_single_node_raises_the_version_immediately(make):
     c = make(nodes=1)
     assert wait_for(c, c.rise(0), within_us=100 * MS) == [OK]
-    assert c.cluster_version(0) == 4
+    assert c.cluster_version(0) == 5
 
 
 def test_older_node_blocks_the_upgrade_and_is_named(mixed):
@@ -125,7 +125,7 @@ def test_older_nodes_are_rejected_after_the_upgrade(make):
     assert c.cluster_version(node) == 1
     assert c.items(node) == c.items(leader)
     restart(c, node)
-    assert c.cluster_version(node) == 4
+    assert c.cluster_version(node) == 5
     converge(c)
 
 
@@ -140,18 +140,18 @@ def test_snapshots_preserve_the_version(make):
     c.boot(node)
     converge(c)
     assert c.counts["snapshot installed"] > before
-    assert c.cluster_version(node) == 4
+    assert c.cluster_version(node) == 5
     for i in range(3):
         c.stop(i)
         c.boot(i)
-        assert c.cluster_version(i) == 4
+        assert c.cluster_version(i) == 5
     converge(c)
 
 
 def test_snapshot_format_follows_the_cluster_version(make):
     """Until the upgrade, older releases must be able to read snapshots."""
     c = make(nodes=1, snapshot_entries=5)
-    for level in (1, 4):
+    for level in (1, 5):
         write(c, 12)
         c.run_for(SECOND)
         newest = c.nodes[0].disk.read(f"/node/snapshot/{c.snapshots(0)[-1]}")

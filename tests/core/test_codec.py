@@ -222,7 +222,7 @@ def test_decoding_a_corrupt_command_stays_in_bounds(data: bytes) -> None:
             assert sum(len(k) + len(v or b"") for k, v in changes) <= len(data)
 
 
-OPS = {1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 15, 16}
+OPS = {1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 15, 16}
 KEYED = {flags + op for op in OPS for flags in (64, 64 + 128)}  # the second: in a client session
 
 

@@ -57,8 +57,26 @@ def test_pin_is_stable_across_many_changes() -> None:
     assert keys.find(59_999) is None
 
 
-def test_table_is_full_only_of_unexpired_results() -> None:
+def test_only_unexpired_results_count_against_the_limit() -> None:
     keys = Keys()
-    keys.fill(1)
-    assert not keys.has_room(1)
-    assert keys.has_room(2), "results older than the horizon can be evicted"
+    for i in range(100):
+        keys.add(i, i, clock=i)
+    assert keys.has_room(horizon=0, limit=101)
+    assert not keys.has_room(horizon=0, limit=100)
+    assert not keys.has_room(horizon=10, limit=90)
+    assert keys.has_room(horizon=11, limit=90)
+
+
+@pytest.mark.parametrize("start", [0, 3 * 4096, 2**32 - 5 * 4096])
+def test_table_grows_and_shrinks_while_it_turns_over(start: int) -> None:
+    """The ring of chunks grows after it has wrapped, and the index holds 32 bits of a number."""
+    keys = Keys()
+    keys.start_at(start)
+    for i in range(100_000):
+        keys.add(i, i, clock=i)
+        keys.drop(i // 3, 2)
+    kept = range(33_333, 100_000)
+    assert [i for i in range(100_000) if keys.find(i) == (i, i)] == [*kept]
+    assert keys.revisions(keys.pin()) == [*kept]
+    keys.drop(100_000, 100_000)
+    assert (len(keys), keys.slots()) == (0, 8 * 1024)

@@ -318,7 +318,7 @@ NEWER = {
     "kind 0": forged([(0, b"x")]),
     "flag": forged(flags=2),
     "frame field": forged(zero=1),
-    "format": forged(format=5),
+    "format": forged(format=6),
     "header field": forged(header_zero=1),
     "header": forged(page_end=b"\1"),
 }

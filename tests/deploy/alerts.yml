@@ -156,6 +156,19 @@ tests:
           - {labels: '{alertname="DengineMemoryFull", instance="3"}', value: 1}
           - {labels: '{alertname="DengineDataGrowing", instance="4"}', value: 1}
 
+  - name: the table of idempotency results fills
+    interval: 15s
+    input_series:
+      - {series: 'dengine_idempotency_bytes{job="a", instance="1"}', values: '7e8x20'}
+      - {series: 'dengine_idempotency_limit_bytes{job="a", instance="1"}', values: '1e9x20'}
+      - {series: 'dengine_idempotency_bytes{job="a", instance="2"}', values: '9e8x20'}
+      - {series: 'dengine_idempotency_limit_bytes{job="a", instance="2"}', values: '1e9x20'}
+    promql_expr_test:
+      - expr: 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{alertname="DengineIdempotencyTableHigh", instance="2"}', value: 1}
+
   - name: one fsync in five takes longer than 100 ms
     interval: 15s
     input_series:

@@ -1708,4 +1708,98 @@ MUTANTS = {
         "Clients",
         ("tests/node/test_eventual_default.py",),
     ),
+    730: Mutant(
+        "applying an entry refuses a key at cluster version 5",
+        "Retries",
+        ("tests/core/test_full_table.py",),
+    ),
+    731: Mutant(
+        "applying an entry exceeds the limit of older releases",
+        "Retries",
+        ("tests/core/test_full_table.py",),
+    ),
+    732: Mutant(
+        "the leader refuses the retry of a known key", "Retries", ("tests/core/test_full_table.py",)
+    ),
+    733: Mutant(
+        "a new leader refuses keys before it has applied its predecessor's",
+        "Retries",
+        ("tests/core/test_full_table.py",),
+    ),
+    734: Mutant(
+        "the leader refuses a retry whose first attempt is only in the log",
+        "Retries",
+        ("tests/core/test_full_table.py",),
+    ),
+    735: Mutant(
+        "a forwarded refusal loses its reason", "Retries", ("tests/core/test_full_table.py",)
+    ),
+    736: Mutant(
+        "the refusal of a resent write is final", "Retries", ("tests/core/test_full_table.py",)
+    ),
+    737: Mutant(
+        "every key of a lock is said to be first",
+        "Time, leases and locks",
+        ("tests/core/test_lock_command.py",),
+    ),
+    738: Mutant(
+        "a retry is told that its key is first",
+        "Time, leases and locks",
+        ("tests/core/test_lock_command.py",),
+    ),
+    739: Mutant(
+        "a lock takes over the ID of another lease",
+        "Time, leases and locks",
+        ("tests/core/test_lock_command.py",),
+    ),
+    740: Mutant(
+        "a lock's TTL counts from the last tick",
+        "Time, leases and locks",
+        ("tests/core/test_lock_command.py",),
+    ),
+    741: Mutant(
+        "a lock raises the cluster version",
+        "Time, leases and locks",
+        ("tests/core/test_lock_command.py",),
+    ),
+    742: Mutant(
+        "a lock's lease is not revoked after a lost response",
+        "Time, leases and locks",
+        ("tests/recipes/test_locks.py::test_lock_is_released_if_its_response_is_lost",),
+    ),
+    743: Mutant(
+        "a key that is not first holds the lock",
+        "Time, leases and locks",
+        ("tests/recipes/test_locks.py::test_waiter_that_times_out_leaves_the_queue",),
+    ),
+    744: Mutant(
+        "a revocation overtakes the request of a cancelled task",
+        "Time, leases and locks",
+        ("tests/recipes/test_locks.py::test_revocation_does_not_overtake_a_cancelled_request",),
+    ),
+    745: Mutant(
+        "a delayed request takes a released lock again",
+        "Time, leases and locks",
+        ("tests/http/test_locks.py",),
+    ),
+    746: Mutant(
+        "a key without its lease holds a lock over HTTP",
+        "Time, leases and locks",
+        ("tests/http/test_locks.py",),
+    ),
+    747: Mutant(
+        "locks over HTTP need no permission on their keys",
+        "Security",
+        ("tests/security/test_isolation.py::test_token_reaches_no_other_key",),
+    ),
+    748: Mutant(
+        "a lock over HTTP attaches its key to another token's lease",
+        "Security",
+        ("tests/security/test_isolation.py::test_token_reaches_no_other_key",),
+    ),
+    749: Mutant(
+        "a revocation needs room for its Idempotency-Key",
+        "Retries",
+        ("tests/node/test_full_table.py",),
+    ),
 }

@@ -35,7 +35,7 @@ WATCHDOG_MUTANTS = {
 
 
 class Lease:
-    """A fake lease that expires once the store has served `expires_after` queue reads."""
+    """A fake lease without a key, which expires after `expires_after` reads of a queue."""
 
     def __init__(self, store: Store, id: int, expires_after: int) -> None:
         self.store, self.id, self.expires_after = store, id, expires_after
@@ -50,7 +50,7 @@ class Lease:
         if self.lost:
             raise LeaseLostError("expired")
 
-    def __enter__(self) -> None: ...
+    def _enter(self, _: object) -> None: ...
 
     def __exit__(self, *_: object) -> None:
         self.store.keys = [each for each in self.store.keys if each[1] != self.id]
@@ -269,6 +269,6 @@ def test_timeout_ends_a_wait_that_keeps_losing_its_lease(tmp_path, monkeypatch):
         assert len(attempts) < 3
         raise LeaseLostError("too slow")
 
-    monkeypatch.setattr(dengine.Lock, "_enqueue", lose)
+    monkeypatch.setattr(dengine.Lock, "_wait", lose)
     with dengine.open(tmp_path / "s") as s, pytest.raises(TimeoutError, match="too slow"):
         s.lock("job", timeout=0.1).__enter__()

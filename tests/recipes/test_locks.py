@@ -211,10 +211,13 @@ def test_waiter_that_loses_its_lease_queues_again(
 
 
 class UnknownOutcome:
-    """Wraps a store so that the first put has an unknown outcome, whether applied or not."""
+    """Wraps a store like one below cluster version 5, whose first put has an unknown outcome."""
 
     def __init__(self, holder: Any, applied: bool) -> None:
         self.holder, self.applied, self.calls = holder, applied, 0
+
+    def _join_lock(self, *_: Any) -> None:
+        raise errors.RequestError("not upgraded")
 
     def put(self, *arguments: Any, **named: Any) -> int:
         self.calls += 1
@@ -363,7 +366,7 @@ def test_cancellation_at_every_suspension_point(opened: Callable[[], Any], held:
                 async with e.lock("cancelled", timeout=0):
                     assert await e.count("cancelled/") == 1
                 if not task.cancelled():
-                    assert nth > 3
+                    assert nth > 2
                     return
             pytest.fail("too many suspension points")
 
@@ -439,20 +442,83 @@ def test_loss_of_another_lease_propagates_from_lead(holder: Any) -> None:
     assert queue_length(holder, "other") == 0
 
 
+def test_free_lock_needs_no_other_request(holder: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("_grant", "_lock_position", "put"):
+        monkeypatch.setattr(type(holder), name, None)
+    with holder.lock("free") as lock:
+        assert [*holder.keys("free/")] == [b"free/lock@%016x" % lock._lease.id]
+        assert holder.entry(lock._lease._lock[0]).mod_revision == lock.token
+
+
+@pytest.mark.parametrize("error", [OutcomeUnknownError, KeyboardInterrupt])
+def test_lock_is_released_if_its_response_is_lost(
+    holder: Any, monkeypatch: pytest.MonkeyPatch, error: type[BaseException]
+) -> None:
+    join = holder._join_lock
+
+    def lose_response(_: Any, *arguments: Any) -> None:
+        join(*arguments)
+        raise error
+
+    monkeypatch.setattr(type(holder), "_join_lock", lose_response)
+    with pytest.raises(error), holder.lock("lost"):
+        pass
+    assert queue_length(holder, "lost") == 0
+
+
+def test_lease_of_another_holder_survives_the_choice_of_its_id(
+    holder: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(locks, "new_lease_id", lambda: 7)
+    with holder.lock("one"):
+        with holder.lock("two") as two:
+            assert two._lease.id != 7
+        assert (queue_length(holder, "one"), queue_length(holder, "two")) == (1, 0)
+
+
+def test_revocation_does_not_overtake_a_cancelled_request(
+    opened: Callable[[], Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def main() -> None:
+        async with opened() as e:
+            join, sent, requests = e._join_lock, asyncio.Event(), []
+
+            async def delayed(*arguments: Any) -> Any:
+                sent.set()
+                for _ in range(3):
+                    await e.put("delay", "")
+                return await join(*arguments)
+
+            def send(_: Any, *arguments: Any) -> Any:
+                requests.append(asyncio.ensure_future(delayed(*arguments)))
+                return asyncio.shield(requests[0])  # like a request that is on its way
+
+            monkeypatch.setattr(type(e), "_join_lock", send)
+            monkeypatch.setattr("dengine._recipes.async_locks.SIDE_TIMEOUT_S", SOON_S)
+            task = asyncio.ensure_future(e.lock("cancelled").__aenter__())
+            await sent.wait()
+            task.cancel()
+            await asyncio.wait([task, *requests])
+            assert task.cancelled()
+            assert await e.count("cancelled/") == 0
+
+    run(main())
+
+
 def test_lead_retries_while_the_cluster_is_unavailable(
     holder: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """In contrast, `lock` raises the error."""
     monkeypatch.setattr(locks, "RETRY_DELAY_S", 0.01)
-    grant, calls = holder._grant, []
+    join, calls = holder._join_lock, []
 
-    def late(ttl: float, timeout: float | None) -> Any:
-        calls.append(ttl)
+    def late(_: Any, *arguments: Any) -> Any:
+        calls.append(arguments)
         if len(calls) < 3:
             raise errors.NotProposedError("no leader")
-        return grant(ttl, timeout)
+        return join(*arguments)
 
-    monkeypatch.setattr(type(holder), "_grant", lambda _, *arguments: late(*arguments))
+    monkeypatch.setattr(type(holder), "_join_lock", late)
     with pytest.raises(errors.NotProposedError), holder.lock("late"):
         pass
     assert holder.lead("late", lambda: "there") == "there"
@@ -515,7 +581,7 @@ def test_waiting_task_that_loses_its_lease_queues_again(
             async with e.lock("place") as lock:
                 waiting = asyncio.create_task(work())
                 await queued(e, "place/", 2)
-                gone = [int(key[-16:], 16) for key in await e.keys("place/")][-1]
+                (gone,) = {int(key[-16:], 16) for key in await e.keys("place/")} - {lock._lease.id}
                 await e._revoke(gone, None)
                 await queued(e, "place/", 2)
             assert await waiting > lock.token

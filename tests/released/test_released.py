@@ -10,6 +10,9 @@ from __future__ import annotations
 import json
 import re
 import shutil
+import subprocess
+import sys
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +24,7 @@ from tests.released import versions
 from tests.released.load import Load
 from tests.released.make import ALONE, CONTENT, KEYS, fill, fill_cluster, unpacked
 from tests.support.cluster import Answer, eventually, kv_path, request
+from tests.support.requirements import program
 from tests.torture.directories import contents
 
 JUMP = 1_000_000_000
@@ -287,6 +291,50 @@ def test_rolling_upgrade_and_rollback_under_load(tmp_path: Path, released: Path)
             versions.LEVEL,
             [],
         )
+        load.stop()
+
+
+@pytest.mark.released("2413fc08")
+def test_one_lock_for_all_clients_through_upgrade_and_rollback(tmp_path: Path) -> None:
+    """curl holds the lock only while some node has its route."""
+    program("curl")
+    old, this = versions.RELEASED["2413fc08"], versions.THIS
+    with versions.Mixed(tmp_path, dict.fromkeys((1, 2, 3), old)) as cluster, ExitStack() as stack:
+        urls = [f"http://127.0.0.1:{node.http}" for node in cluster.nodes.values()]
+        client = stack.enter_context(dengine.Client(urls, timeout=20))
+        client.put("counter", "[0, 0]")
+
+        def contend(tree: Path, kind: str) -> subprocess.Popen[bytes]:
+            command = [sys.executable, HERE / "contender.py", kind, *urls]
+            pipes: Any = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+            process = subprocess.Popen(command, env=versions.environment(tree), cwd="/", **pipes)
+            return stack.enter_context(process)
+
+        def count() -> int:
+            return int(json.loads(client.get("counter", consistency="linearizable") or b"")[0])
+
+        def wait_for_turns() -> None:
+            goal = count() + 20
+            eventually("the lock changes hands", lambda: count() >= goal, 60)
+
+        load = Load(cluster)
+        contenders = [contend(old, "client"), contend(this, "client"), contend(this, "curl")]
+        for tree in (this, old, this):
+            for node in (1, 2, 3):
+                restart_as(cluster, node, tree)
+                wait_for_turns()
+        assert {cluster.metrics(node)["level"] for node in (1, 2, 3)} == {4}
+        assert raise_cluster_version(cluster, 2).json["level"] == 5
+        contenders.append(contend(this, "client"))  # the first may not have noticed yet
+        eventually(
+            "it takes part",
+            lambda: any(key < b"counter/lock@001" for key in client.keys("counter/")),
+            60,
+        )
+        wait_for_turns()
+        turns = [int(each.communicate(timeout=60)[0]) for each in contenders]
+        assert min(turns) > 0
+        assert sum(turns) == count()
         load.stop()
 
 

@@ -61,9 +61,18 @@ def user(tree, path):
 @pytest.mark.parametrize("order", [1, -1], ids=["old", "new"])
 def test_helper_changes_its_version(tmp_path, release, order):
     trees = [versions.RELEASED[release], versions.THIS][::order]
+    with user(versions.RELEASED[release], tmp_path):  # at a cluster version that both can open
+        pass
     with user(trees[0], tmp_path) as first, user(trees[1], tmp_path) as second:
         for starter, other in ((first, second), (second, first), (first, second)):
             starter()
             other()
             kill(node_pid(tmp_path))
         first()
+
+
+@pytest.mark.parametrize("release", versions.releases(since=4))
+def test_release_attaches_to_the_helper_of_a_new_store(tmp_path, release):
+    with user(versions.THIS, tmp_path) as new, user(versions.RELEASED[release], tmp_path) as old:
+        old()
+        new()

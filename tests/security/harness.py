@@ -66,6 +66,9 @@ def run_node(root: Path, required: bool) -> Iterator[SecuredNode]:
                         "prefixes": ["b"] * (name in PERMISSIONS[:3]),
                     },
                 )
+            for name, prefix in (("locks", PREFIX), ("locks-b", "b")):
+                record = {"rights": ["read", "write"], "prefixes": [prefix]}
+                tokens[name] = create_token(node.health, tokens["local"], name, record)
         yield SecuredNode(ports, tokens, node.log)
 
 

@@ -113,6 +113,10 @@ REQUESTS: dict[str, list[Build]] = {
         lambda d: (f"/watch?key={d.key()}&since=1", None),
     ],
     "GET /waiter": [lambda d: (f"/waiter?key={d.key()}/lock@1&token=1", None)],
+    "POST /waiter": [
+        lambda d: (f"/waiter?key={d.key()}/lock@{d.rng.randrange(1, 2**52):016x}&ttl=600", None)
+    ],
+    "POST /locks/{name}": [lambda d: (f"/locks/{d.key()}-{d.id}", {"lease": d.lease()})],
     "POST /machines/{machine}/{method}": [
         lambda d: ("/machines/n/balance", [d.key()]),
         lambda d: ("/machines/n/pay_in", [d.key(), 1]),

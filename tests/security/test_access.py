@@ -29,6 +29,7 @@ BODIES: dict[str, Any] = {
     "POST /txn": {"then": [{"put": {"key": KEY, "value": "1"}}]},
     "POST /leases": {"ttl": 100},
     "POST /leases/renew": {"ids": [1]},
+    "POST /locks/NAME": {"lease": 1},
     "POST /machines/NAME/COMMAND": ["ann", 5],
     "POST /machines/NAME/QUERY": ["ann"],
     "PUT /admin/tokens/NAME": {"hash": "00"},
@@ -66,6 +67,7 @@ QUERIES = {
     "DELETE /kv": "?prefix=app/",
     "GET /watch": "?prefix=app/",
     "GET /waiter": "?key=app/job/lock@0010000000000000&token=1",
+    "POST /waiter": "?key=app/job/lock@0000000000000002&ttl=1",
     "POST /admin/member/CHANGE": "?id=99",
     "POST /admin/transfer": "?to=99",
 }
@@ -100,7 +102,7 @@ def documented_routes() -> list[Route]:
 
 def status_of(node: SecuredNode, route: Route, token: str | None) -> int:
     """Send a request and return the status, without waiting for the body."""
-    method, path = route.line.split(" ")
+    method, path = route.line.replace("/locks/NAME", "/locks/KEY").split(" ")
     body = BODIES.get(route.line, {} if method == "POST" and route.port == "etcd" else None)
     if route.line.endswith(("/lock/lock", "/election/campaign")):  # one that is not held
         body = {"name": b64encode(f"app/{next(COUNT)}".encode()).decode()}
@@ -142,6 +144,8 @@ def test_route_requires_its_documented_permission(
         allowed, denied = [None, "none"], []
     elif route.needs == "any token":
         allowed, denied = ["none", "read"], [None]
+    elif route.needs == "write` and `read":
+        allowed, denied = ["locks", "admin"], [None, "none", "read", "write", "locks-b"]
     else:
         assert route.needs in PERMISSIONS
         allowed = [f"{route.needs}{suffix}", "admin", "local"]

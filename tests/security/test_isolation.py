@@ -200,7 +200,7 @@ def test_requests_cover_both_tables() -> None:
 
 @needs_grpc
 @pytest.mark.long
-@pytest.mark.parametrize("level", [3, 4])
+@pytest.mark.parametrize("level", [3, 5])
 def test_token_reaches_no_other_key(tmp_path: Path, level: int) -> None:
     rng = random.Random(level)
     plan = [

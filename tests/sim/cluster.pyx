@@ -17,8 +17,8 @@ from dengine._core.raft.raft cimport Raft
 from dengine._core.raft.wire cimport FRAME_OK, Frame, frame_check
 from dengine._core.snapshot.metadata cimport engine_encode
 from dengine._core.store.command cimport (BATCH, COMMAND_HEADER, DELETE, DELETE_IF, EXISTS, GET,
-                                          GRANT, IS_REVISION, MACHINE_COMMAND, PUT, PUT_IF, REVOKE,
-                                          TXN, UPGRADE, encode_delete, encode_delete_if,
+                                          GRANT, IS_REVISION, LOCK, MACHINE_COMMAND, PUT, PUT_IF,
+                                          REVOKE, TXN, UPGRADE, encode_delete, encode_delete_if,
                                           encode_grant, encode_in_session, encode_machine_command,
                                           encode_put, encode_put_if, encode_revoke, encode_upgrade)
 from dengine._core.store.idempotency cimport CHUNK, PinnedResults, Idempotency, CachedResult
@@ -58,7 +58,9 @@ cdef class Client(Waiter):
         if status == NOT_UPGRADED and self.sequence:
             raise Violation(f"{self!r} has a sequence number, so a leader may have it")
         self.number = outcome.number
-        if (self.kind == GRANT or self.kind == REVOKE or self.rule == RENEWAL
+        if self.kind == LOCK:
+            self.revision = revision
+        if (self.kind in (GRANT, REVOKE, LOCK) or self.rule == RENEWAL
                 or self.kind == TXN and self.arguments is None):
             self.status = status
             self.ended_us = cluster.now_us
@@ -125,7 +127,7 @@ cdef class Client(Waiter):
         return {GET: ("linearizable read", "lease read", "eventual read", "renewal")[self.rule],
                 PUT: "put", DELETE: "delete", PUT_IF: "put if", DELETE_IF: "delete if",
                 BATCH: "batch", TXN: "transaction", GRANT: "grant", REVOKE: "revoke",
-                MACHINE_COMMAND: "machine command", UPGRADE: "upgrade"}[self.kind]
+                MACHINE_COMMAND: "machine command", UPGRADE: "upgrade", LOCK: "lock"}[self.kind]
 
     def __repr__(self):
         return (f"<{self.name()} {self.key_text} {(self.value or b'')[:20]} "
@@ -362,6 +364,16 @@ cdef class Cluster(AdminCluster):
         """Submit a lease grant. The client's `number` receives the lease ID."""
         cdef Client c = self.new_client(node, b"", GRANT, 0, timeout_us)
         c.command = encode_grant(lease, ttl_ms)
+        return self.submit(c)
+
+    def lock(self, int node, bytes key not None, uint64_t lease, uint64_t ttl_ms,
+             uint64_t timeout_us=5_000_000, bytes idempotency=None):
+        """Submit a lock's key with a new lease. The client's `number` is 0 if the key is first."""
+        cdef Client c = self.new_client(node, key, LOCK, 0, timeout_us)
+        c.command = writes.lock(key, key, lease, ttl_ms / 1000.0).command
+        if idempotency is not None:
+            c.command = with_idempotency_key(idempotency, c.command)
+            c.keyed = True
         return self.submit(c)
 
     def revoke(self, int node, uint64_t lease, uint64_t timeout_us=5_000_000):

@@ -117,6 +117,7 @@ EXPECTED = (
     "watch: past gone",
     "watch: events told",
     "lock: handed over",
+    "lock: taken in one commit",
     "lock: left to run out",
     "lock: its holder stood still",
     "lock: lost, or its place",

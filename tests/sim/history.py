@@ -25,7 +25,7 @@ UNCHANGED = {
 }
 EVICTED_PER_TICK, EVICTED_PER_ADD = 1000, 2
 IS_REVISION, BATCH, TXN, GRANT, REVOKE = 0, 5, 6, 7, 8
-COMPACT, MACHINE_COMMAND, UPGRADE, REGISTER = 9, 10, 15, 16
+COMPACT, MACHINE_COMMAND, LOCK, UPGRADE, REGISTER = 9, 10, 12, 15, 16
 KEYED, HEADER, HASHES, TIME = 64, 25, 24, 8  # a flag in the op byte; field sizes in a command
 
 # Each payload is a command (bytes), a revision jump (int), a tick (replicated time, idempotency
@@ -103,6 +103,7 @@ class Replay:
         self._latest: Counter[int] = Counter()  # by client session: its latest sequence number
         self._clock = self._horizon = self.session_retries = 0
         self.leases = Leases()
+        self.joined: dict[tuple[bytes, int], bool] = {}  # by a lock's key and token: is it first?
         self._members: dict[int, int] = {}
         later = deque(configs)
         for index, payload in commands:
@@ -129,6 +130,9 @@ class Replay:
                 continue
             if op in (GRANT, REVOKE):
                 self._lease(op, *fields[0])
+                continue
+            if op == LOCK:
+                self._lock(*fields[0], *fields[2:], payload)
                 continue
             if op == BATCH:
                 self._change(fields[0], payload)
@@ -163,6 +167,17 @@ class Replay:
             return
         self._clock = max(clock, self._clock)
         self.leases.grant(id, ttl, self._clock)
+
+    def _lock(
+        self, id: int, ttl: int, clock: int, key: bytes, value: bytes, command: bytes
+    ) -> None:
+        self._clock = max(clock, self._clock)
+        if id not in self.leases.all:
+            is_first = not any(other.startswith(key[:-16]) for other in self.state)
+            self.leases.grant(id, ttl, self._clock)
+            self.model.write([(key, value)], None)
+            self._record([(key, value)], command, put=[])  # it may come again after its lease ended
+            self.joined[key, self.revision] = is_first
 
     def _end(self, id: int) -> None:
         """Delete the lease, and all its keys at one revision."""
@@ -360,6 +375,10 @@ def check(commands: Commands, clients: list[Any], configs: Configs) -> Replay:
                 assert all(replay.at(k, c.revision) == v for k, v in dict(c.changes).items()), (
                     f"{c!r}: the batch differs from the log"
                 )
+        elif c.kind == LOCK:
+            if c.status == OK:
+                assert (c.key_text, c.revision) in replay.joined, f"{c!r}: that is not its token"
+                assert c.number or replay.joined[c.key_text, c.revision], f"{c!r}: it is not first"
         elif c.kind in (DELETE, DELETE_IF):
             if c.status == OK:
                 assert replay.at(c.key_text, c.revision) is None, f"{c!r}: it is not deleted"

@@ -2,9 +2,20 @@
 from libc.stdint cimport uint64_t
 from libc.string cimport memset
 
+from dengine._core.node.driver cimport Driver
 from dengine._core.store.command cimport Command
-from dengine._core.store.idempotency cimport (CHUNK, IDEMPOTENCY_MAX, CachedResult, Idempotency,
-                                              PinnedResults)
+from dengine._core.store.idempotency cimport CHUNK, CachedResult, Idempotency, PinnedResults
+
+
+def fill(Driver driver not None, uint64_t count):
+    """Add results to a node's table until it has this many."""
+    cdef Idempotency table = driver.core.state.idempotency
+    cdef CachedResult k
+    memset(&k, 0, sizeof(k))
+    k.clock_ms = driver.core.state.clock.now_ms
+    while table.count() < count:
+        k.key[0] = k.key[1] = table.next
+        table.add(&k)
 
 
 cdef class Keys:
@@ -38,15 +49,16 @@ cdef class Keys:
         k.clock_ms = clock
         self.table.add(&k)
 
-    def fill(self, uint64_t clock):
-        """Fill the table to its limit."""
-        cdef uint64_t i
-        for i in range(<uint64_t>IDEMPOTENCY_MAX):
-            self.add(i, i, clock)
+    def start_at(self, uint64_t number):
+        """Number the results of an empty table from this multiple of the chunk size."""
+        self.table.first = self.table.next = number
 
-    def has_room(self, uint64_t horizon):
+    def slots(self):
+        return sum(self.table.tables[i].mask + 1 for i in range(1024))
+
+    def has_room(self, uint64_t horizon, uint64_t limit):
         self.table.horizon_ms = horizon
-        return self.table.has_room()
+        return self.table.has_room(limit)
 
     def drop(self, uint64_t horizon, uint64_t limit):
         self.table.horizon_ms = horizon

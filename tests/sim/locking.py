@@ -14,6 +14,7 @@ from collections.abc import Callable, Generator
 from itertools import pairwise
 from typing import Any
 
+from dengine._core.base.interfaces import Status
 from dengine._local.read_view import PinReader
 from dengine._recipes.locks import Name, key_ahead
 from dengine._recipes.transact import KeyValue
@@ -130,17 +131,16 @@ class Contender:
 
     def _acquire(self) -> Wait:
         """Acquire the lock."""
-
-        def grant(node: int) -> Any:
-            return self.cluster.grant(node, self.ttl_ms, timeout_us=TIMEOUT_US)
-
-        granted = yield from self._request(grant)
-        while granted.status != OK:  # the cluster version may not have leases yet
-            yield 50 * MS
-            granted = yield from self._request(grant)
-        self.lease, self.sent_us = granted.number, granted.began_us
+        token, is_first = yield from self._join()
+        if not token:  # as in release 0.5
+            yield from self._grant()
+            token = yield from self._enqueue(self.lock.name.key(self.lease))
+        elif is_first and self._lease_is_valid():
+            self.cluster.count("lock: taken in one commit")
+            self.token = self.seen = token
+            self.lock.take(self)
+            return
         key = self.lock.name.key(self.lease)
-        token = yield from self._enqueue(key)
         while True:
             waiting = yield from self._list_waiters(key)
             if (name := key_ahead(waiting, key, token)) is None:
@@ -153,6 +153,33 @@ class Contender:
             if ahead is not None:
                 yield from self._wait_for(ahead)
             yield from self._renew()
+
+    def _join(self) -> Wait:
+        """Create the lease and the key at once. Return the token or 0, and whether it is first."""
+        self.lease, self.sent_us = self.random.randrange(1, 1 << 52), self.cluster.now_us
+        key = self.lock.name.key(self.lease)
+        idempotency = self.random.choice((None, key))
+        while self.random.random() < 0.8:
+            joined = yield from self._request(
+                lambda node: self.cluster.lock(
+                    node, key, self.lease, self.ttl_ms, TIMEOUT_US, idempotency
+                )
+            )
+            if joined.status == OK:
+                return joined.revision, joined.number == 0
+            if joined.status == Status.NOT_UPGRADED:
+                break
+        return 0, False
+
+    def _grant(self) -> Wait:
+        def grant(node: int) -> Any:
+            return self.cluster.grant(node, self.ttl_ms, timeout_us=TIMEOUT_US)
+
+        granted = yield from self._request(grant)
+        while granted.status != OK:  # the cluster version may not have leases yet
+            yield 50 * MS
+            granted = yield from self._request(grant)
+        self.lease, self.sent_us = granted.number, granted.began_us
 
     def _enqueue(self, key: bytes) -> Wait:
         """Create the waiter's key, unless an earlier attempt did, and return its revision."""

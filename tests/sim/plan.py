@@ -10,6 +10,8 @@ import random
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
+from dengine._core.node.status import IDEMPOTENCY_RESULT_BYTES
+
 MS = 1000
 DISK_FIRST, MEM_FIRST = 0, 1
 
@@ -206,7 +208,8 @@ def plan(seed: int, **fixed: Any) -> Plan:
             p.faults.append(Fault(at, "promote", -1, r.randrange(1 << 20), 0))
     p.faults.sort(key=lambda f: f.at_ms)
     p.options["mmap"] = r.choice((0, 1, 1))
-    p.options["first_version"] = r.choice((1, 1, 4))
+    p.options["first_version"] = r.choice((1, 1, 4, 5))
     p.old_version = r.choice((1, 2))
     p.session_percent, p.touches = r.choice(((0, False), (0, False), (0, True), (60, True)))
+    p.options["idempotency_bytes"] = r.choice((1 << 30, 1 << 30, 40 * IDEMPOTENCY_RESULT_BYTES))
     return p

@@ -21,7 +21,7 @@ from dengine._core.raft.wire cimport (FRAME_APPEND, FRAME_HELLO, FRAME_OK, Frame
                                       message_decode)
 from dengine._core.snapshot.transfer cimport Offer, Transfer
 from dengine._core.store.batch cimport CREATED, Changes
-from dengine._core.store.command cimport (BATCH, DELETE, GRANT, REGISTER, REVOKE, Command,
+from dengine._core.store.command cimport (BATCH, DELETE, GRANT, LOCK, REGISTER, REVOKE, Command,
                                           command_decode, take_change)
 
 
@@ -87,6 +87,9 @@ def decode_command(bytes data not None):
         return c.op, c.session, c.sequence, c.floor, c.node, c.incarnation, c.nonce, None
     if c.op == GRANT or c.op == REVOKE:
         return (c.op, c.session, c.sequence, c.floor, (c.lease, c.ttl, c.time_ms), 0, b"", None)
+    if c.op == LOCK:
+        return (c.op, c.session, c.sequence, c.floor, (c.lease, c.ttl, c.time_ms), 0,
+                c.key[:c.key_size], c.value[:c.value_size])
     if c.op == BATCH:
         return c.op, c.session, c.sequence, c.floor, changes_of(&c)
     return (c.op, c.session, c.sequence, c.floor, c.compare, c.revision, c.key[:c.key_size],

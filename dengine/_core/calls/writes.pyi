@@ -35,6 +35,12 @@ def put(
 ) -> Write[int]:
     """Build a put whose result is the new revision."""
 
+def lock(key: bytes, value: _Bytes, lease: int, ttl: float) -> Write[tuple[int, bool]]:
+    """Build a write that creates a lease with this ID, and a lock's key that is attached to it.
+
+    Its result is the fencing token, and whether the key is known to be the first in the queue.
+    """
+
 def delete(key: _Bytes, if_revision: int | None = None, fence: Any = None) -> Write[bool]:
     """Build a delete whose result is whether the key existed."""
 

@@ -7,7 +7,7 @@ cimport cython
 
 from dengine._core.store.batch cimport CREATED, Changes
 from dengine._core.store.command cimport (BATCH, DELETE, DELETE_IF, IS_REVISION, PUT, PUT_IF,
-                                          encode_delete, encode_delete_if, encode_put,
+                                          encode_delete, encode_delete_if, encode_lock, encode_put,
                                           encode_put_if, revision_of, text)
 
 from collections.abc import Mapping
@@ -18,7 +18,7 @@ from dengine._model.types import Entry
 from dengine._core.store import txn_builder
 from dengine._model.outcomes import Outcome, conflict, fence_error
 from dengine._system.fork_hooks import leave_parent
-from dengine.errors import RequestError
+from dengine.errors import ConflictError, RequestError
 
 cdef extern from "Python.h":
     ctypedef struct PyObject
@@ -184,6 +184,17 @@ def sum_result(raw):
 
 def signed(number):
     return number - 2**64 if number >= 2**63 else number
+
+
+def lock(key, value, lease, ttl):
+    command = encode_lock(lease, round(ttl * 1000), text(key), text(value))
+    return make_named_tuple(Write, (command, lock_result))
+
+
+def lock_result(raw):
+    if not raw[0]:
+        raise ConflictError("the lease's ID is in use; choose another one")
+    return raw[1], raw[2] == 0
 
 
 # -------------------------------------------------------------------------------------- many keys

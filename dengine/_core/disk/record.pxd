@@ -20,9 +20,10 @@ cdef enum EntryKind:
     # before they change a file, or mistake the records after it for corruption.
     ENTRY_SWITCH3 = 7
     ENTRY_SWITCH4 = 8
+    ENTRY_SWITCH5 = 9
 
 cdef inline bint is_switch(uint8_t kind) noexcept nogil:
-    return kind == ENTRY_SWITCH or kind == ENTRY_SWITCH3 or kind == ENTRY_SWITCH4
+    return kind == ENTRY_SWITCH or ENTRY_SWITCH3 <= kind <= ENTRY_SWITCH5
 
 cdef packed struct Record:
     uint32_t length

@@ -42,7 +42,7 @@ cdef int record_check(const char *p, size_t n, uint64_t index, uint64_t term,
         return RECORD_CRC
     if r.index != index or r.term < term or r.term == 0:
         return RECORD_ORDER
-    if (r.kind < ENTRY_NOOP or r.kind > ENTRY_SWITCH4 or r.flags != 0 or r.zero != 0
+    if (r.kind < ENTRY_NOOP or r.kind > ENTRY_SWITCH5 or r.flags != 0 or r.zero != 0
             or r.raw_length != 0):
         return RECORD_KIND
     return RECORD_OK

@@ -13,9 +13,9 @@ from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_RENEW
 from dengine._core.disk.segments cimport UNIT, SegmentHeader, header_decode
 from dengine._core.raft.members cimport Members, members_decode
 from dengine._core.snapshot.file cimport SnapshotReader
-from dengine._core.store.command cimport (BATCH, COMPACT, GRANT, MACHINE_COMMAND, MAX_VERSION, PUT,
-                                          PUT_IF, REGISTER, REVOKE, TOKEN, TXN, UPGRADE, Command,
-                                          command_decode, jump_decode, renewal_decode,
+from dengine._core.store.command cimport (BATCH, COMPACT, GRANT, LOCK, MACHINE_COMMAND, MAX_VERSION,
+                                          PUT, PUT_IF, REGISTER, REVOKE, TOKEN, TXN, UPGRADE,
+                                          Command, command_decode, jump_decode, renewal_decode,
                                           switch_decode, take_change, tick_decode)
 
 from os import fsdecode
@@ -33,9 +33,10 @@ SLOT_BYTES, HEADER_BYTES, MARK_BYTES = sizeof(MetaSlot), sizeof(SegmentHeader), 
 EXTENSION_START, EXTENSION_END = EXTENSION_AT, EXTENSION_AT + sizeof(SlotExtension)
 # These names appear in the output of `dengine log`, so they must not change.
 KINDS = {1: "noop", 2: "command", 3: "config", 4: "tick", 5: "switch", 6: "renewal", 7: "switch",
-         8: "switch"}
+         8: "switch", 9: "switch"}
 OPS = {1: "put", 2: "delete", 3: "put_if", 4: "delete_if", 5: "batch", 6: "txn", 7: "grant",
-       8: "revoke", 9: "compact", 10: "order", 11: "token", 15: "rise", 16: "register"}
+       8: "revoke", 9: "compact", 10: "order", 11: "token", 12: "lock", 15: "rise",
+       16: "register"}
 
 
 cdef class Reader:
@@ -276,6 +277,8 @@ cdef dict decoded(const char *record, uint64_t offset):
             out["changes"] = changes_of(&c)
         elif c.op == GRANT:
             out.update(lease=c.lease, ttl_ms=c.ttl, clock_ms=c.time_ms)
+        elif c.op == LOCK:
+            out.update(change_of(&c), lease=c.lease, ttl_ms=c.ttl, clock_ms=c.time_ms)
         elif c.op == REVOKE:
             out["lease"] = c.lease
         elif c.op == COMPACT:

@@ -5,7 +5,7 @@ from libc.stdint cimport uint32_t
 from dengine._core.base.fields cimport Reader, read_from, take_u8, take_u32, take_u64
 from dengine._core.base.interfaces cimport NO_SPACE, NOT_UPGRADED
 from dengine._core.disk.log cimport SMALL
-from dengine._core.disk.record cimport ENTRY_SWITCH, ENTRY_SWITCH3, ENTRY_SWITCH4
+from dengine._core.disk.record cimport ENTRY_SWITCH, ENTRY_SWITCH3, ENTRY_SWITCH4, ENTRY_SWITCH5
 from dengine._core.raft.members cimport OTHER_SELF
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.wire cimport FRAME_HELD, FRAME_RISE, Outbox
@@ -14,7 +14,7 @@ from dengine._core.store.command cimport MAX_VERSION, encode_switch
 cdef enum:
     RETRY_US = 50000            # interval between requests to the leader
 
-cdef dict ENTRY_KINDS = {2: ENTRY_SWITCH, 3: ENTRY_SWITCH3, 4: ENTRY_SWITCH4}
+cdef dict ENTRY_KINDS = {2: ENTRY_SWITCH, 3: ENTRY_SWITCH3, 4: ENTRY_SWITCH4, 5: ENTRY_SWITCH5}
 
 
 @cython.final

@@ -10,8 +10,8 @@ from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memcpy
 
 from dengine._core.base.fields cimport Reader, padded, read_from, take_bytes, take_u32, take_u64
-from dengine._core.base.interfaces cimport (NOT_UPGRADED, NO_SPACE, OK, PAGE, RECORD_HEADER,
-                                            V2_MAX_COMMAND, Waiter, unlikely)
+from dengine._core.base.interfaces cimport (KEYS_FULL, NOT_UPGRADED, NO_SPACE, OK, PAGE,
+                                            RECORD_HEADER, V2_MAX_COMMAND, Waiter, unlikely)
 from dengine._core.disk.log cimport SMALL, space_for
 from dengine._core.disk.record cimport ENTRY_CONFIG, Record, record_check
 from dengine._core.node.cluster_version cimport WAITING, version_in
@@ -29,8 +29,9 @@ from dengine._core.raft.wire cimport (DISK_FULL, FRAME_APPEND, FRAME_BYE, FRAME_
                                       FRAME_HELD, FRAME_HELLO, FRAME_NAMED, FRAME_OFFER,
                                       FRAME_PIECE, FRAME_PING, FRAME_READ, FRAME_REFUSED,
                                       FRAME_RENEW, FRAME_RISE, FRAME_TIMEOUT_NOW, FRAME_VOTE,
-                                      LEASE_READ, OUTDATED, PROTOCOL, RECEIVING, REMOVED, Outbox,
-                                      PieceFields, append_decode, message_decode, piece_decode)
+                                      LEASE_READ, OUTDATED, PROTOCOL, RECEIVING, REMOVED,
+                                      TABLE_FULL, Outbox, PieceFields, append_decode,
+                                      message_decode, piece_decode)
 from dengine._core.snapshot.transfer cimport Offer
 from dengine._core.store.command cimport (MAX_VERSION, REGISTER, Command, command_decode,
                                           min_version, only_deletes)
@@ -212,8 +213,7 @@ cdef object receive(Driver driver, int slot, const Frame *f):
         elif f.kind == FRAME_FORWARD:
             fault = on_forward(driver, slot, f, now)
         elif f.kind == FRAME_REFUSED:
-            driver.requests.retry_at_us = now + RETRY_DELAY_US
-            fault = on_refused(driver, f)
+            fault = on_refused(driver, f, now)
         elif f.kind == FRAME_READ:
             fault = on_read(driver, slot, f, now)
         elif f.kind == FRAME_RENEW:
@@ -407,9 +407,7 @@ cdef object on_forward(Driver driver, int slot, const Frame *f, uint64_t now):
     cdef bint accepts = (core.raft.role == LEADER and not core.raft.begin
                          and not core.raft.transfer_target and not has_piled_up(core)
                          and (core.raft.commit < core.raft.noop or core.raft.accepts_writes(now)))
-    cdef list refused = []
     cdef size_t total = 0
-    cdef uint32_t taken = 0
     cdef bint deletes = core.prealloc.full
     cdef int status = WAITING
     read_from(&r, f.body, f.size)
@@ -434,54 +432,81 @@ cdef object on_forward(Driver driver, int slot, const Frame *f, uint64_t now):
         status = OK
     elif accepts:
         status = driver.requests.check_space_for_deletes(total) if deletes else NO_SPACE
-    read_from(&r, f.body, f.size)
-    take_u32(&r)
-    for _ in range(n):
-        size = take_u32(&r)
-        command = take_bytes(&r, size)
-        if status == OK and (registers or driver.requests.has_space_for(command, size)):
-            driver.requests.append(command, size)
-            taken += 1
-        else:
-            command_decode(command, size, &c)
-            refused.append(c.sequence)
-    if taken:
-        core.raft.propose(taken)
-        core.raft.want(slot, core.raft.last)
-    return refuse(driver, slot, status != WAITING, refused) if refused else None
-
-
-cdef object refuse(Driver driver, int slot, bint no_space, list sequences):
-    """The follower retries unless there is no space, and not just for a moment on this leader."""
-    cdef Core core = driver.core
-    cdef Outbox box = <Outbox>core.boxes[slot]
-    if (core.prealloc.full or driver.requests.refuses_data()) and not core.raft.is_majority_full():
-        no_space = False
-    box.begin(FRAME_REFUSED, DISK_FULL if no_space else 0, core.raft.term)
-    box.put_u32(<uint32_t>len(sequences))
-    for sequence in sequences:
-        box.put_u64(sequence)
-    box.end()
+    append_forwarded(driver, slot, f, status, registers, now)
     return None
 
 
-cdef object on_refused(Driver driver, const Frame *f):
+cdef int append_forwarded(Driver driver, int slot, const Frame *f, int status, bint registers,
+                          uint64_t now) except -1:
+    """Append or refuse each write of a valid frame. `status` is that of the log's space for all."""
+    cdef Core core = driver.core
+    cdef Reader r
+    cdef Command c
+    cdef uint32_t _, size, taken = 0
+    cdef const char *command
+    cdef int admitted
+    cdef dict refused = {}                      # sequences, by the flags of their REFUSED frame
+    read_from(&r, f.body, f.size)
+    for _ in range(take_u32(&r)):
+        size = take_u32(&r)
+        command = take_bytes(&r, size)
+        if status != OK or not (registers or driver.requests.has_space_for(command, size)):
+            flags = DISK_FULL if status != WAITING and is_lasting(driver) else 0
+        # An older follower does not know TABLE_FULL, and learns of it by applying the entry.
+        elif (core.contacts[slot].max_version < 5
+              or (admitted := driver.requests.admit_key(command, size)) == OK):
+            driver.requests.append(command, size)
+            taken += 1
+            continue
+        elif admitted == KEYS_FULL:
+            flags = TABLE_FULL
+            driver.requests.report_refused_key(now)
+        else:
+            flags = 0
+        command_decode(command, size, &c)
+        refused.setdefault(flags, []).append(c.sequence)
+    if taken:
+        core.raft.propose(taken)
+        core.raft.want(slot, core.raft.last)
+    for flags, sequences in refused.items():
+        refuse(<Outbox>core.boxes[slot], flags, core.raft.term, sequences)
+    return 0
+
+
+cdef bint is_lasting(Driver driver) noexcept:
+    """Return False if only this leader lacks space, which ends when it steps down."""
+    return driver.core.raft.is_majority_full() or not (
+        driver.core.prealloc.full or driver.requests.refuses_data())
+
+
+cdef int refuse(Outbox box, int flags, uint64_t term, list sequences) except -1:
+    box.begin(FRAME_REFUSED, flags, term)
+    box.put_u32(<uint32_t>len(sequences))
+    for sequence in sequences:
+        box.put_u64(sequence)
+    return box.end()
+
+
+cdef object on_refused(Driver driver, const Frame *f, uint64_t now):
     """Handle writes that the leader did not propose.
 
-    They are retried, unless the leader is out of space and no earlier leader can have proposed
-    them. In that case they fail with NO_SPACE or NO_MEMORY.
+    They are retried, unless the leader has no room and no earlier leader can have proposed them.
+    In that case they fail with NO_SPACE, NO_MEMORY or KEYS_FULL.
     """
     cdef Reader r
     cdef uint32_t n, _
     cdef PyObject *waiter
+    cdef int status = KEYS_FULL if f.flags & TABLE_FULL else driver.requests.refusal()
     read_from(&r, f.body, f.size)
     n = take_u32(&r)
     for _ in range(n):
         if r.bad:
             break
-        waiter = driver.core.writes.refused(take_u64(&r), f.flags & DISK_FULL)
+        waiter = driver.core.writes.refused(take_u64(&r), f.flags & (DISK_FULL | TABLE_FULL))
         if waiter != NULL:
-            driver.core.results.add(waiter, driver.requests.refusal(), 0)
+            driver.core.results.add(waiter, status, 0)
+        if waiter == NULL or status != KEYS_FULL:       # a full table must not delay other requests
+            driver.requests.retry_at_us = now + RETRY_DELAY_US
     return "malformed REFUSED frame" if r.bad or r.at != r.end else None
 
 

@@ -23,6 +23,7 @@ from dengine._core.raft.raft cimport Raft
 from dengine._core.snapshot.checkpoint cimport Checkpoint
 from dengine._core.snapshot.metadata cimport engine_decode
 from dengine._core.snapshot.transfer cimport Transfer
+from dengine._core.store.idempotency cimport BYTES_PER_RESULT
 from dengine._core.store.state cimport ReplicatedState
 from dengine._core.store.writes cimport Writes
 
@@ -106,6 +107,7 @@ cdef int open_log(Driver driver, bytes directory, list names, list snapshots,
     driver.requests.waiting_reads = setup.waiting_reads
     driver.requests.cluster_version.first = setup.first_version
     driver.requests.retention_ms = setup.idempotency_retention_ms
+    driver.requests.max_results = setup.idempotency_bytes // BYTES_PER_RESULT
     return open_state(driver, found, setup)
 
 

@@ -42,6 +42,9 @@ cdef class Requests:
     cdef uint64_t sent_leader
     cdef uint64_t sent_link
     cdef uint64_t retention_ms              # how long results are kept under an Idempotency-Key
+    cdef public uint64_t max_results        # the number of them from which new keys are refused
+    cdef uint64_t keyed                     # index of this leader's last entry with such a key
+    cdef uint64_t warn_due_us               # earliest time to report another refusal of a key
     cdef Renewals renewals                  # leader only
     cdef uint64_t stamped                   # index of the last entry that this leader timestamped
     cdef uint64_t retry_at_us               # earliest retry after a refusal by the leader
@@ -67,6 +70,10 @@ cdef class Requests:
     cdef int refuse_version(self, uint8_t version, int status) except -1
     # Return whether the members have room for a leader to append this command, ignoring its size.
     cdef bint has_space_for(self, const char *command, size_t n) noexcept
+    # Return OK, WAITING or KEYS_FULL for a command that this leader is about to append.
+    cdef int admit_key(self, const char *command, size_t n) noexcept
+    cdef uint64_t results_limit(self) noexcept      # `max_results`, within the cluster version's
+    cdef int report_refused_key(self, uint64_t now_us) except -1
     cdef int refusal(self) noexcept         # the Status for a write that they have no room for
     # Return OK, WAITING or NO_SPACE for n bytes of deletes when the full log has no segment left.
     cdef int check_space_for_deletes(self, size_t n) except -1
@@ -85,7 +92,7 @@ cdef class Requests:
     cdef int replay_results(self, uint64_t now_us) except -1
     cdef int admit(self, Waiter waiter) noexcept
     cdef bint has_next(self) noexcept
-    cdef int propose_own(self) except -1
+    cdef int propose_own(self, uint64_t now_us) except -1
     cdef bint is_fast_path(self) noexcept
     cdef int check_space(self) except -1
     cdef bint fits(self, bytes command) except -1

@@ -5,10 +5,11 @@ from cpython.ref cimport Py_DECREF, Py_INCREF, PyObject
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
-from dengine._core.base.interfaces cimport (EVENTUAL, LEASE, MALFORMED, MAX_COMMAND, MAX_VALUE,
-                                            NOT_PROPOSED, NO_MEMORY, NO_SPACE, OK, OVERLOADED,
-                                            RENEWAL, TOO_LARGE, UNAVAILABLE, UNKNOWN,
-                                            V2_MAX_COMMAND, Outcome, likely, unlikely)
+from dengine._core.base.interfaces cimport (EVENTUAL, KEYS_FULL, LEASE, MALFORMED, MAX_COMMAND,
+                                            MAX_VALUE, NOT_PROPOSED, NOT_UPGRADED, NO_MEMORY,
+                                            NO_SPACE, OK, OVERLOADED, RENEWAL, TOO_LARGE,
+                                            UNAVAILABLE, UNKNOWN, V2_MAX_COMMAND, Outcome, likely,
+                                            unlikely)
 from dengine._core.base.memory cimport can_allocate
 from dengine._core.disk.log cimport SMALL, fits_in_active, has_file_for, space_for
 from dengine._core.disk.record cimport ENTRY_COMMAND, ENTRY_TICK
@@ -21,10 +22,11 @@ from dengine._core.raft.quorum cimport slot_of
 from dengine._core.raft.wire cimport (FRAME_ENTRIES, FRAME_FORWARD, FRAME_GRANTED, FRAME_READ,
                                       FRAME_RENEW, LEASE_READ, Outbox)
 from dengine._core.store.clock cimport Clock
-from dengine._core.store.command cimport (GET, IN_SESSION, KEYED, MACHINE_COMMAND, MAX_VERSION,
-                                          TOKEN, UPGRADE, Command, carries_time, command_decode,
-                                          encode_register, encode_tick, min_version, only_deletes,
-                                          stamp_time)
+from dengine._core.store.command cimport (GET, IN_SESSION, KEYED, LOCK, MACHINE_COMMAND,
+                                          MAX_VERSION, TOKEN, UPGRADE, Command, carries_time,
+                                          command_decode, encode_register, encode_tick, min_version,
+                                          only_deletes, stamp_time)
+from dengine._core.store.idempotency cimport V4_MAX_RESULTS
 
 cdef enum:
     UNCOMMITTED_BYTES = 64 << 20    # twice what the writes in flight can take
@@ -35,6 +37,7 @@ cdef enum:
     HISTORY_SHARE = 8           # the history takes at most this fraction of a memory limit
     COPIES = 4                  # in-memory copies of a large command: log, item, frames to peers
     FULL_TICK_US = 10000000     # tick interval on a full disk while nothing expires
+    WARN_US = 60000000          # interval between warnings of refused Idempotency-Keys
 
 cdef uint64_t FOREVER = 0xFFFFFFFFFFFFFFFF
 cdef uint64_t LOCAL = <uint64_t>LOCAL_SLOT << SLOT_SHIFT
@@ -47,6 +50,7 @@ cdef class Requests:
         self.core = core
         self.renewals = Renewals()
         self.value_bytes = MAX_VALUE
+        self.max_results = V4_MAX_RESULTS
         self.cluster_version = ClusterVersion(core)
 
     def __dealloc__(self):
@@ -171,7 +175,44 @@ cdef class Requests:
                 or only_deletes(PyBytes_AS_STRING(waiter.command), n, True))):
             return NO_MEMORY
         waiter.min_version = MAX_VERSION if unlikely(c.op == UPGRADE) else min_version(&c, n)
+        if unlikely(c.op == LOCK) and waiter.min_version > self.core.state.cluster_version:
+            # Its callers have another way, so it must not end the chance of a rollback.
+            self.core.upgrade_error = "this operation requires level 5; run `dengine upgrade`"
+            return NOT_UPGRADED
         return OK
+
+    cdef int admit_key(self, const char *command, size_t n) noexcept:
+        """A refusal says that the write was not applied, so a retry must never get one.
+
+        The keys of entries that are not applied yet are not in the table. No more are appended
+        while it is full, so the wait for them lasts one commit.
+        """
+        cdef Core core = self.core
+        cdef Command c
+        if not has_key(command) or likely(core.state.idempotency.has_room(self.results_limit())):
+            return OK
+        command_decode(command, n, &c)
+        if core.state.idempotency.find(&c) != NULL:
+            return OK
+        # A later leader may have truncated the entry `keyed`.
+        if core.state.applied < max(core.raft.noop, min(self.keyed, core.log.last)):
+            return WAITING
+        return KEYS_FULL
+
+    cdef uint64_t results_limit(self) noexcept:
+        if self.core.state.cluster_version < 5:
+            return min(self.max_results, <uint64_t>V4_MAX_RESULTS)
+        return self.max_results
+
+    cdef int report_refused_key(self, uint64_t now_us) except -1:
+        if now_us >= self.warn_due_us:
+            self.warn_due_us = now_us + WARN_US
+            self.core.warnings.append(
+                "the table of idempotency results is full, so writes with a new Idempotency-Key "
+                "are refused until older results expire; " + (
+                    "run `dengine upgrade`" if self.core.state.cluster_version < 5 else
+                    "raise limits.idempotency_bytes") + ", or write in batches")
+        return 0
 
     cdef int request_version(self, uint64_t now_us) except -1:
         """Request the cluster version that the oldest write needs. Later writes wait behind it."""
@@ -204,7 +245,8 @@ cdef class Requests:
         cdef Core core = self.core
         return (self.has_next() and self.may_propose(now_us) and core.prealloc.stalled_us == 0
                 and not core.prealloc.full and not has_piled_up(core)
-                and not (core.raft.role == LEADER and core.writes.has_unsent()))
+                and not (core.raft.role == LEADER and (core.writes.has_unsent()
+                                                       or admit_next_key(self) == WAITING)))
 
     cdef int expire(self, uint64_t now_us) except -1:
         cdef Core core = self.core
@@ -319,6 +361,8 @@ cdef class Requests:
     cdef int append(self, const char *command, size_t n) except -1:
         cdef Core core = self.core
         cdef bytes stamped
+        if has_key(command):
+            self.keyed = core.log.last + 1
         if likely(not carries_time(command)):
             core.log.append(core.raft.term, ENTRY_COMMAND, command, n)
             return 0
@@ -351,14 +395,14 @@ cdef class Requests:
         if core.raft.role == LEADER:
             if core.writes.id:                  # session 0 never needs to resend
                 self.resend_if_needed(0)
-            return self.propose_own()
+            return self.propose_own(now_us)
         slot = self.leader_slot(now_us)
         self.resend_if_needed(core.contacts[slot].number)
         while core.writes.has_unsent() or self.has_next():
             self.forward_some(slot)
         return 0
 
-    cdef int propose_own(self) except -1:
+    cdef int propose_own(self, uint64_t now_us) except -1:
         """Append the leader's own writes in order, and refuse those that there is no room for."""
         cdef Core core = self.core
         cdef uint64_t proposed = 0
@@ -376,6 +420,8 @@ cdef class Requests:
                 break                           # cannot refuse: an earlier leader may have it
         while self.has_next():
             status = OK if likely(self.is_fast_path()) else self.check_space()
+            if status == OK and unlikely((status := admit_next_key(self)) == KEYS_FULL):
+                self.report_refused_key(now_us)
             if status == OK:
                 self.propose(self.take_next())
                 proposed += 1
@@ -619,9 +665,21 @@ cdef void end_deadline(PyObject *waiter) noexcept:
         (<Waiter>waiter).deadline_us = 0
 
 
+cdef inline bint has_key(const char *command) noexcept:
+    """Return whether a command has an Idempotency-Key, and not a client session."""
+    return command[0] & (KEYED | IN_SESSION) == KEYED
+
+
 cdef inline bint is_keyed(Waiter write) noexcept:
-    """Return whether a write has an Idempotency-Key, and not a client session."""
-    return PyBytes_AS_STRING(write.command)[0] & (KEYED | IN_SESSION) == KEYED
+    return has_key(PyBytes_AS_STRING(write.command))
+
+
+cdef inline int admit_next_key(Requests self) noexcept:
+    cdef PyObject *next = front(&self.backlog)
+    if not is_keyed(<Waiter>next):
+        return OK
+    return self.admit_key(PyBytes_AS_STRING((<Waiter>next).command),
+                          PyBytes_GET_SIZE((<Waiter>next).command))
 
 
 cdef bint has_keyed_write(Requests self) noexcept:

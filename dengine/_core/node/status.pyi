@@ -5,6 +5,7 @@ from typing import Any
 from dengine._core.node.driver import Driver
 
 HIGHEST_VERSION: int
+IDEMPOTENCY_RESULT_BYTES: int
 
 def report(driver: Driver) -> dict[str, Any]:
     """Return the status shown by `/health`, `/metrics` and `dengine status`."""

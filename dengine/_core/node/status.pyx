@@ -12,9 +12,11 @@ from dengine._core.raft.messages cimport FOLLOWER, LEADER
 from dengine._core.raft.quorum cimport is_voter
 from dengine._core.store.clock cimport Clock
 from dengine._core.store.command cimport MAX_VERSION
+from dengine._core.store.idempotency cimport BYTES_PER_RESULT
 
 ROLES = ("follower", "precandidate", "candidate", "leader")
 HIGHEST_VERSION = MAX_VERSION
+IDEMPOTENCY_RESULT_BYTES = BYTES_PER_RESULT
 
 
 # --------------------------------------------------------------------------------------- the node
@@ -24,6 +26,7 @@ def report(Driver driver not None) -> dict:
     cdef uint64_t now = core.io.now_us(core.io.ctx)
     cdef uint64_t until = core.raft.lease_until_us
     cdef bint mapped = core.log.segments.is_mapped()
+    cdef uint64_t results = driver.requests.results_limit()
     return {
         "node_id": core.meta.state.node,
         "cluster_id": f"{core.meta.state.cluster:016x}",
@@ -43,6 +46,10 @@ def report(Driver driver not None) -> dict:
         "memory_full": core.memory.full,
         "memory_bytes": core.memory.used,
         "memory_limit_bytes": core.memory.limit,
+        # Under overload, each tick makes a little room.
+        "idempotency_full": not core.state.idempotency.has_room(results - results // 50),
+        "idempotency_bytes": core.state.idempotency.count() * BYTES_PER_RESULT,
+        "idempotency_limit_bytes": results * BYTES_PER_RESULT,
         "data_bytes": core.kv.bytes,
         "log_writes": "mmap" if mapped and core.log.strategy == MEM_FIRST else "pwrite",
         "log_reads": "mmap" if mapped else "pread",

@@ -17,7 +17,7 @@
 #    DURABLE   u64 index up to which the follower's log is durable
 #    FORWARD   u32 count, then for each command u32 length + bytes, with session fields set
 #    REFUSED   u32 count, then u64 sequence of each write that was not proposed
-#                                                                               flags DISK_FULL
+#                                                                     flags DISK_FULL TABLE_FULL
 #    READ      read index request: u64 ticket                                    flags LEASE_READ
 #    GRANTED   read index response: u64 ticket, u64 index                        flags REJECTED
 #    PING      with RECEIVING: an append from the leader of `term` is still arriving
@@ -75,6 +75,7 @@ cdef enum FrameKind:            # 2 to 6, and 16, are raft's MessageKind
 cdef enum:
     LEASE_READ = 1              # flag of FRAME_READ
     DISK_FULL = 1               # flag of FRAME_REFUSED: no disk space (default: not the leader)
+    TABLE_FULL = 2              # the same: no room for new Idempotency-Keys; from release 0.6
     RECEIVING = 1               # flag of FRAME_PING
     BULK = 1                    # flag of FRAME_HELLO
     OUTDATED = 1                # flag of FRAME_BYE: the recipient runs on a stale copy of its data

@@ -20,7 +20,8 @@ from dengine._core.shared.link cimport receive_until
 from dengine._core.shared.polling cimport POLL_US, Polling, count_poll, may_poll
 from dengine._core.shared.wire cimport (CALL, CALL_FAILED, READ, WRITE, RequestHead, ResponseHead,
                                         SessionFields)
-from dengine._core.store.command cimport COMMAND_HEADER, GET, PUT, REVOKE, TXN, encode_in_session
+from dengine._core.store.command cimport (COMMAND_HEADER, GET, LOCK, PUT, REVOKE, TXN,
+                                          encode_in_session)
 from dengine._core.store.txn cimport evaluate, is_read_only
 
 from msgspec import msgpack
@@ -386,8 +387,9 @@ cdef inline bint is_valid(const RequestHead *head, size_t available) noexcept:
         return False
     if head.kind != WRITE:
         return head.id != 0 or head.kind == CALL
+    cdef const uint8_t *op = <const uint8_t *>(head + 1)
     return head.id != 0 and head.size >= COMMAND_HEADER and (
-        available == sizeof(RequestHead) or PUT <= (<const uint8_t *>(head + 1))[0] <= REVOKE)
+        available == sizeof(RequestHead) or PUT <= op[0] <= REVOKE or op[0] == LOCK)
 
 
 cdef inline ResponseHead head_of(uint32_t size, uint32_t id, uint64_t revision, uint64_t number,

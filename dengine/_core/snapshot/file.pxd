@@ -1,6 +1,6 @@
 # The snapshot file: one generation of the store plus the engine's replicated state.
 #
-# Layout of snapshot/<last included index, 16 hex digits>.snap, little-endian, formats 1 to 4:
+# Layout of snapshot/<last included index, 16 hex digits>.snap, little-endian, formats 1 to 5:
 #   header   page 0: SnapshotHeader, padded with zeros
 #   frames   each a SnapshotFrame followed by `stored` bytes. With the LZ4 flag they are an lz4
 #            block of `raw` bytes; incompressible frames are stored uncompressed. In this order:
@@ -21,7 +21,7 @@
 #
 # At cluster version 1, snapshots use format 1, which dengine 0.1 can read. Format 2 adds the
 # cluster version and the state that only later versions have (metadata.pxd). Format 3 also allows
-# values above 1 MiB, and CLIENTS.
+# values above 1 MiB, and CLIENTS. Format 5 allows any number of idempotency results.
 #
 # The writer and reader process about one frame per `step`, release the GIL for slow operations, and
 # buffer only a few frames. Only one thread at a time may call `step`.
@@ -42,7 +42,7 @@ cdef enum:
     SNAPSHOT_RETRY_US = 10000000    # delay after a failure; the disk may stay full for long
 
 cdef enum:
-    SNAPSHOT_FORMAT = 4         # the latest format
+    SNAPSHOT_FORMAT = 5         # the latest format
 
 cdef enum FrameKind:
     ENGINE = 1

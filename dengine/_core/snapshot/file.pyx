@@ -22,7 +22,7 @@ from dengine._core.disk.jobs cimport write_all
 from dengine._core.snapshot.items cimport (SNAPSHOT_FRAME, SNAPSHOT_FRAME_MAX, ItemFields,
                                            encoded_size, item_take, items_check, items_encode)
 from dengine._core.snapshot.leases cimport leases_encode, leases_load
-from dengine._core.store.idempotency cimport IDEMPOTENCY_MAX, CachedResult
+from dengine._core.store.idempotency cimport CachedResult
 from dengine._core.store.kv cimport Lookup
 from dengine._core.store.tree cimport tree_drop, tree_hold, tree_seek
 
@@ -518,8 +518,6 @@ cdef class SnapshotReader:
             self.corrupt("a frame of idempotency results has an invalid length")
         k.number = 0
         for i in range(n // size if self.into is not None else 0):
-            if self.idempotency.count() == IDEMPOTENCY_MAX:
-                self.corrupt("too many idempotency results")
             memcpy(&k, raw + i * size, size)
             self.idempotency.add(&k)
         return 0

@@ -10,6 +10,7 @@
 #    COMPACT         u64 oldest revision that stays readable + 1
 #    MACHINE_COMMAND u32 + command for a user-defined state machine
 #    TOKEN           u8 TokenMode, u32 + name, u32 + record: see tokens.pxd
+#    LOCK            u64 lease, u64 TTL in ms, u32 + key, u32 + value, u64 time
 #    UPGRADE         no fields
 #    REGISTER        u64 node, u64 incarnation, u64 nonce
 # For session, sequence and floor, see sessions.pxd.
@@ -18,8 +19,8 @@
 # hash of the request (u64). If it also has the IN_SESSION bit, those three are the ID of a client
 # session, the write's sequence number, and the index that it was first sent after: see clients.pxd.
 #
-# The time at the end of a GRANT is replicated time in ms. It is 0 until the leader stamps it on
-# appending the entry (`stamp_time`).
+# The time at the end of a GRANT or LOCK is replicated time in ms. It is 0 until the leader stamps
+# it on appending the entry (`stamp_time`).
 #
 # Payloads of the other entry kinds:
 #    ENTRY_NOOP      empty, or u64 size of a revision jump
@@ -53,6 +54,7 @@ cdef enum Op:
     COMPACT = 9                 # makes older revisions unreadable; takes no revision itself
     MACHINE_COMMAND = 10        # for a user-defined state machine: see machine_log.pxd
     TOKEN = 11                  # changes an access token: see tokens.pxd
+    LOCK = 12                   # creates a lease, and with it the key of a lock's holder or waiter
     UPGRADE = 15                # a no-op that triggers the ENTRY_SWITCH before it
     REGISTER = 16
 
@@ -63,8 +65,8 @@ cdef enum:
 cdef enum:
     # The highest cluster version that this release supports; ReplicatedState has the current one.
     # 1 is release 0.1. 2 (release 0.2) adds ops 6 to 15, and 3 adds commands above 1 MiB and
-    # client sessions. 4 (release 0.4) is described in docs/upgrading.md.
-    MAX_VERSION = 4
+    # client sessions. 4 (release 0.4) and 5 (release 0.6) are described in docs/upgrading.md.
+    MAX_VERSION = 5
 
 cdef enum Compare:
     IS_REVISION = 0             # the key's mod_revision equals `revision`; 0: it does not exist
@@ -115,6 +117,8 @@ cdef int command_decode(const char *p, size_t n, Command *out) noexcept nogil
 
 cdef inline uint8_t min_version(const Command *c, size_t n) noexcept nogil:
     """Return the lowest cluster version at which all nodes can apply this command of `n` bytes."""
+    if unlikely(c.op == LOCK):
+        return 5
     if unlikely(c.op == TXN or c.op == REVOKE) and c.key_size:
         return 4
     if unlikely(n > V2_MAX_COMMAND or c.value_size > V2_MAX_VALUE):
@@ -177,6 +181,7 @@ cdef bytes encode_in_session(const char *command, size_t n, const char *session)
 # `lease` is a caller-chosen ID, or 0 to generate one.
 cdef bytes encode_grant(uint64_t lease, uint64_t ttl_ms)
 cdef bytes encode_revoke(uint64_t lease)
+cdef bytes encode_lock(uint64_t lease, uint64_t ttl_ms, bytes key, bytes value)
 cdef bytes encode_compact(uint64_t revision)
 cdef bytes encode_machine_command(bytes payload)
 # An empty `record` deletes the token.
@@ -189,7 +194,7 @@ cdef inline bint carries_time(const char *command) noexcept nogil:
     cdef uint8_t op = command[0] & ~(KEYED | IN_SESSION)
     if op == TXN:               # the flags are the first byte of its TxnHeader
         return command[COMMAND_HEADER + (KEYED_BYTES if command[0] & KEYED else 0)] & TIMED
-    return op == GRANT
+    return op == GRANT or op == LOCK
 
 # Return a copy of such a command with its time filled in.
 cdef bytes stamp_time(const char *command, size_t n, uint64_t time_ms)

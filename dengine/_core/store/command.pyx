@@ -5,7 +5,7 @@ from libc.string cimport memcpy, memset
 from dengine._core.base.fields cimport (NEWER_FORMAT, Reader, Writer, put_bytes, put_u32, put_u64,
                                         put_u8, read_from, take_u32, take_u64, take_u8)
 from dengine._core.base.interfaces cimport MAX_COMMAND, MAX_KEY, MAX_VALUE, V2_MAX_VALUE, unlikely
-from dengine._core.store.leases cimport LEASE_TTL_MAX, is_valid_custom_id
+from dengine._core.store.leases cimport LEASE_TTL_MAX, is_lock_key, is_valid_custom_id
 from dengine._core.store.tokens cimport MAX_NAME, MAX_TOKEN, TOKEN_DIGEST
 from dengine._core.store.txn_codec cimport (TIME_BYTES, Parts, check_parts, parts_only_delete,
                                             take_parts)
@@ -67,6 +67,19 @@ cdef int take_txn(Reader *r, Command *out) noexcept nogil:
         body.end = r.at
     out.changes = body
     return check_parts(&body, &out.value_size) or take_scope(r, out)
+
+
+cdef int take_lock(Reader *r, Command *out) noexcept nogil:
+    out.lease = take_u64(r)
+    out.ttl = take_u64(r)
+    out.key_size = take_u32(r)
+    out.key = take_bytes(r, out.key_size)
+    out.value_size = take_u32(r)
+    out.value = take_bytes(r, out.value_size)
+    out.time_ms = take_u64(r)
+    return -1 if (r.bad or r.at != r.end or out.key_size > MAX_KEY or out.value_size > MAX_VALUE
+                  or not 0 < out.ttl <= LEASE_TTL_MAX or not is_valid_custom_id(out.lease)
+                  or not is_lock_key(out.key, out.key_size, out.lease)) else 0
 
 
 cdef inline int take_scope(Reader *r, Command *out) noexcept nogil:
@@ -166,9 +179,9 @@ cdef int take_fields(const char *p, size_t n, Command *out) noexcept nogil:
         return take_changes(&r, out)
     elif op == TXN:
         return take_txn(&r, out)
-    elif op == UPGRADE:
-        pass
-    else:
+    elif op == LOCK:
+        return take_lock(&r, out)
+    elif op != UPGRADE:
         return NEWER_FORMAT
     return -1 if r.bad or r.at != r.end else 0
 
@@ -297,6 +310,23 @@ cdef bytes encode_grant(uint64_t lease, uint64_t ttl_ms):
 
 cdef bytes encode_revoke(uint64_t lease):
     return encode_number(REVOKE, lease)
+
+
+cdef bytes encode_lock(uint64_t lease, uint64_t ttl_ms, bytes key, bytes value):
+    cdef size_t k = PyBytes_GET_SIZE(key), v = PyBytes_GET_SIZE(value)
+    cdef Writer w
+    check_size(k, v)
+    cdef bytes out = new_command(COMMAND_HEADER + 32 + k + v, &w)
+    w.at[0] = LOCK
+    w.at += COMMAND_HEADER
+    put_u64(&w, lease)
+    put_u64(&w, ttl_ms)
+    put_u32(&w, <uint32_t>k)
+    put_bytes(&w, PyBytes_AS_STRING(key), k)
+    put_u32(&w, <uint32_t>v)
+    put_bytes(&w, PyBytes_AS_STRING(value), v)
+    put_u64(&w, 0)
+    return out
 
 
 cdef bytes encode_compact(uint64_t revision):

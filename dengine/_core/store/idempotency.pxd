@@ -5,16 +5,19 @@
 # its contents and evictions depend only on the log. Results older than `horizon_ms` in replicated
 # time (clock.pxd) may be evicted. Chunks are shared with the snapshot thread, and pinned results
 # are never overwritten.
+#
+# From cluster version 5, the cache takes every result. Only the leader limits its size, by
+# refusing new keys before it proposes them: see Requests.admit_key.
 from libc.stdint cimport int32_t, uint32_t, uint64_t
 
 from dengine._core.store.command cimport Command
 
 cdef enum:
-    IDEMPOTENCY_MAX = 1 << 21   # results: 55 s at 38,000 keyed writes/s, 160 MB
+    V4_MAX_RESULTS = 1 << 21    # below cluster version 5, applying an entry refuses any more
+    BYTES_PER_RESULT = 80       # a CachedResult, and its share of an index that has just grown
 
 cdef enum:
     CHUNK = 4096                # results per chunk
-    CHUNKS = 1024               # twice the need, so a slot is free long before it is reused
     TABLES = 1024               # the index is split so that growing one table never stalls a step
 
 ctypedef struct CachedResult:   # also the snapshot layout; format 1 omits `number`
@@ -30,22 +33,26 @@ ctypedef struct Chunk:
     CachedResult results[CHUNK]
 
 ctypedef struct Table:          # open addressing, linear probing
-    uint32_t *slots             # queue position + 1; 0: empty
+    # The key's hash, then the low half of the result's number; 0: empty. With the hash here,
+    # probing and resizing need not read the results, each of which would be a cache miss.
+    uint64_t *slots
     uint32_t mask               # table size - 1
     uint32_t count
 
 
 cdef class PinnedResults:
     # Results `at` to `next` of the queue, pinned for a snapshot.
-    cdef Chunk *chunks[CHUNKS]
-    cdef uint64_t next
+    cdef Chunk **chunks
+    cdef uint64_t count                     # of chunks
+    cdef uint64_t next                      # these two count from the start of the first chunk
     cdef uint64_t at                        # the next result to write
     # Point `out` at up to `limit` contiguous results and return their count; 0 at the end.
     cdef uint64_t take(self, uint64_t limit, const CachedResult **out) noexcept
 
 
 cdef class Idempotency:
-    cdef Chunk *chunks[CHUNKS]              # indexed by result number / CHUNK % CHUNKS
+    cdef Chunk **chunks                     # a ring, indexed by result number / CHUNK
+    cdef uint64_t ring_size                 # a power of two
     cdef Table tables[TABLES]               # by hash
     # Random per process, so that clients cannot force hash collisions.
     cdef uint64_t seed[2]
@@ -56,9 +63,9 @@ cdef class Idempotency:
     cdef uint64_t count(self) noexcept
     # Return the result for the idempotency key of `c`, or NULL.
     cdef const CachedResult *find(self, const Command *c) noexcept
-    # Return False if the cache is full of results that cannot be evicted yet.
-    cdef bint has_room(self) except -1
-    # Requires that `find` returned NULL and `has_room` returned True.
+    # Return whether there are fewer than `limit` results that cannot be evicted yet.
+    cdef bint has_room(self, uint64_t limit) noexcept
+    # Requires that `find` returned NULL.
     cdef int add(self, const CachedResult *k) except -1
     # Evict up to `limit` results that are older than the horizon.
     cdef int drop(self, uint64_t limit) noexcept
@@ -67,5 +74,5 @@ cdef class Idempotency:
     # private
     cdef uint64_t hash(self, const uint64_t *key) noexcept      # 32 bits
     cdef CachedResult *result_at(self, uint64_t number) noexcept
-    cdef int grow(self, Table *t) except -1
-    cdef int unindex(self, const CachedResult *k) noexcept
+    cdef int add_chunk(self) except -1
+    cdef int unindex_first(self) noexcept

@@ -11,9 +11,7 @@ cdef extern from "native.h" nogil:
     int32_t add_acq_rel(int32_t *at, int32_t x)
 
 cdef enum:
-    RING_SIZE = CHUNK * CHUNKS
-    INITIAL_SLOTS = 8                   # size of a new index table
-    DROPS_PER_ADD = 2                   # more than 1, so that the queue shrinks
+    MIN_SLOTS = 8                       # size of a new index table
 
 
 cdef void drop_chunk(Chunk *c) noexcept nogil:
@@ -24,13 +22,14 @@ cdef void drop_chunk(Chunk *c) noexcept nogil:
 cdef class PinnedResults:
     def __dealloc__(self):
         cdef uint64_t i
-        for i in range(<uint64_t>CHUNKS):
+        for i in range(self.count):
             drop_chunk(self.chunks[i])
+        free(self.chunks)
 
     cdef uint64_t take(self, uint64_t limit, const CachedResult **out) noexcept:
         cdef uint64_t n = min(min(self.next - self.at, CHUNK - self.at % CHUNK), limit)
         if n:
-            out[0] = &self.chunks[self.at // CHUNK % CHUNKS].results[self.at % CHUNK]
+            out[0] = &self.chunks[self.at // CHUNK].results[self.at % CHUNK]
             self.at += n
         return n
 
@@ -39,121 +38,145 @@ cdef class Idempotency:
     def __cinit__(self):
         cdef bytes seed = os.urandom(sizeof(self.seed))
         memcpy(self.seed, PyBytes_AS_STRING(seed), sizeof(self.seed))
-        self.first = self.next = 0
-        self.horizon_ms = 0
-        memset(self.chunks, 0, sizeof(self.chunks))
         memset(self.tables, 0, sizeof(self.tables))
 
     def __dealloc__(self):
-        cdef int i
-        for i in range(CHUNKS):
+        cdef uint64_t i
+        for i in range(self.ring_size):
             drop_chunk(self.chunks[i])
-        for i in range(TABLES):
+        free(self.chunks)
+        for i in range(<uint64_t>TABLES):
             free(self.tables[i].slots)
 
     cdef uint64_t count(self) noexcept:
         return self.next - self.first
 
     cdef inline CachedResult *result_at(self, uint64_t number) noexcept:
-        return &self.chunks[number // CHUNK % CHUNKS].results[number % CHUNK]
+        """The low 32 bits of `number` suffice."""
+        return &self.chunks[number // CHUNK & (self.ring_size - 1)].results[number % CHUNK]
 
     cdef inline uint64_t hash(self, const uint64_t *key) noexcept:
         return (key[0] * (self.seed[0] | 1) + key[1] * (self.seed[1] | 1)) >> 32
 
     cdef const CachedResult *find(self, const Command *c) noexcept:
-        cdef uint64_t h = self.hash(c.idempotency)
+        cdef uint64_t h = self.hash(c.idempotency), wanted = slot_of(h, 0)
         cdef Table *t = &self.tables[h % TABLES]
-        cdef uint32_t i
+        cdef uint32_t i = home_of(t, wanted)
         cdef CachedResult *k
-        if t.count == 0:
-            return NULL
-        i = <uint32_t>(h // TABLES) & t.mask
-        while t.slots[i]:
-            k = self.result_at(t.slots[i] - 1)
-            if k.key[0] == c.idempotency[0] and k.key[1] == c.idempotency[1]:
-                return k
+        while t.count and t.slots[i]:
+            if t.slots[i] >> 32 == wanted >> 32:
+                k = self.result_at(<uint32_t>t.slots[i])
+                if k.key[0] == c.idempotency[0] and k.key[1] == c.idempotency[1]:
+                    return k
             i = (i + 1) & t.mask
         return NULL
 
-    cdef bint has_room(self) except -1:
-        self.drop(DROPS_PER_ADD)
-        return self.next - self.first < IDEMPOTENCY_MAX
+    cdef bint has_room(self, uint64_t limit) noexcept:
+        return (self.next - self.first < limit
+                or self.result_at(self.next - limit).clock_ms < self.horizon_ms)
 
     cdef int add(self, const CachedResult *k) except -1:
         cdef uint64_t h = self.hash(k.key)
         cdef Table *t = &self.tables[h % TABLES]
-        cdef Chunk **chunk = &self.chunks[self.next // CHUNK % CHUNKS]
-        cdef uint32_t i
-        if chunk[0] == NULL:
-            chunk[0] = <Chunk *>malloc(sizeof(Chunk))
-            if chunk[0] == NULL:
-                raise MemoryError
-            chunk[0].refs = 1
-        if t.slots == NULL or 4 * (t.count + 1) > 3 * (t.mask + 1):
-            self.grow(t)
+        if 4 * (t.count + 1) > 3 * (t.mask + 1) and not resize(t, max(MIN_SLOTS, 2 * (t.mask + 1))):
+            raise MemoryError
+        if self.next % CHUNK == 0:
+            self.add_chunk()
         self.result_at(self.next)[0] = k[0]
-        i = <uint32_t>(h // TABLES) & t.mask
-        while t.slots[i]:
-            i = (i + 1) & t.mask
-        t.slots[i] = <uint32_t>(self.next % RING_SIZE) + 1
-        t.count += 1
+        insert(t, slot_of(h, self.next))
         self.next += 1
         return 0
 
-    cdef int grow(self, Table *t) except -1:
-        cdef uint32_t size = INITIAL_SLOTS if t.slots == NULL else 2 * (t.mask + 1)
-        cdef uint32_t *slots = <uint32_t *>calloc(size, sizeof(uint32_t))
-        cdef uint32_t i, j
-        if slots == NULL:
+    cdef int add_chunk(self) except -1:
+        cdef uint64_t i, size, first = self.first // CHUNK, next = self.next // CHUNK
+        cdef Chunk **ring
+        cdef Chunk *chunk
+        if next - first == self.ring_size:
+            size = max(<uint64_t>1, 2 * self.ring_size)
+            if (ring := <Chunk **>calloc(size, sizeof(Chunk *))) == NULL:
+                raise MemoryError
+            for i in range(first, next):
+                ring[i % size] = self.chunks[i % self.ring_size]
+            free(self.chunks)
+            self.chunks, self.ring_size = ring, size
+        if (chunk := <Chunk *>malloc(sizeof(Chunk))) == NULL:
             raise MemoryError
-        for i in range(0 if t.slots == NULL else t.mask + 1):
-            if t.slots[i]:
-                j = <uint32_t>(self.hash(self.result_at(t.slots[i] - 1).key) // TABLES) & (size - 1)
-                while slots[j]:
-                    j = (j + 1) & (size - 1)
-                slots[j] = t.slots[i]
-        free(t.slots)
-        t.slots = slots
-        t.mask = size - 1
+        chunk.refs = 1
+        self.chunks[next % self.ring_size] = chunk
         return 0
 
     cdef int drop(self, uint64_t limit) noexcept:
+        cdef Chunk **chunk
         while (limit and self.first < self.next
                and self.result_at(self.first).clock_ms < self.horizon_ms):
-            self.unindex(self.result_at(self.first))
+            self.unindex_first()
             self.first += 1
             if self.first % CHUNK == 0:
-                drop_chunk(self.chunks[(self.first - 1) // CHUNK % CHUNKS])
-                self.chunks[(self.first - 1) // CHUNK % CHUNKS] = NULL
+                chunk = &self.chunks[(self.first // CHUNK - 1) % self.ring_size]
+                drop_chunk(chunk[0])
+                chunk[0] = NULL
             limit -= 1
         return 0
 
-    cdef int unindex(self, const CachedResult *k) noexcept:
-        """Remove `k` from the index, shifting later entries back to close the gap."""
-        cdef uint64_t h = self.hash(k.key)
+    cdef int unindex_first(self) noexcept:
+        """Remove the oldest result from the index, shifting later slots back to close the gap."""
+        cdef uint64_t h = self.hash(self.result_at(self.first).key), slot = slot_of(h, self.first)
         cdef Table *t = &self.tables[h % TABLES]
-        cdef uint32_t i = <uint32_t>(h // TABLES) & t.mask, j, home
-        while t.slots[i] != <uint32_t>(self.first % RING_SIZE) + 1:
+        cdef uint32_t i = home_of(t, slot), j
+        while t.slots[i] != slot:
             i = (i + 1) & t.mask
-        j = i
-        while True:
-            j = (j + 1) & t.mask
-            if t.slots[j] == 0:
-                break
-            home = <uint32_t>(self.hash(self.result_at(t.slots[j] - 1).key) // TABLES) & t.mask
-            if (j - home) & t.mask >= (j - i) & t.mask:
+        j = (i + 1) & t.mask
+        while t.slots[j]:
+            if (j - home_of(t, t.slots[j])) & t.mask >= (j - i) & t.mask:
                 t.slots[i] = t.slots[j]
                 i = j
+            j = (j + 1) & t.mask
         t.slots[i] = 0
         t.count -= 1
+        if t.mask >= MIN_SLOTS and 8 * t.count < t.mask:
+            resize(t, (t.mask + 1) // 2)        # without memory, it keeps its size
         return 0
 
     cdef PinnedResults pin(self):
         cdef PinnedResults out = PinnedResults()
-        cdef uint64_t i
-        out.at = self.first
-        out.next = self.next
-        for i in range(self.first // CHUNK, (self.next + CHUNK - 1) // CHUNK):
-            add_relaxed(&self.chunks[i % CHUNKS].refs, 1)
-            out.chunks[i % CHUNKS] = self.chunks[i % CHUNKS]
+        cdef uint64_t i, first = self.first // CHUNK
+        cdef uint64_t count = (self.next + CHUNK - 1) // CHUNK - first
+        out.chunks = <Chunk **>calloc(count + 1, sizeof(Chunk *))
+        if out.chunks == NULL:
+            raise MemoryError
+        out.count, out.at, out.next = count, self.first - first * CHUNK, self.next - first * CHUNK
+        for i in range(count):
+            out.chunks[i] = self.chunks[(first + i) % self.ring_size]
+            add_relaxed(&out.chunks[i].refs, 1)
         return out
+
+
+cdef inline uint64_t slot_of(uint64_t hash, uint64_t number) noexcept:
+    """The hash's lowest bit only chooses the table, so it can keep the slot from being 0."""
+    return (hash | 1) << 32 | <uint32_t>number
+
+
+cdef inline uint32_t home_of(const Table *t, uint64_t slot) noexcept:
+    return <uint32_t>((slot >> 32) // TABLES) & t.mask
+
+
+cdef inline void insert(Table *t, uint64_t slot) noexcept:
+    cdef uint32_t i = home_of(t, slot)
+    while t.slots[i]:
+        i = (i + 1) & t.mask
+    t.slots[i] = slot
+    t.count += 1
+
+
+cdef bint resize(Table *t, uint32_t size) noexcept:
+    """Return False, and change nothing, if there is no memory."""
+    cdef Table resized = Table(<uint64_t *>calloc(size, sizeof(uint64_t)), size - 1, 0)
+    cdef uint32_t i
+    if resized.slots == NULL:
+        return False
+    for i in range(t.mask + 1 if t.count else 0):
+        if t.slots[i]:
+            insert(&resized, t.slots[i])
+    free(t.slots)
+    t[0] = resized
+    return True

@@ -82,6 +82,9 @@ cdef class ReplicatedState:
     cdef bint is_protected(self, const char *key, uint32_t key_size) noexcept
     cdef bint has_protected_key(self, const Command *batch) noexcept
     cdef int grant(self, const Command *c, Outcome *out) except -1
+    # Sets `out.revision` to the fencing token, and `out.number` to 1 unless the key is the first in
+    # its lock's queue. The status is CONFLICT if the lease's ID is in use for anything else.
+    cdef int lock(self, const Command *c, Outcome *out) except -1
     # Sets `out.number` to 0 or a CompactRefusal.
     cdef int compact(self, const Command *c, Outcome *out) except -1
     cdef int append_machine_command(self, const Command *c, Outcome *out) except -1

@@ -2,7 +2,7 @@
 cimport cython
 from cpython.ref cimport PyObject
 from libc.stdint cimport int32_t, uint8_t, uint32_t, uint64_t
-from libc.string cimport memcpy
+from libc.string cimport memcmp, memcpy
 
 from dengine._core.base.fault cimport FAILPOINT
 from dengine._core.base.fields cimport NEWER_FORMAT, Reader, padded
@@ -12,16 +12,18 @@ from dengine._core.base.interfaces cimport (CONFLICT, KEYS_FULL, LEASE_GONE, LOC
 from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP, ENTRY_RENEWAL,
                                         ENTRY_TICK, Record, is_switch)
 from dengine._core.store.clients cimport ClientSession
-from dengine._core.store.command cimport (BATCH, COMPACT, DELETE, DELETE_IF, EXISTS, GRANT,
+from dengine._core.store.command cimport (BATCH, COMPACT, DELETE, DELETE_IF, EXISTS, GRANT, LOCK,
                                           MACHINE_COMMAND, MAX_CHANGES, MAX_VERSION, PUT, PUT_IF,
                                           REGISTER, REVOKE, TOKEN, TXN, UPGRADE, command_decode,
                                           jump_decode, renewal_decode, switch_decode, take_change,
                                           tick_decode)
 from dengine._core.store.history cimport NONE, Edit, History
-from dengine._core.store.idempotency cimport CachedResult
-from dengine._core.store.leases cimport has_lock_suffix, id_of, is_lock_key, keys_of
+from dengine._core.store.idempotency cimport V4_MAX_RESULTS, CachedResult
+from dengine._core.store.leases cimport (LOCK_ID_DIGITS, has_lock_suffix, id_of, is_lock_key,
+                                         keys_of)
 from dengine._core.store.scope cimport is_in_scope
 from dengine._core.store.sessions cimport Session, WriteResult
+from dengine._core.store.tree cimport Cursor, tree_seek
 from dengine._core.store.txn cimport V2_RESULT_BYTES, V3_RESULT_BYTES
 
 from dengine.errors import FormatError, InvariantError
@@ -32,7 +34,10 @@ cdef extern from "native.h" nogil:
 cdef enum:
     PREFETCH_DISTANCE = 16                  # entries between a prefetch and the use of its data
     BYTES_PER_CHANGE = 4096                 # of results, so that one step builds only a few MB
-    DROPS_PER_TICK = 1000                   # idempotency results evicted: at most 10,000 per second
+    # Expired idempotency results to evict. A retry still finds the others, so all nodes must agree.
+    DROPS_PER_ADD = 2                       # more than 1, so that the cache shrinks
+    DROPS_PER_TICK = 10000
+    V4_DROPS_PER_TICK = 1000                # below cluster version 5
 
 
 @cython.final
@@ -190,7 +195,7 @@ cdef class ReplicatedState:
         cdef uint64_t ended = 0
         self.clock.advance(clock_ms)
         self.idempotency.horizon_ms = max(self.idempotency.horizon_ms, horizon_ms)
-        self.idempotency.drop(DROPS_PER_TICK)
+        self.idempotency.drop(DROPS_PER_TICK if self.cluster_version >= 5 else V4_DROPS_PER_TICK)
         lease = self.leases.due(self.clock.now_ms)
         while lease != NULL and ended + max(<uint64_t>1, keys_of(lease)) <= MAX_CHANGES:
             ended += max(<uint64_t>1, keys_of(lease))
@@ -228,7 +233,8 @@ cdef class ReplicatedState:
             return self.execute_in_session(c, at, out)
         if self.cached_result(c, out):
             return 0
-        if not self.idempotency.has_room():
+        self.idempotency.drop(DROPS_PER_ADD)
+        if self.cluster_version < 5 and self.idempotency.count() >= V4_MAX_RESULTS:
             out.status = KEYS_FULL
             return 0
         self.execute(c, at, out)
@@ -294,6 +300,8 @@ cdef class ReplicatedState:
                                 or (c.keyed and c.in_session), out)
         if c.op == GRANT:
             return self.grant(c, out)
+        if c.op == LOCK:
+            return self.lock(c, out)
         if c.op == COMPACT:
             return self.compact(c, out)
         out.status = OK
@@ -342,6 +350,27 @@ cdef class ReplicatedState:
             return 0
         out.status = OK
         out.number = self.leases.create(c.lease, c.ttl, self.clock.now_ms, b"", 0)
+        return 0
+
+    cdef int lock(self, const Command *c, Outcome *out) except -1:
+        cdef const Item *item = self.kv.get(c.key, c.key_size)
+        cdef uint32_t prefix_size = c.key_size - LOCK_ID_DIGITS
+        cdef Command put = c[0]
+        cdef Cursor at
+        self.clock.advance(c.time_ms)
+        if item != NULL and item.lease == c.lease:      # a retry, which reads its position again
+            out.status, out.revision, out.number = OK, item.mod_revision, 1
+            return 0
+        if item != NULL or self.leases.find(c.lease) != NULL:
+            out.status, out.revision = CONFLICT, self.kv.revision
+            return 0
+        item = tree_seek(self.kv.root, &at, c.key, prefix_size)
+        out.number = (item != NULL and item.key_size >= prefix_size
+                      and memcmp(item.data, c.key, prefix_size) == 0)
+        self.leases.create(c.lease, c.ttl, self.clock.now_ms, b"", 0)
+        put.op, put.ttl = PUT, 0
+        change_one(self, &put)
+        out.status, out.revision = OK, self.kv.revision
         return 0
 
     cdef int compact(self, const Command *c, Outcome *out) except -1:

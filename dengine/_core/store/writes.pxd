@@ -38,7 +38,7 @@ cdef class Writes:
     # Return the oldest unsent write, and mark it as sent.
     cdef Waiter next_unsent(self)
     cdef int mark_unsent(self) noexcept     # resend all, since the receiver may have lost them
-    # Handle a write that the leader did not propose. If its disk is full and no other leader can
+    # Handle a write that the leader did not propose. If it has no room and no other leader can
     # have proposed it, return its waiter with its reference. Otherwise resend and return NULL.
     cdef PyObject *refused(self, uint64_t sequence, bint no_space) noexcept
     cdef bint is_own(self, const Session *r) noexcept           # belongs to this process

@@ -47,6 +47,7 @@ PUBLIC = (
     "recovering",
     "disk_full",
     "memory_full",
+    "idempotency_full",
     "level",
     "version",
 )

@@ -85,9 +85,7 @@ class Leases:
         """Renew leases. This is always safe to retry, so Idempotency-Key is ignored."""
         request.parameters()
         ids = fields(request, "ids")["ids"]
-        if isinstance(ids, list):  # in JSON, 3.0 is the number 3
-            ids = [int(id) if type(id) is float and id.is_integer() else id for id in ids]
-        if not isinstance(ids, list) or not all(type(id) is int and 0 < id < 2**63 for id in ids):
+        if not isinstance(ids, list) or not all(ids := [*map(lease_id, ids)]):
             raise RequestError(
                 'ids must be a list of lease IDs; send {"ids": [N, …]} with the '
                 "IDs returned by POST /leases"
@@ -188,16 +186,23 @@ def id_of(request: Request) -> int:
     return int(name)
 
 
-def fields(request: Request, *names: str) -> dict[str, Any]:
+def lease_id(value: object) -> int:
+    """Return the lease ID that a JSON value stands for, or 0. In JSON, 3.0 is the number 3."""
+    id = int(value) if type(value) is float and value.is_integer() else value
+    return id if type(id) is int and 0 < id < 2**63 else 0
+
+
+def fields(request: Request, *names: str, **defaults: Any) -> dict[str, Any]:
     """Parse the body as a JSON object with exactly these fields, or raise RequestError."""
+    names += (*defaults,)
     expected = "{" + ", ".join(f'"{name}": …' for name in names) + "}"
     try:
         body = msgspec.json.decode(without_bom(request.body))
     except (ValueError, RecursionError) as error:
         raise RequestError(f"the body is not valid JSON: {error}; send {expected}") from None
-    if not isinstance(body, dict) or {*body} != {*names}:
+    if not isinstance(body, dict) or {*defaults, *body} != {*names}:
         raise RequestError(f"the body must be {expected}, with no other fields")
-    return body
+    return defaults | body
 
 
 def seconds(ms: int) -> float:

@@ -131,6 +131,7 @@ class Operation:
     optional_body: bool = False
     errors: Sequence[int] = ()  # in addition to those implied by the other fields
     not_found: str = ""  # description of the 404 response
+    conflict: str = ""  # description of the 409 response
     idempotency_key: bool = True  # accepted, unless this is a GET
     overrides: Mapping[str, tuple[Spec, str]] = field(default_factory=dict)
 
@@ -172,6 +173,8 @@ def render(route: str, operation: Operation) -> Spec:
     errors = error_codes(is_write, *operation.errors, *((409, 422) if keyed else ()))
     if operation.not_found:
         errors[404] = operation.not_found
+    if operation.conflict:
+        errors[409] = operation.conflict
     spec: Spec = {
         "operationId": operation.name,
         "summary": operation.summary,

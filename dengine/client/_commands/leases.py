@@ -31,12 +31,15 @@ def renew(ids: Collection[int]) -> Request[list[int]]:
     return _post("/leases/renew", {"ids": list(ids)}, lambda data: list(data["gone"]), PATIENT)
 
 
-def revoke(id: int) -> Request[bool]:
-    """Revoke a lease. The result is whether it existed."""
+def revoke(id: int, *, keyed: bool = False) -> Request[bool]:
+    """Revoke a lease. The result is whether it existed; after a retry, only if it is `keyed`.
+
+    A repetition is harmless, and a key would need room in the nodes' table of results.
+    """
     return Request(
         "DELETE",
         f"/leases/{id}",
-        idempotency_header(),
+        idempotency_header() if keyed else "",
         b"",
         lambda response: bool(json.loads(response.body)["ended"]),
     )
@@ -57,6 +60,21 @@ def keys_of(id: int) -> Request[list[bytes] | None]:
         )
 
     return Request("GET", f"/leases/{id}?consistency=linearizable", "", b"", keys)
+
+
+def join_lock(key: bytes, value: str, ttl: float) -> Request[tuple[int, bool]]:
+    """Create a lock's key and the lease that it names. The result is that of `_join_lock`.
+
+    Without an Idempotency-Key, a delayed attempt could take the lock again after its release.
+    """
+
+    def joined(response: Response) -> tuple[int, bool]:
+        data = json.loads(response.body.decode())
+        return int(data["token"]), bool(data["first"])
+
+    body = value.encode()
+    headers = f"Content-Length: {len(body)}\r\n{idempotency_header()}"
+    return Request("POST", f"/waiter?key={escaped(key)}&ttl={ttl:.3f}", headers, body, joined)
 
 
 def lock_position(key: bytes, token: int) -> Request[QueuePosition]:

@@ -101,7 +101,7 @@ def headline(state: State, stopping: bool) -> tuple[str, str]:
         return "No leader is known", "bad"
     if state["unavailable"]:
         return f"Node {node} is unavailable because {state['unavailable']}", "bad"
-    is_full = state["disk_full"] or state["memory_full"]
+    is_full = state["disk_full"] or state["memory_full"] or state["idempotency_full"]
     return f"Node {leader} is the leader", "bad" if is_full else "good"
 
 
@@ -150,6 +150,8 @@ def warnings_of(state: State) -> Iterator[str]:
         )
     if state["memory_full"]:
         yield "Memory is full: new data is rejected unless a majority of the nodes has room."
+    if state["idempotency_full"]:
+        yield "The table of idempotency results is full: writes with a new key are rejected."
     if disk["busy_s"] > SLOW_S:
         yield (
             f"The disk is slow: an fsync has taken {disk['busy_s']:.0f} s so far. This node "

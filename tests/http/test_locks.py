@@ -1,0 +1,124 @@
+"""POST /locks/NAME and POST /waiter, on real nodes."""
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+from urllib.parse import quote
+
+import pytest
+
+from dengine import Client
+from dengine.client._commands import leases
+from tests.support.cluster import Cluster, eventually, request
+
+SOON_S = 10
+
+
+@pytest.fixture(scope="module")
+def ports(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("nodes")) as cluster:
+        yield [node.http for node in cluster.nodes.values()]
+
+
+@pytest.fixture
+def client(ports):
+    with Client(f"127.0.0.1:{ports[0]}") as client:
+        yield client
+
+
+def grant(port, ttl=60):
+    return request(port, "POST", "/leases", b'{"ttl": %g}' % ttl).json["id"]
+
+
+def acquire(port, name, lease, **fields):
+    body = json.dumps({"lease": lease, **fields}).encode()
+    return request(port, "POST", f"/locks/{quote(name)}", body, {"Idempotency-Key": "ignored"})
+
+
+def test_it_is_the_lock_of_the_python_api(ports, client):
+    name, lease = "nightly/é %/", grant(ports[1])
+    with client.lock(name) as first:
+        queued = acquire(ports[1], name, lease)
+        assert (queued.status, queued.json["code"]) == (409, "lock_held")
+    with pytest.raises(TimeoutError), client.lock(name, timeout=0):
+        pass
+    (token,) = {acquire(port, name, lease).json["token"] for port in ports}
+    client.put("report", "done", fence=(name, token))
+    request(ports[2], "DELETE", f"/leases/{lease}")
+    with client.lock(name, timeout=0) as last:
+        assert first.token < token < last.token
+
+
+def test_waiters_keep_their_places_and_wake_in_order(ports, client):
+    ids = [grant(port) for port in ports]
+    with ThreadPoolExecutor() as pool:
+        with client.lock("fair"):
+            assert [acquire(ports[0], "fair", lease).status for lease in ids] == [409] * 3
+            revision = client.entry(b"fair/lock@%016x" % ids[0]).revision
+            assert acquire(ports[1], "fair", ids[0], wait=0.05).status == 409
+            assert client.entry(b"fair/lock@%016x" % ids[0]).revision == revision
+            waits = [
+                pool.submit(acquire, port, "fair", lease, wait=4.9)
+                for port, lease in zip(ports, ids, strict=True)
+            ]
+        for i, lease in enumerate(ids):
+            assert waits[i].result().status == 200
+            assert not any(each.done() for each in waits[i + 1 :])
+            request(ports[0], "DELETE", f"/leases/{lease}")
+
+
+def test_ended_lease_is_not_told_to_go_on_waiting(ports, client):
+    lease = grant(ports[0])
+    with ThreadPoolExecutor() as pool, client.lock("ended"):
+        waiting = pool.submit(acquire, ports[0], "ended", lease, wait=1)
+        eventually("it is queued", lambda: client.count("ended/") == 2, SOON_S)
+        request(ports[0], "DELETE", f"/leases/{lease}")
+        assert waiting.result().json["code"] == "lease_not_found"
+    assert acquire(ports[0], "ended", lease).status == 404
+    assert client.count("ended/") == 0
+
+
+def test_keys_without_a_lease_neither_block_nor_hold_the_lock(ports, client):
+    lease = grant(ports[0])
+    for id in (5, lease):
+        client.put(b"copied/lock@%016x" % id, "")
+    assert acquire(ports[0], "copied", 5).status == 404
+    token = acquire(ports[0], "copied", lease).json["token"]
+    client.put("report", "done", fence=("copied", token))
+    assert [*client.keys("copied/")] == [b"copied/lock@%016x" % lease]
+
+
+def test_delayed_request_does_not_take_a_released_lock(ports, client):
+    join = leases.join_lock(b"delayed/lock@%016x" % 7, "me", 60)
+    token, is_first = client._request(join, None)
+    assert (is_first, client.get(b"delayed/lock@%016x" % 7)) == (True, b"me")
+    client._revoke(7, None)
+    assert client._request(join, None)[0] == token
+    assert client.count("delayed/") == 0
+
+
+def test_waiting_needs_no_history(tmp_path):
+    with Cluster(tmp_path, 1, settings={"watch.history_bytes": 0}) as cluster:
+        port = cluster.nodes[1].http
+        assert acquire(port, "a", grant(port, 1)).status == 200
+        assert acquire(port, "a", grant(port), wait=4.9).status == 200
+
+
+@pytest.mark.parametrize(
+    ("target", "body"),
+    [
+        ("/locks/", '{"lease": 1}'),
+        ("/locks/a/lock@b", '{"lease": 1}'),
+        ("/locks/" + "a" * 4075, '{"lease": 1}'),
+        ("/locks/a?wait=1", '{"lease": 1}'),
+        *(("/locks/a", body) for body in ("", "[]", "{}", '{"lease": 1, "ttl": 1}')),
+        *(("/locks/a", f'{{"lease": {id}}}') for id in (0, -1, 2**63, 1.5, '"1"', "true")),
+        *(("/locks/a", f'{{"lease": 1, "wait": {s}}}') for s in (-1, 5, '"1"', "true", "null")),
+        *((f"/waiter?key=a/lock@{id}&ttl=1", "") for id in ("", "1", "0" * 16, f"{2**52:016x}")),
+        *((f"/waiter?key=a/lock@{1:016x}{ttl}", "") for ttl in ("", "&ttl=0", "&ttl=nan")),
+        (f"/waiter?key=/lock@{1:016x}&ttl=1", ""),
+    ],
+    ids=lambda text: text[:50],
+)
+def test_invalid_request_changes_nothing(ports, client, target, body):
+    assert request(ports[0], "POST", target, body.encode()).status == 400
+    assert client.count("a/") == 0
