@@ -24,6 +24,8 @@ def put(key: bytes, value: bytes, *headers: bytes) -> bytes:
         b"x" * 100_000,
         b"\x00" * 5000,
         b"\xff\xfe",
+        *(b"\xff" * n for n in (1, 3, 4)),
+        pytest.param(b"".join((n * 4097).to_bytes(3) for n in range(4096)), id="all base64 pairs"),
         b"\xc0\x80",
         b"\xed\xa0\x80",
         b"\xf4\x90\x80\x80",

@@ -3,7 +3,6 @@
 The status, code and message of each problem come from the table in dengine/_model/outcomes.py and
 are pre-rendered at import. When a response is sent is up to server.pyx.
 """
-from binascii import b2a_base64
 from email.utils import formatdate
 from http import HTTPStatus
 
@@ -13,7 +12,7 @@ cimport cython
 from cpython.unicode cimport PyUnicode_AsUTF8
 from libc.stdint cimport int64_t
 from libc.stdlib cimport free
-from libc.string cimport strlen
+from libc.string cimport memset, strlen
 
 from dengine._core.base.interfaces cimport MISSING, OK, STATUSES
 from dengine._core.base.memory cimport grown
@@ -58,6 +57,8 @@ cdef char date[29]              # cached Date header (RFC 9110): Sun, 06 Nov 199
 cdef uint8_t width[128]         # encoded length of each ASCII character in a JSON string
 cdef uint8_t letter[128]        # character after the backslash, where width is 2
 cdef const char *HEX = "0123456789abcdef"
+cdef const char *BASE64 = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
+cdef char pairs[4096][2]        # the base64 of each 12 bits
 
 
 cdef uint8_t[STATUSES] PROBLEM_OF       # maps a Waiter's status to a Problem
@@ -111,13 +112,11 @@ cdef int put_value_head(Out *out, Shape shape, const Item *item, uint64_t revisi
 
 cdef int put_part(Out *out, int coding, const char *p, size_t n) except -1:
     """Write part of a value. For AS_BASE64, all parts but the last must be multiples of 3 bytes."""
-    cdef bytes coded
     if likely(coding <= AS_TEXT):
         return put(out, p, n)
     if coding == AS_ESCAPED:
         return put_text(out, <const uint8_t *>p, n)
-    coded = b2a_base64(p[:n], newline=False)
-    return put(out, coded, len(coded))
+    return put_base64(out, <const uint8_t *>p, n)
 
 
 cdef int put_item(Out *out, const Item *item, bint with_value) except -1:
@@ -394,6 +393,30 @@ cdef int put_text(Out *out, const uint8_t *p, size_t n) except -1:
     return 0
 
 
+cdef int put_base64(Out *out, const uint8_t *p, size_t n) except -1:
+    """Write p in base64, several times as fast as binascii and without its two copies."""
+    cdef size_t size = (n + 2) // 3 * 4
+    cdef uint8_t last[3]
+    if out.size + size > out.capacity:
+        grow(out, size)
+    cdef char *to = out.data + out.size
+    out.size += size
+    while n >= 3:
+        encode_group(to, p)
+        to, p, n = to + 4, p + 3, n - 3
+    if n:
+        last = [p[0], p[1] if n == 2 else 0, 0]
+        encode_group(to, last)
+        memset(to + n + 1, c'=', 3 - n)
+    return 0
+
+
+cdef inline void encode_group(char *to, const uint8_t *p) noexcept:
+    cdef unsigned int bits = p[0] << 16 | p[1] << 8 | p[2]
+    memcpy(to, pairs[bits >> 12], 2)
+    memcpy(to + 2, pairs[bits & 4095], 2)
+
+
 # ------------------------------------------------------------------------------------ at import
 def title(int problem) -> tuple[int, str]:
     """Return the HTTP status and code of a problem; (200, "ok") for NONE."""
@@ -418,6 +441,8 @@ cdef int build_tables() except -1:
     for i, to in zip(b'"\\\b\f\n\r\t', b'"\\bfnrt'):
         width[i] = 2
         letter[i] = to
+    for i in range(4096):
+        pairs[i][0], pairs[i][1] = BASE64[i >> 6], BASE64[i & 63]
     for i, row in ROWS.items():
         reason = REASONS[row.http]
         detail = row.detail().replace('"', '\\"')

@@ -18,8 +18,8 @@ EXAMPLE = '{"compare": [{"key": "a", "revision": 5}], "then": [{"delete": {"key"
 cdef frozenset LISTS = frozenset(("compare", "then", "otherwise"))
 cdef dict SHORT_NAMES = {"key_base64": "key", "value_base64": "value"}     # saves making them
 # The start of each result that has a single field.
-cdef dict FIELDS = {"put": b'{"revision":', "delete": b'{"deleted":', "count": b'{"count":',
-                    "delete_range": b'{"deleted":', "add": b'{"value":', "touch": b'{"touched":'}
+cdef dict FIELDS = {"delete": b'{"deleted":', "count": b'{"count":', "add": b'{"value":',
+                    "delete_range": b'{"deleted":', "touch": b'{"touched":'}
 
 
 def exact(name, *fields):
@@ -43,7 +43,8 @@ def read_txn(bytes body not None) -> tuple:
     if type(data) is not dict or not LISTS.issuperset(data):
         raise RequestError("the body must be an object with only compare, then and otherwise; "
                            f"nothing was changed. Send an object such as {EXAMPLE}")
-    decode_base64_fields(data, 0)
+    if b'_base64"' in body or b"\\" in body:    # a name may have escapes
+        decode_base64_fields(data, 0)
     cdef dict lists = data
     return lists.get("compare") or (), lists.get("then") or (), lists.get("otherwise") or ()
 
@@ -114,6 +115,11 @@ cdef int put_results(Out *out, list parts, operations, list results, revision) e
 
 cdef int put_result(Out *out, list parts, str name, dict fields, result, revision) except -1:
     cdef Py_ssize_t i
+    if name == "put":
+        put_unsigned(out, b'{"revision":', revision)
+        return put_text(out, b"}")
+    if name == "get" or name == "entry":
+        return put_text(out, b"null") if result is None else put_row(out, parts, result)
     if name == "txn":
         put_scalar(out, b'{"succeeded":', result[0])
         return put_results(out, parts, fields.get("then" if result[0] else "otherwise"), result[1],
@@ -125,9 +131,7 @@ cdef int put_result(Out *out, list parts, str name, dict fields, result, revisio
                 put_text(out, b",")
             put_row(out, parts, row)
         return put_text(out, b"]}")
-    if name == "get" or name == "entry":
-        return put_text(out, b"null") if result is None else put_row(out, parts, result)
-    put_scalar(out, FIELDS[name], revision if name == "put" else result)
+    put_scalar(out, FIELDS[name], result)
     return put_text(out, b"}")
 
 
@@ -140,11 +144,11 @@ cdef int put_row(Out *out, list parts, tuple row) except -1:
     put_field(out, b'{"key', key, len(key))
     if value is not None:
         put_field(out, b',"value', value, len(value))
-    put_scalar(out, b',"revision":', row[2])
-    put_scalar(out, b',"created":', row[3])
-    put_scalar(out, b',"version":', row[4])
+    put_unsigned(out, b',"revision":', row[2])
+    put_unsigned(out, b',"created":', row[3])
+    put_unsigned(out, b',"version":', row[4])
     if row[5]:
-        put_scalar(out, b',"lease":', row[5])
+        put_unsigned(out, b',"lease":', row[5])
     return put_text(out, b"}")
 
 
@@ -156,6 +160,11 @@ cdef int put_scalar(Out *out, const char *before, value) except -1:
     if value < 0:
         put_text(out, b"-")
     return put_number(out, abs(value))
+
+
+cdef inline int put_unsigned(Out *out, const char *before, uint64_t value) except -1:
+    put_text(out, before)
+    return put_number(out, value)
 
 
 cdef inline int put_text(Out *out, const char *text) except -1:

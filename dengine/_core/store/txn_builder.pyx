@@ -430,6 +430,9 @@ cdef int read_named(TxnBuilder builder, str name, object argument, bint nested) 
         key, value = d.get("key"), d.get("value")
         if key is not None and value is not None:
             return set_key(builder, key, value, None, None)
+    if name == "get" and type(argument) is dict and len(<dict>argument) == 1:       # likewise
+        if (key := (<dict>argument).get("key")) is not None:
+            return builder.operation(READ, 0, key_of(key), None, None, 0)
     if name not in FIELDS:
         raise RequestError(f"unknown operation {short_repr(name)}; use one of {', '.join(FIELDS)}")
     if not isinstance(argument, dict):
