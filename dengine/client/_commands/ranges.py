@@ -44,26 +44,23 @@ class Bounds(NamedTuple):
         """Whether no key can satisfy the bounds."""
         return is_empty_range(self.prefix, self.start, self.end)
 
-    def path(self, **more: int) -> str:
-        """Return the request path. `more` adds query parameters, such as count=1."""
-        of = self
-        if self.is_empty:  # a node rejects contradictory bounds
-            of = self._replace(prefix=b"", start=b"-", end=b"-")
-        data: dict[str, bytes | str | int | None] = {
-            "prefix": of.prefix,
-            "start": of.start,
-            "end": of.end,
-            "limit": None if self.limit is None else str(self.limit),
-            "reverse": int(self.reverse),
-            "consistency": self.consistency,
-            **more,
-        }
-        fields = [
-            f"{name}={escaped(value) if isinstance(value, bytes) else value}"
-            for name, value in data.items()
-            if value
-        ]
-        return f"/kv?{'&'.join(fields)}" if fields else "/kv"
+    def path(self, more: str = "") -> str:
+        """Return the request path. `more` adds query parameters, such as &count=1."""
+        prefix, start, end, limit, reverse, consistency = self
+        if (start or end) and is_empty_range(prefix, start, end):  # a node would reject them
+            prefix, start, end = b"", b"-", b"-"
+        query = "".join(
+            (
+                f"&prefix={escaped(prefix)}" if prefix else "",
+                f"&start={escaped(start)}" if start else "",
+                f"&end={escaped(end)}" if end else "",
+                "" if limit is None else f"&limit={limit}",
+                "&reverse=1" if reverse else "",
+                f"&consistency={consistency}" if consistency else "",
+                more,
+            )
+        )
+        return f"/kv?{query[1:]}" if query else "/kv"
 
 
 def bounds(
@@ -88,7 +85,7 @@ def page(selected: Bounds) -> Request[Page]:
 def count(selected: Bounds) -> Request[int]:
     return Request(
         "GET",
-        selected.path(count=1),
+        selected.path("&count=1"),
         "Accept: application/json\r\n",
         b"",
         lambda response: int(json.loads(response.body)["count"]),
@@ -100,7 +97,9 @@ def items(selected: Bounds) -> Request[Rows[Pair]]:
 
 
 def keys(selected: Bounds) -> Request[Rows[bytes]]:
-    return _rows(selected.path(keys=1), lambda rows: [r.key_base64 or r.key.encode() for r in rows])
+    return _rows(
+        selected.path("&keys=1"), lambda rows: [r.key_base64 or r.key.encode() for r in rows]
+    )
 
 
 def values(selected: Bounds) -> Request[Rows[bytes]]:

@@ -24,7 +24,7 @@ from dengine.errors import ConflictError, RequestError
 
 T = TypeVar("T")
 READS = {"get", "entry", "items", "keys", "count", "txn"}  # the last if its branches are
-SUCCEEDED = re.compile(rb'\{"succeeded":true,"revision":([0-9]+),')
+SUCCEEDED = re.compile(rb'\{"succeeded":true,"revision":([0-9]+),"number":(-?[0-9]+),')
 LONG_VALUE_BYTES = 4096  # longer values may be more compact in base64; keys are never longer
 
 
@@ -86,10 +86,16 @@ def get_many(keys: list[bytes]) -> Request[list[bytes | None]]:
 
 def add(key: Bytes, n: int, ttl: Duration | None) -> Request[int]:
     """Build a single-operation transaction. Even a deduplicated retry returns the new number."""
-    body = request((), [{"add": {"key": key, "n": n, "ttl": ttl}}], ()).body
-    return post(
-        body, lambda response: int(json.loads(response.body)["number"]), needs_results=False
-    )
+    if type(key) is str and type(n) is int and ttl is None and key.isascii():  # the usual case
+        body = b'{"then":[{"add":{"key":%b,"n":%d}}]}' % (json.dumps(key).encode(), n)
+    else:
+        body = request((), [{"add": {"key": key, "n": n, "ttl": ttl}}], ()).body
+    return post(body, added, needs_results=False)
+
+
+def added(response: Response) -> int:
+    found = SUCCEEDED.match(response.body)
+    return int(found[2] if found else json.loads(response.body)["number"])
 
 
 def clear(
