@@ -83,6 +83,10 @@ def test_new_leader_answers_the_retry_of_an_entry_that_it_has_yet_to_apply(stage
     keyed(c, 0, b"twice", repeated=True)
     c.run_for(20 * MS)
     c.kill(0)
+    rafts = [c.nodes[node].driver.core.raft for node in (1, 2)]
+    assert c.run_until(lambda: rafts[0].leader == rafts[1].leader > 1, 5 * SECOND)
+    for node in (1, 2):
+        c.stall(node, 50 * MS)
     retries = [keyed(c, node, b"twice", repeated=True) for node in (1, 2)]
     assert wait_for(c, *retries) == [OK, OK]
 
