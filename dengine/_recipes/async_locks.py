@@ -13,7 +13,6 @@ from dengine._model.interrupts import ignoring_watch_timeout
 from dengine._model.types import Bytes, public
 from dengine._recipes.async_leases import AsyncLease
 from dengine._recipes.interfaces import AsyncWatch
-from dengine._recipes.leases import SIDE_TIMEOUT_S
 from dengine._recipes.locks import (
     IN_USE,
     INTERRUPTIONS,
@@ -97,22 +96,10 @@ class AsyncLock(BaseLock):
 
     async def _wait_with_lease(self, end: float) -> None:
         try:
-            await self._lease._enter(self._grant_shielded)
+            await self._lease._enter(self._grant)
             await self._wait(end, asyncio.Event, asyncio.get_running_loop())
         except BaseException as error:
             await self._lease.__aexit__(type(error), error, error.__traceback__)
-            raise
-
-    async def _grant_shielded(self, ttl: float, seconds: float | None) -> int:
-        """If cancelled, give the request time to end: the revocation must not overtake it."""
-        request = asyncio.ensure_future(self._grant(ttl, seconds))
-        try:
-            return await asyncio.shield(request)
-        except asyncio.CancelledError:
-            try:
-                await asyncio.wait([request], timeout=SIDE_TIMEOUT_S)
-            finally:
-                request.cancel()
             raise
 
     async def _wait_for_event(self, event: asyncio.Event, end: float) -> None:

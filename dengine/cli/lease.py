@@ -14,6 +14,7 @@ from dengine.cli.kv import connection, open_client
 from dengine.cli.listing import escape
 from dengine.cli.output import console, print_error
 from dengine.client._commands import leases
+from dengine.client._commands.kv import idempotency_header
 
 
 class LeaseId(click.IntRange):
@@ -60,7 +61,7 @@ def renew(ids: tuple[int, ...], endpoint: str, timeout: float) -> None:
 def end(lease: int, endpoint: str, timeout: float) -> None:
     """Revoke a lease and delete its keys."""
     with open_client(endpoint, timeout, write=True) as client:
-        if not client._request(leases.revoke(lease, keyed=True), None):
+        if not client._request(leases.revoke(lease, idempotency_header()), None):
             exit_not_found(lease)
 
 

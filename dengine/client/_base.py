@@ -84,6 +84,7 @@ class BaseClient(Backend):
             )
         self._timeout, self._silence = timeout, silence
         self._latency, self._leader = Latency(), LeaderSearch(self._network, self._endpoints)
+        self._unconfirmed: dict[int, str] = {}  # by lease: the header of a `_join_lock` that failed
         _clients.add(self)
 
     def __getstate__(self) -> dict[str, Any]:
@@ -226,7 +227,16 @@ class BaseClient(Backend):
         return self._drive(leases.renew(ids), min(timeout, self._timeout))
 
     def _revoke(self, id: int, timeout: float | None) -> Any:
-        return self._request_for_lease(leases.revoke(id), timeout)
+        async def revoke() -> Any:
+            # The lock's request may still be on its way. If this one uses its key first, that one
+            # will be refused. Otherwise this one is.
+            if header := self._unconfirmed.get(id):
+                with suppress(errors.RequestError):
+                    await resolve(self._request_for_lease(leases.revoke(id, header), timeout))
+                self._unconfirmed.pop(id, None)
+            return await resolve(self._request_for_lease(leases.revoke(id), timeout))
+
+        return self._run(revoke())
 
     def _keys_of(self, id: int, timeout: float | None) -> Any:
         async def read() -> list[bytes]:
@@ -240,11 +250,16 @@ class BaseClient(Backend):
         async def join() -> Any:
             if monotonic() < self._joins_at:
                 raise failure("NOT_UPGRADED")
+            header = kv.idempotency_header()
             try:
-                request = leases.join_lock(key, value, ttl)
+                request = leases.join_lock(key, value, ttl, header)
                 return await resolve(self._request_for_lease(request, timeout))
             except errors.RequestError:
                 self._joins_at = monotonic() + REJOIN_S
+                raise
+            except BaseException as error:
+                if not isinstance(error, errors.NotProposedError):
+                    self._unconfirmed[lease] = header
                 raise
 
         return self._run(join())

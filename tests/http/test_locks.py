@@ -2,12 +2,13 @@
 
 import json
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from urllib.parse import quote
 
 import pytest
 
-from dengine import Client
-from dengine.client._commands import leases
+from dengine import Client, errors
+from dengine.client._commands import kv, leases
 from tests.support.cluster import Cluster, eventually, request
 
 SOON_S = 10
@@ -88,12 +89,32 @@ def test_keys_without_a_lease_neither_block_nor_hold_the_lock(ports, client):
 
 
 def test_delayed_request_does_not_take_a_released_lock(ports, client):
-    join = leases.join_lock(b"delayed/lock@%016x" % 7, "me", 60)
+    join = leases.join_lock(b"delayed/lock@%016x" % 7, "me", 60, kv.idempotency_header())
     token, is_first = client._request(join, None)
     assert (is_first, client.get(b"delayed/lock@%016x" % 7)) == (True, b"me")
     client._revoke(7, None)
     assert client._request(join, None)[0] == token
     assert client.count("delayed/") == 0
+
+
+@pytest.mark.parametrize("is_overtaken", [False, True])
+def test_failed_request_cannot_take_the_lock_later(client, monkeypatch, is_overtaken):
+    delayed = []
+
+    def send(request, timeout):
+        if request.path.startswith("/waiter"):
+            delayed.append(request)
+            if not is_overtaken:
+                client._request(request, timeout)
+            raise errors.OutcomeUnknownError("no response")
+        return client._request(request, timeout)
+
+    monkeypatch.setattr(client, "_request_for_lease", send)
+    with pytest.raises(errors.OutcomeUnknownError), client.lock("overtaken"):
+        pass
+    with suppress(errors.RequestError):
+        client._request(*delayed, None)
+    assert (client.count("overtaken/"), client._unconfirmed) == (0, {})
 
 
 def test_waiting_needs_no_history(tmp_path):

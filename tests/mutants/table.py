@@ -1773,9 +1773,9 @@ MUTANTS = {
         ("tests/recipes/test_locks.py::test_waiter_that_times_out_leaves_the_queue",),
     ),
     744: Mutant(
-        "a revocation overtakes the request of a cancelled task",
+        "a failed request takes the lock after its lease was revoked",
         "Time, leases and locks",
-        ("tests/recipes/test_locks.py::test_revocation_does_not_overtake_a_cancelled_request",),
+        ("tests/http/test_locks.py",),
     ),
     745: Mutant(
         "a delayed request takes a released lock again",

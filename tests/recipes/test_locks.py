@@ -476,35 +476,6 @@ def test_lease_of_another_holder_survives_the_choice_of_its_id(
         assert (queue_length(holder, "one"), queue_length(holder, "two")) == (1, 0)
 
 
-def test_revocation_does_not_overtake_a_cancelled_request(
-    opened: Callable[[], Any], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def main() -> None:
-        async with opened() as e:
-            join, sent, requests = e._join_lock, asyncio.Event(), []
-
-            async def delayed(*arguments: Any) -> Any:
-                sent.set()
-                for _ in range(3):
-                    await e.put("delay", "")
-                return await join(*arguments)
-
-            def send(_: Any, *arguments: Any) -> Any:
-                requests.append(asyncio.ensure_future(delayed(*arguments)))
-                return asyncio.shield(requests[0])  # like a request that is on its way
-
-            monkeypatch.setattr(type(e), "_join_lock", send)
-            monkeypatch.setattr("dengine._recipes.async_locks.SIDE_TIMEOUT_S", SOON_S)
-            task = asyncio.ensure_future(e.lock("cancelled").__aenter__())
-            await sent.wait()
-            task.cancel()
-            await asyncio.wait([task, *requests])
-            assert task.cancelled()
-            assert await e.count("cancelled/") == 0
-
-    run(main())
-
-
 def test_lead_retries_while_the_cluster_is_unavailable(
     holder: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

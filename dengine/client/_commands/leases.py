@@ -31,15 +31,15 @@ def renew(ids: Collection[int]) -> Request[list[int]]:
     return _post("/leases/renew", {"ids": list(ids)}, lambda data: list(data["gone"]), PATIENT)
 
 
-def revoke(id: int, *, keyed: bool = False) -> Request[bool]:
-    """Revoke a lease. The result is whether it existed; after a retry, only if it is `keyed`.
+def revoke(id: int, header: str = "") -> Request[bool]:
+    """Revoke a lease. The result is whether it existed, but not after a retry without a key.
 
-    A repetition is harmless, and a key would need room in the nodes' table of results.
+    By default there is no Idempotency-Key: a repetition is harmless, and the table may be full.
     """
     return Request(
         "DELETE",
         f"/leases/{id}",
-        idempotency_header() if keyed else "",
+        header,
         b"",
         lambda response: bool(json.loads(response.body)["ended"]),
     )
@@ -62,10 +62,10 @@ def keys_of(id: int) -> Request[list[bytes] | None]:
     return Request("GET", f"/leases/{id}?consistency=linearizable", "", b"", keys)
 
 
-def join_lock(key: bytes, value: str, ttl: float) -> Request[tuple[int, bool]]:
+def join_lock(key: bytes, value: str, ttl: float, header: str) -> Request[tuple[int, bool]]:
     """Create a lock's key and the lease that it names. The result is that of `_join_lock`.
 
-    Without an Idempotency-Key, a delayed attempt could take the lock again after its release.
+    Without an Idempotency-Key in `header`, a delayed attempt could take the lock after its release.
     """
 
     def joined(response: Response) -> tuple[int, bool]:
@@ -73,7 +73,7 @@ def join_lock(key: bytes, value: str, ttl: float) -> Request[tuple[int, bool]]:
         return int(data["token"]), bool(data["first"])
 
     body = value.encode()
-    headers = f"Content-Length: {len(body)}\r\n{idempotency_header()}"
+    headers = f"Content-Length: {len(body)}\r\n{header}"
     return Request("POST", f"/waiter?key={escaped(key)}&ttl={ttl:.3f}", headers, body, joined)
 
 
