@@ -48,8 +48,8 @@ class Routes:
 
     def handler(self, method: str, path: str) -> Handler | None:
         methods = self.table.get(path)
-        while methods is None and "/" in path.strip("/"):  # / matches only itself
-            path = path[: path.rstrip("/").rfind("/") + 1]
+        while methods is None and (at := path.rfind("/", 1, -1)) > 0:  # / matches only itself
+            path = path[: at + 1]
             methods = self.table.get(path)
         if methods is None:
             return None if self.missing is None else self.refusal(constant(self.missing))
