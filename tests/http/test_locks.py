@@ -9,6 +9,7 @@ import pytest
 
 from dengine import Client, errors
 from dengine.client._commands import kv, leases
+from tests.security.harness import create_token, token_request
 from tests.support.cluster import Cluster, eventually, request
 
 SOON_S = 10
@@ -36,7 +37,7 @@ def acquire(port, name, lease, **fields):
 
 
 def test_it_is_the_lock_of_the_python_api(ports, client):
-    name, lease = "nightly/é %/", grant(ports[1])
+    name, lease = "/nightly//é %/", grant(ports[1])
     with client.lock(name) as first:
         queued = acquire(ports[1], name, lease)
         assert (queued.status, queued.json["code"]) == (409, "lock_held")
@@ -115,6 +116,22 @@ def test_failed_request_cannot_take_the_lock_later(client, monkeypatch, is_overt
     with suppress(errors.RequestError):
         client._request(*delayed, None)
     assert (client.count("overtaken/"), client._unconfirmed) == (0, {})
+
+
+def test_revoked_token_gets_no_lock(tmp_path):
+    with Cluster(tmp_path, 1, settings={"access.required": True}) as cluster:
+        node = cluster.nodes[1]
+        admin = (node.data / "admin.token").read_text().strip()
+        token = create_token(node.health, admin, "web", {"rights": ["read", "write"]})
+        header = {"Authorization": f"Bearer {token}"}
+        lease = request(node.http, "POST", "/leases", b'{"ttl": 60}', header).json["id"]
+        body = b'{"lease": %d, "wait": 4.9}' % lease
+        with Client(f"127.0.0.1:{node.http}", token=admin) as db, ThreadPoolExecutor() as pool:
+            with db.lock("a"):
+                waiting = pool.submit(request, node.http, "POST", "/locks/a", body, header)
+                eventually("it is queued", lambda: db.count("a/") == 2, SOON_S)
+                assert token_request(node.health, admin, "DELETE", "web").status == 200
+            assert waiting.result().status == 403
 
 
 def test_waiting_needs_no_history(tmp_path):

@@ -80,11 +80,12 @@ class Locks:
                 f"wait must be a number of seconds below {self.deadline_s:g}, the request "
                 "timeout; to wait longer, repeat the request"
             )
-        self.check(request, name, key := name.key(lease), owner := request.peer.encode())
+        key, owner = name.key(lease), request.peer.encode()
         now = asyncio.get_running_loop().time
         end = now() + wait
         while True:
             token, (ahead, since, is_orphan) = await self.find(name, key, lease)
+            self.check(request, name, key, owner)  # each time, as the token may be revoked
             if ahead is None:
                 try:
                     await self.enqueue(request, key, owner, lease)
@@ -100,8 +101,8 @@ class Locks:
                 return problem_response(QUEUED, "lock_held", 409, revision(self.engine))
 
     def check(self, request: Request, name: locks.Name, key: bytes, value: bytes) -> None:
-        authorize(request.caller, "lock", prefix=name.waiters)
-        authorize(request.caller, "keys", prefix=name.waiters)
+        for operation in ("lock", "keys"):
+            authorize(request.current_caller(), operation, prefix=name.waiters)
         check_put(len(key), len(value), self.limits.key_bytes, self.limits.value_bytes)
 
     async def find(
