@@ -298,7 +298,7 @@ class BaseLock(ABC):
         """Create the lease, and if possible our key with it. Return the lease's id."""
         lease, id = self._lease, new_lease_id()
         try:
-            lease._timeout = REVOKE_TIMEOUT_S
+            lease._timeout = SIDE_TIMEOUT_S  # after that, the renewer goes on trying
             lease._begin(id, now())  # so that it is revoked after a lost response or an interrupt
             self._revision, self._is_first = await resolve(
                 self._backend._join_lock(self._name.key(id), owner(), id, ttl, seconds)
