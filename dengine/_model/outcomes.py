@@ -186,7 +186,7 @@ OUTCOMES: dict[str, OutcomeSpec] = {
         503,
         "idempotency_full",
         "the node's table of Idempotency-Keys is full",
-        "retry later, or without an Idempotency-Key; see limits.idempotency_bytes",
+        "retry later; if this persists, write in batches or raise limits.idempotency_bytes",
         error=NotProposedError,
         action=Action.RETRY,
         wait_s=1,
