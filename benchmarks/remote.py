@@ -1,23 +1,29 @@
-"""Everyday calls of one Client to three servers, beside redis-py with one Redis. Both use fsync.
+"""Everyday calls of one Client to three servers, beside three etcd nodes and one Redis, with fsync.
 
-The client's URL names a follower first. Keys have 16 bytes and are chosen uniformly, and values
-have 256 random bytes. The load and the scan are per key.
+The client's URL names a follower first, and etcd's client is given the leader. Keys have 16 bytes
+and are chosen uniformly, and values have 256 random bytes. The load and the scan are per key.
 """
 
 from contextlib import ExitStack
 
 from benchmarks.harness import program
-from benchmarks.harness.everyday import worker
+from benchmarks.harness.everyday import BATCH, worker
 from benchmarks.harness.load import HOST
 from benchmarks.harness.servers import Dengine
-from benchmarks.rivals import redis
+from benchmarks.rivals import etcd, redis
 
 
 def main() -> None:
     parser = program.argument_parser(__doc__, rounds=5, seconds=0.3, keys=500_000)
     program.add_against(parser)
     options = parser.parse_args()
-    peers = program.present({"Redis": program.installed("redis") and redis.version()})
+    binary = program.installed("etcd-sdk-python") and etcd.newest()
+    peers = program.present(
+        {
+            "etcd": binary.version if binary else None,
+            "Redis": program.installed("redis") and redis.version(),
+        }
+    )
     sizes = options.keys, options.rounds, options.seconds
     with program.scratch(options) as directory, ExitStack() as stack:
         systems = {}
@@ -28,7 +34,11 @@ def main() -> None:
             )
             url = ",".join(f"{HOST}:{port}" for port in ports)
             systems[name] = stack.enter_context(worker(tree, "client", url, *sizes))
-        if peers:
+        if "etcd" in peers:
+            rival = stack.enter_context(etcd.Etcd(directory / "etcd", 3, f"--max-txn-ops={BATCH}"))
+            address = f"{HOST}:{rival.leader_port()}"
+            systems["etcd"] = stack.enter_context(worker(program.ROOT, "etcd", address, *sizes))
+        if "Redis" in peers:
             server = redis.running(directory / "redis", "--appendfsync", "always")
             url = f"redis://{HOST}:{stack.enter_context(server)[0]}"
             systems["Redis"] = stack.enter_context(worker(program.ROOT, "Redis", url, *sizes))

@@ -97,6 +97,47 @@ def redis_calls(url: str, keys: list[bytes]) -> Calls:
     }
 
 
+def etcd_calls(address: str, keys: list[bytes]) -> Calls:
+    import pyetcd
+
+    host, port = address.split(":")
+    options = [("grpc.enable_http_proxy", 0), ("grpc.max_receive_message_length", -1)]
+    db = pyetcd.client(host, int(port), grpc_options=options)
+    ops, (any_key, some), session = db.transactions, chooser(keys), db.lease(3600)
+
+    def read(*names: bytes) -> list[Any]:
+        return [rows[0] for rows in db.transaction([], [*map(ops.get, names)], [])[1]]
+
+    def add() -> None:
+        value, meta = db.get("n")
+        unchanged = ops.mod("n") == (meta.mod_revision if meta else 0)
+        assert db.transaction([unchanged], [ops.put("n", str(int(value or 0) + 1))], [])[0]
+
+    def swap() -> None:
+        a, b, *_ = set(some())  # etcd refuses two puts of one key
+        (first, of_a), (second, of_b) = read(a, b)
+        unchanged = [ops.mod(a) == of_a.mod_revision, ops.mod(b) == of_b.mod_revision]
+        assert db.transaction(unchanged, [ops.put(a, second), ops.put(b, first)], [])[0]
+
+    def lock() -> None:  # with a session's lease, as in Go; the library's own takes three commits
+        assert db.put_if_not_exists("job", "", session)
+        db.delete("job")
+
+    return {
+        LOAD: lambda part: db.transaction([], [ops.put(key, VALUE) for key in part], []),
+        "get": lambda: db.get(any_key()),
+        "get_many of 20": lambda: read(*some()),
+        "range of 10": lambda: [
+            (r.key, r.value) for r in db.get_prefix_response(any_key()[:-1]).kvs
+        ],
+        SCAN: lambda: sum(1 for _ in db.get_prefix_response("user/").kvs),
+        "put": lambda: db.put(any_key(), VALUE),
+        "add": add,
+        "transact on 2 keys": swap,
+        "free lock": lock,
+    }
+
+
 def sqlite_calls(mmap_bytes: int, where: str, keys: list[bytes]) -> Calls:
     db = sqlite3.connect(where, isolation_level=None)
     run, (any_key, some), serial = db.execute, chooser(keys), count()
@@ -200,6 +241,7 @@ def diskcache_calls(where: str, keys: list[bytes]) -> Calls:
 SYSTEMS: dict[str, Callable[[str, list[bytes]], Calls]] = {
     **{kind: partial(dengine_calls, kind) for kind in ("client", "connect", "open")},
     "Redis": redis_calls,
+    "etcd": etcd_calls,
     "SQLite": partial(sqlite_calls, 0),
     "SQLite with mmap": partial(sqlite_calls, 1 << 34),
     "lmdb": lmdb_calls,

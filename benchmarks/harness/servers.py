@@ -1,6 +1,6 @@
 """Starts a dengine cluster and an etcd cluster side by side, with the same durability."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from functools import cache
 from pathlib import Path
@@ -17,9 +17,14 @@ class Dengine(Cluster):
     protocol = Connection
 
     def __init__(
-        self, directory: Path, nodes: int = 3, strategy: str = "DiskFirst", tree: Path = ROOT
+        self,
+        directory: Path,
+        nodes: int = 3,
+        strategy: str = "DiskFirst",
+        tree: Path = ROOT,
+        settings: Mapping[str, object] | None = None,
     ) -> None:
-        super().__init__(directory, nodes, strategy)
+        super().__init__(directory, nodes, strategy, settings)
         if tree != ROOT:
             self.prelude = f"import sys; sys.path.insert(0, {str(tree)!r})"
 

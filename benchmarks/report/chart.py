@@ -43,7 +43,7 @@ def draw(run: Run, path: Path) -> None:
             draw_pairs(axes, members)
         figure.supxlabel(
             "Each pair has its own scale, from zero. Every write waits for an fsync. dengine has "
-            "three nodes where Redis has one.",
+            "three nodes wherever etcd has.",
             fontsize=8,
         )
         figure.savefig(path, facecolor="white", metadata={"Date": None, "Creator": None})

@@ -78,12 +78,22 @@ FIGURES = [
         CLIENT,
         "Client: {}",
         "s",
-        ("*get", "Redis", "Client get"),
-        ("*get_many of 20", "Redis"),
-        ("**put", "Redis", "Client put"),
-        ("transact on 2 keys", "Redis"),
-        ("free lock", "Redis"),
-        ("*load in batches of 500", "Redis"),
+        ("*get", "etcd", "Client get"),
+        ("get", "Redis"),
+        ("*get_many of 20", "etcd"),
+        ("get_many of 20", "Redis"),
+        ("range of 10", "etcd"),
+        ("**put", "etcd", "Client put"),
+        ("*put", "Redis"),
+        ("add", "etcd"),
+        ("add", "Redis"),
+        *(
+            (name, peer)
+            for name in ("transact on 2 keys", "free lock")
+            for peer in ("etcd", "Redis")
+        ),
+        ("*load in batches of 500", "etcd"),
+        ("load in batches of 500", "Redis"),
     ),
     *figures(
         CONNECT,

@@ -46,9 +46,9 @@ class Etcd:
 
     protocol = GrpcConnection
 
-    def __init__(self, directory: Path, nodes: int = 3) -> None:
+    def __init__(self, directory: Path, nodes: int = 3, *arguments: str) -> None:
         directory.mkdir(parents=True)
-        self.directory = directory
+        self.directory, self.arguments = directory, arguments
         self.ports = dict(enumerate(free_ports(nodes), 1))
         self.peer_urls = {i: f"http://{HOST}:{port}" for i, port in enumerate(free_ports(nodes), 1)}
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
@@ -91,6 +91,7 @@ class Etcd:
                         members,
                         "--logger",
                         "zap",
+                        *self.arguments,
                     ],
                     stdout=log,
                     stderr=log,
