@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import ssl
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -67,3 +68,31 @@ def test_alpn_and_client_certificates(tmp_path: Path, monkeypatch: pytest.Monkey
         assert response.json["count"] == "1"
         with pytest.raises(ConnectionError), Channel(port) as plain:
             plain("Status")
+
+
+@pytest.mark.parametrize("protocol", ["h2", "http/1.1"])
+def test_shutdown_does_not_wait_for_a_silent_client(protocol: str, tmp_path: Path) -> None:
+    """The client never sends its close_notify. The HTTP one was closed as idle just before."""
+    write_certificates(certs := tmp_path / "certs", [CertSpec("n1", (HOST,))], 30)
+    context = ssl.create_default_context(cafile=certs / "ca.crt")
+    context.set_alpn_protocols([protocol])
+    cluster = Gateways(tmp_path, 1)
+    cluster.urls.clear()
+    cluster.encrypt(  # the shutdown would wait for as long as these allow
+        certs,
+        http__request_timeout_ms=60_000,
+        http__idempotency_retention_ms=240_000,
+        http__header_timeout_ms=60_000,
+        http__idle_timeout_ms=1000,
+    )
+    with cluster, ExitStack() as stack:
+        if protocol == "h2":
+            stack.enter_context(Channel(cluster.ports[1], context))("Put", key=b"k")
+        else:
+            plain = socket.create_connection((HOST, cluster.nodes[1].http), WITHIN_S)
+            idle = stack.enter_context(context.wrap_socket(plain, server_hostname=HOST))
+            assert idle.recv(1) == b""
+        process = cluster.nodes[1].process
+        assert process is not None
+        process.terminate()
+        assert process.wait(15) == 0

@@ -1034,7 +1034,10 @@ cdef class HttpServer:
         cdef Connection connection
         self.grace_over = True
         for connection in list(self.open):
-            connection.process()
+            if connection.secure and connection.reader.phase == CLOSING:    # since before the drain
+                connection.end_tls()
+            else:
+                connection.process()
 
     def close(self):
         cdef Connection connection

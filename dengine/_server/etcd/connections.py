@@ -11,10 +11,13 @@ is not reading.
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import logging
 import re
+import termios
 from collections import defaultdict, deque
 from collections.abc import Callable, Coroutine, Iterator
+from contextlib import suppress
 from functools import partial
 from string import punctuation
 from typing import TYPE_CHECKING, Any, cast
@@ -43,6 +46,7 @@ WRITE_BYTES = 256 << 10  # bytes of output written at once
 SMALL = 4096  # bytes; requests and responses up to this size ignore the total limits
 IDLE_TIMEOUTS = 20  # a connection without calls is closed after this many idle timeouts
 SWEEP_S = 1.0  # between checks of the timeouts, unless they are shorter
+TLS_CLOSE_S = 0.1  # during a shutdown, between checks of the connections that are closing
 NO_INPUT = memoryview(b"")
 UNESCAPED = " " + punctuation.replace("%", "")  # in grpc-message
 WAKES = 256  # handlers cancelled per iteration of the loop
@@ -443,7 +447,16 @@ class Server:
                 connection.shut_down()
             if not self.open:
                 self.drained.set_result(None)
+            self.end_tls()
         return self.drained
+
+    def end_tls(self) -> None:
+        """Do not let a shutdown wait for the close_notify of a client that does not react."""
+        for connection in list(self.open):
+            if connection.transport.is_closing() and not has_unacked_bytes(connection.transport):
+                connection.abort()
+        if self.open:
+            self.loop.call_later(TLS_CLOSE_S, self.end_tls)
 
     def close(self) -> None:
         self.drain()
@@ -452,6 +465,16 @@ class Server:
             connection.dispatch()
         while self.aborted:  # all at once, since the loop is about to stop
             self.aborted.popleft().cancel()
+
+
+def has_unacked_bytes(transport: asyncio.Transport) -> bool:
+    """Return whether the peer's kernel has yet to acknowledge something that was written."""
+    if transport.get_write_buffer_size():
+        return True
+    with suppress(OSError, ValueError):  # the socket is closed, or the system cannot tell
+        if (sock := transport.get_extra_info("socket")) is not None:
+            return any(fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(4)))
+    return False
 
 
 def stopped() -> EtcdError:
