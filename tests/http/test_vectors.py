@@ -5,7 +5,7 @@ import contextlib
 
 import pytest
 
-from tests.http.harness import Server, get, request, serving
+from tests.http.harness import TIMEOUT_S, Server, get, request, serving
 from tests.http.vectors import LIMITS, UPGRADE, VECTORS
 
 
@@ -141,3 +141,24 @@ def test_idle_connection_is_closed() -> None:
             assert await client.read_to_end() == b""
 
     serving(test, idle_timeout_ms=80)
+
+
+@pytest.mark.long
+def test_idle_connection_makes_room_for_a_new_one() -> None:
+    """One that is in the middle of a request stays, although it is older."""
+
+    async def is_served(server: Server) -> bool:
+        async with server.client() as client:
+            return (await client.fetch(get(b"/kv/a"))).status == 200
+
+    async def test(server: Server) -> None:
+        async with server.client() as busy, server.client() as idle:
+            busy.send(b"GET /kv/a HTTP/1.1\r\n")
+            assert (await idle.fetch(get(b"/kv/a"))).status == 200
+            async with asyncio.timeout(TIMEOUT_S):  # less than the idle timeout
+                while not await is_served(server):
+                    await server.eventually(lambda: server.http.connections == 2)
+            assert await idle.read_to_end() == b""
+            assert (await busy.fetch(b"Host: x\r\n\r\n")).status == 200
+
+    serving(test, max_connections=2, header_timeout_ms=60_000, idle_timeout_ms=15_000)

@@ -299,7 +299,8 @@ cdef class Connection(RequestSink):
             self.reader.open()
         elif server.counted_connections() > server.max_connections + MAX_REJECTED:
             transport.abort()
-        elif server.grace_over or server.counted_connections() > server.max_connections:
+        elif server.grace_over or (server.counted_connections() > server.max_connections
+                                   and not evict_idle(server)):
             self.reject(HAS_STOPPED if server.grace_over else TOO_MANY_CONNECTIONS)
             self.process()
         else:
@@ -925,6 +926,19 @@ cdef class Connection(RequestSink):
             self.reject(TIMED_OUT)
             self.process()
         return 0
+
+
+cdef bint evict_idle(HttpServer server) except -1:
+    """Drop a connection that has sat in a client's pool for an eighth of the idle timeout, to make
+    room for a new one. Return False if there is none."""
+    cdef Connection connection
+    for connection in server.open:
+        if (connection.reader.phase == IDLE and connection.first is None and connection.tail is None
+                and server.sweeps - connection.since > server.idle_sweeps // 8
+                and not connection.transport.is_closing() and not connection.unacked_bytes()):
+            connection.transport.abort()
+            return True
+    return False
 
 
 cdef int put_conditional(Out *out, Shape shape, tuple conditions, uint64_t revision,
