@@ -142,6 +142,25 @@ def test_heartbeats_advance_the_last_event_id(tmp_path: Path) -> None:
     serving(tmp_path, test, heartbeat_s=0.02)
 
 
+@pytest.mark.parametrize("size", [100, 20_000])
+def test_idle_stream_reports_before_its_position_leaves_the_history(
+    size: int, tmp_path: Path
+) -> None:
+    async def test(node: Node) -> None:
+        async with node.watch(b"key=quiet") as stream:
+            assert await stream.next() == b"id: 0"
+            for _ in range(5):  # each fills about half of the history
+                for _ in range(120_000 // (2 * size + 70) + 1):
+                    await node.engine.put("other", bytes(size))
+                position = int((await stream.next()).removeprefix(b"id: "))
+            revision = await node.engine.put("quiet", "-")
+        async with node.watch(b"key=quiet&since=%d" % position) as again:
+            await again.next()
+            assert (await again.next()).startswith(b"id: %d\ndata: " % revision)
+
+    serving(tmp_path, test, heartbeat_s=60, history=256 << 10)
+
+
 def test_compaction_ends_the_stream_and_its_connection(tmp_path: Path) -> None:
     async def test(node: Node) -> None:
         for _ in range(9):

@@ -19,6 +19,9 @@ def compact(
 def position(engine: EngineBase) -> tuple[int, int, int, int]:
     """Return (revision, term, last compacted revision + 1 or 0, oldest readable revision)."""
 
+def fraction_after(engine: EngineBase, revision: int) -> float:
+    """Return roughly what fraction of the history's capacity the changes after `revision` take."""
+
 def trim(engine: EngineBase, revision: int, keep_bytes: int) -> None:
     """Drop changes up to `revision` from this node's history, but keep `keep_bytes` of it."""
 

@@ -12,7 +12,7 @@ from dengine._core.base.interfaces cimport Item
 from dengine._core.calls.engine cimport EngineBase
 from dengine._core.calls.machines cimport NumberCall
 from dengine._core.store.command cimport COMPACT, encode_compact
-from dengine._core.store.history cimport Edit, History, Position, row_before
+from dengine._core.store.history cimport MAX_CHUNKS, Edit, History, Position, row_before
 from dengine._core.store.scan cimport Scan, row_of
 from dengine._core.store.state cimport CompactRefusal
 
@@ -51,6 +51,21 @@ def position(EngineBase engine not None) -> tuple[int, int, int, int]:
     engine.check()
     return (engine.core.kv.revision, engine.core.raft.saved_term, engine.core.state.compacted,
             engine.core.state.history.base)
+
+
+def fraction_after(EngineBase engine not None, uint64_t revision) -> float:
+    """Return roughly what fraction of the history's capacity the changes after `revision` take."""
+    cdef History history
+    cdef uint64_t number
+    cdef size_t size = 0
+    engine.check()
+    history = engine.core.state.history
+    if revision < history.base:
+        return 1.0
+    for number in range(history.first + 1, history.next):
+        if history.chunk[(number - 1) % MAX_CHUNKS].last >= revision:
+            size += history.chunk[number % MAX_CHUNKS].size
+    return size / <double>max(min(history.limit, history.ceiling or history.limit), <size_t>1)
 
 
 def trim(EngineBase engine not None, uint64_t revision, size_t keep_bytes):

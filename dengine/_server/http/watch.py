@@ -5,10 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator
+from contextlib import suppress
+from math import inf
 from typing import TypedDict
 
 import msgspec
 
+from dengine._core.calls import history
 from dengine._core.calls.engine import EngineBase
 from dengine._core.http.changes import event_text
 from dengine._core.http.response import Problem
@@ -24,7 +27,8 @@ from dengine.errors import ClosedError, CompactedError, Error, RequestError, Una
 EVENTS = "text/event-stream"
 PIECE = 64 << 10  # bytes of an event written at once
 HEARTBEAT_S = 3.0  # idle streams report their revision this often, so proxies keep them
-ROUNDS = 3  # buckets that idle streams are woken in, per interval
+HISTORY_FRACTION = 0.25  # and whenever this much of the history has been filled
+TICK_S = 0.1  # between checks of both
 LAST_EVENT_ID = "last-event-id"
 PARAMETERS = ("key", "prefix", "start", "end", "since", "previous")
 
@@ -46,7 +50,7 @@ class WatchHandler:
     def __init__(self, engine: EngineBase, limit: int, beat_s: float = HEARTBEAT_S) -> None:
         self.engine = engine
         self.limit = limit
-        self.heartbeats = Heartbeats(beat_s)
+        self.heartbeats = Heartbeats(engine, beat_s)
         # Hashes of the query and last ID of streams that ended with `compacted`. An EventSource
         # keeps reconnecting with both until it gets an error status.
         self.ended: deque[int] = deque(maxlen=limit)
@@ -140,28 +144,41 @@ class WatchHandler:
 
 
 class Heartbeats:
-    """A shared timer that wakes streams after they have been idle for up to `seconds`."""
+    """A shared timer that wakes idle streams, so that they report their revision.
 
-    def __init__(self, seconds: float) -> None:
-        self.pause = seconds / ROUNDS
-        self.rounds: deque[list[asyncio.Future[bool | None]]] = deque([[] for _ in range(ROUNDS)])
+    A stream waits for about `seconds`. All are woken earlier if other changes have filled part of
+    the history, since a client can resume only from a revision that is still in it.
+    """
+
+    def __init__(self, engine: EngineBase, seconds: float) -> None:
+        self.engine, self.seconds = engine, seconds
+        self.newest: list[asyncio.Future[bool | None]] = []  # since the last tick
+        self.rounds: deque[tuple[float, list[asyncio.Future[bool | None]]]] = deque()  # by due time
+        self.reported = 0  # the revision at which all streams were last woken
         self.timer: asyncio.TimerHandle | None = None
 
     def wait(self, change: asyncio.Future[bool | None]) -> asyncio.Future[bool | None]:
-        """Return `change`, and resolve it with True if it is still pending after the interval."""
-        self.rounds[-1].append(change)
+        """Return `change`, and resolve it with True if it is still pending when a report is due."""
+        self.newest.append(change)
         if self.timer is None:
-            self.timer = asyncio.get_running_loop().call_later(self.pause, self.tick)
+            self.timer = asyncio.get_running_loop().call_later(TICK_S, self.tick)
         return change
 
     def tick(self) -> None:
-        self.timer = None
-        self.rounds.append([])
-        for change in self.rounds.popleft():
-            if not change.done():
-                change.set_result(True)
-        if any(self.rounds):
-            self.timer = asyncio.get_running_loop().call_later(self.pause, self.tick)
+        loop, self.timer = asyncio.get_running_loop(), None
+        until = loop.time()
+        if self.newest:
+            self.rounds.append((until + self.seconds - 2 * TICK_S, self.newest))
+            self.newest = []
+        with suppress(Error):  # the node has stopped, which ends the streams
+            if history.fraction_after(self.engine, self.reported) >= HISTORY_FRACTION:
+                self.reported, until = history.position(self.engine)[0], inf
+        while self.rounds and self.rounds[0][0] <= until:
+            for change in self.rounds.popleft()[1]:
+                if not change.done():
+                    change.set_result(True)
+        if self.rounds:
+            self.timer = loop.call_later(TICK_S, self.tick)
 
 
 # ---------------------------------------------------------------------------------- the query
