@@ -23,7 +23,6 @@ from dengine._recipes.leases import (
     Renewals,
     log,
     now,
-    renewal_timeout,
     to_verify,
 )
 from dengine.errors import ClosedError, Error
@@ -145,7 +144,10 @@ async def _shielded(work: Coroutine[None, None, None]) -> None:
 
 
 class AsyncRenewer:
-    """Renews one backend's leases in one event loop, in a task that runs while any is held."""
+    """Renews one backend's leases in one event loop, in a task that runs while any is held.
+
+    Each renewal gets a further task, so that a slow one does not delay the next.
+    """
 
     def __init__(
         self, all: dict[asyncio.AbstractEventLoop, AsyncRenewer], loop: asyncio.AbstractEventLoop
@@ -154,8 +156,13 @@ class AsyncRenewer:
         self._renewals = Renewals()
         self._changed = asyncio.Event()
         self._wakes_at = 0.0
-        self._task = loop.create_task(self._run(), name="dengine-leases")
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._start(self._run())
         all[loop] = self
+
+    def _start(self, work: Coroutine[None, None, None]) -> None:
+        self._tasks.add(task := self._loop.create_task(work, name="dengine-leases"))
+        task.add_done_callback(self._tasks.discard)
 
     def hold(self, id: int, lease: AsyncLease) -> None:
         self._renewals.add(id, lease)
@@ -163,12 +170,17 @@ class AsyncRenewer:
             self._changed.set()
 
     async def drop(self, id: int) -> None:
-        """Stop renewing a lease. The task ends with the last one."""
+        """Stop renewing a lease. The tasks end with the last one."""
         self._renewals.discard(id)
-        if not self._renewals and self._all.get(self._loop) is self:
+        if not self._renewals and self._tasks:
+            self._unregister()
+            for task in self._tasks:
+                task.cancel()
+            await asyncio.wait(self._tasks)
+
+    def _unregister(self) -> None:
+        if self._all.get(self._loop) is self:
             del self._all[self._loop]
-            self._task.cancel()
-            await asyncio.wait([self._task])
 
     async def release_later(self, id: int, lease: AsyncLease, error: Error) -> None:
         self._renewals.release_later(id, lease, error)
@@ -181,14 +193,19 @@ class AsyncRenewer:
                 self._changed.clear()
                 self._wakes_at = now() + min(wait, RECHECK_S)
                 if wait == 0:
-                    await self._renew()
+                    await self._work()
                 else:
                     with contextlib.suppress(TimeoutError):
                         async with asyncio.timeout(min(wait, RECHECK_S)):
                             await self._changed.wait()
         finally:
-            if self._all.get(self._loop) is self:
-                del self._all[self._loop]
+            self._unregister()
+
+    async def _work(self) -> None:
+        if due := self._renewals.due():
+            self._start(self._renew(due, *self._renewals.begin(due)))
+        else:
+            await self._release()
 
     async def _release(self) -> None:
         if (found := self._renewals.next_release()) is None:
@@ -202,15 +219,10 @@ class AsyncRenewer:
         else:
             self._renewals.released(id, None)
 
-    async def _renew(self) -> None:
-        due: dict[int, Any] = self._renewals.due()
-        if not due:
-            await self._release()
-            return
-        sent = now()
+    async def _renew(self, due: dict[int, Any], sent: float, seconds: float) -> None:
         backend = next(iter(due.values()))._backend
         try:
-            gone = await backend._renew(due.keys(), renewal_timeout(due.values()))
+            gone = await backend._renew(due.keys(), seconds)
         except ClosedError as error:
             for lease in due.values():
                 lease._lose(str(error))
@@ -222,9 +234,9 @@ class AsyncRenewer:
             self._renewals.confirm(due, gone, sent)
             with contextlib.suppress(Error):
                 for lease in to_verify(due.values()):
-                    if self._renewals.wait() == 0:  # renewals come first
-                        break
                     lease._verify(await backend._lock_entry(lease._lock[0], SIDE_TIMEOUT_S))
+        self._renewals.end(due, sent)
+        self._changed.set()
         for lease in due.values():
             if lease.lost:
                 lease._check_lost()

@@ -1,7 +1,8 @@
 """Self-renewing leases: how long one is safely held, and when it is renewed.
 
 The leases of one store, engine or client are renewed together, a third of their TTL after the last
-renewal. This module has the shared logic and the threaded renewer; async_leases.py has asyncio's.
+renewal was sent, even if that one is still in flight. This module has the shared logic and the
+threaded renewer; async_leases.py has asyncio's.
 """
 
 from __future__ import annotations
@@ -183,6 +184,7 @@ class Renewals:
     def __init__(self) -> None:
         self._held: dict[int, BaseLease] = {}
         self._unreleased: dict[int, BaseLease] = {}  # leases whose release failed
+        self._in_flight: dict[int, float] = {}  # when a lease's latest unfinished renewal was sent
         self._retry_at = 0.0  # earliest time of the next attempt
 
     def __bool__(self) -> bool:
@@ -196,7 +198,7 @@ class Renewals:
 
     def wait(self) -> float | None:
         """Return the seconds until there is work to do, or None if there are no leases."""
-        times = [lease._sent + RENEW_FRACTION * lease.ttl for lease in list(self._held.values())]
+        times = [self._after(lease, RENEW_FRACTION) for lease in list(self._held.values())]
         times += [0.0] if self._unreleased else []
         return max(0.0, max(min(times), self._retry_at) - now()) if times else None
 
@@ -205,8 +207,28 @@ class Renewals:
         return {
             id: lease
             for id, lease in list(self._held.items())
-            if at >= lease._sent + BATCH_FRACTION * lease.ttl and not (lease.lost or lease._exiting)
+            if at >= self._after(lease, BATCH_FRACTION) and not (lease.lost or lease._exiting)
         }
+
+    def _after(self, lease: BaseLease, fraction: float) -> float:
+        """Return when that much of the TTL will have passed since the latest renewal was sent."""
+        return max(lease._sent, self._in_flight.get(lease._id, 0.0)) + fraction * lease.ttl
+
+    def begin(self, due: dict[int, BaseLease]) -> tuple[float, float]:
+        """Record a renewal, and return its start and its timeout.
+
+        It may take until the first of the leases would be lost, if earlier renewals succeed.
+        """
+        sent = now()
+        timeout = min(self._after(lease, SAFE_FRACTION) for lease in due.values()) - sent
+        self._in_flight.update(dict.fromkeys(due, sent))
+        return sent, max(0.1, timeout)
+
+    def end(self, due: dict[int, BaseLease], sent: float) -> None:
+        """Record that a renewal is over, after `confirm` or `failed`."""
+        for id in due:
+            if self._in_flight.get(id) == sent:
+                self._in_flight.pop(id, None)
 
     def confirm(self, due: dict[int, BaseLease], gone: Collection[int], sent: float) -> None:
         gone = set(gone)
@@ -257,11 +279,6 @@ def to_verify(leases: Iterable[Any]) -> list[Any]:
         (each for each in leases if each._lock is not None and not each.lost),
         key=lambda each: each._verified,
     )[:MAX_VERIFIED]
-
-
-def renewal_timeout(due: Iterable[BaseLease]) -> float:
-    """Return the timeout for renewing these leases: until the first of them would be lost."""
-    return max(0.1, min(lease.remaining for lease in due))
 
 
 # -------------------------------------------------------------------------------------- threads
@@ -348,7 +365,8 @@ class Lease(BaseLease):
 class Renewer:
     """Renews the leases of a Store or Client, in a thread that ends a second after the last one.
 
-    It refers to that backend only through the leases, and takes no locks, which a KeyboardInterrupt
+    Each renewal gets a further thread, so that a slow one does not delay the next. The renewer
+    refers to the backend only through the leases, and takes no locks, which a KeyboardInterrupt
     could leave held.
     """
 
@@ -359,7 +377,7 @@ class Renewer:
     def _begin(self) -> None:
         self.renewals = Renewals()
         self._inbox: queue.SimpleQueue[None] | None = None  # of the active thread
-        self._thread: threading.Thread | None = None
+        self._threads: list[threading.Thread] = []
         self._wakes_at = 0.0
         self._may_linger = False  # a lease was held lately, so another may follow
         self._process = os.getpid()
@@ -379,19 +397,22 @@ class Renewer:
         if (inbox := self._inbox) is not None:
             inbox.put(None)
         else:
-            self._thread = thread = threading.Thread(
-                target=self._run, name="dengine-leases", daemon=True
-            )
-            thread.start()
+            self._start(self._run)
+
+    def _start(self, target: Callable[..., None], *args: object) -> None:
+        thread = threading.Thread(target=target, args=args, name="dengine-leases", daemon=True)
+        self._threads = [*filter(threading.Thread.is_alive, self._threads), thread]
+        thread.start()
 
     def join(self) -> None:
-        """Wait for the thread to exit, unless it still has leases to renew."""
-        if self._thread is not None and not self.renewals and self._process == os.getpid():
+        """Wait for the threads to exit, unless there are still leases to renew."""
+        if not self.renewals and self._process == os.getpid():
             self._may_linger = False
             if (inbox := self._inbox) is not None:
                 inbox.put(None)
-            with contextlib.suppress(RuntimeError):  # it is this thread, or has yet to start
-                self._thread.join(RECHECK_S)
+            for thread in self._threads:
+                with contextlib.suppress(RuntimeError):  # it is this thread, or has yet to start
+                    thread.join(RECHECK_S)
 
     def _run(self) -> None:
         inbox: queue.SimpleQueue[None] = queue.SimpleQueue()
@@ -410,19 +431,22 @@ class Renewer:
                 with contextlib.suppress(queue.Empty):
                     inbox.get(timeout=min(wait, RECHECK_S))
             else:
-                self._renew()
+                self._work()
 
-    def _renew(self) -> None:
-        due: dict[int, Any] = self.renewals.due()
-        if not due:
+    def _work(self) -> None:
+        if not (due := self.renewals.due()):
             self._release()
             return
-        sent = now()
+        sent, timeout = self.renewals.begin(due)
+        try:
+            self._start(self._renew, due, sent, timeout)
+        except RuntimeError:  # the process has too many threads, or is exiting
+            self._renew(due, sent, timeout)
+
+    def _renew(self, due: dict[int, Any], sent: float, timeout: float) -> None:
         backend = next(iter(due.values()))._backend
         try:
-            self.renewals.confirm(
-                due, backend._renew(due.keys(), renewal_timeout(due.values())), sent
-            )
+            self.renewals.confirm(due, backend._renew(due.keys(), timeout), sent)
         except ClosedError as error:
             for lease in due.values():
                 lease._lose(str(error))
@@ -433,9 +457,10 @@ class Renewer:
         else:
             with contextlib.suppress(Error):
                 for lease in to_verify(due.values()):
-                    if self.renewals.wait() == 0:  # renewals come first
-                        break
                     lease._verify(backend._lock_entry(lease._lock[0], SIDE_TIMEOUT_S))
+        self.renewals.end(due, sent)
+        if (inbox := self._inbox) is not None:
+            inbox.put(None)
 
     def _release(self) -> None:
         if (found := self.renewals.next_release()) is None:

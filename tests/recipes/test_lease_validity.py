@@ -3,6 +3,8 @@
 # ruff: noqa: PT012 - only leaving the `with` block may raise
 from __future__ import annotations
 
+import asyncio
+import threading
 from types import SimpleNamespace
 from typing import Any
 
@@ -11,7 +13,9 @@ import pytest
 from dengine._recipes import leases
 from dengine._recipes.async_leases import AsyncLease
 from dengine.errors import LeaseLostError
+from tests.support.cluster import eventually
 from tests.support.engines import run, until
+from tests.support.leaks import new_threads
 
 
 class Clock:
@@ -49,6 +53,11 @@ def lease_of(clock: Clock, latency_s: float = 0.0) -> Any:
     )
 
 
+def renew(renewer: leases.Renewer) -> None:
+    due = renewer.renewals.due()
+    renewer._renew(due, *renewer.renewals.begin(due))
+
+
 def test_lease_is_valid_for_a_fraction_of_its_ttl(clock: Clock) -> None:
     lease = lease_of(clock, latency_s=3)
     with pytest.raises(LeaseLostError), lease:
@@ -82,7 +91,7 @@ def test_renewal_counts_from_its_request(clock: Clock) -> None:
         renewer = leases.Renewer()
         renewer.renewals.add(lease.id, lease)
         clock.advance(4)
-        renewer._renew()
+        renew(renewer)
         assert lease.remaining == pytest.approx(6)
 
 
@@ -107,6 +116,86 @@ def test_async_lease_counts_from_its_requests(clock: Clock) -> None:
     run(main())
 
 
+def test_renewals_overlap_on_a_slow_cluster(clock: Clock) -> None:
+    """Each takes 4.2 s, so two in a row would outlast the 8 s for which the lease is valid."""
+    renewals, lease = leases.Renewals(), leases.BaseLease(10)
+    lease._begin(1, leases.now())
+    renewals.add(1, lease)
+    in_flight: list[float] = []
+    for _ in range(300):
+        clock.advance(0.1)
+        if in_flight and leases.now() >= in_flight[0] + 4.2:
+            renewals.confirm({1: lease}, [], in_flight[0])
+            renewals.end({1: lease}, in_flight.pop(0))
+        if renewals.wait() == 0:
+            sent, timeout = renewals.begin(renewals.due())
+            in_flight.append(sent)
+            assert timeout > 4.2
+        assert not lease.lost
+        assert len(in_flight) <= 2
+    renewals.failed()
+    renewals.end({1: lease}, in_flight[-1])
+    assert renewals.wait() == pytest.approx(leases.RETRY_DELAY_S)
+
+
+@pytest.mark.parametrize("can_start_threads", [True, False])
+def test_stuck_renewal_does_not_hold_back_the_next(clock: Clock, can_start_threads: bool) -> None:
+    """Without further threads, it renews one after another."""
+
+    def send(*_: object) -> list[int]:
+        sent.append(leases.now())
+        if len(sent) == 1 and can_start_threads:
+            assert released.wait(10)
+        return []
+
+    def refuse(*_: object) -> None:
+        raise RuntimeError("can't start new thread")
+
+    sent: list[float] = []
+    released, threads, renewer = threading.Event(), new_threads(), leases.Renewer()
+    lease = lease_of(clock)
+    lease._backend._renew, lease._backend._renewer = send, renewer
+    with lease:
+        if not can_start_threads:
+            eventually("the renewer runs", lambda: renewer._inbox, 10)
+            renewer._start = refuse  # type: ignore[method-assign]
+        for count in (1, 2):
+            clock.advance(3.5)
+            renewer.wake()
+            eventually("a renewal is sent", lambda count=count: len(sent) == count, 10)
+        eventually("the second is confirmed", lambda: lease.remaining == 8, 10)
+        released.set()
+    renewer.join()
+    eventually("the threads exit", lambda: not threads(), 10)
+
+
+def test_stuck_async_renewal_does_not_hold_back_the_next(clock: Clock) -> None:
+    async def send(*_: object) -> list[int]:
+        sent.append(leases.now())
+        if len(sent) == 1:
+            await asyncio.Event().wait()
+        return []
+
+    async def main() -> None:
+        backend: Any = SimpleNamespace(
+            _renewers={},
+            _grant=lambda *_: asyncio.sleep(0, 7),
+            _renew=send,
+            _revoke=lambda *_: asyncio.sleep(0, True),
+        )
+        tasks = asyncio.all_tasks()
+        async with AsyncLease(backend, 10, None) as lease:
+            for count in (1, 2):
+                clock.advance(3.5)
+                lease._renewer._changed.set()
+                await until("a renewal is sent", lambda count=count: len(sent) == count)
+            assert lease.remaining == 8
+        assert asyncio.all_tasks() == tasks
+
+    sent: list[float] = []
+    run(main())
+
+
 @pytest.mark.parametrize("entry", [None, SimpleNamespace(mod_revision=6)])
 def test_lock_is_lost_with_its_key(clock: Clock, entry: Any) -> None:
     """Below cluster version 3, any write can delete or overwrite that key."""
@@ -121,7 +210,7 @@ def test_lock_is_lost_with_its_key(clock: Clock, entry: Any) -> None:
     ):
         lease._backend._lock_entry = lambda *_, found=found: found
         clock.advance(4)
-        renewer._renew()
+        renew(renewer)
         assert lease.why == why
 
 
