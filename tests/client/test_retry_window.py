@@ -25,8 +25,8 @@ HTTP = Http()
 
 def seconds(config: str, name: str) -> float:
     """Return a timeout from a shipped proxy configuration, the longest if it occurs twice."""
-    found = re.findall(rf"^\s*{name}\s+([\d.]+)s\b", (ROOT / "config" / config).read_text(), re.M)
-    return max(map(float, found))
+    found = re.findall(rf"^\s*{name}\s+(\d+)(m?)s\b", (ROOT / "config" / config).read_text(), re.M)
+    return max(int(number) / (1000 if milli else 1) for number, milli in found)
 
 
 def test_idempotency_results_outlive_all_retries() -> None:
@@ -67,6 +67,12 @@ def test_nginx_retries_within_the_window() -> None:
     )
     assert kept is not None
     assert int(kept[1]) * 1000 < HTTP.idle_timeout_ms
+
+
+def test_nginx_leaves_a_silent_node_before_the_client_gives_up() -> None:
+    with Client("127.0.0.1:1") as client:
+        for name in ("proxy_send_timeout", "proxy_read_timeout"):
+            assert seconds("nginx.conf", name) <= client._timeout - 0.5
 
 
 def test_haproxy_retries_within_the_window() -> None:

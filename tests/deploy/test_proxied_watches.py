@@ -18,7 +18,7 @@ from tests.support.proxies import proxies, proxy_process
 from tests.support.requirements import needs_program
 
 SHORT = {
-    "nginx": {"6s": "500ms", "10s": "500ms", "15s": "500ms"},
+    "nginx": {"5500ms": "500ms", "10s": "500ms", "15s": "500ms"},
     "haproxy": {"6s": "500ms", "10s": "500ms", "15s": "500ms", "30s": "500ms"},
 }
 LINES = 8

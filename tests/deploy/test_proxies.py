@@ -5,19 +5,22 @@ Fake nodes record the requests they receive, to test routing and retries. Real n
 
 import asyncio
 import re
+import signal
 import socket
 import subprocess
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, closing, suppress
+from http.client import HTTPConnection
 from pathlib import Path
 from threading import Thread
 from typing import Self
 
 import pytest
 
+from dengine import Client
 from tests.support.cluster import ROOT, Answer, Cluster, eventually, free_ports, get, put, request
-from tests.support.proxies import proxies, proxy
+from tests.support.proxies import proxies, proxy, proxy_process
 from tests.support.requirements import needs_program, program
 
 WRITES = ("POST", "PUT", "DELETE")
@@ -364,6 +367,26 @@ def test_only_quick_requests_leave_a_silent_node_early(
     assert [attempts(*each[:2]) for each in others] == [1] * len(others)
 
 
+@needs_program("nginx")
+@pytest.mark.parametrize("target", ["POST /txn", "POST /machines/m/query", "GET /kv?prefix=a"])
+def test_nginx_skips_a_silent_node_although_its_client_has_moved_on(
+    target: str, fakes: FakeCluster, tmp_path: Path
+) -> None:
+    """A Python client aborts an attempt as soon as a later one succeeds."""
+    method, path = target.split()
+    changes = {"5500ms": "500ms", "fail_timeout=5s": "fail_timeout=60s"}
+    with proxy_process("nginx", fakes.ports, tmp_path, changes) as (front, _):
+        fakes.nodes[0].delay_s = 60.0
+        with ExitStack() as stack:
+            for _ in fakes.nodes:
+                client = stack.enter_context(closing(HTTPConnection("127.0.0.1", front)))
+                client.request(method, path)
+            eventually("each node has one", lambda: min(fakes.seen(method)) == 1, 5.0)
+        eventually("the silent node has timed out", lambda: sum(fakes.seen(method)) == 4, 5.0)
+        assert {request(front, method, path, b"").status for _ in range(6)} == {200}
+    assert fakes.seen(method)[0] == 1
+
+
 @proxies
 def test_keys_are_forwarded_unchanged(name: str, fakes: FakeCluster, tmp_path: Path) -> None:
     long = "%FF" * 4096
@@ -398,6 +421,33 @@ def test_only_same_origin_pages_can_write(name: str, tmp_path: Path) -> None:
             with socket.create_connection(("127.0.0.1", front), 10) as old:  # without Host
                 old.sendall(b"GET /kv/page HTTP/1.0\r\n\r\n")
                 assert b" 200 OK" in old.recv(100)
+
+
+@proxies
+@pytest.mark.long
+def test_calls_of_a_client_succeed_while_a_follower_is_frozen(name: str, tmp_path: Path) -> None:
+    """There is no request for a single key, which would make Nginx skip the node early."""
+
+    def call(n: int) -> object:
+        if n % 3 == 0:
+            return client.get_many(["a", "b"]) == [b"1", None]
+        if n % 3 == 1:
+            return list(client.items("a")) == [(b"a", b"1")]
+        return client.txn(then=[{"add": {"key": f"n{n}", "n": 1}}]).results == [1]
+
+    with Cluster(tmp_path / "nodes") as cluster:
+        nodes = cluster.nodes.values()
+        ports = [n.http for n in nodes] + [n.health for n in nodes]
+        with proxy(name, ports, tmp_path) as front, Client(f"127.0.0.1:{front}") as client:
+            client.put("a", "1")
+            follower = cluster.nodes[cluster.wait_leader() % 3 + 1].process
+            assert follower is not None
+            follower.send_signal(signal.SIGSTOP)
+            try:
+                with ThreadPoolExecutor(150) as pool:
+                    assert all(pool.map(call, range(150)))
+            finally:
+                follower.send_signal(signal.SIGCONT)
 
 
 @proxies
