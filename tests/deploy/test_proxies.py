@@ -5,6 +5,7 @@ Fake nodes record the requests they receive, to test routing and retries. Real n
 
 import asyncio
 import re
+import resource
 import signal
 import socket
 import subprocess
@@ -385,6 +386,26 @@ def test_nginx_skips_a_silent_node_although_its_client_has_moved_on(
         eventually("the silent node has timed out", lambda: sum(fakes.seen(method)) == 4, 5.0)
         assert {request(front, method, path, b"").status for _ in range(6)} == {200}
     assert fakes.seen(method)[0] == 1
+
+
+@proxies
+@pytest.mark.long
+def test_idle_clients_use_up_neither_the_proxy_nor_a_node(
+    name: str, fakes: FakeCluster, tmp_path: Path
+) -> None:
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if limits[1] < 8192:
+        pytest.skip("too few open files are allowed")
+    with ExitStack() as stack:
+        stack.callback(resource.setrlimit, resource.RLIMIT_NOFILE, limits)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (max(limits[0], 8192), limits[1]))
+        front = stack.enter_context(proxy(name, fakes.ports, tmp_path))
+        for _ in range(2200):
+            client = stack.enter_context(closing(HTTPConnection("127.0.0.1", front, timeout=5)))
+            client.request("PUT", "/kv/a", b"x")
+            with client.getresponse() as response:
+                assert response.status == 200
+        assert max(len(node.open) for node in fakes.nodes) < 1024
 
 
 @proxies
