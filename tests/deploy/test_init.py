@@ -308,6 +308,18 @@ def test_proxy_config_for_remote_hosts_is_valid(name: str, tmp_path: Path) -> No
     assert done.returncode == 0, done.stderr
 
 
+def test_haproxy_starts_although_a_host_name_is_gone(tmp_path: Path) -> None:
+    hosts = "10.0.0.1,10.0.0.2,10.0.0.3"
+    run_init(tmp_path, "--hosts", hosts, "--proxy", "haproxy", "--etcd-port", 2379)
+    config = tmp_path / "haproxy.cfg"
+    config.write_text(config.read_text().replace("10.0.0.3", "x" * 64))  # too long for a query
+    done = subprocess.run(
+        [installed("haproxy"), "-c", "-f", config], capture_output=True, text=True, timeout=WAIT_S
+    )
+    assert done.returncode == 0, done.stderr
+    assert "etcd/n3" in done.stderr, "it must warn"
+
+
 # ----------------------------------------------------------------------------------- documentation
 def test_documented_commands_match_the_output(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
