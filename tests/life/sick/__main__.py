@@ -4,11 +4,12 @@
     python -m tests.life.sick --short       three cells, without the goals of speed
     python -m tests.life.sick --etcd        the etcd client against etcd with a frozen node
 
-Each cell is one fault on the leader or a follower of a new cluster. Its goal: no failed request,
-no lost lock or lease, no missed event, a linearizable history, no request longer than 4 s, and from
-10 s after the fault at most 1 % slower than 100 ms. Further scenarios are overload, the loss of the
-majority and those of slow.py. Logs of cells that miss their goal or are void are kept under
-logs/sick. The exit status is 1 if a cell missed its goal, and otherwise 2 if one was void.
+Each cell is one fault on the leader or a follower of a new cluster. Its goal: no failed request, no
+lost lock or lease, no missed event, a linearizable history, no request longer than 4 s (4.5 s for
+calls other than get and put), and from 10 s after the fault at most 1 % slower than 100 ms. Further
+scenarios are overload, the loss of the majority and those of slow.py. Logs of cells that miss their
+goal or are void are kept under logs/sick. The exit status is 1 if a cell missed its goal, and
+otherwise 2 if one was void.
 """
 
 from __future__ import annotations
@@ -39,6 +40,7 @@ from tests.support.cluster import ROOT
 KEPT = ROOT / "logs" / "sick"
 ROLES = ("leader", "follower")
 SHORT = "frozen leader,cut off leader,disk full follower"
+SHORT_HISTORY: dict[str, object] = {"watch.history_bytes": 32 << 10}  # about 1.3 s of the traffic
 COLUMNS = {
     "requests": ">8",
     "failures": ">8",
@@ -67,6 +69,7 @@ def all_cells(strategy: str, seconds: float) -> dict[str, Cell]:
         for name, fault in FAULTS.items()
         for role in ROLES
     }
+    cells["killed, short history"] = cells["killed follower"]._replace(settings=SHORT_HISTORY)
     cells |= {
         f"only {role} left": Cell(partial(majority_lost, role=role), strategy) for role in ROLES
     }

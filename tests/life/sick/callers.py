@@ -1,7 +1,8 @@
 """Runs all callers at once: the traffic, lock holders, watchers, candidates and an etcd client.
 
 Direct callers begin with the node that will be sick. There are three of each through Nginx, whose
-round robin gives one to every node.
+round robin gives one to every node. Each way has a watch of busy keys, and one of a quiet key that
+is written only at the end.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from itertools import product
 from typing import Any
 
 import uvloop
@@ -22,7 +24,7 @@ from tests.chaos.changes import WatchLog
 from tests.chaos.nodes import Node
 from tests.life.sick.deployment import Deployment, url
 from tests.life.sick.etcd_client import LeaseHolder
-from tests.life.sick.traffic import WATCHED, Traffic
+from tests.life.sick.traffic import KEYS, QUIET, WATCHED, Traffic
 from tests.support.cluster import START_S, eventually
 
 POLL_S = 0.1
@@ -40,6 +42,7 @@ class Callers:
         self.ways = {
             "direct": direct,
             **{f"nginx {n}": [url(cluster.proxies["nginx"])] for n in (1, 2, 3)},
+            "haproxy": [url(cluster.proxies["haproxy"])],
         }
         self.traffic = Traffic(direct, cluster.proxies, rate)
         self.etcd = LeaseHolder([cluster.etcd[node.id] for node in order])
@@ -58,10 +61,10 @@ class Callers:
             stack.callback(self.watched.set)
             stack.callback(self.stopping.set)
             others = []
-            for way, urls in self.ways.items():
-                name, client = f"watcher, {way}", stack.enter_context(Client(urls))
-                self.watches[name] = WatchLog(WATCHED)
-                watch = client.watch(prefix=WATCHED, previous=True, timeout=POLL_S)
+            for prefix, (way, urls) in product((WATCHED, QUIET), self.ways.items()):
+                name = f"watch of {prefix.decode()}, {way}"
+                client, self.watches[name] = stack.enter_context(Client(urls)), WatchLog(prefix)
+                watch = client.watch(prefix=prefix, previous=True, timeout=POLL_S)
                 others.append(pool.submit(self.note, name, self.follow, watch))
             for way, urls in self.ways.items():
                 others.append(pool.submit(self.note, f"lock, {way}", self.hold, urls))
@@ -77,15 +80,16 @@ class Callers:
                 others.append(pool.submit(self.note, f"lead, {way}", self.lead, self.ways[way]))
             others.append(pool.submit(self.etcd.run, self.stopping))
             eventually("the locks are held", lambda: len(self.held) > len(self.ways), START_S)
-            self.traffic.create_keys()
+            self.traffic.create(KEYS)
             traffic = pool.submit(uvloop.run, self.traffic.run(self.stopping))
             eventually("the traffic flows", lambda: self.traffic.requests, START_S)
             yield
             self.stopped = time.monotonic()
             self.stopping.set()
             traffic.result()
-            last, end = max(self.acknowledged()), time.monotonic() + CATCH_UP_S
-            while time.monotonic() < end and any(w.revision < last for w in self.watches.values()):
+            self.traffic.create([f"{QUIET.decode()}flag"])
+            end = time.monotonic() + CATCH_UP_S
+            while time.monotonic() < end and self.missed_events():
                 time.sleep(POLL_S)
             self.watched.set()
             for other in others:
@@ -143,19 +147,19 @@ class Callers:
                 if time.monotonic() > end:
                     return
 
-    def acknowledged(self) -> dict[int, dict[bytes, bytes | None]]:
-        """Return the acknowledged writes of watched keys, by revision."""
+    def acknowledged(self, prefix: bytes) -> dict[int, dict[bytes, bytes | None]]:
+        """Return the acknowledged writes under a prefix, by revision."""
         return {
             op.revision: {op.key.encode(): (op.value or "").encode()}
             for op in self.traffic.history()
-            if op.kind == "put" and op.outcome == "ok" and op.key.encode().startswith(WATCHED)
+            if op.kind == "put" and op.outcome == "ok" and op.key.encode().startswith(prefix)
         }
 
     def missed_events(self) -> Counter[str]:
-        writes = self.acknowledged().items()
+        writes = {prefix: self.acknowledged(prefix).items() for prefix in (WATCHED, QUIET)}
         return +Counter(
             {
-                name: sum(log.changes.get(at) != changes for at, changes in writes)
+                name: sum(log.changes.get(at) != changes for at, changes in writes[log.prefix])
                 for name, log in self.watches.items()
             }
         )

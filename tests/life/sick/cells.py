@@ -5,23 +5,25 @@ from __future__ import annotations
 import re
 import time
 from collections import Counter, defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 
 from dengine import errors
 from tests.check import witness
+from tests.check.history import Operation
 from tests.etcd import grpc_client
 from tests.life.sick.callers import Callers
 from tests.life.sick.deployment import Deployment, check
 from tests.life.sick.faults import Fault
-from tests.life.sick.traffic import Request, StatusError
+from tests.life.sick.traffic import Request, StatusError, Traffic, siblings
 from tests.support.cluster import START_S, eventually
 
 RATE = 500
 WARM_S = 1.5
 LONGEST_S = 4.0
+LONGEST_CALL_S = 4.5  # Nginx waits longer for these, so a client may leave a frozen node twice
 SETTLED_S, SLOW_S, SLOW_SHARE = 10.0, 0.1, 0.01
 OUTAGE_RATE = 100  # each blocking request of an outage occupies a thread for 6 s
 OUTAGE_S = 12.0  # longer than a lock's TTL
@@ -95,15 +97,12 @@ def judge_requests(requests: list[Request], struck: float) -> Result:
         },
         summary(failed, struck),
     )
+    late = [r for r in requests if r.seconds > (LONGEST_CALL_S if r.call else LONGEST_S)]
     result.late = summary(
-        [
-            (r.due, r.caller, f"{r.op.kind} took over {LONGEST_S:g} s")
-            for r in requests
-            if r.seconds > LONGEST_S and not r.error
-        ],
+        [(r.due, r.caller, f"{r.call or r.op.kind} took too long") for r in late if not r.error],
         struck,
     )
-    if longest.seconds > LONGEST_S:
+    if late:
         result.late.append(f"the longest was due at {longest.due - struck:.2f} s")
     if share > SLOW_SHARE:
         result.late.append(f"slower than {SLOW_S:g} s after {SETTLED_S:g} s: {dict(slow)}")
@@ -111,9 +110,10 @@ def judge_requests(requests: list[Request], struck: float) -> Result:
 
 
 def judge_data(result: Result, callers: Callers) -> None:
-    """Check the history and the watches."""
+    """Check the history, the results of the other calls, and the watches."""
     if violation := witness.check(callers.traffic.history()):
         result.wrong.append(f"not linearizable: {violation}")
+    result.wrong += [*stale_reads(callers.traffic), *repeated_writes(callers.traffic)][:5]
     missed = callers.missed_events()
     result.figures["events missed"] = missed.total()
     for name, log in callers.watches.items():
@@ -121,13 +121,47 @@ def judge_data(result: Result, callers: Callers) -> None:
         if missed[name]:
             result.wrong.append(
                 f"{name}: missed {missed[name]} events, and ended at revision "
-                f"{log.revision} of {max(callers.acknowledged())}"
+                f"{log.revision} of {max(callers.acknowledged(log.prefix))}"
             )
         values = Counter(value for changes in log.changes.values() for value in changes.values())
         if twice := [value for value, n in values.items() if n > 1]:
             result.wrong.append(f"{name}: writes were applied twice: {twice[:5]}")
     if callers.traffic.lag > STALL_S:
         result.notes.append(f"the load generator was up to {callers.traffic.lag:.2f} s late")
+
+
+def stale_reads(traffic: Traffic) -> Iterator[str]:
+    """Report reads of several keys that lack a write which was acknowledged before they began."""
+    puts: dict[str, dict[bytes, Operation]] = defaultdict(dict)
+    for op in traffic.history():
+        if op.kind == "put":
+            puts[op.key][(op.value or "").encode()] = op
+    for read in traffic.requests:
+        if read.error or read.call not in ("get_many", "items"):
+            continue
+        keys = siblings(read.op.key)
+        pairs = (
+            read.result
+            if read.call == "items"
+            else zip(map(str.encode, keys), read.result, strict=True)
+        )
+        values = dict(pairs)
+        for key in keys:
+            found = puts[key].get(values.get(key.encode(), b""))
+            least = max(op.revision for op in puts[key].values() if op.end < read.op.start)
+            if found is None or 0 < found.revision < least:
+                yield f"{read.caller}: {read.call} missed revision {least} of {key}: {values}"
+
+
+def repeated_writes(traffic: Traffic) -> Iterator[str]:
+    """Report increments that were lost, or applied twice."""
+    adds = [r for r in traffic.requests if r.call == "add" and r.op.outcome != "refused"]
+    counts = [r.result for r in adds if not r.error]
+    if len(set(counts)) < len(counts) or max(counts, default=0) > len(adds):
+        yield f"{len(adds)} calls of add returned {len(set(counts))} numbers up to {max(counts)}"
+    for request in traffic.requests:
+        if request.call == "transact" and not request.error and request.result != 1:
+            yield f"{request.caller}: transact incremented a new key to {request.result}"
 
 
 def majority_lost(cluster: Deployment, role: str) -> Result:

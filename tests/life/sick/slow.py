@@ -121,7 +121,10 @@ def slow_election(cluster: Deployment, *, ms: int) -> Result:
 
 
 SLOW = {
-    **{f"all disks {ms / 1000} s": Fault(partial(slow_disks, ms=ms)) for ms in (400, 800, 1500)},
+    **{
+        f"all disks {ms / 1000} s": Fault(partial(slow_disks, ms=ms))
+        for ms in (400, 800, 1500, 2100)
+    },
     "import on narrow links": Fault(narrow_links, needs_root=True, load=import_values),
     "replacement": Fault(start_replacement, needs_root=True, load=read_eventually),
 }

@@ -9,12 +9,20 @@ from tests.chaos.changes import WatchLog
 from tests.chaos.http import Response
 from tests.check.history import Operation
 from tests.life.sick.callers import Callers
-from tests.life.sick.cells import Result, is_clear, judge_data, judge_requests
+from tests.life.sick.cells import (
+    Result,
+    is_clear,
+    judge_data,
+    judge_requests,
+    repeated_writes,
+    stale_reads,
+)
 from tests.life.sick.traffic import WATCHED, Request, StatusError, Traffic
 
 pytestmark = pytest.mark.long
 
 KEY = "watched/0"
+OTHERS = {b"watched/%d" % n: b"%d" % (n + 2) for n in range(1, 5)}
 JSON = {"content-type": "application/problem+json"}
 
 
@@ -71,6 +79,32 @@ def test_history_and_watches_are_checked(revisions, events, complaint) -> None:
     judge_data(result, callers)
     assert len(result.wrong) == bool(complaint)
     assert complaint in "".join(result.wrong)
+
+
+@pytest.mark.parametrize(
+    ("call", "results", "complaint"),
+    [
+        ("get_many", [[b"2", *OTHERS.values()]], ""),
+        ("get_many", [[b"1", *OTHERS.values()]], "missed revision 2"),
+        ("items", [[(KEY.encode(), b"2"), *OTHERS.items()]], ""),
+        ("items", [[*OTHERS.items()]], "missed revision 2"),
+        ("add", [2, 1], ""),
+        ("add", [1, 1], "returned 1 numbers"),
+        ("add", [1, 3], "up to 3"),
+        ("transact", [1], ""),
+        ("transact", [2], "to 2"),
+    ],
+)
+def test_results_of_the_other_calls_are_checked(call, results, complaint) -> None:
+    traffic = Traffic([], {}, 1)
+    traffic.requests = [put(revision, revision) for revision in range(1, 7)]
+    for request, key in zip(traffic.requests[2:], OTHERS, strict=True):
+        request.op.key = key.decode()
+    for result in results:
+        traffic.requests.append(Request("caller", 9, put(9, 9).op, None, call, result))
+    found = [*stale_reads(traffic), *repeated_writes(traffic)]
+    assert len(found) == bool(complaint)
+    assert complaint in "".join(found)
 
 
 def test_only_a_node_gives_a_clear_error() -> None:

@@ -1,5 +1,6 @@
-"""Reads and writes of single keys at a fixed arrival rate, shared equally by six callers.
+"""Requests at a fixed arrival rate, shared equally by eight callers.
 
+Plain HTTP reads and writes single keys. Half of the Python clients' requests are the CALLS instead.
 No request waits for an earlier one, and its latency counts from when it was due.
 """
 
@@ -15,18 +16,53 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from functools import partial
 from random import Random
+from typing import Any
 
-from dengine import AsyncClient, Client, Entry, errors
+from dengine import AsyncClient, Client, errors
 from tests.chaos.http import Connection, Response
 from tests.check.history import Operation
 from tests.life.sick.deployment import Address, url
 
 KEYS = [f"{prefix}/{n}" for prefix in ("watched", "a", "b", "c") for n in range(5)]
-WATCHED = b"watched/"
+WATCHED, QUIET = b"watched/", b"quiet/"
 PATIENCE_S = 15.0  # of plain HTTP; longer than a proxy retries
 IDLE_S = 5.0  # a connection is dropped after this, well before a proxy closes it
-THREADS = 400  # of each blocking client: all its requests of more than 4 s
-Send = Callable[[Operation], Awaitable[None]]
+THREADS = 300  # of each blocking client: all its requests of more than 4 s
+Send = Callable[["Request"], Awaitable[None]]
+
+
+def increment(key: str, tx: Any) -> int:
+    tx.put(key, str(count := int(tx.get(key, b"0")) + 1))
+    return count
+
+
+async def increment_async(key: str, tx: Any) -> int:
+    tx.put(key, str(count := int(await tx.get(key, b"0")) + 1))
+    return count
+
+
+def transact(client: Any, op: Operation) -> Any:
+    """Increment a key that nobody else uses, so the result must be 1."""
+    function = increment_async if isinstance(client, AsyncClient) else increment
+    return client.transact(partial(function, f"once/{op.process}"))
+
+
+def items(client: Any, op: Operation) -> Any:
+    found = client.items(op.key[:-1])
+    return found if isinstance(client, AsyncClient) else list(found)
+
+
+# Each returns a result or an awaitable. The reads cover the siblings of the operation's key.
+CALLS: dict[str, Callable[[Any, Operation], Any]] = {
+    "get_many": lambda client, op: client.get_many(siblings(op.key)),
+    "items": items,
+    "add": lambda client, op: client.add("counter"),
+    "transact": transact,
+}
+
+
+def siblings(key: str) -> list[str]:
+    return [each for each in KEYS if each[:-1] == key[:-1]]
 
 
 class StatusError(Exception):
@@ -45,6 +81,8 @@ class Request:
     due: float  # on the monotonic clock, like all times of this campaign
     op: Operation
     error: Exception | None = None
+    call: str = ""  # one of CALLS, for which `op` has only the key, the times and the outcome
+    result: Any = None  # of that call
 
     @property
     def ended(self) -> float:
@@ -73,7 +111,8 @@ class PlainHttp:
             raise StatusError(response)
         return response
 
-    async def send(self, op: Operation) -> None:
+    async def send(self, request: Request) -> None:
+        op = request.op
         response = await self.request(op.kind.upper(), op.key, (op.value or "").encode())
         op.revision = int(response.headers["dengine-revision"])
         if op.kind == "get":
@@ -91,12 +130,12 @@ class Traffic:
     def __init__(self, nodes: list[str], proxies: dict[str, Address], rate: int) -> None:
         self.nodes, self.proxies, self.rate = nodes, proxies, rate
         self.requests: list[Request] = []
-        self.initial: list[Operation] = []
+        self.other_writes: list[Operation] = []
         self.lag = 0.0  # how late a request was started at worst: a stall of the machine
 
-    def create_keys(self) -> None:
+    def create(self, keys: list[str]) -> None:
         with Client(self.nodes) as client:
-            for key in KEYS:
+            for key in keys:
                 op = Operation(
                     process=0,
                     kind="put",
@@ -106,12 +145,12 @@ class Traffic:
                     start=time.monotonic_ns(),
                     end=0,
                 )
-                send_blocking(client, op)
+                op.revision = client.put(key, f"first {key}")
                 op.end = time.monotonic_ns()
-                self.initial.append(op)
+                self.other_writes.append(op)
 
     def history(self) -> list[Operation]:
-        return [*self.initial, *(request.op for request in self.requests)]
+        return [*self.other_writes, *(request.op for request in self.requests if not request.call)]
 
     async def run(self, stopping: threading.Event) -> None:
         """Send requests until `stopping` is set, and then wait for their responses."""
@@ -134,11 +173,13 @@ class Traffic:
                     start=0,
                     end=0,
                 )
-                if rng.random() < 0.5:
-                    op.kind, op.policy, op.value = "put", "", f"value {n}"
                 caller, send = callers[n % len(callers)]
-                self.requests.append(Request(caller, due, op))
-                tasks.create_task(perform(self.requests[-1], send))
+                self.requests.append(request := Request(caller, due, op))
+                if "Client" in caller and rng.random() < 0.5:
+                    request.call = rng.choice([*CALLS])
+                elif rng.random() < 0.5:
+                    op.kind, op.policy, op.value = "put", "", f"value {n}"
+                tasks.create_task(perform(request, send))
 
     async def open_callers(self, stack: AsyncExitStack) -> dict[str, Send]:
         callers: dict[str, Send] = {}
@@ -146,7 +187,8 @@ class Traffic:
             http = PlainHttp(address)
             stack.callback(http.close)
             callers[f"HTTP, {name}"] = http.send
-        for way, urls in (("direct", self.nodes), ("nginx", [url(self.proxies["nginx"])])):
+        ways = {"direct": self.nodes} | {name: [url(at)] for name, at in self.proxies.items()}
+        for way, urls in ways.items():
             callers[f"Client, {way}"] = partial(
                 asyncio.get_running_loop().run_in_executor,
                 stack.enter_context(started_threads()),
@@ -172,25 +214,35 @@ async def perform(request: Request, send: Send) -> None:
     op = request.op
     op.start = time.monotonic_ns()
     try:
-        await send(op)
+        await send(request)
     except (errors.Error, StatusError, OSError) as error:
         request.error = error.with_traceback(None)
         op.outcome = "refused" if isinstance(error, errors.NotProposedError) else "unknown"
     op.end = time.monotonic_ns()
 
 
-def send_blocking(client: Client, op: Operation) -> None:
-    record(op, client.entry(op.key) if op.kind == "get" else client.put(op.key, op.value))
+def send_blocking(client: Client, request: Request) -> None:
+    record(request, start(client, request))
 
 
-async def send_async(client: AsyncClient, op: Operation) -> None:
-    record(op, await (client.entry(op.key) if op.kind == "get" else client.put(op.key, op.value)))
+async def send_async(client: AsyncClient, request: Request) -> None:
+    record(request, await start(client, request))
 
 
-def record(op: Operation, result: Entry | int | None) -> None:
-    if result is None:
+def start(client: Client | AsyncClient, request: Request) -> Any:
+    op = request.op
+    if request.call:
+        return CALLS[request.call](client, op)
+    return client.entry(op.key) if op.kind == "get" else client.put(op.key, op.value)
+
+
+def record(request: Request, result: Any) -> None:
+    op = request.op
+    if request.call:
+        request.result = result
+    elif result is None:
         raise errors.Error(f"the key {op.key} is missing, although it was never deleted")
-    if isinstance(result, int):
+    elif isinstance(result, int):
         op.revision = result
     else:
         op.value, op.mod, op.revision = result.value.decode(), result.mod_revision, result.revision
