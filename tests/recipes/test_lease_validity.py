@@ -170,6 +170,9 @@ def test_stuck_renewal_does_not_hold_back_the_next(clock: Clock, can_start_threa
 
 
 def test_stuck_async_renewal_does_not_hold_back_the_next(clock: Clock) -> None:
+    async def at_once(response: object) -> object:
+        return response
+
     async def send(*_: object) -> list[int]:
         sent.append(leases.now())
         if len(sent) == 1:
@@ -179,9 +182,9 @@ def test_stuck_async_renewal_does_not_hold_back_the_next(clock: Clock) -> None:
     async def main() -> None:
         backend: Any = SimpleNamespace(
             _renewers={},
-            _grant=lambda *_: asyncio.sleep(0, 7),
+            _grant=lambda *_: at_once(7),
             _renew=send,
-            _revoke=lambda *_: asyncio.sleep(0, True),
+            _revoke=lambda *_: at_once(True),
         )
         tasks = asyncio.all_tasks()
         async with AsyncLease(backend, 10, None) as lease:
