@@ -92,6 +92,13 @@ def test_compacted_watch_tries_the_other_nodes(kind: Any, peer: Peer, other: Pee
     assert e.value.revision == 7
 
 
+def test_compacted_watch_gives_a_proxy_time_to_pick_another_node(kind: Any, peer: Peer) -> None:
+    behind, good = watch_stream(progress(3), compacted(9)), watch_stream(progress(3), change_at(4))
+    peer.fail = lambda handler: (behind if len(peer.requests) < 9 else good)(handler)
+    found, _ = WatchReader(kind, [peer.url]).take(1, since=3)
+    assert revisions(found) == [4]
+
+
 def test_rejected_watch_is_not_retried(kind: Any, peer: Peer, other: Peer) -> None:
     peer.fail = lambda h: h.problem(400, "bad_query") is None
     with pytest.raises(errors.RequestError, match="is bad_query"):

@@ -24,7 +24,7 @@ from dengine.client._connection import (
 
 FIRST_BACKOFF_S = 0.05  # first backoff after a stream without progress; doubles each time
 MAX_BACKOFF_S = 1.0
-COMPACTED_ATTEMPTS = 3  # before giving up, since a proxy may pick another node each time
+COMPACTED_ATTEMPTS = 10  # before giving up, since a busy proxy may pick the same node again
 
 
 class WatchState:
@@ -203,6 +203,7 @@ class WatchState:
                 "revision of that read",
                 revision,
             )
+        self.next_at = 0.0  # the other nodes' histories move on meanwhile
 
 
 def _stream(response: Response) -> ResponseStream:
