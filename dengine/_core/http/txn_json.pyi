@@ -1,6 +1,7 @@
 from typing import Any
 
 EXAMPLE: str
+PUTS: bytes  # how a client's batch begins
 
 def read_txn(body: bytes) -> tuple[Any, Any, Any]:
     """Return `compare`, `then` and `otherwise`, with their base64 fields decoded.

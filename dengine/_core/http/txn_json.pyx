@@ -27,7 +27,7 @@ def exact(name, *fields):
 
 
 # A client's batch of puts. With these types, it is decoded three times as fast.
-cdef bytes PUTS = b'{"then":[{"put":{"key_base64":'
+PUTS = b'{"then":[{"put":{"key_base64":'
 Put = exact("Put", ("put", exact("Pair", ("key_base64", bytes), ("value_base64", bytes))))
 cdef object decode_puts = Decoder(exact("Puts", ("then", list[Put]))).decode
 

@@ -13,7 +13,7 @@ from dengine._core.calls.engine import EngineBase
 from dengine._core.calls.writes import TxnResult, Write
 from dengine._core.http.access import UNRESTRICTED
 from dengine._core.http.body import without_bom
-from dengine._core.http.txn_json import EXAMPLE, read_txn, response_parts
+from dengine._core.http.txn_json import EXAMPLE, PUTS, read_txn, response_parts
 from dengine._core.store.txn import estimate_results, evaluate, is_read_only
 from dengine._core.store.txn_builder import (
     build_delete_range,
@@ -55,7 +55,8 @@ class Transactions:
             check_conditions(request, "put the condition in `compare` instead")
             if request.query:
                 check_query(request.query)
-            if len(request.body) <= INLINE_BYTES:
+            # A batch is decoded faster, and the trip to a thread would take half as long again.
+            if len(request.body) <= INLINE_BYTES * (4 if request.body.startswith(PUTS) else 1):
                 then, otherwise, command = self.parse(request)
             else:
                 then, otherwise, command = await asyncio.to_thread(self.parse, request)
