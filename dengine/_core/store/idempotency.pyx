@@ -2,9 +2,11 @@
 import os
 
 from cpython.bytes cimport PyBytes_AS_STRING
-from libc.stdlib cimport calloc, free, malloc
+from libc.stdlib cimport calloc, free
 from libc.string cimport memcpy, memset
+from posix.mman cimport MAP_ANON, MAP_FAILED, MAP_PRIVATE, PROT_READ, PROT_WRITE, mmap, munmap
 
+from dengine._core.base.memory cimport release_reserve
 
 cdef extern from "native.h" nogil:
     int32_t add_relaxed(int32_t *at, int32_t x)
@@ -14,9 +16,17 @@ cdef enum:
     MIN_SLOTS = 8                       # size of a new index table
 
 
+cdef Chunk *new_chunk() noexcept:
+    """Not from malloc, which would keep the memory after a burst of writes."""
+    cdef void *at = mmap(NULL, sizeof(Chunk), PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANON, -1, 0)
+    if at == MAP_FAILED:
+        return new_chunk() if release_reserve() else NULL
+    return <Chunk *>at
+
+
 cdef void drop_chunk(Chunk *c) noexcept nogil:
     if c != NULL and add_acq_rel(&c.refs, -1) == 0:
-        free(c)
+        munmap(c, sizeof(Chunk))
 
 
 cdef class PinnedResults:
@@ -99,7 +109,7 @@ cdef class Idempotency:
                 ring[i % size] = self.chunks[i % self.ring_size]
             free(self.chunks)
             self.chunks, self.ring_size = ring, size
-        if (chunk := <Chunk *>malloc(sizeof(Chunk))) == NULL:
+        if (chunk := new_chunk()) == NULL:
             raise MemoryError
         chunk.refs = 1
         self.chunks[next % self.ring_size] = chunk
@@ -173,7 +183,7 @@ cdef bint resize(Table *t, uint32_t size) noexcept:
     cdef Table resized = Table(<uint64_t *>calloc(size, sizeof(uint64_t)), size - 1, 0)
     cdef uint32_t i
     if resized.slots == NULL:
-        return False
+        return release_reserve() and resize(t, size)
     for i in range(t.mask + 1 if t.count else 0):
         if t.slots[i]:
             insert(&resized, t.slots[i])
