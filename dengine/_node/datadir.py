@@ -55,6 +55,7 @@ from dengine._system.dirlock import (
 from dengine._system.files import FILE_MODE, Files
 from dengine._system.logs import LogRateLimiter, with_count
 from dengine._system.ownership import SUBDIRECTORIES, chown_tree, owner_of
+from dengine._system.threads import start_thread
 from dengine.config._schema import FOLLOWER
 from dengine.errors import ConfigError, Error, FormatError, LockedError, StorageError, out_of_memory
 
@@ -428,7 +429,7 @@ class Directory:
         if thread.ident is not None:
             return
         try:
-            thread.start()
+            start_thread(thread)
         except RuntimeError as error:  # out of threads, or the interpreter is exiting
             self._threads.pop(work, None)
             self._log_failure(work, error)

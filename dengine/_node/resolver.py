@@ -11,6 +11,8 @@ import os
 import socket
 import threading
 
+from dengine._system.threads import start_thread
+
 NEXT_S = 0.25  # delay before also trying the next address (RFC 8305)
 
 _lookups: dict[tuple[asyncio.AbstractEventLoop, str], asyncio.Future[list[str]]] = {}
@@ -78,7 +80,7 @@ async def addresses_of(host: str) -> list[str]:
                 target=_resolve, args=(loop, host), name="dengine-name", daemon=True
             )
             try:
-                thread.start()
+                start_thread(thread)
             except RuntimeError as error:  # out of threads
                 raise OSError(f"cannot resolve {host}: {error}") from None
             _lookups[loop, host] = loop.create_future()

@@ -36,6 +36,7 @@ from dengine._node.datadir import raise_file_limit
 from dengine._node.join import cluster_to_join
 from dengine._node.node import Node
 from dengine._server.application import application_server, create_admission
+from dengine._server.executor import Executor
 from dengine._server.shared import SharedServer
 from dengine._server.shared_memory import free_memory, share_memory
 from dengine._shared.launch import PID, REPORT, helper_user, is_reserved
@@ -76,6 +77,7 @@ class Helper:
             options.settings, {**options.absolute_paths(), "cluster.db_root_dir": files.path}
         )
         self.loop = asyncio.get_running_loop()
+        self.loop.set_default_executor(Executor())
         self.stop = asyncio.Event()
         self.server: SharedServer | None = None
         self.engine = EngineBase()

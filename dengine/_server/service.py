@@ -27,6 +27,7 @@ from dengine._node.node import Node
 from dengine._node.transport import listen
 from dengine._security.tls import identity_of
 from dengine._server.application import application_server, create_admission, http_server
+from dengine._server.executor import Executor
 from dengine._server.health_port import BACKLOG, HealthPort, create_engine
 from dengine._server.http.idempotency import HANDSHAKES
 from dengine._server.response_memory import response_memory
@@ -107,6 +108,7 @@ class Service:
     def __init__(self, config: Config, before_open: Callable[[], object]) -> None:
         self.config, self.before_open = config, before_open
         self.loop = asyncio.get_running_loop()
+        self.loop.set_default_executor(Executor())
         self.loop.set_exception_handler(logs.log_loop_error)
         self.systemd = Systemd(os.environ, self.loop)
         self.stop: asyncio.Future[None] = self.loop.create_future()  # the first signal

@@ -13,6 +13,8 @@ from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Generic, TypeVar
 
+from dengine._system.threads import start_thread
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -57,7 +59,7 @@ class LogQueue(Generic[T]):
             if self._thread is None:
                 thread = threading.Thread(target=self._run, name=self._name, daemon=True)
                 try:
-                    thread.start()
+                    start_thread(thread)
                 except RuntimeError:  # out of threads; the next put() or wait() retries
                     return
                 self._thread = thread

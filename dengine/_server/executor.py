@@ -1,0 +1,17 @@
+"""The thread pool behind a server's `asyncio.to_thread`."""
+
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Any, TypeVar
+
+from dengine._system.threads import require_thread_memory
+
+T = TypeVar("T")
+
+
+class Executor(ThreadPoolExecutor):
+    """Refuses work at the address space limit, where starting a thread could block the loop."""
+
+    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+        require_thread_memory()
+        return super().submit(fn, *args, **kwargs)

@@ -1,0 +1,24 @@
+"""Starts threads in a process that may have reached its address space limit."""
+
+import mmap
+import threading
+
+FIRST_FRAMES_BYTES = 2 << 20  # more than Python allocates before a thread reports its start
+
+
+def start_thread(thread: threading.Thread) -> None:
+    """Start the thread, or raise RuntimeError."""
+    require_thread_memory()
+    thread.start()
+
+
+def require_thread_memory() -> None:
+    """Raise RuntimeError unless it is safe to start a thread.
+
+    A new thread can reuse the stack of an earlier one, and then find no memory for its first frame.
+    `Thread.start` would wait for it for ever.
+    """
+    try:
+        mmap.mmap(-1, FIRST_FRAMES_BYTES).close()
+    except (OSError, MemoryError):
+        raise RuntimeError("can't start new thread: out of memory") from None
