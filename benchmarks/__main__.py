@@ -47,7 +47,10 @@ MAIN = ("calls", "remote", "local", "proxied")  # what "all" runs unless --only 
 # These have no published figure, and run only if --only names them.
 DIAGNOSTICS = {
     "cpu": ("--rounds 1 --seconds 0.1 --keys 1000", "--rounds 3 --seconds 1"),
-    "idempotency": ("--rounds 1 --seconds 0.1 --results 5000 --no-expiry", "--results 3000000"),
+    "idempotency": (
+        "--rounds 1 --seconds 0.1 --results 5000 --no-expiry",
+        "--rounds 3 --results 3000000",
+    ),
     "polling": ("--rounds 1 --seconds 0.05", "--rounds 3"),
     "readonly": ("--rounds 1 --seconds 0.05 --keys 10000", "--rounds 3"),
     "reopen": ("--rounds 1 --keys 10000", "--rounds 3"),

@@ -5,6 +5,7 @@ keyed puts is compared with that of a cluster whose table starts empty. The olde
 write are retried after a failover. Finally a short retention lets all results expire.
 """
 
+import asyncio
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -28,13 +29,20 @@ PUT = (
 ).encode()
 
 
-def measure(cluster: Dengine, puts: Iterator[bytes], seconds: float) -> tuple[float, float]:
-    """Return the puts per second, and the leader's CPU time for each."""
+def measure(
+    cluster: Dengine, puts: Iterator[bytes], seconds: float, *, spread: bool = False
+) -> tuple[float, float]:
+    """Return the puts per second, and the leader's CPU time for each. `spread` uses all nodes."""
     leader = cluster.wait_leader()
-    before = cpu_seconds(cluster.pid(leader))
-    round = uvloop.run(drive(cluster.nodes[leader].http, Connection, puts, CLIENTS, seconds))
-    done, took = len(round.latencies_ns), time.perf_counter() - round.started
-    return done / took, (cpu_seconds(cluster.pid(leader)) - before) / done
+    ports = [cluster.nodes[i].http for i in (cluster.nodes if spread else [leader])]
+
+    async def send() -> int:
+        loads = (drive(port, Connection, puts, CLIENTS // len(ports), seconds) for port in ports)
+        return sum(len(round.latencies_ns) for round in await asyncio.gather(*loads))
+
+    began, before = time.perf_counter(), cpu_seconds(cluster.pid(leader))
+    done = uvloop.run(send())
+    return done / (time.perf_counter() - began), (cpu_seconds(cluster.pid(leader)) - before) / done
 
 
 def add(cluster: Dengine, node: int, key: str) -> int:
@@ -87,7 +95,7 @@ def expire(cluster: Dengine) -> Iterator[tuple[str, str]]:
 
 
 def main() -> None:
-    parser = program.argument_parser(__doc__, rounds=5, seconds=2.0, results=10_000_000)
+    parser = program.argument_parser(__doc__, rounds=15, seconds=4.0, results=10_000_000)
     parser.add_argument("--no-expiry", action="store_true", help="it takes at least 20 s")
     options = parser.parse_args()
     puts = (PUT % (i % 10_000, i) for i in count())
@@ -104,17 +112,18 @@ def main() -> None:
         rows += [("catching up", timed(partial(start, full, 3)))]
         rows += [("snapshots installed for that", str(int(full.metrics(3)["snapshots_installed"])))]
         with Dengine(directory / "empty") as empty:
-            turns = {"full": full, "empty": empty}
-            rounds = program.in_turns(
-                "keyed puts",
-                options.rounds,
-                {name: partial(measure, c, puts, options.seconds) for name, c in turns.items()},
-            )
+            turns = {
+                "full table": partial(measure, full, puts, options.seconds),
+                "empty table": partial(measure, empty, puts, options.seconds),
+                "through all nodes": partial(measure, empty, puts, options.seconds, spread=True),
+            }
+            rounds = program.in_turns("keyed puts", options.rounds, turns)
         rates = {name: [rate for rate, _ in found] for name, found in rounds.items()}
         for name, found in rounds.items():
-            rows += [(f"puts, {name} table", amount(median(rates[name]), "/s"))]
+            rows += [(f"puts, {name}", amount(median(rates[name]), "/s"))]
             rows += [("  the leader's CPU time for each", amount(median(s for _, s in found), "s"))]
-        rows += [("full / empty", number(median(rates["full"]) / median(rates["empty"])))]
+        ratio = median(rates["full table"]) / median(rates["empty table"])
+        rows += [("full / empty", number(ratio))]
         rows += [*recover(full), *(() if options.no_expiry else expire(full))]
     program.print_table(f"{options.results:,} idempotency results", ["", "dengine"], rows)
     program.save(options, {f"keyed puts, {name}": {"dengine": r} for name, r in rates.items()})
