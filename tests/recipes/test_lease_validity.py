@@ -190,7 +190,7 @@ def test_stuck_async_renewal_does_not_hold_back_the_next(clock: Clock) -> None:
         async with AsyncLease(backend, 10, None) as lease:
             for count in (1, 2):
                 clock.advance(3.5)
-                lease._renewer._changed.set()
+                lease._current_renewer()._changed.set()
                 await until("a renewal is sent", lambda count=count: len(sent) == count)
             assert lease.remaining == 8
         assert asyncio.all_tasks() == tasks
