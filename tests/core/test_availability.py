@@ -154,3 +154,17 @@ def test_watched_follower_learns_of_a_commit_at_once(stage, when):
         c.run_for(5 * MS)
         assert c.states()[1]["revision"] == revision
         probe.close()
+
+
+@pytest.mark.parametrize(("nodes", "appended"), [(3, 1), (5, 0)])
+def test_leader_without_a_lease_accepts_forwarded_writes_only_from_a_quorum(stage, nodes, appended):
+    """On a slow link, acknowledgements wait behind the writes, and resends would keep it full."""
+    c = stage(nodes, lease_ms=200)
+    for node in range(1, nodes):
+        c.cut(0, node, both=False)
+    c.run_for(300_000)
+    before = c.states()[0]
+    assert (before["role"], before["lease_ms"]) == ("leader", 0)
+    c.put(1, b"k", b"v")
+    c.run_for(20_000)
+    assert c.states()[0]["last"] - before["last"] == appended

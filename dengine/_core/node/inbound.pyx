@@ -22,7 +22,7 @@ from dengine._core.node.requests cimport RETRY_DELAY_US, has_piled_up, is_delete
 from dengine._core.raft.members cimport VOTER
 from dengine._core.raft.messages cimport DIVERGED, LEADER, REJECTED, RUNS, TERM_MAX, Message, Run
 from dengine._core.raft.progress cimport SNAPSHOT
-from dengine._core.raft.quorum cimport Config, config_from
+from dengine._core.raft.quorum cimport Config, config_from, quorum_has
 from dengine._core.raft.raft cimport NO_CUT
 from dengine._core.raft.wire cimport (DISK_FULL, FRAME_APPEND, FRAME_BYE, FRAME_DURABLE,
                                       FRAME_FETCH, FRAME_FORWARD, FRAME_GRANTED, FRAME_HEARD,
@@ -406,7 +406,8 @@ cdef object on_forward(Driver driver, int slot, const Frame *f, uint64_t now):
     cdef const char *command
     cdef bint accepts = (core.raft.role == LEADER and not core.raft.begin
                          and not core.raft.transfer_target and not has_piled_up(core)
-                         and (core.raft.commit < core.raft.noop or core.raft.accepts_writes(now)))
+                         and (core.raft.commit < core.raft.noop or core.raft.accepts_writes(now)
+                              or hears_quorum(driver, slot, f, now)))
     cdef size_t total = 0
     cdef bint deletes = core.prealloc.full
     cdef int status = WAITING
@@ -434,6 +435,24 @@ cdef object on_forward(Driver driver, int slot, const Frame *f, uint64_t now):
         status = driver.requests.check_space_for_deletes(total) if deletes else NO_SPACE
     append_forwarded(driver, slot, f, status, registers, now)
     return None
+
+
+cdef bint hears_quorum(Driver driver, int slot, const Frame *f, uint64_t now) noexcept:
+    """Return whether a quorum is sending frames to this leader, whose lease has run out.
+
+    On a slow link, acknowledgements wait behind forwarded writes. If those were refused, their
+    resends would keep the link full, and the lease would never be renewed.
+    """
+    cdef Core core = driver.core
+    cdef uint32_t slots = 0
+    cdef int i
+    if f.term == core.raft.term and driver.membership.counts(slot):
+        core.raft.in_contact(slot, now)
+    for i in range(core.raft.config.count):
+        if (core.raft.config.id[i] == core.raft.opt.id
+                or now < core.raft.peers[i].contact_us + core.raft.opt.lease_us):
+            slots |= <uint32_t>1 << i
+    return quorum_has(&core.raft.config, slots)
 
 
 cdef int append_forwarded(Driver driver, int slot, const Frame *f, int status, bint registers,
