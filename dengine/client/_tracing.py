@@ -20,6 +20,7 @@ TEMPLATES = {
     "/kv/": "/kv/{key}",
     "/item/": "/item/{key}",
     "/leases/": "/leases/{id}",
+    "/locks/": "/locks/{name}",
     "/machines/": "/machines/{machine}/{method}",
 }
 
