@@ -92,8 +92,9 @@ def test_a_thread_does_not_wait_behind_an_interrupted_one(store):
         store.lease() as lease,
         locks.queued((id(store), b"job", None), 0, threading.Event(), lease) as queue,
     ):
-        waiter = pool.submit(take)
-        eventually("the thread waits", lambda: len(queue) == 2, 20)
+        with store.lock("job"):  # a free lock is taken without that queue
+            waiter = pool.submit(take)
+            eventually("the thread waits", lambda: len(queue) == 2, 20)
         lease.__exit__(None, None, None)
         waiter.result()
 
