@@ -24,6 +24,8 @@ def run(tree, first, *arguments):
 @pytest.mark.parametrize("commit", SINCE_0_5)
 def test_correct_values_stay_correct_in_both_directions(tmp_path, commit, first):
     old, new = versions.RELEASED[commit], versions.THIS
+    create = "import dengine, sys; dengine.open(sys.argv[1], strategy='MemFirst').close()"
+    assert versions.run(old, "-c", create, tmp_path / new.name).returncode == 0  # so both open it
     before, after = (run(tree, first, "--write", tmp_path / tree.name) for tree in (old, new))
     forwards = run(new, first, "--read", tmp_path / old.name)
     backwards = run(old, first, "--read", tmp_path / new.name)
