@@ -35,7 +35,8 @@ if TYPE_CHECKING:
     from dengine._recipes.leases import Lease
     from dengine._recipes.locks import Lock
     from dengine._recipes.mirrors import AsyncMirror, Mirror
-    from dengine._recipes.transact import AsyncTransaction, Transaction
+    from dengine._recipes.transact._async import AsyncTransaction
+    from dengine._recipes.transact._sync import Transaction
     from dengine.cache import AsyncCache, Cache
     from dengine.client import Client
     from dengine.client._async import AsyncClient
@@ -68,7 +69,8 @@ else:
         "_recipes.leases": ("Lease",),
         "_recipes.locks": ("Lock",),
         "_recipes.mirrors": ("AsyncMirror", "Mirror"),
-        "_recipes.transact": ("AsyncTransaction", "Transaction"),
+        "_recipes.transact._async": ("AsyncTransaction",),
+        "_recipes.transact._sync": ("Transaction",),
         "cache": ("AsyncCache", "Cache"),
         "client": ("Client",),
         "client._async": ("AsyncClient",),

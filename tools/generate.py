@@ -22,14 +22,25 @@ BLOCKING = {  # regular expressions, applied in order
     r".*# async only.*\n|# ruff: noqa: ASYNC.*\n": "",
     r"\basync (?=def|with|for)|\bawait ": "",
     r"Awaitable\[((?:[^][]|\[[^][]*\])*)\]": r"\1",
-    r"\._async\b": "._sync",
+    r"\._async(?=\b|_)": "._sync",
     r"\bAsync(?=[A-Z])|\basync_|_async\b": "",
     r"\b(__)?a(enter|exit|iter|next|close)(__)?\b": r"\1\2\3",
 }
-PACKAGES = {  # with further replacements, which are applied first
-    "_api": {"`Engine`": "`Store`", r"-> type\[M\]": "-> M"},
-    "typed": {},
-    "cache": {  # the methods of Entries are coroutines for both classes
+SOURCES = {  # with further replacements, which are applied first
+    "_api/_async.py": {"`Engine`": "`Store`", r"-> type\[M\]": "-> M"},
+    "_recipes/transact/_async.py": {
+        r"import asyncio": "import threading\nimport time\nfrom collections.abc import Iterator",
+        r"asyncio\.Lock, asyncio\.get_running_loop\(\)": "threading.Lock, None",
+        r"asyncio\.sleep": "time.sleep",
+        r"enter_async_context": "enter_context",
+        r"await (function\(.*\))": r"not_awaitable(\1)",
+        r"(?=    retrying,)": "    not_awaitable,\n",
+        r"-> list\[": "-> Iterator[",
+        r"return (self\._record\.items\(.*\))": r"return iter(\1)",
+    },
+    "_shared/readers/_async.py": {},
+    "typed/_async.py": {},
+    "cache/_async.py": {  # the methods of Entries are coroutines for both classes
         r"await (self\._entries\.[\w.]+\((?:[^()]|\([^()]*\))*\))": r"run_blocking(\1)",
         r"(?=from dengine\.errors)": "from dengine._recipes.blocking import run_blocking\n",
     },
@@ -42,9 +53,9 @@ def with_notice(source: str) -> str:
     return f'"""{NOTICE.format(source)}"""{code}'
 
 
-def blocking(package: str) -> str:
-    notice, code = with_notice(f"dengine/{package}/_async.py").split("\n", 1)
-    for pattern, replacement in (PACKAGES[package] | BLOCKING).items():
+def blocking(source: str) -> str:
+    notice, code = with_notice(f"dengine/{source}").split("\n", 1)
+    for pattern, replacement in (SOURCES[source] | BLOCKING).items():
         code = re.sub(pattern, replacement, code)
     return f"{notice}\n{code}"
 
@@ -92,7 +103,7 @@ def formatted(path: str, code: str) -> str:
 
 
 def main(check: bool) -> None:
-    files = {f"dengine/{package}/_sync.py": blocking(package) for package in PACKAGES}
+    files = {f"dengine/{source.replace('_async', '_sync')}": blocking(source) for source in SOURCES}
     files |= {"dengine/client/_coroutines.py": coroutines(), STUB: stub()}
     files = {path: formatted(path, code) for path, code in files.items()}
     for name in ("nginx.conf", "haproxy.cfg"):  # a Windows checkout has no symbolic links

@@ -39,7 +39,8 @@ from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWat
 from dengine._recipes.locks import fenced
 from dengine._recipes.mirrors import IDLE_CHECK_S, AsyncMirror
 from dengine._recipes.once import once_async
-from dengine._recipes.transact import AsyncTransaction, Retries, run_async
+from dengine._recipes.transact import Retries
+from dengine._recipes.transact._async import AsyncTransaction, run_async
 from dengine.typed._async import AsyncTyped
 
 if TYPE_CHECKING:

@@ -34,7 +34,8 @@ from dengine._recipes.leases import Lease
 from dengine._recipes.locks import Lock, fenced, lead
 from dengine._recipes.mirrors import IDLE_CHECK_S, Mirror
 from dengine._recipes.once import once
-from dengine._recipes.transact import Retries, Transaction, run
+from dengine._recipes.transact import Retries
+from dengine._recipes.transact._sync import Transaction, run
 from dengine.typed._sync import Typed
 
 if TYPE_CHECKING:

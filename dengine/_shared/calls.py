@@ -20,6 +20,7 @@ from dengine._recipes.interfaces import MachineProxy
 from dengine._recipes.locks import QueuePosition
 from dengine._shared.attachment import Attachment
 from dengine._shared.pins import RemotePin
+from dengine._shared.readers import LazyReader
 from dengine.errors import RequestError
 
 if TYPE_CHECKING:
@@ -33,6 +34,7 @@ class NodeCalls(SharedCalls):
     """A mixin for the subclasses of SharedCalls."""
 
     _attachment: Attachment
+    _lazy_reader: type[LazyReader]
 
     def _bind(self, attachment: Attachment) -> None:
         raise NotImplementedError
@@ -72,6 +74,17 @@ class NodeCalls(SharedCalls):
             consistency=consistency,
             timeout=timeout,
         )
+
+    def _reader(self, timeout: float | None) -> Any:
+        if not self._attachment.node.pins_with_reads:
+            return super()._reader(timeout)  # type: ignore[misc]
+        return self._finished((self._lazy_reader(self, timeout, False), True))
+
+    def _first_reader(self, timeout: float | None) -> Any:
+        if not self._attachment.node.is_mapped:
+            return self._reader(timeout)
+        reader = self._lazy_reader(self, timeout, self._attachment.has_history)
+        return self._finished((reader, True))
 
     def _renew(self, ids: Collection[int], timeout: float) -> Any:
         return self._call("renew", list(ids), timeout=timeout)

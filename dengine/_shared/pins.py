@@ -6,8 +6,7 @@ The classes stand in for the core's Pin and Scan. For an Engine, their reads ret
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Awaitable, Iterable, Iterator
-from itertools import starmap
+from collections.abc import Awaitable, Iterator
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from msgspec import Struct, msgpack
@@ -15,11 +14,8 @@ from msgspec import Struct, msgpack
 from dengine._core.shared.pool import Buffered, PinId
 from dengine._core.store.scan import Part
 from dengine._local.ranges import Range
-from dengine._local.read_view import AsyncPinReader, PinReader
 from dengine._model.arguments import RangeArguments, as_bytes
 from dengine._model.types import PAGE_ITEMS
-from dengine._recipes.transact import Bounds, KeyValue, Read
-from dengine._shared.handshake import OPTIONAL_PIN
 
 if TYPE_CHECKING:
     from dengine._core.shared.calls import SharedCalls
@@ -27,7 +23,6 @@ if TYPE_CHECKING:
 FIRST_PAGE_ITEMS = 100  # an iterator's pages grow from here, since many are abandoned early
 PAGE_BYTES = 160 << 10  # of an iterator; a page fits the socket's buffer and the CPU's cache
 Page = tuple[list[Any], bytes | None, bool]  # items, the bound of the rest, and whether it is last
-Found = tuple[bytes | None, int, int]  # a value, its mod_revision, and the store's revision
 T = TypeVar("T")
 
 
@@ -201,94 +196,3 @@ class WholeRange:
         """Return the key's value, or the key itself if the range has only keys."""
         pairs: list[Any] = [row if isinstance(row, tuple) else (row, row) for row in self._rows]
         return dict[bytes, bytes](pairs).get(as_bytes(key))
-
-
-class LazyReader:
-    """The reads of `transact`, at the revision of the first. Only a changed key needs a pin.
-
-    The first read takes one, unless the reader is `optimistic` and can read the node's memory. The
-    node then rebuilds the pin from its history when it is needed, unless much has changed.
-    """
-
-    def __init__(self, calls: SharedCalls, timeout: float | None, optimistic: bool) -> None:
-        self._calls, self._timeout, self._optimistic = calls, timeout, optimistic
-        # Revision and pin. Of concurrent first reads, the one that ended first counts.
-        self._first: list[tuple[int, Any]] = []
-
-    def _read_directly(self, key: bytes) -> Found | None:
-        if self._first:
-            return self._calls._direct_read(key, True)
-        found = self._calls._direct_read(key, False) if self._optimistic else None
-        if found is not None:
-            self._first.append((found[2], None))
-        return found
-
-    def _range_directly(self, bounds: Bounds, limit: int | None) -> Iterable[KeyValue] | None:
-        if self._first or self._optimistic:
-            policy = "eventual" if self._first else "linearizable"
-            if found := self._calls._direct_range(
-                (*bounds, limit, False), Part.ENTRIES, policy, self._timeout
-            ):
-                self._first.append((found[1], None))
-                if found[1] == self._first[0][0]:
-                    return starmap(KeyValue, found[0])
-        return None
-
-    def _new_pin(self) -> RemotePin | None:
-        return None if self._first else RemotePin(self._calls, self._timeout)
-
-    def _keep(self, pin: RemotePin | None, revision: int) -> None:
-        if pin is not None:
-            pin.revision = revision
-            self._first.append((revision, pin))
-
-    def _is_unchanged(self, changed: int, revision: int) -> bool:
-        """Return whether a key that was read at `revision` was the same at the first read's."""
-        first = self._first[0][0]
-        return revision == first or 0 < changed <= first < revision
-
-    def _pin(self) -> Any:
-        revision, pin = self._first[0]
-        if pin is None:
-            pin = RemotePin(self._calls, self._timeout, OPTIONAL_PIN)
-            pin.revision = revision
-            self._first[0] = revision, pin
-        return pin
-
-
-class SharedReader(LazyReader):
-    def entry(self, key: bytes) -> Read | None:
-        if (found := self._read_directly(key)) is None:
-            pin = self._new_pin()
-            found = self._calls._read(key, 0 if pin is None else pin.id, self._timeout)
-            self._keep(pin, found[2])
-        value, changed, revision = found
-        if self._is_unchanged(changed, revision):
-            return None if value is None else (key, value, changed)
-        return PinReader(self._pin()).entry(key)
-
-    def range(self, bounds: Bounds, limit: int | None) -> Iterable[KeyValue]:
-        if (found := self._range_directly(bounds, limit)) is not None:
-            return found
-        if (pin := self._new_pin()) is not None:
-            self._keep(pin, pin.take("linearizable").revision)
-        return PinReader(self._pin()).range(bounds, limit)
-
-
-class AsyncSharedReader(LazyReader):
-    async def entry(self, key: bytes) -> Read | None:
-        if (found := self._read_directly(key)) is None:
-            pin = self._new_pin()
-            found = await self._calls._read(key, 0 if pin is None else pin.id, self._timeout)
-            self._keep(pin, found[2])
-        value, changed, revision = found
-        if self._is_unchanged(changed, revision):
-            return None if value is None else (key, value, changed)
-        return await AsyncPinReader(self._pin()).entry(key)
-
-    async def range(self, bounds: Bounds, limit: int | None) -> Iterable[KeyValue]:
-        if (found := self._range_directly(bounds, limit)) is not None:
-            return found
-        if (pin := self._new_pin()) is not None:
-            self._keep(pin, (await pin.take("linearizable")).revision)
-        return await AsyncPinReader(self._pin()).range(bounds, limit)

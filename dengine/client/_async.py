@@ -18,7 +18,7 @@ from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWat
 from dengine._system.clock import monotonic
 from dengine.client._async_wait import Responses, readable, ready
 from dengine.client._auth import File
-from dengine.client._base import BaseClient, BaseClientWatch, ClientReader
+from dengine.client._base import BaseClient, BaseClientWatch
 from dengine.client._commands.batch import DEFAULTS, LIMITS, AsyncClientBatch, Limits
 from dengine.client._commands.kv import Request
 from dengine.client._commands.ranges import Rows
@@ -100,9 +100,6 @@ class AsyncClient(BaseClient, Coroutines):
                 return self._known_limits
             self._limits_expire = monotonic() + LIMITS_CACHE_S
         return self._known_limits
-
-    async def _reader(self, timeout: float | None) -> tuple[ClientReader, bool]:
-        return ClientReader(self, timeout), False
 
     def _open_watch(self, state: WatchState, send: Any, timeout: float | None) -> AsyncWatch:
         return AsyncClientWatch(state, send, timeout)
@@ -223,21 +220,11 @@ class AsyncClientWatch(BaseClientWatch, AsyncWatch):
                 raise StopAsyncIteration
             return event
 
-    async def _listen(self, seconds: float = float("inf")) -> bool:
-        """Connecting ignores `seconds`, or a watch with a short timeout would never start."""
-        state = self._state
-        if state.stream is None and state.pause_s() > 0:
-            await asyncio.sleep(min(seconds, state.pause_s()))
-            return seconds > 0
-        if state.stream is None:
-            state.begin(await self._request(state.request()))
-        elif await readable(state.stream.fileno(), max(0.0, min(seconds, state.silent_s()))):
-            state.read()
-        elif state.silent_s() <= 0:
-            state.disconnect()
-        else:
-            return seconds > 0
-        return True
+    def _is_readable(self, fd: int, seconds: float) -> Awaitable[bool]:
+        return readable(fd, seconds)
+
+    def _sleep(self, seconds: float) -> Awaitable[None]:
+        return asyncio.sleep(seconds)
 
     async def aclose(self) -> None:
         self._state.closed = True
@@ -248,6 +235,5 @@ class AsyncClientWatch(BaseClientWatch, AsyncWatch):
 
     async def __aenter__(self) -> Self:
         async with self._lock:
-            while not self._state.has_started():  # so that no later change is missed
-                await self._listen()
+            await self._start()
         return self

@@ -188,6 +188,9 @@ class BaseClient(Backend):
     ) -> Any:
         return self._request(ranges.page(_bounds(of, consistency)), timeout)
 
+    def _reader(self, timeout: float | None) -> Any:
+        return self._run(resolve((ClientReader(self, timeout), False)))
+
     def _delete_range(
         self,
         prefix: Bytes | None,
@@ -327,8 +330,34 @@ class BaseClientWatch(ABC):
         return self._state.revision or 0
 
     @abstractmethod
-    def _listen(self, seconds: float) -> Any:
-        """Connect or read for up to `seconds`. The result is False once that time is up."""
+    def _is_readable(self, fd: int, seconds: float) -> Any: ...
+    @abstractmethod
+    def _sleep(self, seconds: float) -> Any: ...
+
+    async def _start(self) -> None:
+        while not self._state.has_started():  # so that no later change is missed
+            await self._listen(float("inf"))
+
+    async def _listen(self, seconds: float) -> bool:
+        """Connect, or read for up to `seconds`. Return False once that time is up.
+
+        Connecting ignores `seconds`, or a watch with a short timeout would never start.
+        """
+        state = self._state
+        if state.stream is None and state.pause_s() > 0:
+            await resolve(self._sleep(min(seconds, state.pause_s())))
+            return seconds > 0
+        if state.stream is None:
+            state.begin(await resolve(self._request(state.request())))
+        elif await resolve(
+            self._is_readable(state.stream.fileno(), max(0.0, min(seconds, state.silent_s())))
+        ):
+            state.read()
+        elif state.silent_s() <= 0:
+            state.disconnect()
+        else:
+            return seconds > 0
+        return True
 
     def _deadline(self) -> float:
         self._state.check_process()
@@ -339,7 +368,7 @@ class BaseClientWatch(ABC):
         while not self._state.has_started() or (event := self._state.next()) is None:
             if self._state.closed:
                 return None
-            if not await resolve(self._listen(end - monotonic())):
+            if not await self._listen(end - monotonic()):
                 raise watch_timeout()
         return event
 

@@ -23,7 +23,7 @@ from dengine._recipes.interfaces import Batch, RangeIterator, Watch
 from dengine._recipes.leases import Renewer
 from dengine._system.readiness import is_readable, wait
 from dengine.client._auth import File
-from dengine.client._base import BaseClient, BaseClientWatch, ClientReader
+from dengine.client._base import BaseClient, BaseClientWatch
 from dengine.client._commands import kv
 from dengine.client._commands.batch import ClientBatch
 from dengine.client._commands.kv import Request
@@ -139,9 +139,6 @@ class Client(BaseClient, Database):
     ) -> Batch:
         return ClientBatch(lambda request: self._request(request, timeout), if_revisions, fence)
 
-    def _reader(self, timeout: float | None) -> tuple[ClientReader, bool]:
-        return ClientReader(self, timeout), False
-
     def _open_watch(self, state: WatchState, send: Any, timeout: float | None) -> Watch:
         return ClientWatch(state, send, timeout)
 
@@ -238,8 +235,7 @@ class ClientWatch(BaseClientWatch, Watch):
     ) -> None:
         super().__init__(state, send, timeout)
         self._lock = threading.Lock()
-        while not state.has_started():  # so that no later change is missed
-            self._listen(float("inf"))
+        run_blocking(self._start())
 
     def __next__(self) -> Event:
         end = self._deadline()
@@ -248,21 +244,11 @@ class ClientWatch(BaseClientWatch, Watch):
                 raise StopIteration
             return event
 
-    def _listen(self, seconds: float) -> bool:
-        state = self._state
-        if state.stream is None and state.pause_s() > 0:
-            wait((), (), min(seconds, state.pause_s()))
-            return seconds > 0
-        if state.stream is None:
-            state.begin(self._request(state.request()))
-            return True
-        if is_readable(state.stream.fileno(), min(seconds, state.silent_s())):
-            state.read()
-        elif state.silent_s() <= 0:
-            state.disconnect()
-        else:
-            return False
-        return True
+    def _is_readable(self, fd: int, seconds: float) -> bool:
+        return is_readable(fd, seconds)
+
+    def _sleep(self, seconds: float) -> None:
+        wait((), (), seconds)
 
     def close(self) -> None:
         self._state.closed = True

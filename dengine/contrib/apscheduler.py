@@ -33,7 +33,7 @@ from dengine._connect import Url
 from dengine._model.arguments import Duration
 from dengine._model.interrupts import ignoring_watch_timeout
 from dengine._recipes.locks import Lock, lead
-from dengine._recipes.transact import Transaction
+from dengine._recipes.transact._sync import Transaction
 from dengine.contrib._backend import Backend, segment, sortable
 from dengine.errors import ClosedError, CompactedError, Error, StorageError, UnavailableError
 

@@ -18,7 +18,8 @@ from dengine._recipes.interfaces import AsyncRangeIterator, AsyncWatch
 from dengine._shared.async_streams import AsyncSharedWatch, AsyncStream, to_thread
 from dengine._shared.attachment import Attachment
 from dengine._shared.calls import NodeCalls
-from dengine._shared.pins import AsyncSharedReader, RemotePin
+from dengine._shared.pins import RemotePin
+from dengine._shared.readers._async import AsyncSharedReader
 from dengine.engine._base import PARTS, BaseEngine, Leadership
 from dengine.errors import CLOSED, ClosedError, Error
 
@@ -28,6 +29,8 @@ ADMIN_S = 60.0  # for a transfer or a membership change, which have shorter time
 
 class SharedEngine(NodeCalls, calls.EngineCalls, BaseEngine):
     """What `Engine.open(where, shared=True)` returns. See `Engine` for its methods."""
+
+    _lazy_reader = AsyncSharedReader
 
     def __init__(self, attachment: Attachment) -> None:
         self._bind(attachment)
@@ -98,16 +101,6 @@ class SharedEngine(NodeCalls, calls.EngineCalls, BaseEngine):
             return EngineRangeIterator(Range(*of), PARTS[part], None, found[0])
         pinned = RemotePin(self, timeout).take_with_page(of, PARTS[part], consistency)
         return EngineRangeIterator(Range(*of), PARTS[part], pinned)
-
-    async def _reader(self, timeout: float | None) -> tuple[Any, bool]:  # noqa: ASYNC109
-        if self._attachment.node.pins_with_reads:
-            return AsyncSharedReader(self, timeout, False), True
-        return await super()._reader(timeout)
-
-    async def _first_reader(self, timeout: float | None) -> tuple[Any, bool]:  # noqa: ASYNC109
-        if self._attachment.node.is_mapped:
-            return AsyncSharedReader(self, timeout, self._attachment.has_history), True
-        return await self._reader(timeout)
 
     def _watch(
         self, keys: WatchedKeys, since: int | None, previous: bool, timeout: float | None

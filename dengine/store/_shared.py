@@ -16,7 +16,8 @@ from dengine._recipes.leases import Renewer
 from dengine._shared.attachment import Attachment
 from dengine._shared.calls import NodeCalls
 from dengine._shared.options import options_of, required
-from dengine._shared.pins import RemotePin, SharedReader, WholeRange
+from dengine._shared.pins import RemotePin, WholeRange
+from dengine._shared.readers._sync import SharedReader
 from dengine._shared.streams import SharedWatch
 from dengine.config import Config
 from dengine.store._base import VIEWS, BaseStore
@@ -29,6 +30,8 @@ SNAPSHOT_S = 86_400.0
 
 class SharedStore(NodeCalls, calls.StoreCalls, BaseStore):
     """What `dengine.open(directory, shared=True)` returns. See `Store` for its methods."""
+
+    _lazy_reader = SharedReader
 
     def __init__(self, attachment: Attachment) -> None:
         attachment.usable = True
@@ -74,16 +77,6 @@ class SharedStore(NodeCalls, calls.StoreCalls, BaseStore):
         pin = RemotePin(self, timeout).take_with_page(of, view._part, consistency)
         is_whole = pin.page is not None and pin.page[2]
         return view(WholeRange(pin.page[0]) if is_whole else PinnedRange(pin, Range(*of)))
-
-    def _reader(self, timeout: float | None) -> tuple[Any, bool]:
-        if self._attachment.node.pins_with_reads:
-            return SharedReader(self, timeout, False), True
-        return super()._reader(timeout)
-
-    def _first_reader(self, timeout: float | None) -> tuple[Any, bool]:
-        if self._attachment.node.is_mapped:
-            return SharedReader(self, timeout, self._attachment.has_history), True
-        return self._reader(timeout)
 
     def _watch(
         self, keys: WatchedKeys, since: int | None, previous: bool, timeout: float | None

@@ -17,8 +17,8 @@ import pytest
 
 from dengine import Client, Engine, Store
 from dengine._core.calls import writes
-from dengine._recipes import transact
-from dengine._recipes.transact import KeyValue, Transaction
+from dengine._recipes.transact import KeyValue, Retries
+from dengine._recipes.transact._sync import Transaction, run
 from dengine.errors import OutcomeUnknownError, RequestError, UnavailableError
 from tests.model import Command, Generator, Model, perform, perform_async
 from tests.support.cluster import Cluster
@@ -180,7 +180,7 @@ def test_transact_reruns_only_after_a_failed_comparison() -> None:
         t["b"] = t["a"]
 
     with pytest.raises(OutcomeUnknownError):
-        transact.run(function, lambda: (Reader(), True), commit, transact.Retries(None, None))
+        run(function, lambda: (Reader(), True), commit, Retries(None, None))
     assert len(runs) == 3
 
 

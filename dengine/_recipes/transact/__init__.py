@@ -2,23 +2,19 @@
 
 The function's reads are recorded and its writes buffered. Both become one `txn`, which compares the
 revisions that were read. On a conflict the function runs again. The store or client supplies the
-reader and the commit.
+reader and the commit. This module has what does not wait; the rest is in _async.py.
 """
 
 from __future__ import annotations
 
 import random
-import threading
-import time
 import weakref
-from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import AsyncExitStack, ExitStack
+from collections.abc import Awaitable, Callable, Iterable
 from contextvars import ContextVar
-from typing import Any, NamedTuple, NoReturn, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, TypeVar
 
-from dengine._model.arguments import Duration, LeaseOrId, as_bytes, check_range, is_empty_range
-from dengine._model.interrupts import pass_interrupt
-from dengine._model.types import Bytes, public
+from dengine._model.arguments import Duration, LeaseOrId, as_bytes, is_empty_range
+from dengine._model.types import Bytes
 from dengine._system.clock import monotonic
 from dengine._system.fork_hooks import call_after_fork
 from dengine.errors import ConflictError, RequestError, UnavailableError
@@ -42,18 +38,6 @@ class KeyValue(NamedTuple):
     key: bytes
     value: bytes
     revision: int  # its mod_revision
-
-
-class Reader(Protocol):
-    """Reads either from one revision or, on each call, from the latest."""
-
-    def entry(self, key: bytes) -> Read | None: ...
-    def range(self, bounds: Bounds, limit: int | None) -> Iterable[KeyValue]: ...
-
-
-class AsyncReader(Protocol):
-    async def entry(self, key: bytes) -> Read | None: ...
-    async def range(self, bounds: Bounds, limit: int | None) -> Iterable[KeyValue]: ...
 
 
 class Record:
@@ -159,11 +143,11 @@ class Record:
         return self.result
 
 
-class BaseTransaction:
-    """The buffered writes of Transaction and AsyncTransaction."""
+class AsyncTransactionBase:
+    """The buffered writes of AsyncTransaction and Transaction."""
 
-    def __init__(self, reader: Any, record: Record) -> None:
-        self._reader, self._record = reader, record
+    def __init__(self, store: object, reader: Any, record: Record) -> None:
+        self._store, self._reader, self._record = store, reader, record
 
     def put(
         self,
@@ -189,26 +173,11 @@ class BaseTransaction:
         self._record.add_write("delete", {"key": as_bytes(key)})
 
 
-@public
-class Transaction(BaseTransaction):
-    """The dict-like object that a blocking `transact` passes to its function.
+class TransactionBase(AsyncTransactionBase):
+    """The operators that only Transaction has."""
 
-    It supports `t[key]`, `key in t`, `t[key] = value` and `del t[key]`. Reads see the transaction's
-    own writes. When the function returns, the writes are committed at one revision, provided that
-    nothing it read has changed.
-    """
-
-    _reader: Reader
-
-    def get(self, key: Bytes, default: Any = None) -> Any:
-        """Return the key's value as bytes, or `default` if the key does not exist."""
-        name = as_bytes(key)
-        if not self._record.has_key(name):
-            try:
-                self._record.reads.setdefault(name, self._reader.entry(name))
-            except RevisionGoneError as error:
-                self._record.fail_read(error)
-        return self._record.value(name, default)
+    if TYPE_CHECKING:
+        get: Any
 
     def __getitem__(self, key: Bytes) -> bytes:
         value: bytes | None = self.get(key)
@@ -218,71 +187,6 @@ class Transaction(BaseTransaction):
 
     def __contains__(self, key: Bytes) -> bool:
         return self.get(key) is not None
-
-    def items(
-        self,
-        prefix: Bytes = b"",
-        start: Bytes = b"",
-        *,
-        end: Bytes | None = None,
-        limit: int | None = None,
-    ) -> Iterator[tuple[bytes, bytes]]:
-        """Return the (key, value) pairs of a range in key order. See `Database.items`.
-
-        With `limit`, changes after the last of those keys cause no conflict.
-        """
-        bounds = check_range(prefix, start, end or b"", limit, False)[:3]
-        if self._record.needs_range(bounds, limit):
-            count = self._record.to_read(limit)
-            try:
-                found = self._reader.range(bounds, count)
-                bounds = self._record.add_range(bounds, found, count)
-            except RevisionGoneError as error:
-                self._record.fail_read(error)
-        return iter(self._record.items(bounds, limit))
-
-
-@public
-class AsyncTransaction(BaseTransaction):
-    """The object that an async `transact` passes to its function.
-
-    Read with `await t.get(key)` and `await t.items(prefix)`. Write with `t[key] = value` and
-    `del t[key]`. See `Transaction`.
-    """
-
-    _reader: AsyncReader
-
-    async def get(self, key: Bytes, default: Any = None) -> Any:
-        """Return the key's value as bytes, or `default` if the key does not exist."""
-        name = as_bytes(key)
-        if not self._record.has_key(name):
-            try:
-                self._record.reads.setdefault(name, await self._reader.entry(name))
-            except RevisionGoneError as error:
-                self._record.fail_read(error)
-        return self._record.value(name, default)
-
-    async def items(
-        self,
-        prefix: Bytes = b"",
-        start: Bytes = b"",
-        *,
-        end: Bytes | None = None,
-        limit: int | None = None,
-    ) -> list[tuple[bytes, bytes]]:
-        """Return the (key, value) pairs of a range in key order. See `Database.items`.
-
-        With `limit`, changes after the last of those keys cause no conflict.
-        """
-        bounds = check_range(prefix, start, end or b"", limit, False)[:3]
-        if self._record.needs_range(bounds, limit):
-            count = self._record.to_read(limit)
-            try:
-                found = await self._reader.range(bounds, count)
-                bounds = self._record.add_range(bounds, found, count)
-            except RevisionGoneError as error:
-                self._record.fail_read(error)
-        return self._record.items(bounds, limit)
 
 
 class Retries:
@@ -302,7 +206,7 @@ class Retries:
     ) -> KeyLock | None:
         """Count a conflict. On the first one, return the lock to hold during the retries."""
         self.conflicts += 1
-        if self.conflicts > 1 or _retrying.get():  # a nested call must not wait for its caller
+        if self.conflicts > 1 or retrying.get():  # a nested call must not wait for its caller
             return None
         contested = min(record.reads.keys() & record.writes, default=None) or next(
             iter([*record.reads, *(bounds[:2] for bounds in record.ranges)]), None
@@ -345,96 +249,17 @@ class KeyLock:
 
 
 _key_locks: weakref.WeakValueDictionary[object, KeyLock] = weakref.WeakValueDictionary()
-_retrying = ContextVar("retrying", default=False)
+retrying = ContextVar("retrying", default=False)
 _random = random.SystemRandom()  # a forked or seeded generator would back off in lockstep
 call_after_fork(_key_locks.clear)
 
 
-def run(
-    function: Callable[[Transaction], T],
-    begin: Callable[[], tuple[Reader, bool]],
-    commit: Callable[[list[dict[str, Any]], list[dict[str, Any]]], bool],
-    retries: Retries,
-) -> T:
-    """Run `function` until it commits, and return its result.
-
-    `begin` returns a reader and whether it reads from a single revision. `commit` returns whether
-    the comparisons held. Only a conflict causes a retry. Other errors propagate, because
-    retrying after an unknown outcome could apply the writes twice. A read whose revision is gone
-    counts as a conflict.
-    """
-    held = None
-    try:
-        while True:
-            retries.ran_at, record = monotonic(), Record()
-            one_revision = _attempt(function, begin, record)
-            if not record.must_repeat() and (
-                (txn := record.txn(one_revision)) is None or commit(*txn)
-            ):
-                result: T = record.finish()
-                return result
-            if key_lock := retries.on_conflict(record, threading.Lock, None):
-                (held := ExitStack()).enter_context(key_lock.lock)
-                held.callback(lambda _: _retrying.set(False), key_lock)
-                _retrying.set(True)
-            time.sleep(retries.pause())
-    finally:
-        if held is not None:
-            held.close()
-
-
-async def run_async(
-    function: Callable[[AsyncTransaction], Awaitable[T]],
-    begin: Callable[[], Awaitable[tuple[AsyncReader, bool]]],
-    commit: Callable[[list[dict[str, Any]], list[dict[str, Any]]], Awaitable[bool]],
-    retries: Retries,
-) -> T:
-    """The async version of `run`."""
-    import asyncio  # imported here so that a blocking client never loads it
-
-    async with AsyncExitStack() as held:
-        while True:
-            retries.ran_at, record = monotonic(), Record()
-            reader, one_revision = await begin()
-            try:
-                record.result = await function(AsyncTransaction(reader, record))
-            except Exception as error:
-                pass_interrupt(error)
-                record.error = error
-            record.is_closed = True
-            del reader  # see `_attempt`
-            if not record.must_repeat() and (
-                (txn := record.txn(one_revision)) is None or await commit(*txn)
-            ):
-                result: T = record.finish()
-                return result
-            if key_lock := retries.on_conflict(record, asyncio.Lock, asyncio.get_running_loop()):
-                await held.enter_async_context(key_lock.lock)
-                held.callback(lambda _: _retrying.set(False), key_lock)
-                _retrying.set(True)
-            await asyncio.sleep(retries.pause())
-
-
-def _attempt(
-    function: Callable[[Transaction], object],
-    begin: Callable[[], tuple[Reader, bool]],
-    record: Record,
-) -> bool:
-    """Run the function once, and return whether it read a single revision.
-
-    The reader's pin ends with this call, so that the commit need not copy what it changes.
-    """
-    reader, one_revision = begin()
-    try:
-        result = record.result = function(Transaction(reader, record))
-    except Exception as error:
-        pass_interrupt(error)
-        result, record.error = None, error
-    record.is_closed = True
+def not_awaitable(result: T) -> T:
+    """Return the result of a blocking transaction's function, unless that function is async."""
     if result is not None and isinstance(result, Awaitable):
         if hasattr(result, "close"):
             result.close()
         raise RequestError(
             "the function is async, but this transact is blocking; pass a plain function"
         )
-    return one_revision
+    return result

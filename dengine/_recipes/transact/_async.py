@@ -1,0 +1,117 @@
+"""The reads and the retry loop of `transact`. Run `make generate` after a change."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import AsyncExitStack
+from typing import Any, Protocol, TypeVar
+
+from dengine._model.arguments import as_bytes, check_range
+from dengine._model.interrupts import pass_interrupt
+from dengine._model.types import Bytes, public
+from dengine._recipes.transact import (
+    AsyncTransactionBase,
+    Bounds,
+    KeyValue,
+    Read,
+    Record,
+    Retries,
+    RevisionGoneError,
+    retrying,
+)
+from dengine._system.clock import monotonic
+
+T = TypeVar("T")
+
+
+class AsyncReader(Protocol):
+    """Reads either from one revision or, on each call, from the latest."""
+
+    async def entry(self, key: bytes) -> Read | None: ...
+    async def range(self, bounds: Bounds, limit: int | None) -> Iterable[KeyValue]: ...
+
+
+@public
+class AsyncTransaction(AsyncTransactionBase):
+    """The object that `AsyncDatabase.transact` passes to its function.
+
+    Read with `await t.get(key)` and `await t.items(prefix)`, and write with `t[key] = value` and
+    `del t[key]`. A blocking transaction also has `t[key]` and `key in t`. Reads see its own writes.
+    When the function returns, these are committed at one revision, provided that nothing it read
+    has changed.
+    """
+
+    _reader: AsyncReader
+
+    async def get(self, key: Bytes, default: Any = None) -> Any:
+        """Return the key's value as bytes, or `default` if the key does not exist."""
+        name = as_bytes(key)
+        if not self._record.has_key(name):
+            try:
+                self._record.reads.setdefault(name, await self._reader.entry(name))
+            except RevisionGoneError as error:
+                self._record.fail_read(error)
+        return self._record.value(name, default)
+
+    async def items(
+        self,
+        prefix: Bytes = b"",
+        start: Bytes = b"",
+        *,
+        end: Bytes | None = None,
+        limit: int | None = None,
+    ) -> list[tuple[bytes, bytes]]:
+        """Return the (key, value) pairs of a range in key order. See `AsyncDatabase.items`.
+
+        With `limit`, changes after the last of those keys cause no conflict.
+        """
+        bounds = check_range(prefix, start, end or b"", limit, False)[:3]
+        if self._record.needs_range(bounds, limit):
+            count = self._record.to_read(limit)
+            try:
+                found = await self._reader.range(bounds, count)
+                bounds = self._record.add_range(bounds, found, count)
+            except RevisionGoneError as error:
+                self._record.fail_read(error)
+        return self._record.items(bounds, limit)
+
+
+async def run_async(
+    function: Callable[[AsyncTransaction], Awaitable[T]],
+    begin: Callable[[], Awaitable[tuple[AsyncReader, bool]]],
+    commit: Callable[[list[dict[str, Any]], list[dict[str, Any]]], Awaitable[bool]],
+    retries: Retries,
+) -> T:
+    """Run `function` until it commits, and return its result.
+
+    `begin` returns a reader and whether it reads from a single revision. `commit` returns whether
+    the comparisons held. Only a conflict causes a retry. Other errors propagate, because
+    retrying after an unknown outcome could apply the writes twice. A read whose revision is gone
+    counts as a conflict.
+    """
+    held = None
+    try:
+        while True:
+            retries.ran_at, record = monotonic(), Record()
+            reader, one_revision = await begin()
+            try:
+                record.result = await function(AsyncTransaction(retries.backend, reader, record))
+            except Exception as error:
+                pass_interrupt(error)
+                record.error = error
+            record.is_closed = True
+            del reader  # ends its pin, so that the commit need not copy what it changes
+            if not record.must_repeat() and (
+                (txn := record.txn(one_revision)) is None or await commit(*txn)
+            ):
+                result: T = record.finish()
+                return result
+            if key_lock := retries.on_conflict(record, asyncio.Lock, asyncio.get_running_loop()):
+                await (held := AsyncExitStack()).enter_async_context(key_lock.lock)
+                held.callback(lambda _: retrying.set(False), key_lock)
+                retrying.set(True)
+            await asyncio.sleep(retries.pause())
+    finally:
+        if held is not None:
+            await held.aclose()

@@ -1,0 +1,70 @@
+"""The reads of `transact` on a shared store. Those that wait for the node are in _async.py."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import starmap
+from typing import TYPE_CHECKING, Any
+
+from dengine._core.store.scan import Part
+from dengine._recipes.transact import Bounds, KeyValue
+from dengine._shared.handshake import OPTIONAL_PIN
+from dengine._shared.pins import RemotePin
+
+if TYPE_CHECKING:
+    from dengine._core.shared.calls import SharedCalls
+
+Found = tuple[bytes | None, int, int]  # a value, its mod_revision, and the store's revision
+
+
+class LazyReader:
+    """Reads at the revision of the first read. Only a changed key needs a pin.
+
+    The first read takes one, unless the reader is `optimistic` and can read the node's memory. The
+    node then rebuilds the pin from its history when it is needed, unless much has changed.
+    """
+
+    def __init__(self, calls: SharedCalls, timeout: float | None, optimistic: bool) -> None:
+        self._calls, self._timeout, self._optimistic = calls, timeout, optimistic
+        # Revision and pin. Of concurrent first reads, the one that ended first counts.
+        self._first: list[tuple[int, Any]] = []
+
+    def _read_directly(self, key: bytes) -> Found | None:
+        if self._first:
+            return self._calls._direct_read(key, True)
+        found = self._calls._direct_read(key, False) if self._optimistic else None
+        if found is not None:
+            self._first.append((found[2], None))
+        return found
+
+    def _range_directly(self, bounds: Bounds, limit: int | None) -> Iterable[KeyValue] | None:
+        if self._first or self._optimistic:
+            policy = "eventual" if self._first else "linearizable"
+            if found := self._calls._direct_range(
+                (*bounds, limit, False), Part.ENTRIES, policy, self._timeout
+            ):
+                self._first.append((found[1], None))
+                if found[1] == self._first[0][0]:
+                    return starmap(KeyValue, found[0])
+        return None
+
+    def _new_pin(self) -> RemotePin | None:
+        return None if self._first else RemotePin(self._calls, self._timeout)
+
+    def _keep(self, pin: RemotePin | None, revision: int) -> None:
+        if pin is not None:
+            pin.revision = revision
+            self._first.append((revision, pin))
+
+    def _is_unchanged(self, changed: int, revision: int) -> bool:
+        """Return whether a key that was read at `revision` was the same at the first read's."""
+        first = self._first[0][0]
+        return revision == first or 0 < changed <= first < revision
+
+    def _pin(self) -> Any:
+        revision, pin = self._first[0]
+        if pin is None:
+            pin = RemotePin(self._calls, self._timeout, OPTIONAL_PIN)
+            pin.revision = revision
+            self._first[0] = revision, pin
+        return pin
