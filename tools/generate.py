@@ -22,12 +22,16 @@ BLOCKING = {  # regular expressions, applied in order
     r".*# async only.*\n|# ruff: noqa: ASYNC.*\n": "",
     r"\basync (?=def|with|for)|\bawait ": "",
     r"Awaitable\[((?:[^][]|\[[^][]*\])*)\]": r"\1",
-    r"\._async(?=\b|_)": "._sync",
+    r"\._async\b": "._sync",
     r"\bAsync(?=[A-Z])|\basync_|_async\b": "",
     r"\b(__)?a(enter|exit|iter|next|close)(__)?\b": r"\1\2\3",
 }
 SOURCES = {  # with further replacements, which are applied first
     "_api/_async.py": {"`Engine`": "`Store`", r"-> type\[M\]": "-> M"},
+    "_api/backend/_async.py": {
+        r"return coroutine": "return run_blocking(coroutine)",
+        r"(?=from dengine\._recipes\.int)": "from dengine._recipes.blocking import run_blocking\n",
+    },
     "_recipes/transact/_async.py": {
         r"import asyncio": "import threading\nimport time\nfrom collections.abc import Iterator",
         r"asyncio\.Lock, asyncio\.get_running_loop\(\)": "threading.Lock, None",
@@ -63,7 +67,8 @@ def blocking(source: str) -> str:
 def awaitable_methods() -> Iterator[tuple[ast.FunctionDef, str]]:
     """Yield each plain method or overload that returns an Awaitable, with its source."""
     lines = (ROOT / API).read_text().splitlines(keepends=True)
-    for node in ast.walk(ast.parse("".join(lines))):
+    [api] = [each for each in ast.parse("".join(lines)).body if isinstance(each, ast.ClassDef)]
+    for node in api.body:
         match node:
             case ast.FunctionDef(returns=ast.Subscript(value=ast.Name(id="Awaitable"))):
                 first = node.lineno - len(node.decorator_list)

@@ -2,5 +2,5 @@
 
 _async.py     AsyncDatabase: the signatures, docstrings and argument checks
 _sync.py      Database, which `make generate` derives from it
-backend.py    what an in-process node, a shared node and HTTP each implement for them
+backend/      what an in-process node, a shared node and HTTP each implement for them
 """

@@ -4,14 +4,13 @@ A method that is one call of the backend is a plain `def`, so that an Engine sta
 """
 
 # ruff: noqa: ASYNC109 - unlike asyncio.timeout, `timeout` reports whether a write was sent
-# mypy: disable-error-code="no-any-return"
 from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast, overload
 
-from dengine._api.backend import Backend
+from dengine._api.backend._async import AsyncBackend
 from dengine._model.arguments import (
     Duration,
     Fence,
@@ -40,7 +39,7 @@ from dengine._recipes.locks import fenced
 from dengine._recipes.mirrors import IDLE_CHECK_S, AsyncMirror
 from dengine._recipes.once import once_async
 from dengine._recipes.transact import Retries
-from dengine._recipes.transact._async import AsyncTransaction, run_async
+from dengine._recipes.transact._async import AsyncReader, AsyncTransaction, run_async
 from dengine.typed._async import AsyncTyped
 
 if TYPE_CHECKING:
@@ -53,7 +52,7 @@ M = TypeVar("M", bound="Machine")
 
 
 @public
-class AsyncDatabase(Backend):
+class AsyncDatabase(AsyncBackend):
     """What `connect_async` returns: the methods common to `Engine` and `AsyncClient`.
 
     Use it in annotations. Keys and values may be bytes or str (encoded as UTF-8), and are returned
@@ -333,7 +332,7 @@ class AsyncDatabase(Backend):
             outcome = await self.txn(compare, then, fence=fence, timeout=each)
             return outcome.succeeded
 
-        def begin() -> Any:
+        def begin() -> Awaitable[tuple[AsyncReader, bool]]:
             return self._reader(each) if retries.conflicts else self._first_reader(each)
 
         retries = Retries(self, timeout)

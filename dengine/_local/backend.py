@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from typing import Any
 
-from dengine._api.backend import Backend
+from dengine._api.backend import TwinBackend
 from dengine._core.calls import writes
 from dengine._model.outcomes import partial_delete_error
 from dengine._model.types import Bytes, Consistency
@@ -17,10 +17,10 @@ Batch.register(writes.Batch)
 AsyncBatch.register(writes.AsyncBatch)
 
 
-class CoreBackend(Backend):
+class CoreBackend(TwinBackend):
     """A backend that writes the core's commands, and reads ranges from a pinned revision."""
 
-    _writes = writes
+    _writes: Any = writes
 
     @abstractmethod
     def _pin(self, *, consistency: Consistency | None = None, timeout: float | None = None) -> Any:

@@ -129,7 +129,7 @@ class AsyncClient(BaseClient, Coroutines):
         finally:
             slots.release()
 
-    _commit = _request
+    _commit: Any = _request
 
     def _request_for_lease(self, request: Request[T], timeout: float | None) -> Awaitable[T]:
         return self._request(request, timeout, for_lease=True)

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 from typing import Any, TypeVar
 
 from dengine import errors
-from dengine._api.backend import Backend, RangePart, WatchedKeys
+from dengine._api.backend import RangePart, TwinBackend, WatchedKeys
 from dengine._model.arguments import (
     RangeArguments,
     check_consistency,
@@ -47,13 +47,13 @@ REJOIN_S = 60.0  # after a refusal, until it is tried again to take a lock in on
 T = TypeVar("T")
 
 
-class BaseClient(Backend):
+class BaseClient(TwinBackend):
     """The HTTP backend, with its endpoints and settings.
 
     The coroutines here suspend only in AsyncClient; see _recipes/blocking.py.
     """
 
-    _writes = SimpleNamespace(put=kv.put, delete=kv.delete, add=txn.add, txn=txn.request)
+    _writes: Any = SimpleNamespace(put=kv.put, delete=kv.delete, add=txn.add, txn=txn.request)
     _network = Network()
     _joins_at = float("-inf")
 

@@ -132,8 +132,6 @@ class Client(BaseClient, Database):
         return self._request(kv.delete(key, if_revision, fence), timeout)
 
     # ------------------------------------------------------------------------------------ backend
-    _run = staticmethod(run_blocking)
-
     def _batch(
         self, if_revisions: Mapping[Bytes, int] | None, fence: Fence | None, timeout: float | None
     ) -> Batch:
@@ -166,7 +164,8 @@ class Client(BaseClient, Database):
             raise
         return results[0]
 
-    _commit = _drive = _request_for_lease = _request  # threads never queue
+    _commit: Any = _request
+    _drive = _request_for_lease = _request  # threads never queue
 
 
 copy_docstrings(Database, Client)

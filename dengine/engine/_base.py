@@ -57,7 +57,7 @@ class Leadership(NamedTuple):
     is_self: bool
 
 
-class BaseEngine(AsyncDatabase, CoreBackend):
+class BaseEngine(CoreBackend, AsyncDatabase):
     """The base class of unshared and shared engines."""
 
     _renewers: dict[asyncio.AbstractEventLoop, AsyncRenewer]

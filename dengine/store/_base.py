@@ -49,11 +49,10 @@ T = TypeVar("T")
 _NONE: Any = object()  # no default was given
 
 
-class BaseStore(Database, CoreBackend, MutableMapping[Any, bytes]):
+class BaseStore(CoreBackend, Database, MutableMapping[Any, bytes]):
     """The base class of unshared and shared stores."""
 
     _renewer: Renewer
-    _run = staticmethod(run_blocking)
     _reads_latest = True  # a Store ignores the node's default consistency
 
     if TYPE_CHECKING:  # a Store's iterators are also the views of a mapping

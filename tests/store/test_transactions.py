@@ -15,10 +15,9 @@ from typing import Any
 
 import pytest
 
-from dengine import Client, Engine, Store
+from dengine import Client, Engine, Store, Transaction
 from dengine._core.calls import writes
-from dengine._recipes.transact import KeyValue, Retries
-from dengine._recipes.transact._sync import Transaction, run
+from dengine._recipes.transact import KeyValue, Retries, _sync
 from dengine.errors import OutcomeUnknownError, RequestError, UnavailableError
 from tests.model import Command, Generator, Model, perform, perform_async
 from tests.support.cluster import Cluster
@@ -180,7 +179,7 @@ def test_transact_reruns_only_after_a_failed_comparison() -> None:
         t["b"] = t["a"]
 
     with pytest.raises(OutcomeUnknownError):
-        run(function, lambda: (Reader(), True), commit, Retries(None, None))
+        _sync.run(function, lambda: (Reader(), True), commit, Retries(None, None))
     assert len(runs) == 3
 
 

@@ -1,0 +1,59 @@
+"""The interface on which Database and AsyncDatabase are written. See _async.py."""
+
+from __future__ import annotations
+
+from inspect import isfunction
+from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeVar
+
+from dengine._model.arguments import Duration, Fence, LeaseOrId
+from dengine._model.outcomes import Operations, Outcome
+from dengine._model.types import Bytes
+
+T = TypeVar("T")
+RangePart = Literal["items", "keys", "values"]
+WatchedKeys = tuple[Bytes | None, Bytes | None, Bytes | None, Bytes | None]  # key, prefix, bounds
+
+
+class Write(Generic[T]):
+    """Stands for a backend's own form of a write, whose result is a T."""
+
+
+class Writes(Protocol):
+    """Builds the writes that `_commit` takes."""
+
+    def put(
+        self,
+        key: Bytes,
+        value: Bytes,
+        if_revision: int | None,
+        ttl: Duration | None,
+        lease: LeaseOrId | None,
+        fence: Fence | None,
+    ) -> Write[int]: ...
+    def delete(self, key: Bytes, if_revision: int | None, fence: Fence | None) -> Write[bool]: ...
+    def add(self, key: Bytes, n: int, ttl: Duration | None) -> Write[int]: ...
+    def txn(
+        self, compare: Operations, then: Operations, otherwise: Operations
+    ) -> Write[Outcome]: ...
+
+
+class TwinBackend:
+    """The base of primitives that serve both a blocking and an async class.
+
+    Each returns its result in the one, and an awaitable of it in the other.
+    """
+
+    if TYPE_CHECKING:  # supplied by those classes
+        _run: Any
+        _commit: Any
+        _item: Any
+        _watch: Any
+
+
+def copy_docstrings(source: type, target: type) -> None:
+    """Document the compiled and the undocumented public members of `target`, for `help()`."""
+    for name in dir(source):
+        if not name.startswith("_") and (member := getattr(target, name, None)) is not None:
+            is_compiled = callable(member) and not isfunction(member)
+            if is_compiled or not member.__doc__:
+                member.__doc__ = getattr(source, name).__doc__

@@ -1,0 +1,127 @@
+"""AsyncBackend, and the source of Backend. Run `make generate` after a change."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Collection, Coroutine, Iterable, Mapping
+from typing import Any, TypeVar
+
+from dengine._api.backend import RangePart, WatchedKeys, Write, Writes
+from dengine._model.arguments import Fence, RangeArguments
+from dengine._model.types import Bytes, Consistency, Entry, Item, Page
+from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch, MachineProxy
+from dengine._recipes.locks import QueuePosition
+from dengine._recipes.mirrors import State
+from dengine._recipes.transact._async import AsyncReader
+
+T = TypeVar("T")
+
+
+class AsyncBackend(ABC):
+    """The primitives of one way to reach a node. A `timeout` of None means the default."""
+
+    _writes: Writes
+
+    @staticmethod
+    def _run(coroutine: Coroutine[Any, Any, T]) -> Awaitable[T]:
+        """Return a coroutine as a primitive's result; see _recipes/blocking.py."""
+        return coroutine
+
+    # ------------------------------------------------------------------------------------- writes
+    @abstractmethod
+    def _commit(self, write: Write[T], timeout: float | None, /) -> Awaitable[T]: ...
+    @abstractmethod
+    def _delete_range(
+        self,
+        prefix: Bytes | None,
+        start: Bytes | None,
+        end: Bytes | None,
+        limit: int | None,
+        timeout: float | None,
+    ) -> Awaitable[int]: ...
+
+    def _transact_timeout(self, timeout: float | None) -> float | None:
+        """Return the timeout of each request that `transact` makes."""
+        return timeout
+
+    # -------------------------------------------------------------------------------------- reads
+    @abstractmethod
+    def _item(
+        self, key: Bytes, consistency: Consistency | None, timeout: float | None
+    ) -> Awaitable[Item | None]: ...
+    @abstractmethod
+    def _get_many(
+        self, keys: Iterable[Bytes], timeout: float | None
+    ) -> Awaitable[list[bytes | None]]: ...
+    @abstractmethod
+    def _iterate(
+        self,
+        part: RangePart,
+        of: RangeArguments,
+        consistency: Consistency | None,
+        timeout: float | None,
+    ) -> AsyncRangeIterator[Any]: ...
+    @abstractmethod
+    def _count(
+        self, of: RangeArguments, consistency: Consistency | None, timeout: float | None
+    ) -> Awaitable[int]: ...
+    @abstractmethod
+    def _scan(
+        self, of: RangeArguments, consistency: Consistency | None, timeout: float | None
+    ) -> Awaitable[Page]: ...
+    @abstractmethod
+    def _reader(self, timeout: float | None) -> Awaitable[tuple[AsyncReader, bool]]:
+        """Return a reader for `transact`, and whether it reads from a single revision."""
+
+    def _first_reader(self, timeout: float | None) -> Awaitable[tuple[AsyncReader, bool]]:
+        """The same for the first attempt, whose reader may give up with RevisionGoneError."""
+        return self._reader(timeout)
+
+    # ------------------------------------------------------------------------------------ watches
+    @abstractmethod
+    def _watch(
+        self, keys: WatchedKeys, since: int | None, previous: bool, timeout: float | None
+    ) -> AsyncWatch: ...
+    @abstractmethod
+    def _read_mirror(self, prefix: Bytes) -> Awaitable[State]: ...
+
+    # ------------------------------------------------------------------ leases, locks and machines
+    # See the protocols in _recipes/leases.py and _recipes/locks.py.
+    @abstractmethod
+    def _grant(self, ttl: float, timeout: float | None) -> Awaitable[int]: ...
+    @abstractmethod
+    def _renew(self, ids: Collection[int], timeout: float) -> Awaitable[Collection[int]]: ...
+    @abstractmethod
+    def _revoke(self, id: int, timeout: float | None) -> Awaitable[bool]: ...
+    @abstractmethod
+    def _keys_of(self, id: int, timeout: float | None) -> Awaitable[list[bytes]]: ...
+    @abstractmethod
+    def _join_lock(
+        self, key: bytes, value: str, lease: int, ttl: float, timeout: float | None
+    ) -> Awaitable[tuple[int, bool]]: ...
+    @abstractmethod
+    def _lock_entry(self, key: bytes, timeout: float) -> Awaitable[Entry | Item | None]: ...
+    @abstractmethod
+    def _lock_position(
+        self, prefix: bytes, key: bytes, token: int, timeout: float
+    ) -> Awaitable[QueuePosition]: ...
+    @abstractmethod
+    def _watch_key(self, key: bytes, since: int, timeout: float) -> AsyncWatch: ...
+    @abstractmethod
+    def _machine(self, name: str, kind: Any) -> MachineProxy: ...
+
+    # ------------------------------------ only for classes without a compiled get, entry and batch
+    def _get(
+        self, key: Bytes, default: T, consistency: Consistency | None, timeout: float | None
+    ) -> Awaitable[bytes | T]:
+        raise NotImplementedError
+
+    def _entry(
+        self, key: Bytes, consistency: Consistency | None, timeout: float | None
+    ) -> Awaitable[Entry | None]:
+        raise NotImplementedError
+
+    def _batch(
+        self, if_revisions: Mapping[Bytes, int] | None, fence: Fence | None, timeout: float | None
+    ) -> AsyncBatch:
+        raise NotImplementedError
