@@ -4,26 +4,28 @@ from __future__ import annotations
 
 import json
 from collections.abc import Awaitable, Callable, Mapping
-from types import TracebackType
-from typing import Any, NamedTuple, Self
+from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 from dengine._model.arguments import as_bytes
 from dengine._model.outcomes import Outcome
 from dengine._model.types import Bytes
+from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.interfaces import AsyncBatch, BaseBatch, Batch
 from dengine.client._commands import txn
 from dengine.client._commands.kv import Request
 from dengine.client._commands.ranges import messages
 from dengine.errors import BatchFullError, RequestError, TooLargeError
 
+if TYPE_CHECKING:
+    from dengine.client._commands.messages import Change
+
 MAX_CHANGES = 10_000
 MAX_KEY_BYTES = 4096
 MIB = 1 << 20
 MAX_DATA_BYTES = 16 * MIB + MAX_KEY_BYTES  # total size of keys and values
 RESERVED_BYTES = 72_864  # bytes of the request body reserved for everything but the changes
-
-CHANGE_BYTES = 100  # more than the JSON around a change
-ROOM = MAX_CHANGES * CHANGE_BYTES  # a batch of this size is within every limit
+CHANGE_BYTES = 50  # at most, of the JSON around a change
+ROOM = 3 * MIB // 2 - RESERVED_BYTES  # for the changes, in the body that a node accepts by default
 
 
 class Limits(NamedTuple):
@@ -45,15 +47,23 @@ LIMITS = Request(
 
 
 class Changes(BaseBatch):
-    """Collects the changes of a batch and builds its request."""
+    """Collects the changes of a batch, and writes them.
 
-    def __init__(self, if_revisions: Mapping[Bytes, int] | None, fence: Any) -> None:
-        self._revision = 0
-        # Dicts that are encoded at the end, in base64. Near a limit they become their exact JSON.
-        self._operations: list[Any] = []
-        self._size = 0  # of the operations as JSON; an upper bound until they are encoded
-        self._room = 0  # up to this size, changes are added as dicts
-        self._data = 0
+    They are sent in base64, which is fastest for both sides. If that is too large, text is sent as
+    text.
+    """
+
+    def __init__(
+        self,
+        send: Callable[[Request[Any]], Any],
+        if_revisions: Mapping[Bytes, int] | None,
+        fence: Any,
+    ) -> None:
+        self._request, self._revision = send, 0
+        self._json = messages()
+        self._changes: list[Change] = []
+        self._data = 0  # the size of their keys and values
+        self._measured = 0, 0  # a number of changes, and the size of their shortest JSON
         self._limits: Limits | None = None  # fetched only once the defaults are exceeded
         self._large = False  # it has a value above 1 MiB
         self._open: bool | None = None  # None before the `with` block
@@ -66,30 +76,29 @@ class Changes(BaseBatch):
     def __setitem__(self, key: Bytes, value: Bytes) -> None:
         k = key if type(key) is bytes else as_bytes(key)
         v = value if type(value) is bytes else as_bytes(value)
-        size = self._size + (len(k) + len(v)) * 4 // 3 + CHANGE_BYTES
-        if size <= self._room and 0 < len(k) <= MAX_KEY_BYTES:
-            self._operations.append({"put": {"key_base64": k, "value_base64": v}})
-            self._size = size
-        else:
-            self._add("put", {"key": k, "value": v})
+        self._add(self._json.Put(self._json.Pair(k, v)), len(k), len(v))
 
     def __delitem__(self, key: Bytes) -> None:
-        k = as_bytes(key)
-        size = self._size + len(k) * 4 // 3 + CHANGE_BYTES
-        if size <= self._room and 0 < len(k) <= MAX_KEY_BYTES:
-            self._operations.append({"delete": {"key_base64": k}})
-            self._size = size
-        else:
-            self._add("delete", {"key": k})
+        self._add(self._json.Delete(self._json.Key(k := as_bytes(key))), len(k), 0)
 
     def __len__(self) -> int:
-        return len(self._operations)
+        return len(self._changes)
 
-    def _add(self, name: str, fields: dict[str, bytes]) -> None:
-        """Add a change in its shortest JSON, if it is within all limits."""
-        if self._room:
-            self._encode_all()
-        key, value = len(fields["key"]), len(fields.get("value", b""))
+    def _add(self, change: Change, key: int, value: int) -> None:
+        count, data, measured = len(self._changes), self._data + key + value, self._measured
+        if not (
+            self._open
+            and 0 < key <= MAX_KEY_BYTES
+            and value <= MIB
+            and count < MAX_CHANGES
+            and data * 4 // 3 + (count + 1) * CHANGE_BYTES <= ROOM
+        ):
+            measured = count + 1, self._checked_size(change, key, value)
+        self._data, self._measured = data, measured
+        self._changes.append(change)
+
+    def _checked_size(self, change: Change, key: int, value: int) -> int:
+        """Return the size of the shortest JSON with this change, if it is within all limits."""
         max_value = MIB if value <= MIB else max(MIB, self._node_limits().value_bytes)
         if not 0 < key <= MAX_KEY_BYTES or value > max_value:
             raise TooLargeError(
@@ -100,12 +109,12 @@ class Changes(BaseBatch):
             raise RuntimeError(
                 "a batch accepts changes only inside its `with` block; this change was not written"
             )
-        operation = shortest(name, fields)
-        large = self._large or value > MIB
+        (count, size), large = self._measured, self._large or value > MIB
+        rest = [*self._changes[count:], change]
         if (
-            len(self._operations) == MAX_CHANGES
+            len(self._changes) == MAX_CHANGES
             or self._data + key + value > MAX_DATA_BYTES
-            or not self._fits(self._size + len(operation), large)
+            or not self._fits(size := size + len(self._json.shortest(rest)), large)
         ):
             raise BatchFullError(
                 f"the batch is full with {len(self)} changes in {self._data} bytes (limits: "
@@ -113,23 +122,12 @@ class Changes(BaseBatch):
                 "`dengine upgrade`); this change was not added, so commit the batch and start "
                 "another"
             )
-        self._operations.append(operation)
-        self._size += len(operation) + 2
-        self._data += key + value
         self._large = large
-
-    def _encode_all(self) -> None:
-        changes, self._operations, self._size, self._room = self._operations, [], 0, 0
-        try:
-            for change in changes:
-                self._add(*parts_of(change))
-        except BaseException:  # Ctrl-C must not drop a part of the batch
-            self._operations, self._size, self._room, self._data = changes, ROOM, ROOM, 0
-            raise
+        return size
 
     def _fits(self, size: int, large: bool) -> bool:
         """Return whether the body fits. Below cluster version 3, only a `large` batch may grow."""
-        if size + RESERVED_BYTES <= DEFAULTS.body_bytes:
+        if size <= ROOM:
             return True
         node = self._node_limits()
         return (large or node.level >= 3) and size + RESERVED_BYTES <= node.body_bytes
@@ -143,51 +141,30 @@ class Changes(BaseBatch):
                 "a batch is written once, at the end of its `with` block; create "
                 "another with batch()"
             )
-        self._open, self._room = True, ROOM
+        self._open = True
 
-    def _end(self, failed: bool) -> Request[Outcome] | None:
-        """Close the batch and return its request, or None if there is nothing to write."""
-        self._open, self._room = False, 0
-        if failed or not self._operations:
-            return None
-        request = txn.batch(self._operations, self._if_revisions, self._fence)
-        self._if_revisions = dict(self._if_revisions or {})  # the caller may change its own
-        return request
-
-    def _shorten(self, request: Request[Outcome], error: TooLargeError) -> Request[Outcome]:
-        """Return the same request with text as text, for a node with a low http.max_body_bytes."""
-        if type(self._operations[0]) is not dict:
-            raise error
-        operations = [shortest(*parts_of(change)) for change in self._operations]
-        body = txn.batch(operations, self._if_revisions, self._fence).body
-        headers = request.headers.replace(str(len(request.body)), str(len(body)), 1)
-        return request._replace(headers=headers, body=body)
-
-    def _finish(self, outcome: Outcome) -> None:
-        txn.check(outcome, self._if_revisions)
+    async def _end(self, failed: bool) -> None:
+        """Close the batch and write it. This suspends only in AsyncClientBatch."""
+        self._open = False
+        if failed or not self._changes:
+            return
+        encode = self._json.shortest if self._measured[0] else self._json.encode
+        request = txn.batch(encode(self._changes), self._if_revisions, self._fence)
+        if_revisions = dict(self._if_revisions or {})  # the caller may change its own
+        try:
+            outcome = await resolve(self._request(request))
+        except TooLargeError:  # the node may have a low http.max_body_bytes
+            body = txn.batch(self._json.shortest(self._changes), if_revisions, self._fence).body
+            if len(body) >= len(request.body):
+                raise
+            headers = request.headers.replace(str(len(request.body)), str(len(body)), 1)
+            outcome = await resolve(self._request(request._replace(headers=headers, body=body)))
+        txn.check(outcome, if_revisions)
         self._revision = outcome.revision
-
-
-def parts_of(change: dict[str, dict[str, bytes]]) -> tuple[str, dict[str, bytes]]:
-    ((name, fields),) = change.items()
-    return name, {each.removesuffix("_base64"): fields[each] for each in fields}
-
-
-def shortest(name: str, fields: dict[str, bytes]) -> Any:
-    return messages().Raw(json.dumps({name: txn.to_json(fields)}).encode())
 
 
 class ClientBatch(Changes, Batch):
     """The batch that `Client.batch` returns."""
-
-    def __init__(
-        self,
-        send: Callable[[Request[Any]], Any],
-        if_revisions: Mapping[Bytes, int] | None,
-        fence: Any,
-    ) -> None:
-        super().__init__(if_revisions, fence)
-        self._request = send
 
     def _node_limits(self) -> Limits:
         if self._limits is None:
@@ -201,18 +178,8 @@ class ClientBatch(Changes, Batch):
         self._begin()
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        if (request := self._end(kind is not None)) is not None:
-            try:
-                outcome = self._request(request)
-            except TooLargeError as large:
-                outcome = self._request(self._shorten(request, large))
-            self._finish(outcome)
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        run_blocking(self._end(kind is not None))
 
 
 class AsyncClientBatch(Changes, AsyncBatch):
@@ -225,24 +192,13 @@ class AsyncClientBatch(Changes, AsyncBatch):
         if_revisions: Mapping[Bytes, int] | None,
         fence: Any,
     ) -> None:
-        super().__init__(if_revisions, fence)
+        super().__init__(send, if_revisions, fence)
         self._get_limits = limits
-        self._request = send
 
     async def __aenter__(self) -> Self:
         self._begin()
         self._limits = await self._get_limits()  # adding a change cannot wait for a request
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        if (request := self._end(kind is not None)) is not None:
-            try:
-                outcome = await self._request(request)
-            except TooLargeError as large:
-                outcome = await self._request(self._shorten(request, large))
-            self._finish(outcome)
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        await self._end(kind is not None)

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-Raw, encode = msgspec.Raw, msgspec.json.Encoder().encode
+encode = msgspec.json.Encoder().encode
 
 
 class Row(msgspec.Struct, gc=False):
@@ -35,6 +35,43 @@ class Reads(msgspec.Struct):
     results: list[Row | None]
 
 
+class Key(msgspec.Struct, gc=False):
+    key_base64: bytes
+
+
+class Pair(Key):
+    value_base64: bytes
+
+
+class Put(msgspec.Struct, gc=False):
+    put: Pair
+
+
+class Delete(msgspec.Struct, gc=False):
+    delete: Key
+
+
+Change = Put | Delete
 decode_rows = msgspec.json.Decoder(Row).decode_lines
 decode_page = msgspec.json.Decoder(Page).decode
 decode_reads = msgspec.json.Decoder(Reads).decode
+
+
+def shortest(changes: list[Change]) -> bytes:
+    """Encode the changes of a batch with text as text, unless base64 is shorter."""
+    return b"[%b]" % b",".join(
+        b'{"put":{"key%b,"value%b}}' % (member(each.put.key_base64), member(each.put.value_base64))
+        if isinstance(each, Put)
+        else b'{"delete":{"key%b}}' % member(each.delete.key_base64)
+        for each in changes
+    )
+
+
+def member(data: bytes) -> bytes:
+    """Return what follows the name of a key or value in JSON."""
+    try:
+        if len(text := encode(data.decode())) <= len(data) * 4 // 3 + len('_base64""'):
+            return b'":' + text
+    except UnicodeDecodeError:
+        pass
+    return b'_base64":' + encode(data)

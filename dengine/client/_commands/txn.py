@@ -190,7 +190,7 @@ def operation_result(name: str, fields: Any, data: Any, revision: int) -> Any:
 
 # ----------------------------------------------------------------------------------------- batches
 def batch(
-    operations: list[Any], if_revisions: Mapping[Bytes, int] | None, fence: Any
+    operations: bytes, if_revisions: Mapping[Bytes, int] | None, fence: Any
 ) -> Request[Outcome]:
     """Build the transaction of a batch. Its `otherwise` reads the revisions for a ConflictError."""
     compare: list[Mapping[str, Any]] = []
@@ -216,7 +216,7 @@ def batch(
             raise fence_error(name, token)
         return found
 
-    body = b'{"then":%b%b' % (messages().encode(operations), rest)
+    body = b'{"then":%b%b' % (operations, rest)
     return post(body, result, needs_results=False)
 
 
