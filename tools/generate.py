@@ -27,7 +27,12 @@ BLOCKING = {  # regular expressions, applied in order
     r"\b(__)?a(enter|exit|iter|next|close)(__)?\b": r"\1\2\3",
 }
 SOURCES = {  # with further replacements, which are applied first
-    "_api/_async.py": {"`Engine`": "`Store`", r"-> type\[M\]": "-> M"},
+    "_api/_async.py": {
+        r"`Engine`": "`Store`",
+        r"-> type\[M\]": "-> M",
+        r"backend\._async import AsyncBackend": "mapping import DictOperations",
+        r"AsyncBackend": "DictOperations",
+    },
     "_api/backend/_async.py": {
         r"return coroutine": "return run_blocking(coroutine)",
         r"(?=from dengine\._recipes\.int)": "from dengine._recipes.blocking import run_blocking\n",

@@ -7,17 +7,22 @@ A method that is one call of the backend is a plain `def`, so that an Engine sta
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast, overload
 
 from dengine._api.backend._async import AsyncBackend
 from dengine._model.arguments import (
+    MAX_KEYS,
     Duration,
     Fence,
     LeaseOrId,
+    as_bytes,
     check_key,
     check_range,
     check_watch,
+    pairs_of,
     seconds,
 )
 from dengine._model.codecs import CodecName, checked_codec
@@ -36,13 +41,17 @@ from dengine._recipes.async_leases import AsyncLease
 from dengine._recipes.async_locks import AsyncLock, lead
 from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch, MachineProxy
 from dengine._recipes.locks import fenced
+from dengine._recipes.many import fill_batch
 from dengine._recipes.mirrors import IDLE_CHECK_S, AsyncMirror
 from dengine._recipes.once import once_async
 from dengine._recipes.transact import Retries
 from dengine._recipes.transact._async import AsyncReader, AsyncTransaction, run_async
+from dengine.errors import ConflictError, TooLargeError
 from dengine.typed._async import AsyncTyped
+from dengine.typed._base import NO_DEFAULT
 
 if TYPE_CHECKING:
+    from _typeshed import SupportsKeysAndGetItem
     from typing_extensions import TypeForm
 
     from dengine._machines.base import Machine
@@ -56,7 +65,8 @@ class AsyncDatabase(AsyncBackend):
     """What `connect_async` returns: the methods common to `Engine` and `AsyncClient`.
 
     Use it in annotations. Keys and values may be bytes or str (encoded as UTF-8), and are returned
-    as bytes. `timeout` is in seconds, and overrides the default of the class.
+    as bytes. `timeout` is in seconds, and overrides the default of the class. The blocking
+    classes also have the operators of a dict.
     """
 
     # --------------------------------------------------------------------------------------- keys
@@ -171,6 +181,59 @@ class AsyncDatabase(AsyncBackend):
         touch = {"touch": {"key": key, "ttl": seconds(ttl)}}
         outcome = await self.txn([exists], [touch], timeout=timeout)
         return outcome.succeeded
+
+    @overload
+    async def pop(self, key: Bytes) -> bytes: ...
+    @overload
+    async def pop(self, key: Bytes, default: T) -> bytes | T: ...
+    async def pop(self, key: Bytes, default: Any = NO_DEFAULT) -> Any:
+        """Delete a key and return its value. Only one of several concurrent callers gets it.
+
+        If the key does not exist, return `default`, or raise KeyError if none was given.
+        """
+        while (entry := await self.entry(key, consistency="linearizable")) is not None:
+            with suppress(ConflictError):  # a concurrent write; try again
+                if await self.delete(key, if_revision=entry.mod_revision):
+                    return entry.value
+        if default is NO_DEFAULT:
+            raise KeyError(key)
+        return default
+
+    async def setdefault(self, key: Bytes, default: Bytes = b"") -> bytes:
+        """Return the key's value, after setting it to `default` if the key does not exist."""
+        while (value := await self.get(key, consistency="linearizable")) is None:
+            with suppress(ConflictError):  # a concurrent write; try again
+                await self.put(key, value := as_bytes(default), if_revision=0)
+                break
+        return value
+
+    async def update(
+        self,
+        other: SupportsKeysAndGetItem[Any, Bytes] | Iterable[tuple[Bytes, Bytes]] = (),
+        /,
+        **more: Bytes,
+    ) -> None:
+        """Set keys as `dict.update` does, in as few batches as possible. Each batch is atomic.
+
+        It reads the whole input into memory before it writes.
+        """
+        # Copy each pair before the next is read, because a generator may reuse its buffer.
+        pairs = chain(pairs_of(other), more.items())
+        await self._write([(as_bytes(key), as_bytes(value)) for key, value in pairs])
+
+    async def _write(self, changes: Sequence[tuple[bytes, bytes | None]]) -> None:
+        """Write the changes in batches. A value of None deletes the key."""
+        done, most = 0, MAX_KEYS
+        while done < len(changes):
+            count = 0
+            try:
+                async with self.batch() as batch:
+                    count = fill_batch(batch, changes[done : done + most])
+                done += count
+            except TooLargeError as error:
+                if count < 2 or error.outcome:
+                    raise
+                most = count // 2  # a server or a proxy has a lower limit on request bodies
 
     # ------------------------------------------------------------------------------------- ranges
     def items(

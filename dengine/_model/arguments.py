@@ -80,8 +80,8 @@ def check_keys(keys: Iterable[Bytes]) -> list[bytes]:
 
 def pairs_of(source: Any) -> Iterable[tuple[Any, Any]]:
     """Return the keys and values that `dict.update` would take from `source`."""
-    if isinstance(source, Mapping):
-        return source.items()  # of one revision, if it is a store
+    if isinstance(source, Mapping) or hasattr(type(source), "_iterate"):  # a client is no Mapping
+        return source.items()  # type: ignore[no-any-return]  # of one revision, if it is a store
     if hasattr(source, "keys"):
         return ((key, source[key]) for key in source.keys())  # noqa: SIM118 - a row iterates values
     return cast("Iterable[tuple[Any, Any]]", source)

@@ -1,4 +1,4 @@
-"""`get_many`, for every store and client."""
+"""Reads and writes of many keys, for every store and client."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ from dengine._model.arguments import check_keys
 from dengine._model.outcomes import failure
 from dengine._model.types import Bytes
 from dengine._recipes.blocking import resolve
+from dengine._recipes.interfaces import BaseBatch
+from dengine.errors import BatchFullError
 
 if TYPE_CHECKING:
     from dengine._core.store.kv import Pin
@@ -34,3 +36,17 @@ async def from_txn(txn: Callable[..., Any], keys: Iterable[Bytes]) -> list[bytes
     while values is None:
         values = (await resolve(txn(reads))).results
     return values
+
+
+def fill_batch(batch: BaseBatch, changes: Iterable[tuple[bytes, bytes | None]]) -> int:
+    """Add as many changes as fit, but at least one, and return their number. None deletes."""
+    try:
+        for key, value in changes:
+            if value is None:
+                del batch[key]
+            else:
+                batch[key] = value
+    except BatchFullError:
+        if not len(batch):
+            raise
+    return len(batch)

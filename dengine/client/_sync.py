@@ -76,6 +76,10 @@ class Client(BaseClient, Database):
     def __setstate__(self, arguments: dict[str, Any]) -> None:
         Client.__init__(self, **arguments)
 
+    def __bool__(self) -> bool:
+        """A client is true without a request, whereas a Store is false if it is empty."""
+        return True
+
     def close(self) -> None:
         """Close idle connections now, and the others when their calls end."""
         self._close()

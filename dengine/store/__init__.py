@@ -4,8 +4,8 @@
         s[b"k"] = b"v"
         s[b"k"]
 
-The common methods are in dengine/_api/, with compiled overrides in _core/calls/. _base.py adds
-those of a dict, and _unshared.py the life cycle: open, close, fork and interpreter exit. With
+The common methods are in dengine/_api/, with compiled overrides in _core/calls/. _base.py makes
+it a mapping, and _unshared.py the life cycle: open, close, fork and interpreter exit. With
 `shared=True`, the node runs in another process instead; see _shared.py. With `readonly=True`
 there is no node at all; see _readonly.py.
 """

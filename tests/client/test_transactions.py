@@ -91,3 +91,5 @@ def test_batch_of_text_fits_a_low_limit_on_bodies(tmp_path):
             with db.batch() as batch:
                 batch["text"] = "x" * 90_000
             assert db.get("text") == b"x" * 90_000
+            db.update(data := {b"n/%d" % n: bytes([n]) * 5000 for n in range(256)})
+            assert dict(db.items("n/")) == data

@@ -32,6 +32,9 @@ def use(db: dengine.Database) -> None:
         print(dict(mirror))
     print(db.lead("p/leader", lambda: "led"), assert_type(db.once("p/once", lambda: 7, int), int))
     print(assert_type(db.typed("p/", int)["a"], int))
+    db.update({"p/d": "4"})
+    db["p/e"] = db.setdefault("p/d", "5")
+    print(assert_type(db["p/e"], bytes), "p/e" in db, assert_type(db.pop("p/d", 0), bytes | int))
     try:
         db.machine("none").call()
     except dengine.errors.RequestError:

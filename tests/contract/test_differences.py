@@ -39,7 +39,7 @@ def test_one_program_prints_the_same_for_a_directory_and_a_cluster(plain, tmp_pa
         client.delete_range("p/")
     program.main(str(tmp_path / "data"))
     output = capsys.readouterr().out
-    assert output.endswith("no such machine\n4\n2\n")
+    assert output.endswith("no such machine\n4\n3\n")
     program.main(plain["endpoints"])
     assert capsys.readouterr().out == output
 
@@ -147,12 +147,12 @@ def test_an_engine_takes_a_strategy_like_a_store(tmp_path, strategy):
 
 
 # --------------------------------------------------------------------- the differences that remain
-def test_only_a_store_is_a_dict(db):
+def test_only_a_store_has_a_revision_and_sized_ranges(db):
     inner = unwrapped(db)
     if isinstance(inner, dengine.Store):
-        assert ("k" in db, len(db.items()), db.revision) == (True, 1, db.entry("k").revision)
+        assert (len(db.items()), db.revision) == (1, db.entry("k").revision)
         return
-    assert not any(hasattr(inner, name) for name in ("revision", "__contains__", "__getitem__"))
+    assert not hasattr(inner, "revision")
     if isinstance(inner, dengine.Client):
         found = db.items()
         assert not hasattr(found, "__len__")

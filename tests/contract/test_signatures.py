@@ -41,7 +41,11 @@ SIGNATURES = {
     "lead": "name main *ttl",
     "watch": "key *prefix *start *end *since *previous *timeout",
     "mirror": "prefix *on_change",
+    "pop": "key default",
+    "setdefault": "key default",
+    "update": "other more",
 }
+BLOCKING_ONLY = {"clear", "popitem"}
 SPELLINGS_OF_0_1 = {
     "put": f"{SIGNATURES['put']} *if_match *if_none_match",
     "delete": f"{SIGNATURES['delete']} *if_match",
@@ -61,7 +65,7 @@ def parameters(kind: type, name: str) -> dict[str, Any]:
 
 @pytest.mark.parametrize("kind", BLOCKING + ASYNC)
 def test_methods_have_the_common_signatures(kind: type) -> None:
-    assert public(Database) == public(AsyncDatabase) == {*SIGNATURES}
+    assert public(Database) - BLOCKING_ONLY == public(AsyncDatabase) == {*SIGNATURES}
     assert issubclass(kind, Database) is (kind in BLOCKING)
     assert issubclass(kind, AsyncDatabase) is (kind in ASYNC)
     for name, expected in (SIGNATURES | (SPELLINGS_OF_0_1 if kind is Client else {})).items():
@@ -93,8 +97,8 @@ def test_no_internals_look_public() -> None:
     def own(kind: type) -> str:
         return " ".join(sorted(public(kind) - {*SIGNATURES}))
 
-    assert own(Client) == own(AsyncClient) == ""
-    assert own(Store) == "check clear pop popitem revision setdefault snapshot update"
+    assert (own(Client), own(AsyncClient)) == ("clear popitem", "")
+    assert own(Store) == "check clear popitem revision snapshot"
     assert own(Engine) == (
         "change_members get_eventual is_leader is_open leader leadership members open start status "
         "transfer wait_leader"

@@ -1,0 +1,85 @@
+"""The dict operations that only the blocking classes have."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from itertools import chain, filterfalse
+from typing import TYPE_CHECKING, Any
+
+from dengine._api.backend._sync import Backend
+from dengine._model.arguments import MAX_KEYS
+from dengine._model.types import Bytes
+from dengine._recipes.locks import WAITERS, is_lock_key
+from dengine._recipes.transact import after, backoff
+from dengine.errors import NoSpaceError
+
+
+class DictOperations(Backend):
+    """The base class of Database. A Store has compiled operators."""
+
+    if TYPE_CHECKING:  # supplied by Database
+        get: Any
+        put: Any
+        delete: Any
+        delete_range: Any
+        pop: Any
+        _write: Any
+
+    def __getitem__(self, key: Bytes) -> bytes:
+        value: bytes | None = self.get(key)
+        if value is None:
+            raise KeyError(key)
+        return value
+
+    def __setitem__(self, key: Bytes, value: Bytes) -> None:
+        self.put(key, value)
+
+    def __delitem__(self, key: Bytes) -> None:
+        if not self.delete(key):
+            raise KeyError(key)
+
+    def __contains__(self, key: object) -> bool:
+        return self.get(key) is not None
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self._iterate("keys", (b"", b"", b"", None, False), None, None))
+
+    def __len__(self) -> int:
+        return self._count((b"", b"", b"", None, False), None, None)
+
+    __reversed__: Any = None  # otherwise Python would use indexes as keys
+
+    def popitem(self) -> tuple[bytes, bytes]:
+        """Delete the first key and return it with its value. Raise KeyError if there is none."""
+        conflicts, began = 0, time.monotonic()
+        while key := next(filterfalse(self._is_lock, chain.from_iterable(self._pages(1))), None):
+            if (value := self.pop(key, None)) is not None:
+                return key, value
+            conflicts += 1
+            time.sleep(backoff(time.monotonic() - began, conflicts))
+            began = time.monotonic()
+        locks = " except for the keys of locks" if len(self) else ""
+        raise KeyError(f"the store is empty{locks}")
+
+    def clear(self) -> None:
+        """Delete all keys except those of locks, in batches that need little memory."""
+        for keys in self._pages(MAX_KEYS):
+            try:
+                self._write([(key, None) for key in keys if not self._is_lock(key)])
+            except NoSpaceError:  # a range deletion takes less log space than its keys
+                self.delete_range(start=keys[0])
+
+    def _pages(self, size: int) -> Iterator[list[bytes]]:
+        """Yield all keys, in lists that are each read at the latest revision."""
+        start = b""
+        while keys := [
+            *self._iterate("keys", (b"", start, b"", size, False), "linearizable", None)
+        ]:
+            yield keys
+            if not (start := after(keys[-1])):
+                return
+
+    def _is_lock(self, key: bytes) -> bool:
+        found = self._item(key, "linearizable", None) if WAITERS in key else None
+        return found is not None and is_lock_key(key, found.lease)
