@@ -486,8 +486,8 @@ class AsyncDatabase(AsyncBackend):
         """Return a view of the keys under `prefix`, with values of the type `kind`.
 
         `kind` is a pydantic model or any type that msgspec supports, such as a dataclass. Without
-        it, values are plain JSON values. `codec` is "json", "msgpack" or "pickle".
-        See `AsyncTyped`.
+        it, values are plain JSON values. `codec` is "json", "msgpack" or "pickle", or "npy" for
+        numpy arrays. See `AsyncTyped`.
         """
         return AsyncTyped(self, prefix, kind, codec)
 

@@ -473,8 +473,8 @@ class Database(DictOperations):
         """Return a view of the keys under `prefix`, with values of the type `kind`.
 
         `kind` is a pydantic model or any type that msgspec supports, such as a dataclass. Without
-        it, values are plain JSON values. `codec` is "json", "msgpack" or "pickle".
-        See `Typed`.
+        it, values are plain JSON values. `codec` is "json", "msgpack" or "pickle", or "npy" for
+        numpy arrays. See `Typed`.
         """
         return Typed(self, prefix, kind, codec)
 

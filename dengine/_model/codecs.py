@@ -11,7 +11,7 @@ from typing import Any, Literal, NamedTuple
 from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine.errors import ArgumentError, DecodeError
 
-CodecName = Literal["json", "msgpack", "pickle"]
+CodecName = Literal["json", "msgpack", "pickle", "npy"]
 # The byte "7" is 7 in JSON and 55 in msgpack. After one of these, only its own codec can read it.
 DIGIT_PREFIXES = {"json": b" ", "msgpack": b"\xcc"}
 
@@ -50,15 +50,21 @@ def codec_of(
 ) -> Codec:
     """Return the named codec for values of the type `kind`, which pickle does not check.
 
-    The others refuse a value that does not decode, and report what it loses; see losses.py. With
-    `for_result`, they are for a memoized function, and refuse every loss; see results.py.
+    JSON and msgpack refuse a value that does not decode, and report what it loses; see losses.py.
+    With `for_result`, they are for a memoized function, and refuse every loss; see results.py.
     """
     if name == "pickle":
         import pickle
 
         return Codec(partial(pickle.dumps, protocol=5), pickle.loads)
-    if name not in ("json", "msgpack"):
-        raise ArgumentError(f"codec must be 'json', 'msgpack' or 'pickle', not {name!r}")
+    if name not in ("json", "msgpack", "npy"):
+        raise ArgumentError(f"codec must be 'json', 'msgpack', 'pickle' or 'npy', not {name!r}")
+    from dengine._model.numpy_types import dumps_with_numbers, is_array, numbers_in
+
+    if name == "npy" or (for_result and is_array(kind)):
+        if kind is not Any and not is_array(kind):
+            raise TypeError(f"codec='npy' is for the type numpy.ndarray, not {kind!r}")
+        return npy_codec()
     try:
         encode, decode = msgspec_codec(name, kind, for_result)
     except TypeError as error:
@@ -66,7 +72,13 @@ def codec_of(
 
     def dumps(value: Any) -> bytes:
         try:
-            data = encode(value)
+            try:
+                data = encode(value)
+            except Exception as error:
+                pass_interrupt(error)
+                if not numbers_in(value):
+                    raise
+                data = dumps_with_numbers(kind, encode, decode, value)
         except Exception as error:
             pass_interrupt(error)
             raise ValueError(f"{error}; {advice(name, kind, value)}") from error
@@ -86,6 +98,14 @@ def checked_codec(name: CodecName, kind: Any) -> Codec:
         return data
 
     return Codec(dumps, codec.loads) if name == "pickle" else codec
+
+
+def npy_codec() -> Codec:
+    try:
+        from dengine._model import npy
+    except ImportError as error:
+        raise ImportError("codec='npy' needs numpy, which is an extra; install it") from error
+    return Codec(npy.dumps, npy.reader())
 
 
 def msgspec_codec(name: str, kind: Any, for_result: bool = False) -> Codec:
@@ -155,6 +175,10 @@ def model_codec(
 
 def advice(failed: str, kind: Any, value: Any) -> str:
     """Name a codec that can store the value, after trying it."""
+    if type(value).__name__ == "ndarray":
+        with suppress(ArgumentError, ImportError):
+            npy_codec().encode("", value)
+            return "codec='npy' can store it"
     other = "json" if failed == "msgpack" else "msgpack"
     with suppress(ArgumentError, TypeError):
         codec = msgspec_codec(other, kind, for_result=True)  # which logs nothing

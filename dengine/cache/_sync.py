@@ -25,9 +25,10 @@ class Cache(CacheBase):
     expired entries, and then approximately the least recently used. An entry is never returned
     after its deadline, which is measured by the wall clock.
 
-    `codec` is "msgpack", "json" or "pickle". Writing raises ArgumentError for a value that cannot
-    be encoded, and TooLargeError for one that exceeds `max_bytes` or the store's limit. An entry
-    that cannot be decoded is logged and treated as missing.
+    `codec` is "msgpack", "json" or "pickle", or "npy" for numpy arrays. Writing raises
+    ArgumentError for a value that cannot be encoded, and TooLargeError for one that exceeds
+    `max_bytes` or the store's limit. An entry that cannot be decoded is logged and treated as
+    missing.
     """
 
     def get(self, key: str, default: Any = None) -> Any:

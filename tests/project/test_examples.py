@@ -93,6 +93,13 @@ def test_store(tmp_path: Path) -> None:
     ]
 
 
+@pytest.mark.long
+def test_embeddings(tmp_path: Path) -> None:
+    example = Example(tmp_path, "embeddings.py", tmp_path / "data")
+    assert example.process.wait(4 * START_S) == 0, example.lines
+    assert example.lines == ["the closest of 2000 vectors is doc7, with a score of 1.0"]
+
+
 def test_an_application_with_an_engine(tmp_path: Path, running: list[Example]) -> None:
     (port,) = free_ports(1)
     app = Example(tmp_path, "embedded_node.py", tmp_path / "data", port)

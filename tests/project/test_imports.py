@@ -12,7 +12,7 @@ from tests.support.cluster import ROOT
 
 # Each takes tens of milliseconds to import, and a client needs none of them.
 HEAVY = {"uvloop", "asyncio", "http.client", "email", "ssl", "msgspec", "prometheus_client", "rich",
-         "lz4", "encodings.idna", "opentelemetry"}  # fmt: skip
+         "lz4", "encodings.idna", "opentelemetry", "numpy"}  # fmt: skip
 
 
 def loaded(code: str) -> set[str]:
@@ -46,7 +46,7 @@ def test_client_does_not_load_the_engine(code: str) -> None:
 
 
 NOT_FOR_STORES = {"asyncio", "ssl", "uvloop", "email", "tomllib", "prometheus_client", "rich",
-                  "cryptography", "dengine._core.http", "dengine._machines"}  # fmt: skip
+                  "cryptography", "dengine._core.http", "dengine._machines", "numpy"}  # fmt: skip
 NOT_FOR_NODES = {"rich", "cryptography", "opentelemetry", "dengine.client", "dengine._api",
                  "dengine._machines", "dengine._server.etcd"}  # fmt: skip
 
@@ -66,10 +66,11 @@ NOT_FOR_NODES = {"rich", "cryptography", "opentelemetry", "dengine.client", "den
             "import dengine.cli as c; c.root(['get', 'k', '--dir', path], standalone_mode=False)",
             {*NOT_FOR_STORES, "dengine._fsck"},
         ),
+        ("dengine.open(path).typed('n/', float).put('k', 1.5)", NOT_FOR_STORES),
         ("import dengine._server.helper", {*NOT_FOR_NODES, "prometheus_client", "click"}),
         ("import dengine.cli.serve, dengine._server.service", NOT_FOR_NODES),
     ],
-    ids=["open", "connect", "get --dir", "helper", "serve"],
+    ids=["open", "connect", "get --dir", "typed", "helper", "serve"],
 )
 @pytest.mark.long
 def test_program_loads_only_what_it_needs(tmp_path: Path, code: str, unwanted: set[str]) -> None:

@@ -1,0 +1,94 @@
+"""Arrays in numpy's file format, without pickle. This module imports numpy.
+
+A stored value is input. Unlike `numpy.load`, the reader therefore allocates no more than the
+value's size for the array, and passes only known kinds of dtypes to numpy.
+"""
+
+from __future__ import annotations
+
+import re
+from ast import literal_eval
+from functools import lru_cache
+from importlib import import_module
+from io import BytesIO
+from math import prod
+from typing import Any
+
+numpy = import_module("numpy")  # an `import` would make PyInstaller package it with every program
+ndarray, descr_to_dtype = numpy.ndarray, import_module("numpy.lib.format").descr_to_dtype
+
+MAGIC = b"\x93NUMPY"
+# By version: where the header's text begins, after its length, and its encoding.
+VERSIONS = {b"\1\0": (10, "latin-1"), b"\2\0": (12, "latin-1"), b"\3\0": (12, "utf-8")}
+MAX_HEADER_BYTES = 10_000  # as in `numpy.load`
+HEADERS = 1024  # bounds the cache of parsed headers
+# numpy overflows on longer sizes, and crashes on some units of time.
+TYPE = re.compile(r"[<>|=]?([biufcSUV][0-9]{1,8}|[Mm]8(\[([1-9][0-9]{0,8})?[A-Za-z]+\])?)")
+
+
+def dumps(array: Any) -> bytes:
+    """Raise TypeError or ValueError for anything that would not be read back as it is."""
+    if type(array) not in (ndarray, numpy.memmap):
+        raise TypeError(
+            f"codec='npy' takes a numpy.ndarray, not {type(array).__name__}; convert it with "
+            "numpy.asarray if that loses nothing, or use codec='pickle'"
+        )
+    if not array.dtype.hasobject:
+        numpy.save(file := BytesIO(), array, allow_pickle=False)
+        data = file.getvalue()
+        if layout_of(header_of(data))[1] == array.dtype:  # another package's dtype is saved as void
+            return data
+    raise TypeError(f"the npy format lacks the dtype {array.dtype}; use codec='pickle'")
+
+
+def reader() -> Any:
+    """Return a function that decodes a value. It is fastest while the header stays the same."""
+    latest: tuple[Any, ...] = b"", -1, None, None, 0, "C"
+
+    def loads(data: bytes) -> Any:
+        nonlocal latest
+        header, size, shape, dtype, offset, order = latest
+        if len(data) != size or not data.startswith(header):
+            shape, dtype, order = layout_of(header := header_of(data))
+            size = (offset := len(header)) + prod(shape) * dtype.itemsize
+            if len(data) != size:
+                raise ValueError(f"it has {len(data)} bytes, but its npy header describes {size}")
+            latest = header, size, shape, dtype, offset, order
+        return ndarray(shape, dtype, bytearray(data), offset, None, order)
+
+    return loads
+
+
+def header_of(data: bytes) -> bytes:
+    if not data.startswith(MAGIC) or data[6:8] not in VERSIONS:
+        raise ValueError("it is not in the npy format")
+    start = VERSIONS[data[6:8]][0]
+    if (size := int.from_bytes(data[8:start], "little")) > MAX_HEADER_BYTES:
+        raise ValueError(f"the npy header has {size} bytes, and the limit is {MAX_HEADER_BYTES}")
+    if len(data) < start + size:
+        raise ValueError("the npy header is incomplete")
+    return data[: start + size]
+
+
+@lru_cache(HEADERS)
+def layout_of(header: bytes) -> tuple[tuple[int, ...], Any, str]:
+    """Return the shape, dtype and order."""
+    start, encoding = VERSIONS[header[6:8]]
+    try:
+        match literal_eval(header[start:].decode(encoding)):
+            case {"descr": descr, "fortran_order": bool(fortran), "shape": tuple(shape)} if (
+                is_plain(descr) and all(type(each) is int and each >= 0 for each in shape)
+            ):
+                return shape, descr_to_dtype(descr), "F" if fortran else "C"
+    except (SyntaxError, TypeError, ValueError, OverflowError, MemoryError, RecursionError):
+        pass
+    raise ValueError("the npy header is invalid, or describes an array of objects")
+
+
+def is_plain(descr: Any) -> bool:
+    """Return whether a dtype's description has only numbers, times, text and bytes."""
+    if isinstance(descr, list):  # fields: a name, a type, and perhaps a shape
+        return all(
+            type(field) is tuple and len(field) > 1 and is_plain(field[1]) for field in descr
+        )
+    return isinstance(descr, str) and TYPE.fullmatch(descr) is not None
