@@ -3,7 +3,7 @@
 # ruff: noqa: ASYNC109 - `timeout` is passed on to the store
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
@@ -13,14 +13,17 @@ from dengine._model.codecs import decode_error
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.types import public
 from dengine._recipes.interfaces import AsyncRangeIterator, AsyncWatch
+from dengine._recipes.transact._async import AsyncTransaction
 from dengine.errors import ArgumentError, ConflictError, RequestError
 from dengine.typed._base import (
+    BATCHED,
     NO_DEFAULT,
     AsyncTransactionBase,
     AsyncTypedBase,
     TypedEvent,
     View,
     allows_none,
+    is_true,
     key_error,
 )
 
@@ -110,7 +113,7 @@ class AsyncTyped(AsyncTypedBase[T]):
 
         async def change(t: AsyncTypedTransaction[T]) -> T:
             new = function(old := await read(t))
-            is_suspect = new is None and old and not allows_none(self._arguments[1])
+            is_suspect = new is None and is_true(old) and not allows_none(self._arguments[1])
             if is_suspect and self._encode(key, old) != self._encode(key, await read(t)):
                 raise ArgumentError(
                     "the function changed its argument but returned None, so nothing was "
@@ -133,6 +136,21 @@ class AsyncTyped(AsyncTypedBase[T]):
             lambda t: function(AsyncTypedTransaction(self, t)), fence=fence, timeout=timeout
         )
         return result
+
+    def within(
+        self, transaction: AsyncTransaction | AsyncTypedTransaction[Any]
+    ) -> AsyncTypedTransaction[T]:
+        """Return this view's part of a transaction, so that several views can change atomically.
+
+        Raises ArgumentError unless the transaction is of the store or client that made this view.
+        """
+        inner = getattr(transaction, "_transaction", transaction)
+        if not isinstance(inner, AsyncTransaction) or inner._store is not self._store:
+            raise ArgumentError(
+                "`within` takes a transaction of the store or client that made this view; get both "
+                "from the same object"
+            )
+        return AsyncTypedTransaction(self, inner)
 
     def items(  # type: ignore[override,unused-ignore]
         self,
@@ -238,10 +256,10 @@ class AsyncTyped(AsyncTypedBase[T]):
     ) -> None:
         """Set keys as `dict.update` does. If a pair fails, those before it stay written.
 
-        A mapping, list or tuple is written in batches. Other iterables may read what they have
-        yielded, so they get one write for each pair.
+        A mapping, list or tuple, or the `items()` of a dict, is written in batches. Other iterables
+        may read what they have yielded, so they get one write for each pair.
         """
-        is_batched, pairs = isinstance(other, (Mapping, list, tuple)), []
+        is_batched, pairs = isinstance(other, BATCHED), []
         try:
             for key, value in chain(pairs_of(other), more.items()):
                 pairs.append(self._encode(key, value))
@@ -275,7 +293,7 @@ class AsyncTyped(AsyncTypedBase[T]):
 
 @public
 class AsyncTypedTransaction(AsyncTransactionBase[T]):
-    """The object that `AsyncTyped.transact` passes to its function. See `AsyncTransaction`."""
+    """A transaction on a view, from `AsyncTyped.transact` or `within`. See `AsyncTransaction`."""
 
     @overload
     async def get(self, key: str, default: None = None) -> T | None: ...

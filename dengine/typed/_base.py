@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import sys
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, KeysView, MutableMapping, Set
+from collections.abc import Callable, Iterable, Iterator, KeysView, Mapping, MutableMapping, Set
 from functools import partial
 from itertools import chain, compress, filterfalse, islice, repeat
 from operator import length_hint
@@ -23,6 +23,7 @@ T = TypeVar("T")
 R = TypeVar("R")
 Reader = Callable[..., Any]  # takes `limit=`, and returns a new iterator over a range of the store
 NO_DEFAULT: Any = object()
+BATCHED: Any = Mapping, list, tuple, type({}.items())  # no iteration of these reads a store
 is_lock = re.compile(WAITERS + rb"[0-9a-f]{16}\Z").search
 
 
@@ -345,6 +346,10 @@ class AsyncTransactionBase(TransactionView[T]):
 def allows_none(kind: Any) -> bool:
     """Return whether a type names None as a value, which `Any` does not."""
     return NoneType in get_args(kind)
+
+
+def is_true(value: Any) -> bool:
+    return hasattr(type(value), "__array__") or bool(value)  # an array has no truth value
 
 
 def key_error(key: object) -> TypeError:

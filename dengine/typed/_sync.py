@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
@@ -12,14 +12,17 @@ from dengine._model.codecs import decode_error
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.types import public
 from dengine._recipes.interfaces import RangeIterator, Watch
+from dengine._recipes.transact._sync import Transaction
 from dengine.errors import ArgumentError, ConflictError, RequestError
 from dengine.typed._base import (
+    BATCHED,
     NO_DEFAULT,
     TransactionBase,
     TypedBase,
     TypedEvent,
     View,
     allows_none,
+    is_true,
     key_error,
 )
 
@@ -107,7 +110,7 @@ class Typed(TypedBase[T]):
 
         def change(t: TypedTransaction[T]) -> T:
             new = function(old := read(t))
-            is_suspect = new is None and old and not allows_none(self._arguments[1])
+            is_suspect = new is None and is_true(old) and not allows_none(self._arguments[1])
             if is_suspect and self._encode(key, old) != self._encode(key, read(t)):
                 raise ArgumentError(
                     "the function changed its argument but returned None, so nothing was "
@@ -130,6 +133,19 @@ class Typed(TypedBase[T]):
             lambda t: function(TypedTransaction(self, t)), fence=fence, timeout=timeout
         )
         return result
+
+    def within(self, transaction: Transaction | TypedTransaction[Any]) -> TypedTransaction[T]:
+        """Return this view's part of a transaction, so that several views can change atomically.
+
+        Raises ArgumentError unless the transaction is of the store or client that made this view.
+        """
+        inner = getattr(transaction, "_transaction", transaction)
+        if not isinstance(inner, Transaction) or inner._store is not self._store:
+            raise ArgumentError(
+                "`within` takes a transaction of the store or client that made this view; get both "
+                "from the same object"
+            )
+        return TypedTransaction(self, inner)
 
     def items(  # type: ignore[override,unused-ignore]
         self,
@@ -233,10 +249,10 @@ class Typed(TypedBase[T]):
     ) -> None:
         """Set keys as `dict.update` does. If a pair fails, those before it stay written.
 
-        A mapping, list or tuple is written in batches. Other iterables may read what they have
-        yielded, so they get one write for each pair.
+        A mapping, list or tuple, or the `items()` of a dict, is written in batches. Other iterables
+        may read what they have yielded, so they get one write for each pair.
         """
-        is_batched, pairs = isinstance(other, (Mapping, list, tuple)), []
+        is_batched, pairs = isinstance(other, BATCHED), []
         try:
             for key, value in chain(pairs_of(other), more.items()):
                 pairs.append(self._encode(key, value))
@@ -270,7 +286,7 @@ class Typed(TypedBase[T]):
 
 @public
 class TypedTransaction(TransactionBase[T]):
-    """The object that `Typed.transact` passes to its function. See `Transaction`."""
+    """A transaction on a view, from `Typed.transact` or `within`. See `Transaction`."""
 
     @overload
     def get(self, key: str, default: None = None) -> T | None: ...

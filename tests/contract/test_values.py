@@ -1,9 +1,13 @@
 """Typed views, `get_many`, `touch`, `once` and the cache behave alike on every class."""
 
 import asyncio
+import io
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from datetime import date, timedelta
+from functools import partial
 
+import numpy as np
 import pytest
 
 import dengine
@@ -208,3 +212,46 @@ def test_a_transaction_that_only_reads_has_its_results_and_limits(db):
     db.put("large", bytes(100_000))
     with pytest.raises(errors.TooLargeError):
         db.txn(then=[{"get": {"key": "large"}}] * 400)
+
+
+def test_arrays(db):
+    vectors, vector = wrapped(db, unwrapped(db).typed("v/", np.ndarray, codec="npy")), np.ones(3)
+    vectors.put("a", vector)
+    assert vectors.modify("a", lambda old: old * 2).tolist() == [2, 2, 2]
+    assert np.load(io.BytesIO(db.get("v/a"))).tolist() == vectors.get("a").tolist() == [2, 2, 2]
+    numbers = wrapped(db, unwrapped(db).typed("n/", float))
+    numbers.update({"sum": vector.sum(), "size": np.int64(3)}.items())
+    assert db.get_many(["n/sum", "n/size"]) == [b"3.0", b"3"]
+    assert db.entry("n/sum").mod_revision == db.entry("n/size").mod_revision
+
+
+def test_two_views_change_in_one_transaction(db):
+    stock, orders = unwrapped(db).typed("stock/", int), unwrapped(db).typed("orders/", list[str])
+
+    def sell(txn, number):
+        left = wrapped(db, stock.within(unwrapped(txn)))
+        if count := left.get("tea"):
+            left["tea"] = count - 1
+            orders.within(unwrapped(left))[str(number)] = ["tea"]  # a typed transaction works too
+
+    db.put("stock/tea", "5")
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(lambda number: db.transact(partial(sell, number=number)), range(8)))
+    assert (db.get("stock/tea"), list(db.values("orders/"))) == (b"0", [b'["tea"]'] * 5)
+    assert db.entry("stock/tea").mod_revision in [
+        db.entry(key).mod_revision for key in db.keys("orders/")
+    ]
+
+
+def test_a_view_refuses_the_transaction_of_another_store(db):
+    def write(txn):
+        txn["a"] = "1"
+        other.within(unwrapped(txn))["b"] = 2
+
+    kind = dengine.AsyncClient if isinstance(db, Blocking) else dengine.Client
+    other = kind("127.0.0.1:1").typed("", int)
+    with pytest.raises(errors.ArgumentError, match="made this view"):
+        db.transact(write)
+    with pytest.raises(errors.ArgumentError):
+        unwrapped(db).typed().within(unwrapped(db))
+    assert db.count() == 0

@@ -16,7 +16,7 @@ def store(tmp_path):
         yield opened
 
 
-@pytest.mark.parametrize("kind", [dict, list, tuple])
+@pytest.mark.parametrize("kind", [dict, list, tuple, lambda pairs: pairs])
 def test_containers_are_batched(store, kind):
     (view := store.typed("n/", int)).update(kind(NUMBERS.items()))
     assert (dict(view.items()), store.revision) == (NUMBERS, 3)
