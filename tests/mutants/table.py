@@ -1802,4 +1802,19 @@ MUTANTS = {
         "Retries",
         ("tests/node/test_full_table.py",),
     ),
+    760: Mutant(
+        "pop takes the nodes' default consistency",
+        "Reads",
+        ("tests/contract/test_dict.py::test_pop_and_setdefault",),
+    ),
+    761: Mutant(
+        "stored bytes are read as an array of pointers",
+        "Python values",
+        ("tests/values/test_numpy.py::test_a_bad_value_is_a_decode_error",),
+    ),
+    762: Mutant(
+        "a leader refuses forwarded writes while their acknowledgements wait behind them",
+        "Retries",
+        ("tests/core/test_availability.py",),
+    ),
 }
