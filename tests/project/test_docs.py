@@ -3,13 +3,14 @@
 import re
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 import dengine
-from tests.support.cluster import ROOT
-from tests.support.manual import FENCED, TIMEOUT_S, run_page
+from tests.support.cluster import ROOT, Cluster
+from tests.support.manual import FENCED, TIMEOUT_S, Block, Shell, blocks, run_page
 
 DOCS = ROOT / "docs"
 README = ROOT / "README.md"
@@ -38,7 +39,12 @@ RUNNABLE = [
         )
     ),
 ]
+DIRECTORY = re.compile(r'(connect(?:_async)?)\("\./\w+"')
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("*/README.md"), *DOCS.rglob("*.md")])
+
+
+def opens_directory(block: Block) -> bool:
+    return block.language == "python" and DIRECTORY.search(block.code) is not None
 
 
 def name_of(page: Path) -> str:
@@ -49,6 +55,21 @@ def name_of(page: Path) -> str:
 @pytest.mark.long
 def test_examples(page: Path, tmp_path: Path) -> None:
     run_page(page, tmp_path)
+
+
+@pytest.mark.parametrize(
+    "page", [page for page in RUNNABLE if any(map(opens_directory, blocks(page)))], ids=name_of
+)
+@pytest.mark.long
+def test_examples_for_a_directory_run_on_three_nodes(page: Path, tmp_path: Path) -> None:
+    with Cluster(tmp_path, 3) as cluster, closing(Shell(tmp_path, ROOT / "config")) as shell:
+        cluster.wait_leader()
+        url = ",".join(f"http://127.0.0.1:{node.http}" for node in cluster.nodes.values())
+        for block in filter(opens_directory, blocks(page)):
+            code = DIRECTORY.sub(rf'\1("{url}"', block.code)
+            name = file[1] if (file := re.match(r"# (\w+\.py)\n", code)) else "example.py"
+            (tmp_path / name).write_text(code)
+            assert block.output in (None, shell.run(sys.executable, name)), code
 
 
 def test_every_python_example_is_run() -> None:
@@ -71,8 +92,8 @@ def test_the_reference_is_current(tmp_path: Path) -> None:
 def test_the_reference_has_every_client_method() -> None:
     """site/reference.py must not hide a public method."""
     text = (DOCS / "reference" / "python.md").read_text()
-    methods = {name for name in dir(dengine.Client) if not name.startswith("_")}
-    for cls in ("Database", "AsyncDatabase"):
+    for cls, client in (("Database", dengine.Client), ("AsyncDatabase", dengine.AsyncClient)):
+        methods = {name for name in dir(client) if not name.startswith("_")}
         assert methods <= set(re.findall(rf"^### {cls}\.(\w+)$", text, re.MULTILINE)), cls
 
 
