@@ -71,42 +71,20 @@ def connect_async(url: Url) -> Engine | AsyncClient:
 
         return AsyncClient(endpoints, **options)
     require_core(f"a local store ({directory})")
-    from dengine._shared.attachment import Attachment
-    from dengine._shared.options import options_of, required
+    from dengine._shared.attachment import attachment_for
     from dengine.config import single
     from dengine.config._schema import STRATEGY
     from dengine.engine import Engine
-    from dengine.engine._shared import NOT_STARTED, SharedEngine
+    from dengine.engine._shared import SharedEngine
 
+    strategy = options.get("strategy")
+    overrides = {"cluster.count_downtime": options.get("count_downtime")}
     if directory.endswith(".toml") and not os.path.isdir(directory):
-        return Engine.open(
-            directory,
-            shared=True,
-            overrides={
-                STRATEGY: options.get("strategy"),
-                "cluster.count_downtime": options.get("count_downtime"),
-            },
-        )
+        return Engine.open(directory, shared=True, strategy=strategy, overrides=overrides)
     # The same settings as for `connect`. Engine.open has other defaults.
-    settings = single(
-        directory,
-        strategy=options.get("strategy", "DiskFirst"),
-        overrides={"cluster.count_downtime": options.get("count_downtime")},
-    )
-    shared = options_of(settings, True, None)
-    return cast(
-        "Engine",
-        SharedEngine(
-            Attachment(
-                settings.cluster.db_root_dir,
-                shared,
-                required(shared, (STRATEGY,) if "strategy" in options else ()),
-                settings.cluster.lock_timeout_ms / 1000,
-                None,
-                NOT_STARTED,
-            )
-        ),
-    )
+    settings = single(directory, strategy=strategy or "DiskFirst", overrides=overrides)
+    attachment = attachment_for(settings, True, (STRATEGY,) if strategy else ())
+    return cast("Engine", SharedEngine(attachment))
 
 
 def parse(url: Url) -> Target:

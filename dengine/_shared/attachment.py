@@ -7,7 +7,7 @@ import os
 import threading
 import time
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -22,7 +22,7 @@ from dengine._model.remote_errors import unpack_error
 from dengine._node.datadir import has_node, read_meta
 from dengine._shared.handshake import PROTOCOL, NotListening, Welcome, greet, layout, may_be_busy
 from dengine._shared.launch import REPORT, launch
-from dengine._shared.options import Options, check_agreement
+from dengine._shared.options import Options, check_agreement, options_of, required
 from dengine._system.clock import monotonic
 from dengine._system.dirlock import (
     LockTimeout,
@@ -34,6 +34,7 @@ from dengine._system.dirlock import (
 from dengine._system.exit_hooks import after_exit_handlers
 from dengine._system.limits import inherited_limits
 from dengine._system.stdio import hold
+from dengine.config import Config
 from dengine.errors import (
     ArgumentError,
     ClosedError,
@@ -86,7 +87,7 @@ class Attachment(Pool):
             raise ArgumentError(f"cache_bytes must be a number of bytes, not {cache_bytes!r}")
         self.directory = os.path.abspath(directory)
         self.options, self.wanted, self.lock_timeout = options, wanted, lock_timeout
-        self.closed = closed  # the message of ClosedError
+        self.closed = closed  # the message of ClosedError, which the handle sets
         self.cluster = ""  # the ID of the store, once attached
         self.is_served = False  # it first attached to `dengine serve`, which others restart
         self.found: os.stat_result | None = None  # the directory, when this handle first saw it
@@ -348,6 +349,26 @@ class Attachment(Pool):
             with ignoring(OSError, Error):
                 self.check_directory()
                 leave(self.directory, self.handle)
+
+
+def attachment_for(
+    config: Config,
+    from_directory: bool,
+    chosen: tuple[str, ...],
+    machines: Mapping[str, object] | None = None,
+    health: tuple[str, int] | None = None,
+    lock_timeout: float | None = None,
+    cache_bytes: int | None = None,
+) -> Attachment:
+    """`chosen` names settings that the node must have even if they are defaults."""
+    if health is not None:
+        from dengine._node.ports import engine_port  # loads asyncio
+
+        engine_port(config, *health)  # validates it
+    options = options_of(config, from_directory, machines, None if health is None else [*health])
+    seconds = config.cluster.lock_timeout_ms / 1000 if lock_timeout is None else lock_timeout
+    wanted = required(options, chosen)
+    return Attachment(config.cluster.db_root_dir, options, wanted, seconds, cache_bytes, "")
 
 
 def leave(directory: str, handle: bytes) -> None:

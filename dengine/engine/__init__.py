@@ -43,13 +43,12 @@ from dengine._model.types import (
 from dengine._node import ports
 from dengine._recipes.interfaces import AsyncWatch, MachineProxy
 from dengine._recipes.locks import RECHECK_S, QueuePosition
-from dengine._shared.attachment import Attachment
-from dengine._shared.options import options_of, required
+from dengine._shared.attachment import attachment_for
 from dengine._system.dirlock import LockTimeout, printable
 from dengine._system.paths import user_path
 from dengine.config._schema import STRATEGY
 from dengine.engine._base import BaseEngine, Leadership
-from dengine.engine._shared import NOT_STARTED, SharedEngine
+from dengine.engine._shared import SharedEngine
 from dengine.engine._thread import EngineThread
 from dengine.errors import (
     CLOSED,
@@ -187,21 +186,14 @@ class Engine(EngineBase, BaseEngine):  # type: ignore[misc]  # `_commit` takes o
         if strategy is not None:
             overrides = {**(overrides or {}), STRATEGY: strategy}
         settings, from_directory = _settings(where, overrides or {})
-        port = (
-            None if health_port is None else ports.engine_port(settings, health_host, health_port)
-        )
+        health = None if health_port is None else (health_host, health_port)
         if not shared:
+            port = None if health is None else ports.engine_port(settings, *health)
             instances = cast("Mapping[str, Machine] | None", machines)
             return cls(settings, loop, from_directory, lock_timeout, instances, port)
-        health = None if port is None else [port.host, port.number]
-        options = options_of(settings, from_directory, machines, health)
-        attachment = Attachment(
-            settings.cluster.db_root_dir,
-            options,
-            required(options, tuple(overrides or ())),
-            settings.cluster.lock_timeout_ms / 1000 if lock_timeout is None else lock_timeout,
-            cache_bytes,
-            NOT_STARTED,
+        chosen = tuple(overrides or ())
+        attachment = attachment_for(
+            settings, from_directory, chosen, machines, health, lock_timeout, cache_bytes
         )
         return cast(Self, SharedEngine(attachment))
 

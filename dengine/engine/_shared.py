@@ -33,6 +33,7 @@ class SharedEngine(NodeCalls, calls.EngineCalls, BaseEngine):
     _lazy_reader = AsyncSharedReader
 
     def __init__(self, attachment: Attachment) -> None:
+        attachment.closed = NOT_STARTED
         self._bind(attachment)
 
     def _bind(self, attachment: Attachment) -> None:

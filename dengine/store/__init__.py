@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, cast
 
 from dengine import config as configuration
 from dengine._system.paths import user_path
@@ -86,17 +86,17 @@ def open_store(
         settings = configuration.single(
             path, flush_policy=flush_policy, overrides=given, strategy=mode
         )
-    if lock_timeout is None:
-        lock_timeout = settings.cluster.lock_timeout_ms / 1000
+    health = None if health_port is None else (health_host, health_port)
     if not shared:
-        if health_port is not None:
+        if health is not None:
             raise ConfigError("health_port requires shared=True, or an Engine")
         return open_unshared(path, settings, lock_timeout, machines)
-    from dengine.store._shared import open_shared  # an unshared store needs none of its modules
+    from dengine._shared.attachment import attachment_for  # an unshared store needs neither
+    from dengine.store._shared import SharedStore
 
-    health = None if health_port is None else _health_address(settings, health_host, health_port)
     chosen = (STRATEGY,) if strategy else ()
-    return open_shared(settings, not is_member, machines, health, chosen, lock_timeout, cache_bytes)
+    arguments = settings, not is_member, chosen, machines, health, lock_timeout, cache_bytes
+    return cast(Store, SharedStore(attachment_for(*arguments)))
 
 
 def _open_readonly(path: str, lock_timeout: float, needs_node: bool) -> Store:
@@ -105,10 +105,3 @@ def _open_readonly(path: str, lock_timeout: float, needs_node: bool) -> Store:
     from dengine.store._readonly import ReadOnlyStore
 
     return ReadOnlyStore(path, lock_timeout)
-
-
-def _health_address(settings: configuration.Config, host: str, number: int) -> list[Any]:
-    from dengine._node.ports import engine_port  # loads asyncio
-
-    port = engine_port(settings, host, number)
-    return [port.host, port.number]

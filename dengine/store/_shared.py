@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
-from typing import Any, cast
+from typing import Any
 
 from dengine._api.backend import RangePart, WatchedKeys, copy_docstrings
 from dengine._core.shared import calls
@@ -15,11 +14,9 @@ from dengine._recipes.interfaces import Watch
 from dengine._recipes.leases import Renewer
 from dengine._shared.attachment import Attachment
 from dengine._shared.calls import NodeCalls
-from dengine._shared.options import options_of, required
 from dengine._shared.pins import RemotePin, WholeRange
 from dengine._shared.readers._sync import SharedReader
 from dengine._shared.streams import SharedWatch
-from dengine.config import Config
 from dengine.store._base import VIEWS, BaseStore
 from dengine.store._unshared import Store
 from dengine.store._views import PinnedRange
@@ -34,7 +31,7 @@ class SharedStore(NodeCalls, calls.StoreCalls, BaseStore):
     _lazy_reader = SharedReader
 
     def __init__(self, attachment: Attachment) -> None:
-        attachment.usable = True
+        attachment.usable, attachment.closed = True, "the store is closed"
         attachment.open()
         self._bind(attachment)
 
@@ -95,19 +92,3 @@ class SharedStore(NodeCalls, calls.StoreCalls, BaseStore):
 
 Store.register(SharedStore)
 copy_docstrings(Store, SharedStore)
-
-
-def open_shared(
-    settings: Config,
-    from_directory: bool,
-    machines: Mapping[str, object] | None,
-    health: list[Any] | None,
-    chosen: tuple[str, ...],
-    lock_timeout: float,
-    cache_bytes: int | None,
-) -> Store:
-    """Attach to a node. `chosen` names settings that it must have even if they are defaults."""
-    options = options_of(settings, from_directory, machines, health)
-    root, needed = settings.cluster.db_root_dir, required(options, chosen)
-    attachment = Attachment(root, options, needed, lock_timeout, cache_bytes, "the store is closed")
-    return cast(Store, SharedStore(attachment))

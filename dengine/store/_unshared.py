@@ -251,9 +251,11 @@ copy_docstrings(Database, Store)
 def open_unshared(
     path: str,
     settings: configuration.Config,
-    lock_timeout: float,
+    lock_timeout: float | None,
     machines: Mapping[str, Any] | None,
 ) -> Store:
+    if lock_timeout is None:
+        lock_timeout = settings.cluster.lock_timeout_ms / 1000
     lock_wait = LockTimeout(lock_timeout)
     while True:
         try:
