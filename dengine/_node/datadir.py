@@ -26,7 +26,6 @@ import stat
 import threading
 import time
 import uuid
-import weakref
 from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct, field
@@ -53,6 +52,7 @@ from dengine._system.dirlock import (
     unusable,
 )
 from dengine._system.files import FILE_MODE, Files
+from dengine._system.fork_hooks import register, registered
 from dengine._system.logs import LogRateLimiter, with_count
 from dengine._system.ownership import SUBDIRECTORIES, chown_tree, owner_of
 from dengine._system.threads import start_thread
@@ -80,7 +80,6 @@ OVERWRITTEN = {
     "log/reserve": b"dngneseg",
     "log/reserve.new": b"dngneseg",
 }
-_instances: weakref.WeakSet[Directory] = weakref.WeakSet()
 
 
 def random_id() -> int:
@@ -254,6 +253,8 @@ def open_files(path: str) -> Files:
 class Directory:
     """An open and locked data directory. Opening raises LockedError or StorageError."""
 
+    _pid: int
+
     def __init__(self, where: str | os.PathLike[str] | Files) -> None:
         self.files = where if isinstance(where, Files) else open_files(os.path.abspath(where))
         self.path = self.files.path  # for messages
@@ -267,7 +268,7 @@ class Directory:
         self.socket: socket.socket | None = None  # see `listen`
         self.socket_error = ""
         self.owner: tuple[int, int] | None = None  # set while root has another user's store open
-        _instances.add(self)
+        register(self)
         try:
             self._check_foreign_files()
             for name in SUBDIRECTORIES:
@@ -524,8 +525,8 @@ class Directory:
         if interrupt is not None:
             raise interrupt
 
-    def forked(self) -> None:
-        """In a forked child, drop the parent's lock and threads."""
+    def _after_fork(self) -> None:
+        """Drop the parent's lock and threads."""
         self._closing = True
         self.owner = None
         self._threads.clear()
@@ -558,15 +559,7 @@ class SnapshotRequest:
 
 def all_closed() -> bool:
     """Return whether this process has closed every directory that it opened."""
-    return all(directory._closing for directory in _instances)
-
-
-def _after_fork() -> None:
-    for directory in list(_instances):
-        directory.forked()
-
-
-os.register_at_fork(after_in_child=_after_fork)
+    return all(directory._closing for directory in registered(Directory))
 
 
 def upgrade_warning(driver: Driver) -> str:

@@ -20,7 +20,7 @@ from typing import Any, Protocol, Self
 
 from dengine._model.arguments import Duration, check_ttl
 from dengine._model.types import public
-from dengine._system.fork_hooks import call_after_fork
+from dengine._system.fork_hooks import check_fork, register
 from dengine.errors import (
     ClosedError,
     Error,
@@ -370,24 +370,25 @@ class Renewer:
     could leave held.
     """
 
-    def __init__(self) -> None:
-        self._begin()
-        _renewers.add(self)
+    _pid: int
 
-    def _begin(self) -> None:
+    def __init__(self) -> None:
+        self._after_fork()
+        register(self)
+
+    def _after_fork(self) -> None:
+        """Begin without leases and threads."""
         self.renewals = Renewals()
         self._inbox: queue.SimpleQueue[None] | None = None  # of the active thread
         self._threads: list[threading.Thread] = []
         self._wakes_at = 0.0
         self._may_linger = False  # a lease was held lately, so another may follow
-        self._process = os.getpid()
 
     def drop(self, id: int) -> None:
         self.renewals.discard(id)
 
     def hold(self, id: int, lease: Lease) -> None:
-        if self._process != os.getpid():  # uWSGI forks without telling Python
-            self._begin()
+        check_fork(self)
         self.renewals.add(id, lease)
         self._may_linger = True
         if self._inbox is None or lease._sent + RENEW_FRACTION * lease.ttl < self._wakes_at:
@@ -406,7 +407,8 @@ class Renewer:
 
     def join(self) -> None:
         """Wait for the threads to exit, unless there are still leases to renew."""
-        if not self.renewals and self._process == os.getpid():
+        check_fork(self)
+        if not self.renewals:
             self._may_linger = False
             if (inbox := self._inbox) is not None:
                 inbox.put(None)
@@ -473,15 +475,3 @@ class Renewer:
             self.renewals.released(id, error)
         else:
             self.renewals.released(id, None)
-
-
-_renewers: weakref.WeakSet[Renewer] = weakref.WeakSet()
-
-
-def _after_fork() -> None:
-    """Forget the parent's leases and renewal threads."""
-    for renewer in list(_renewers):
-        renewer._begin()
-
-
-call_after_fork(_after_fork)

@@ -32,6 +32,7 @@ from dengine._system.dirlock import (
     unusable,
 )
 from dengine._system.exit_hooks import after_exit_handlers
+from dengine._system.fork_hooks import check_fork, register, registered
 from dengine._system.limits import inherited_limits
 from dengine._system.stdio import hold
 from dengine.config import Config
@@ -58,7 +59,6 @@ EXIT_S = 60.0  # for a helper to sync its log and exit
 MIN_DELAY_S, MAX_DELAY_S = 0.005, 1.0
 LOCKED_DELAY_S = 0.25  # between helpers while an unshared store has the directory open
 MAX_DEATHS = 3  # of helpers in a row, before their cause is reported
-_attachments: weakref.WeakSet[Attachment] = weakref.WeakSet()
 
 
 class HelperDied(StorageError):
@@ -72,6 +72,8 @@ class Attachment(Pool):
     so that a restart changes nothing, whichever process performs it. `wanted` are the settings that
     the caller chose.
     """
+
+    _pid: int
 
     def __init__(
         self,
@@ -94,6 +96,7 @@ class Attachment(Pool):
         with suppress(OSError):  # the kernel lets a read-only mount connect to a socket
             self.read_only = bool(os.statvfs(directory).f_flag & os.ST_RDONLY)
         self._begin()
+        register(self)
 
     def _begin(self) -> None:
         self.handle = os.urandom(16)
@@ -103,7 +106,6 @@ class Attachment(Pool):
         # Not a WeakSet, whose callback is Python code and would swallow Ctrl-C.
         self._links: set[weakref.ref[Link]] = set()
         self.channels = {}
-        _attachments.add(self)
 
     def __reduce__(self) -> tuple[Any, ...]:
         return (
@@ -325,19 +327,17 @@ class Attachment(Pool):
         in_thread(loop, lambda: self.connect(CONNECT_S), done)
 
     # ------------------------------------------------------------------------------ fork and close
-    def after_fork(self) -> None:
+    def _after_fork(self) -> None:
         """Drop the parent's connections, sessions and mapping."""
         for link in self.links:
             link.close()
-        self.pid = os.getpid()
         self.idle, self.sessions, self.notices = [], [], []
         self._begin()
         self._replace_node(NodeMemory())
 
     def close(self, wait: bool = True) -> None:
         """Close the handle. With `wait`, stop a helper that has no other, and wait for its exit."""
-        if self.pid != os.getpid():
-            self.after_fork()
+        check_fork(self)
         was_open, self.usable = self.usable, False
         self._replace_node(NodeMemory())
         for link in self.links:
@@ -410,15 +410,9 @@ def in_thread(
     threading.Thread(target=run, name="dengine-attach", daemon=True).start()
 
 
-def _after_fork() -> None:
-    for attachment in list(_attachments):
-        attachment.after_fork()
-
-
 def _at_exit() -> None:
-    for attachment in list(_attachments):
+    for attachment in registered(Attachment):
         attachment.close()
 
 
-os.register_at_fork(after_in_child=_after_fork)
 after_exit_handlers(_at_exit)

@@ -27,6 +27,7 @@ from dengine._shared.handshake import WAIT_S
 from dengine._system import readiness
 from dengine._system.backend import NO_SIGNAL
 from dengine._system.files import Files
+from dengine._system.fork_hooks import call_after_fork
 from dengine._system.ownership import owner_of
 from dengine._system.stdio import hold
 from dengine.errors import ConfigError, Error, StorageError
@@ -39,8 +40,8 @@ REAP_S = 0.2  # between checks whether a helper that this process adopted has ex
 CLAIM_S = 2  # how long one process may take to start a helper before another one tries too
 _claims: set[tuple[str, int]] = set()  # of this process, whose threads lockf does not tell apart
 _early: dict[str, Launch] = {}  # by directory
-os.register_at_fork(after_in_child=_claims.clear)
-os.register_at_fork(after_in_child=_early.clear)
+call_after_fork(_claims.clear)
+call_after_fork(_early.clear)
 
 
 class Launch(ExitStack):

@@ -41,6 +41,7 @@ from dengine._connect import Url
 from dengine._model.arguments import MAX_KEYS, as_bytes
 from dengine._model.interrupts import ignoring_watch_timeout
 from dengine._recipes.leases import Lease
+from dengine._system.fork_hooks import check_fork, register
 from dengine.contrib._backend import Backend, segment, sortable
 from dengine.errors import (
     CompactedError,
@@ -531,18 +532,20 @@ def without_exit(execute: Callable[[], Any]) -> Any:
 class Consumer:
     """The lease under which the threads of one process claim tasks."""
 
+    _pid: int
+
     def __init__(self, storage: DengineStorage) -> None:
         self._storage = storage
-        self._lease: Lease | None = None
-        self._process, self._lock = os.getpid(), threading.RLock()
+        self._after_fork()
+        register(self)
 
-    def _leave_parent(self) -> None:
-        if self._process != os.getpid():
-            self._lease, self._process, self._lock = None, os.getpid(), threading.RLock()
+    def _after_fork(self) -> None:
+        self._lease: Lease | None = None
+        self._lock = threading.RLock()
 
     def lease_id(self) -> bytes:
         """Return the ID of a live lease, which the key consumers/ID announces."""
-        self._leave_parent()
+        check_fork(self)
         with self._lock:
             if self._lease is None or self._lease.lost:
                 self.release()
@@ -557,7 +560,7 @@ class Consumer:
             return self._id
 
     def release(self) -> None:
-        self._leave_parent()
+        check_fork(self)
         with self._lock, suppress(Error):  # the lease then expires by itself
             lease, self._lease = self._lease, None
             if lease is not None:

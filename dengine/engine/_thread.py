@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import contextlib
-import os
 import sys
 import threading
 import weakref
@@ -24,7 +23,7 @@ from dengine._node.join import cluster_to_join
 from dengine._node.node import Machines, Node
 from dengine._system import logs
 from dengine._system.exit_hooks import after_exit_handlers
-from dengine._system.fork_hooks import call_to_leave_parent
+from dengine._system.fork_hooks import check_all, check_fork, register
 from dengine._system.stdio import hold
 from dengine.errors import CLOSED, ClosedError, ConfigError, LockedError
 
@@ -52,6 +51,8 @@ class EngineThread:
     The callbacks are methods of the Engine and run in the node's loop: `opened` when it starts
     serving, `changed` when its role, term or leader changes, and `ended` when it stops serving.
     """
+
+    _pid: int
 
     def __init__(
         self,
@@ -81,6 +82,7 @@ class EngineThread:
         self._thread: threading.Thread | None = None
         self._ready = _promise()
         self._ended = _promise()
+        register(self)
 
     async def start(self, own_thread: bool) -> None:
         """Return once the node is serving, or raise the error that prevented it."""
@@ -91,7 +93,8 @@ class EngineThread:
                 "use dengine.open or a Client"
             )
         hold()
-        self._started, self._process = True, os.getpid()
+        check_fork(self)
+        self._started = True
         _running.add(self)
         if own_thread:
             thread = threading.Thread(
@@ -208,7 +211,7 @@ class EngineThread:
     # ----------------------------------------------------------------------------------- shutdown
     async def close(self) -> None:
         """Stop the node and wait for it to end. Idempotent."""
-        self.leave_parent()
+        check_fork(self)
         if self.forked:
             return
         self.request_stop()
@@ -230,7 +233,7 @@ class EngineThread:
 
     def forget(self) -> None:
         """Stop the node because its Engine was garbage collected."""
-        self.leave_parent()
+        check_fork(self)
         if self in _running and not self.closed:
             self.request_stop()
             if self._is_loop_stopped():
@@ -262,15 +265,15 @@ class EngineThread:
         if not self._ended.done():
             self._abandon()
 
-    def leave_parent(self) -> None:
-        """Detach from the node if this is a forked child."""
-        if self not in _running or self._process == os.getpid():
+    def _after_fork(self) -> None:
+        """Detach from the parent's node."""
+        if self not in _running:
             return
         self.closed = self.forked = True
         self._on_ended()
         _running.discard(self)
         if self.node is not None:
-            self.node.directory.forked()
+            check_fork(self.node.directory)
             self.node.detach()
         if self._health_server is not None:
             self._health_server.detach()
@@ -302,16 +305,10 @@ def _resolve(promise: Promise, error: BaseException | None) -> None:
             promise.set_exception(error)
 
 
-def _after_fork() -> None:
-    for thread in list(_running):
-        thread.leave_parent()
-
-
 def _at_exit() -> None:
-    _after_fork()
+    check_all()
     for thread in list(_running):
         thread.close_at_exit()
 
 
-call_to_leave_parent(_after_fork)
 after_exit_handlers(_at_exit)

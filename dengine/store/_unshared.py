@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import os
 import time
 import weakref
 from collections.abc import (
@@ -28,7 +27,7 @@ from dengine._recipes.leases import Renewer
 from dengine._recipes.locks import QueuePosition
 from dengine._system.dirlock import LockTimeout
 from dengine._system.exit_hooks import after_exit_handlers
-from dengine._system.fork_hooks import call_to_leave_parent
+from dengine._system.fork_hooks import check_fork, register
 from dengine.errors import (
     Error,
     LockedError,
@@ -63,8 +62,8 @@ class Store(LocalStore, BaseStore):  # type: ignore[misc]  # `_commit` takes onl
     """
 
     _directory: Directory
-    _closed: bool
-    _process: int
+    _closed = True  # also until it has opened
+    _pid: int
     _warned = False
     _waits_for_nodes = False  # so a lock's timeout need not limit its requests
     _ticker: Ticker | None  # the most recently started ticker
@@ -107,9 +106,9 @@ class Store(LocalStore, BaseStore):  # type: ignore[misc]  # `_commit` takes onl
                 runner.close()
             control.close(driver)
             raise
-        self._process, self._closed = os.getpid(), False
-        self._renewer = Renewer()
-        self._runner = runner
+        self._renewer, self._runner = Renewer(), runner
+        register(self)
+        self._closed = False
         _open.add(self)
         self._warn_of_version()
         if not self._ticking and (leases.has_deadline(self) or status.report(driver)["disk_full"]):
@@ -202,7 +201,7 @@ class Store(LocalStore, BaseStore):  # type: ignore[misc]  # `_commit` takes onl
 
     def close(self) -> None:
         """Sync pending writes and close the store. Idempotent."""
-        self._leave_parent()
+        check_fork(self)
         if self._closed:
             return
         try:
@@ -226,18 +225,18 @@ class Store(LocalStore, BaseStore):  # type: ignore[misc]  # `_commit` takes onl
         self._directory.downtime.update(self._driver)
         self._directory.close()
 
-    def _leave_parent(self) -> None:
-        if self._process == os.getpid():
+    def _after_fork(self) -> None:
+        if self._closed and self not in _open:
             return
         self._closed = True
         if self._runner is not None:
             self._runner.runner.context.stopped = True
-        self._after_fork()
-        self._directory.forked()
+        super()._after_fork()
+        check_fork(self._directory)
         _open.discard(self)
 
     def __del__(self) -> None:
-        if getattr(self, "_closed", True) is False:
+        if not self._closed:
             self.close()
 
 
@@ -270,16 +269,10 @@ def open_unshared(
         raise
 
 
-def _after_fork() -> None:
-    for store in list(_open):
-        store._leave_parent()
-
-
 def _at_exit() -> None:
     for store in list(_open):
         with contextlib.suppress(Error):  # acknowledged writes do not depend on a clean close
             store.close()
 
 
-call_to_leave_parent(_after_fork)
 after_exit_handlers(_at_exit)

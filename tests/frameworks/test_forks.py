@@ -9,7 +9,7 @@ from tests.support.fake_node import Peer
 from tests.support.processes import child, finish
 
 PRELUDE = """
-import asyncio, ctypes, os, signal, sys, dengine
+import asyncio, ctypes, os, signal, sys, threading, dengine
 
 sys.setswitchinterval(60)  # a child would wait for a thread that had asked for the GIL
 where = sys.argv[1]
@@ -45,6 +45,79 @@ db.get("k")
     assert output_of(program, peer.url) == ["b'v'"]
     assert ports[0] == ports[-1]
     assert len(set(ports)) > 1
+
+
+OWNER = """
+from dengine._system.fork_hooks import check_fork, register
+
+class Owner:
+    def __init__(self, during_reset=lambda: None):
+        self.resets, self.during_reset = 0, during_reset
+        register(self)
+
+    def _after_fork(self):
+        during_reset, self.during_reset = self.during_reset, lambda: None
+        during_reset()
+        self.resets += 1
+
+    def use(self):
+        check_fork(self)
+        return self.resets
+"""
+
+
+def test_a_thread_waits_for_the_reset_that_another_has_begun() -> None:
+    program = """
+def use_in_thread():
+    thread.start()  # it keeps the GIL until it blocks or ends
+
+seen = []
+owner = Owner(use_in_thread)
+thread = threading.Thread(target=lambda: seen.append(owner.use()))
+in_worker(lambda: (owner.use(), thread.join(), seen)[2])
+"""
+    assert output_of(OWNER + program, "") == ["[1]"]
+
+
+def test_a_fork_during_a_reset_leaves_no_lock_held() -> None:
+    program = """
+def fork_in_thread():
+    thread = threading.Thread(target=in_worker, args=[owner.use])
+    thread.start()
+    thread.join()
+
+owner = Owner(fork_in_thread)
+in_worker(lambda: (owner.use(), in_worker(owner.use), owner.use())[2])
+print(owner.use())
+"""
+    assert output_of(OWNER + program, "") == ["1", "2", "1", "0"]
+
+
+def test_a_signal_handler_may_use_an_object_during_its_reset() -> None:
+    program = """
+owner = Owner(lambda: signal.raise_signal(signal.SIGUSR1))
+signal.signal(signal.SIGUSR1, lambda *_: print(owner.use() > 0))
+in_worker(lambda: owner.use() == owner.use())
+"""
+    assert output_of(OWNER + program, "") == ["True", "True"]
+
+
+@pytest.mark.long
+def test_each_generation_has_its_own_session_and_leases(tmp_path: Path) -> None:
+    program = """
+db = dengine.connect(where)
+
+def work(generations):
+    with db.lease(60) as lease:
+        db.add("n", 1)
+        if generations:
+            in_worker(lambda: work(generations - 1))
+        assert [*db._renewer.renewals._held] == [lease.id]
+        return db.add("n", 1)
+
+print(work(2))
+"""
+    assert output_of(program, tmp_path) == ["4", "5", "6"]
 
 
 @pytest.mark.long

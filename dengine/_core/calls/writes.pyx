@@ -17,7 +17,7 @@ from typing import NamedTuple
 from dengine._model.types import Entry
 from dengine._core.store import txn_builder
 from dengine._model.outcomes import Outcome, conflict, fence_error
-from dengine._system.fork_hooks import leave_parent
+from dengine._system.fork_hooks import check_all
 from dengine.errors import ConflictError, RequestError
 
 cdef extern from "Python.h":
@@ -42,7 +42,7 @@ cdef void mark_forked() noexcept nogil:
 
 cdef int handle_fork() except -1:
     global has_forked
-    leave_parent()
+    check_all()
     has_forked = False
     return 0
 

@@ -18,7 +18,6 @@ cdef class Pool:
     cdef public dict channels       # event loop -> Channel
     cdef public bint usable
     cdef public bint read_only      # the directory is mounted so
-    cdef public long pid            # of the process that owns the connections and sessions
 
     cdef int check_usable(self) except -1
     cdef object exchange(self, Request request)     # after `check_usable`

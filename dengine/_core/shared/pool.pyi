@@ -7,7 +7,7 @@ from dengine._core.shared.direct import NodeMemory
 from dengine._core.shared.link import Link
 
 class Pool:
-    """Base class of Attachment, which supplies `connect`, `after_fork` and the errors."""
+    """Base class of Attachment, which supplies `connect` and the errors."""
 
     node: NodeMemory
     idle: list[Link]
@@ -16,7 +16,6 @@ class Pool:
     channels: dict[asyncio.AbstractEventLoop, Any]
     usable: bool
     read_only: bool
-    pid: int
     def check(self) -> None:
         """Raise ClosedError unless the handle is open."""
 

@@ -2,9 +2,9 @@
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING
 from libc.stdint cimport uint64_t
-from posix.unistd cimport getpid
 
 from dengine._core.base.interfaces cimport LINEARIZABLE, OVERLOADED, unlikely
+from dengine._core.calls.writes cimport check_fork, has_forked
 from dengine._core.shared.clock cimport now_us
 from dengine._core.shared.polling cimport POLL_US
 from dengine._core.shared.request cimport GRACE_US, NEVER
@@ -17,9 +17,6 @@ from msgspec import msgpack
 from dengine._core.shared.link import Disconnected
 from dengine.errors import Error, UnavailableError
 
-cdef extern from "<pthread.h>" nogil:
-    int pthread_atfork(void *prepare, void *parent, void (*child)() noexcept nogil)
-
 cdef enum:
     MAX_IDLE = 64               # connections
     RETRY_US = 5000000          # the least time for a retry, as this process may have been paused
@@ -27,20 +24,10 @@ cdef enum:
 cdef double OVERLOADED_S = 0.005
 cdef object pack = msgpack.Encoder().encode
 cdef uint64_t last_pin = 0
-cdef int own_pid = getpid()     # saves a system call per request
-
-
-cdef void update_pid() noexcept nogil:
-    global own_pid
-    own_pid = getpid()
-
-
-if pthread_atfork(NULL, NULL, update_pid):
-    raise MemoryError
 
 
 cdef class Pool:
-    """Base class of Attachment, which supplies `connect`, `after_fork` and the errors."""
+    """Base class of Attachment, which supplies `connect` and the errors."""
 
     def __cinit__(self):
         self.node = NodeMemory()
@@ -48,15 +35,13 @@ cdef class Pool:
         self.sessions = []
         self.notices = []
         self.channels = {}
-        self.pid = own_pid
 
     def check(self):
         """Raise ClosedError unless the handle is open."""
         self.check_usable()
 
     cdef int check_usable(self) except -1:
-        if unlikely(self.pid != own_pid):       # uWSGI forks without telling Python
-            self.after_fork()
+        check_fork()
         if unlikely(not self.usable):
             raise self.closed_error()
         return 0
@@ -161,7 +146,7 @@ cdef class PinId:
 
     def __del__(self):
         cdef Pool pool = self.pool
-        if pool is not None and pool.usable and pool.pid == own_pid:
+        if pool is not None and pool.usable and not has_forked:
             pool.notices.append(pack(("unpin", (self.id,))))
             if pool.idle and (<Link>pool.idle[len(pool.idle) - 1]).is_open():
                 pool.release(pool.idle.pop())
