@@ -76,10 +76,12 @@ def refuse_password(url: str) -> None:
         )
 
 
-def send(request: urllib.request.Request | str, timeout: float) -> HTTPResponse:
-    """Send the request with this process's credentials. urllib errors propagate."""
-    if isinstance(request, str):
-        request = urllib.request.Request(request)
+def send(url: str, timeout: float, method: str = "GET", body: object = None) -> HTTPResponse:
+    """Send a request with this process's credentials and a JSON body. urllib errors propagate."""
+    request = urllib.request.Request(url, method=method)
+    if body is not None:
+        request.data = json.dumps(body).encode()
+        request.add_header("Content-Type", "application/json")
     credentials = load_credentials()
     if header := credentials.header.strip():
         request.add_unredirected_header(*header.split(": ", 1))
@@ -92,25 +94,24 @@ def send(request: urllib.request.Request | str, timeout: float) -> HTTPResponse:
 
 
 @contextmanager
-def open_response(request: urllib.request.Request | str, timeout: float) -> Iterator[HTTPResponse]:
-    """Yield the node's response, or raise a dengine error.
-
-    Pass a URL for a read, and a Request for anything that changes state.
-    """
-    where = urlsplit(request if isinstance(request, str) else request.full_url)
+def open_response(
+    target: str, timeout: float, method: str = "GET", body: object = None
+) -> Iterator[HTTPResponse]:
+    """Yield the node's response, or raise a dengine error. Any method but GET changes state."""
+    where = urlsplit(target)
     url = f"{where.scheme}://{where.netloc}"
     try:
-        with send(request, timeout) as response:
+        with send(target, timeout, method, body) as response:
             yield response
     except urllib.error.HTTPError as error:
         with error:
-            raise error_from(url, error, changes=not isinstance(request, str)) from None
+            raise error_from(url, error, changes=method != "GET") from None
     except INCOMPLETE as error:
         if is_from_raft_port(error):
             raise errors.RequestError(
                 f"{url} is the Raft port of a node; {USE_HEALTH_PORT}"
             ) from None
-        if isinstance(request, str):
+        if method == "GET":
             raise no_response(url, error) from None
         raise errors.OutcomeUnknownError(
             f"the response from {url} was lost: {error}; the request may have succeeded, so check "

@@ -8,7 +8,6 @@ from __future__ import annotations
 import contextlib
 import json
 import time
-import urllib.request
 from typing import Any
 from urllib.parse import urlencode
 
@@ -124,11 +123,8 @@ def change(what: str, health: str, timeout: float, **fields: object) -> None:
     until = time.monotonic() + timeout
     while True:
         try:
-            url = leader(health, timeout)
-            request = urllib.request.Request(
-                f"{url}/admin/member/{what}?{urlencode(fields)}", method="POST"
-            )
-            with changing("member"), open_response(request, timeout) as response:
+            url = f"{leader(health, timeout)}/admin/member/{what}?{urlencode(fields)}"
+            with changing("member"), open_response(url, timeout, "POST") as response:
                 response.read()
             return
         except errors.OutcomeUnknownError:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import urllib.request
 
 import click
 
@@ -45,9 +44,8 @@ def snapshot(health: str, timeout: float) -> None:
 
 
 def request_snapshot(health: str, timeout: float) -> dict[str, int]:
-    request = urllib.request.Request(f"{url_of(health)}/admin/snapshot", method="POST")
     try:
-        with open_response(request, timeout) as response:
+        with open_response(f"{url_of(health)}/admin/snapshot", timeout, "POST") as response:
             info: dict[str, int] = json.load(response)
             return {**info, "node_id": int(info["node_id"])}
     except errors.OutcomeUnknownError as error:

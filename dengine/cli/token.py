@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 import time
-import urllib.request
 from base64 import b64encode
 from collections.abc import Callable
 from typing import Any
@@ -182,17 +181,12 @@ def send(method: str, path: str, health: str, timeout: float, body: Any = None) 
     """
     first_error: errors.Error | None = None
     for url in urls_of(health):
-        request = urllib.request.Request(
-            f"{url}{PATH}{path}",
-            None if body is None else json.dumps(body).encode(),
-            {"Content-Type": "application/json"},
-            method=method,
-        )
+        target = f"{url}{PATH}{path}"
         try:
             with open_response(f"{url}{PATH}", timeout) as response:
                 found: dict[str, Any] = json.load(response)
             if method != "GET":
-                with changing("token"), open_response(request, timeout) as response:
+                with changing("token"), open_response(target, timeout, method, body) as response:
                     found = json.load(response)
             return found
         except errors.OutcomeUnknownError:

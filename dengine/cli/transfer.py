@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import urllib.request
 
 import click
 
@@ -27,10 +26,8 @@ def transfer(to: int | None, health: str, timeout: float) -> None:
     Use this before stopping the leader's machine, for example. Writes pause for a few milliseconds.
     Exits with status 3 if the transfer fails; the current leader then remains, and no data is lost.
     """
-    request = urllib.request.Request(
-        f"{leader(health, timeout)}/admin/transfer{f'?to={to}' if to else ''}", method="POST"
-    )
-    with open_response(request, timeout) as response:
+    url = f"{leader(health, timeout)}/admin/transfer{f'?to={to}' if to else ''}"
+    with open_response(url, timeout, "POST") as response:
         click.echo(f"node {json.load(response)['leader']} is now the leader")
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import urllib.request
 
 import click
 
@@ -31,8 +30,7 @@ def upgrade(directory: str | None, health: str, timeout: float) -> None:
             upgrade_cluster(store)
             click.echo(f"the store has level {cluster_version(store._driver)}")
         return
-    request = urllib.request.Request(f"{url_of(health)}/admin/upgrade", method="POST")
-    with open_response(request, timeout) as response:
+    with open_response(f"{url_of(health)}/admin/upgrade", timeout, "POST") as response:
         reached = json.load(response)["level"]
     if reached < HIGHEST_VERSION:
         raise UnavailableError(
