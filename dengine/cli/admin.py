@@ -106,19 +106,22 @@ def open_response(
     except urllib.error.HTTPError as error:
         with error:
             raise error_from(url, error, changes=method != "GET") from None
-    except INCOMPLETE as error:
+    except (urllib.error.URLError, ValueError, KeyError) as error:
+        raise no_response(url, error) from None
+    except (OSError, HTTPException) as error:
+        is_incomplete = isinstance(error, INCOMPLETE) or is_tls_error(error)
+        if isinstance(error, OSError) and not is_incomplete:
+            raise  # from the caller's own files
         if is_from_raft_port(error):
             raise errors.RequestError(
                 f"{url} is the Raft port of a node; {USE_HEALTH_PORT}"
             ) from None
-        if method == "GET":
+        if method == "GET" or not is_incomplete:
             raise no_response(url, error) from None
         raise errors.OutcomeUnknownError(
-            f"the response from {url} was lost: {error}; the request may have succeeded, so check "
-            "before retrying"
+            f"the response from {url} was lost: {failure_reason(error)}; the request may have "
+            "succeeded, so check before retrying"
         ) from None
-    except (urllib.error.URLError, HTTPException, ValueError, KeyError) as error:
-        raise no_response(url, error) from None
 
 
 @contextmanager

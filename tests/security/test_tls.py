@@ -183,6 +183,12 @@ def test_invalid_client_certificate_is_rejected(
             pytest.raises(errors.NotProposedError),
         ):
             client.put("k", "v")
+        health = f"https://{HOST}:{one.nodes[1].health}"
+        environment = {"DENGINE_CA": str(certs / "ca.crt")}
+        said = cli("member", "list", "--health", health, env=environment, status=3).output
+        assert "check the path" not in said
+        said = cli("upgrade", "--health", health, env=environment)
+        assert said.exit_code in (3, 4), said.output  # the alert may come after the request
         eventually("the reason is logged", lambda: expected in one.nodes[1].log.read_text(), 5.0)
         with Client(url, ca=certs / "ca.crt", certificate=pair(certs, "web")) as client:
             assert client.get("k") is None
