@@ -93,3 +93,14 @@ def test_batch_of_text_fits_a_low_limit_on_bodies(tmp_path):
             assert db.get("text") == b"x" * 90_000
             db.update(data := {b"n/%d" % n: bytes([n]) * 5000 for n in range(256)})
             assert dict(db.items("n/")) == data
+
+
+def test_a_full_batch_with_conditions_can_be_committed(url):
+    with Client(url) as db, db.lock("full") as lock:
+        with (
+            db.batch(if_revisions={"absent": 0}, fence=lock) as batch,
+            suppress(errors.BatchFullError),
+        ):
+            for n in range(10_000):
+                batch[f"full/{n}"] = "v"
+        assert db.delete_range("full/", end="full/:") == len(batch) == 9997

@@ -68,6 +68,9 @@ class Changes(BaseBatch):
         self._large = False  # it has a value above 1 MiB
         self._open: bool | None = None  # None before the `with` block
         self._if_revisions, self._fence = if_revisions, fence
+        # The node counts comparisons too, and the read that explains a failed one.
+        conditions = len(if_revisions) if isinstance(if_revisions, Mapping) else 0
+        self._max_changes = MAX_CHANGES - 2 * conditions - (fence is not None)
 
     @property
     def revision(self) -> int:
@@ -90,7 +93,7 @@ class Changes(BaseBatch):
             self._open
             and 0 < key <= MAX_KEY_BYTES
             and value <= MIB
-            and count < MAX_CHANGES
+            and count < self._max_changes
             and data * 4 // 3 + (count + 1) * CHANGE_BYTES <= ROOM
         ):
             measured = count + 1, self._checked_size(change, key, value)
@@ -112,15 +115,15 @@ class Changes(BaseBatch):
         (count, size), large = self._measured, self._large or value > MIB
         rest = [*self._changes[count:], change]
         if (
-            len(self._changes) == MAX_CHANGES
+            len(self._changes) >= self._max_changes
             or self._data + key + value > MAX_DATA_BYTES
             or not self._fits(size := size + len(self._json.shortest(rest)), large)
         ):
             raise BatchFullError(
                 f"the batch is full with {len(self)} changes in {self._data} bytes (limits: "
-                f"{MAX_CHANGES} changes, 16 MiB, the node's http.max_body_bytes, and 1 MiB before "
-                "`dengine upgrade`); this change was not added, so commit the batch and start "
-                "another"
+                f"{self._max_changes} changes, 16 MiB, the node's http.max_body_bytes, and 1 MiB "
+                "before `dengine upgrade`); this change was not added, so commit the batch and "
+                "start another"
             )
         self._large = large
         return size
