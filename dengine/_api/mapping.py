@@ -26,6 +26,8 @@ class DictOperations(Backend):
         pop: Any
         _write: Any
 
+        def __len__(self) -> int: ...  # by its subclasses, or a mock of Database would be false
+
     def __getitem__(self, key: Bytes) -> bytes:
         value: bytes | None = self.get(key)
         if value is None:
@@ -44,9 +46,6 @@ class DictOperations(Backend):
 
     def __iter__(self) -> Iterator[bytes]:
         return iter(self._iterate("keys", (b"", b"", b"", None, False), None, None))
-
-    def __len__(self) -> int:
-        return self._count((b"", b"", b"", None, False), None, None)
 
     __reversed__: Any = None  # otherwise Python would use indexes as keys
 

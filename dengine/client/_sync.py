@@ -76,6 +76,9 @@ class Client(BaseClient, Database):
     def __setstate__(self, arguments: dict[str, Any]) -> None:
         Client.__init__(self, **arguments)
 
+    def __len__(self) -> int:
+        return self.count()
+
     def __bool__(self) -> bool:
         """A client is true without a request, whereas a Store is false if it is empty."""
         return True

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -121,3 +122,5 @@ def test_a_client_is_true_hashable_and_unequal_without_a_request():
     assert client in {client}
     assert client != {}
     assert not isinstance(client, Mapping)
+    assert MagicMock(spec=dengine.Client)
+    assert MagicMock(spec=dengine.Database)
