@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from ast import literal_eval
+from contextlib import suppress
 from functools import lru_cache
 from importlib import import_module
 from io import BytesIO
@@ -33,12 +34,14 @@ def dumps(array: Any) -> bytes:
             f"codec='npy' takes a numpy.ndarray, not {type(array).__name__}; convert it with "
             "numpy.asarray if that loses nothing, or use codec='pickle'"
         )
-    if not array.dtype.hasobject:
-        numpy.save(file := BytesIO(), array, allow_pickle=False)
-        data = file.getvalue()
-        if layout_of(header_of(data))[1] == array.dtype:  # another package's dtype is saved as void
-            return data
-    raise TypeError(f"the npy format lacks the dtype {array.dtype}; use codec='pickle'")
+    dtype = array.dtype
+    if not (dtype.hasobject or dtype.metadata or dtype.type is numpy.record):
+        with suppress(ValueError):
+            numpy.save(file := BytesIO(), array, allow_pickle=False)
+            data = file.getvalue()
+            if layout_of(header_of(data))[1] == dtype:  # another package's is saved as void
+                return data
+    raise TypeError(f"the npy format cannot hold the dtype {dtype!s:.200}; use codec='pickle'")
 
 
 def reader() -> Any:

@@ -112,12 +112,15 @@ def test_rows_of_a_mapped_file_are_arrays(view, tmp_path):
         np.ones(1, [("a", "O")]),
         np.ma.array([1, 2], mask=[0, 1]),
         np.ones(1, RECORDS).view(np.recarray),
+        np.ones(1, (np.record, RECORDS)),
+        np.ones(1, np.dtype("f4", metadata={"unit": "m"})),
+        np.ones(1, RECORDS)[["xy", "id"]],
         np.ones(1, [(f"field{n}", "u1") for n in range(1000)]),
     ],
     ids=lambda value: type(value).__name__,
 )
 def test_what_would_be_lost_is_refused(view, value):
-    with pytest.raises(errors.ArgumentError, match="npy"):
+    with pytest.raises(errors.ArgumentError, match="pickle"):
         view["a"] = value
     assert not view
 
