@@ -105,6 +105,7 @@ PARAMETERS: dict[str, tuple[Spec, str]] = {
     "reverse": (FLAG, "Return the keys in descending order."),
     "keys": (FLAG, "Return only the keys, without values."),
     "count": (FLAG, "Return only the number of keys."),
+    "export": (FLAG, "Stream each key with its remaining `ttl`, and omit the keys of locks."),
     "since": (
         NUMBER,
         "Send changes after this revision. Defaults to the current revision. A "

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, cast
 import msgspec
 
 from dengine._core.calls.engine import EngineBase
-from dengine._core.http.listing import listing
+from dengine._core.http.listing import Export, listing
 from dengine._core.http.request import query_parameters
 from dengine._core.http.response import Problem
 from dengine._core.store.kv import Pin
@@ -33,7 +33,8 @@ LINES = "application/x-ndjson"
 PIECE = 64 << 10  # bytes of lines generated at once
 PIN_S = 60.0  # how long a read view stays pinned for a streaming client
 THREADED_COUNT = 1_000_000  # keys; in a larger store, counting runs in a thread
-PARAMETERS = ("prefix", "start", "end", "limit", "reverse", "keys", "count", "consistency")
+FLAGS = ("reverse", "keys", "count", "export")
+PARAMETERS = ("prefix", "start", "end", "limit", *FLAGS, "consistency")
 KEYS, PAIRS = Part.KEYS, Part.PAIRS  # looking up a member of an enum is slow
 POLICIES = {name.encode(): cast("Consistency", name) for name in CONSISTENCIES}
 
@@ -46,6 +47,7 @@ class RangeQuery(msgspec.Struct, frozen=True):
     reverse: bool
     keys: bool  # omit the values
     count: bool
+    export: bool
     lines: bool
     consistency: Consistency | None  # None for the node's default
 
@@ -67,6 +69,9 @@ class Ranges:
             return error_response(error, "bad_query")
         except Error as error:
             return problem_of(error)
+        export = None
+        if query.export:  # writes may have been applied since that pin was taken
+            pin, export = self.engine._driver.core.kv.pin(), Export(self.engine._driver)
         headers = {"Vary": "Accept", "Dengine-Revision": str(pin.revision)}
         if query.count:
             body = await count_response(Range(prefix, start, end, query.limit), pin)
@@ -79,21 +84,21 @@ class Ranges:
             return Response(body, headers=headers)
         # A buffering proxy would hide how fast the client reads.
         headers["X-Accel-Buffering"] = "no"
-        first = listing(scan, MAX_PAGE_ITEMS, PIECE, lines=True)
+        first = listing(scan, MAX_PAGE_ITEMS, PIECE, True, export)
         if scan.ended and len(body := first + summary(scan, pin.revision) + b"\n") <= SMALL:
             return Response(body, LINES, headers=headers)
         require_room()
-        return Response(self.stream([first], scan, pin.revision), LINES, headers=headers)
+        return Response(self.stream([first], scan, pin.revision, export), LINES, headers=headers)
 
     async def stream(
-        self, first: list[bytes], scan: Scan[object], revision: int
+        self, first: list[bytes], scan: Scan[object], revision: int, export: Export | None
     ) -> AsyncGenerator[bytes, None]:
         """Yield one line per item, then a last line with the revision and the next key, if any."""
-        pinned = PinnedScan(scan, self.pin_s)
+        pinned = PinnedScan(scan, self.pin_s, export)
         try:
             yield first.pop()  # in a list, so that it is freed once it is written
             while not (scan.ended or pinned.released):
-                yield listing(scan, MAX_PAGE_ITEMS, PIECE, lines=True)
+                yield listing(scan, MAX_PAGE_ITEMS, PIECE, True, export)
             pinned.end()
             last = {"revision": revision, **text_of("next", pinned.rest)}
             if pinned.timed_out:
@@ -114,8 +119,8 @@ class PinnedScan:
     """Keeps a scan's read view until the range is read, a timeout expires or `Pins` ends it, also
     while the client is not reading."""
 
-    def __init__(self, scan: Scan[object], seconds: float) -> None:
-        self.scan = scan
+    def __init__(self, scan: Scan[object], seconds: float, export: Export | None = None) -> None:
+        self.scan, self.export = scan, export
         self.released = False
         self.timed_out = False  # timed out before the end of the range
         self.rest: bytes | None = None  # first key not read
@@ -131,6 +136,8 @@ class PinnedScan:
             self._timer.cancel()
             response_memory().pins.discard(self.end)
             asyncio.get_running_loop().run_in_executor(None, self.scan.close)
+            if self.export is not None:
+                asyncio.get_running_loop().run_in_executor(None, self.export.close)
 
 
 def summary(scan: Scan[object], revision: int) -> bytes:
@@ -172,11 +179,14 @@ def parse_query(request: Request) -> RangeQuery:
     fields = query_parameters(request.query, PARAMETERS)
     if not all(fields.values()):
         fields = {name: value for name, value in fields.items() if value}
-        fields |= dict.fromkeys({"reverse", "keys", "count"} & {*request.query.split("&")}, b"1")
+        fields |= dict.fromkeys({*FLAGS} & {*request.query.split("&")}, b"1")
     keys = "keys" in fields and flag("keys", fields)
     count = "count" in fields and flag("count", fields)
     reverse = "reverse" in fields and flag("reverse", fields)
     lines = LINES in request.headers.get("accept", "").lower()
+    export = "export" in fields and flag("export", fields)
+    if export and (keys or count or not lines):
+        raise RequestError(f"export=1 needs Accept: {LINES}, and neither keys=1 nor count=1")
     if keys and count:
         raise RequestError("keys=1 and count=1 cannot be combined")
     limit = number("limit", fields, MAX_PAGE_ITEMS if not (lines or count) else 10**18)
@@ -184,7 +194,9 @@ def parse_query(request: Request) -> RangeQuery:
         limit = PAGE_ITEMS
     prefix, start, end = fields.get("prefix", b""), fields.get("start", b""), fields.get("end", b"")
     check(prefix, start, end)
-    return RangeQuery(prefix, start, end, limit, reverse, keys, count, lines, consistency(fields))
+    return RangeQuery(
+        prefix, start, end, limit, reverse, keys, count, export, lines, consistency(fields)
+    )
 
 
 def check(prefix: bytes, start: bytes, end: bytes) -> None:
