@@ -24,7 +24,8 @@ INCLUDED = re.compile(
     | _machines/(__init__ | base | serialization)
     | _security/(__init__ | tokens)
     | _system/(__init__ | backend | clock | fork_hooks | readiness | stdio | tls_errors | unix)
-    | cli/(__init__ | admin | arguments | attach | credentials | output
+    | cli/(__init__ | admin | arguments | attach | credentials | output | progress
+           | exporting | importing
            | kv | lease | listing | member | snapshot | status | token | transfer | watch)
     )\.py)""",
     re.VERBOSE,

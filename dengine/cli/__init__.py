@@ -4,6 +4,7 @@ import signal
 import sys
 from importlib import import_module
 from importlib.util import find_spec
+from keyword import iskeyword
 from typing import Any
 
 import click
@@ -22,7 +23,7 @@ MODULES = {
     "check": "check", "repair": "repair", "recover": "recover", "rejoin": "rejoin", "log": "log",
     "snapshot": "snapshot", "backup": "backup", "restore": "backup", "transfer": "transfer",
     "member": "member", "run": "run", "lease": "lease", "upgrade": "upgrade", "token": "token",
-    "certificates": "certificates",
+    "certificates": "certificates", "export": "exporting", "import": "importing",
 }  # fmt: skip
 # Exit status by error class; the first match wins. Any other dengine error exits with 1.
 EXIT: tuple[tuple[type[errors.Error], int], ...] = (
@@ -44,7 +45,7 @@ class Root(Group):
         module = f"dengine.cli.{MODULES[name]}"
         if find_spec(module) is None:
             return missing_command(name)
-        command: click.Command = getattr(import_module(module), name)
+        command: click.Command = getattr(import_module(module), name + "_" * iskeyword(name))
         return add_credential_options(command)
 
     def invoke(self, ctx: click.Context) -> object:

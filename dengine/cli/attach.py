@@ -63,7 +63,8 @@ def load_if_closed(directory: str) -> Any:
 def with_directory(command: Callable[..., Any]) -> Any:
     """Add --dir to a command with an `endpoint`, which it replaces with the directory's socket.
 
-    A command that only reads gets a closed store itself, so that it starts no helper.
+    A command that only reads gets a closed store itself, so that it starts no helper. `import` gets
+    the open store, which accepts larger values than its socket.
     """
 
     @wraps(command)
@@ -71,11 +72,14 @@ def with_directory(command: Callable[..., Any]) -> Any:
         if directory is None:
             return command(**arguments)
         check_directory(directory, "endpoint")
-        if command.__name__ in ("get", "list") and (store := load_if_closed(directory)) is not None:
+        name = command.__name__
+        if name in ("get", "list", "export") and (store := load_if_closed(directory)) is not None:
             return command(**{**arguments, "endpoint": store})
         with attached(directory, "endpoint") as store:
-            if store._attachment.read_only and command.__name__ != "get":
+            if store._attachment.read_only and name != "get":
                 raise store._attachment.read_only_error()
+            if name == "import_":
+                return command(**{**arguments, "endpoint": store})
             token = os.path.join(directory, ADMIN_TOKEN_FILE)
             if os.path.exists(token) and not (os.environ.get(TOKEN) or os.environ.get(TOKEN_FILE)):
                 os.environ[TOKEN_FILE] = token

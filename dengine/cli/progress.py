@@ -12,9 +12,9 @@ AFTER_S = 1.0
 
 
 class Bar:
-    """Tracks progress toward `total` bytes. Call it with the size of each chunk processed."""
+    """Tracks progress toward `total` bytes, if known. Call it with the size of each chunk."""
 
-    def __init__(self, what: str, total: int, *, hidden: bool = False) -> None:
+    def __init__(self, what: str, total: int | None, *, hidden: bool = False) -> None:
         self.console = Console(stderr=True)
         self.hidden = hidden or not self.console.is_terminal
         self.progress = Progress(

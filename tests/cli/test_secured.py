@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import ssl
 import subprocess
@@ -153,6 +154,15 @@ def use_keys(nodes: Secured) -> None:
     assert "put\tapp/b\t2" in nodes.do(
         "watch", "app/", "--since", revision, "--limit", 1, token=web
     )
+    file, exported = nodes.directory / "keys.jsonl", nodes.do("export", "app/", token=web)
+    a, b = map(json.loads, exported.splitlines())
+    assert (a, b["ttl"] > TTL_S / 2) == ({"key": "app/a", "value": "1"}, True)
+    assert "lacks 'read'" in nodes.do("export", token=web, status=1)
+    file.write_text(exported)
+    assert nodes.do("import", file, token=web) == "2 keys were written"
+    file.write_text(exported + '\n{"key": "b", "value": ""}')
+    refused = nodes.do("import", file, token=web, status=1)
+    assert re.search("line 3: .* lacks 'write' on 'b'.*; 2 keys were written", refused)
     nodes.do("delete", "app/b", token=web)
     assert "lacks 'write' on 'b'" in nodes.do("put", "b", "1", token=web, status=1)
     assert "lacks 'admin'" in nodes.do("transfer", token=web, status=1)

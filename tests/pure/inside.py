@@ -172,6 +172,7 @@ def test_cli_has_the_client_commands():
     revision = int(cli("put", "cli/ü", "*"))
     assert cli("get", "cli/ü") == "*"
     assert cli("list", "cli/") == "cli/ü\t*\n"
+    assert cli("export", "cli/") == '{"key":"cli/\\u00fc","value":"*"}\n'
     assert cli("watch", "cli/", "--since", str(revision - 1), "--limit", "1").endswith("ü\t*\n")
     assert "no such key" in cli("delete", "cli/none", status=1)
     assert "leader" in cli("status")
@@ -186,7 +187,9 @@ def test_cli_says_what_is_missing():
     rows = [line.split(None, 1) for line in cli("--help").partition("Commands:")[2].splitlines()]
     assert [row[0] for row in rows if row and not row[1].startswith("Not available")] == [
         "delete",
+        "export",
         "get",
+        "import",
         "lease",
         "list",
         "member",

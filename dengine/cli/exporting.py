@@ -1,0 +1,120 @@
+"""`dengine export`: writes the keys of one revision as JSON lines. The node encodes them."""
+
+from __future__ import annotations
+
+import json
+import signal
+from collections.abc import Iterable
+from contextlib import closing
+from functools import partial
+from typing import Any
+
+import click
+
+from dengine import errors
+from dengine.cli.arguments import TextCommand, bytes_of, ignored_prefix_option
+from dengine.cli.kv import client_options, open_client
+from dengine.cli.output import discard_output, print_error, standard_output
+from dengine.cli.progress import Bar
+from dengine.client import Client
+from dengine.client._commands.kv import Request
+from dengine.client._commands.ranges import Rows, bounds
+
+CHUNK_BYTES = 64 << 10
+LINE_END = b"}\n"
+
+
+@click.command(cls=TextCommand)
+@click.argument("prefix", default="")
+@ignored_prefix_option
+@client_options("Time to wait for the first key, and for each further part of the response.")
+def export(prefix: str, endpoint: str, timeout: float) -> None:
+    """Write all keys, or those with PREFIX, as JSON lines.
+
+    The keys come from a single revision. A key with a lease gets its remaining ttl, and the keys of
+    locks are left out. `dengine import` reads the output.
+
+    A node keeps the revision for 60 s, so redirect a large export to a file instead of a slow
+    program. The output is complete only if the exit status is 0.
+    """
+    with open_client(endpoint, timeout, write=False) as source:
+        read = from_node if isinstance(source, Client) else from_store
+        chunks = read(source, bytes_of(prefix))
+    try:
+        with closing(chunks):
+            write(chunks)
+        return
+    except errors.UnavailableError as error:
+        what = str(error).rpartition("; ")[0]  # its advice is for Python code
+        why, status = f"{what}; export again, to a file or one prefix at a time", 3
+    except OSError as error:
+        why, status = f"cannot write the output: {error.strerror}", 1
+    except KeyboardInterrupt:
+        why, status = "interrupted", 128 + signal.SIGINT
+    discard_output()
+    print_error(f"the export is incomplete: {why}")
+    click.get_current_context().exit(status)
+
+
+def from_node(client: Client, prefix: bytes) -> Any:
+    """Return an iterator over chunks of whole lines. It stays readable after the client closes."""
+    path = bounds(prefix, b"", b"", None, False, "linearizable").path("&export=1")
+    accept = "Accept: application/x-ndjson\r\n"
+    result: Any = partial(Chunks, lambda _: [])
+    try:
+        return client._stream(Request("GET", path, accept, b"", result, streamed=True), None)
+    except errors.RequestError as error:
+        if "parameter export" in str(error):
+            raise errors.RequestError("export needs nodes of version 0.6 or later") from None
+        raise
+
+
+def from_store(store: Any, prefix: bytes) -> Any:
+    """The same for a store that was loaded into this process."""
+    from dengine._core.http.listing import Export, listing  # the pure Python wheel lacks it
+
+    scan, leases = store._pin().scan(prefix), Export(store._driver)
+    while not scan.ended:
+        yield listing(scan, CHUNK_BYTES, CHUNK_BYTES, True, leases)
+
+
+class Chunks(Rows[bytes]):
+    """A streamed range of which only the last line, the node's summary, is decoded."""
+
+    def _parse(self, part: bytes) -> None:
+        lines, newline, rest = part.rpartition(b"\n")
+        if newline:
+            chunk = b"".join([*self._partial, lines, newline])
+            self._partial.clear()
+            last = chunk.rfind(b"\n", 0, -1) + 1
+            if not chunk.startswith(b'{"key', last):
+                super()._parse(chunk[last:])
+                chunk = chunk[:last]
+            self._items.append(chunk)
+        self._partial.append(rest)
+
+
+def write(chunks: Iterable[bytes]) -> None:
+    """Write the lines. The latest one stays unfinished until the next, or the end, has arrived.
+
+    So even the output of a killed export is invalid JSON, which `dengine import` reports.
+    """
+    output, held = standard_output(), b""
+    with Bar("export", None, hidden=output.isatty()) as bar:
+        for chunk in filter(None, chunks):
+            text = chunk if chunk.isascii() else to_ascii(chunk)
+            output.write(held + text[: -len(LINE_END)])
+            output.flush()
+            held = LINE_END
+            bar(len(text))
+        output.write(held)
+        output.flush()
+
+
+def to_ascii(lines: bytes) -> bytes:
+    """Escape all other characters, as PowerShell's `>` would decode them with its code page."""
+    text = json.dumps(lines.decode())[1:-1]
+    # Undo what that did to the JSON's own syntax. A raw NUL cannot occur in it.
+    for escaped, plain in ("\\\\", "\0"), ('\\"', '"'), ("\\n", "\n"), ("\0", "\\"):
+        text = text.replace(escaped, plain)
+    return text.encode()
