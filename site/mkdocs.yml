@@ -25,6 +25,7 @@ nav:
           - processes.md
           - values.md
           - speed.md
+          - moving-data.md
           - ranges.md
           - transactions.md
           - leases.md

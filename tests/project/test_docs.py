@@ -24,6 +24,7 @@ RUNNABLE = [
             "leases",
             "locks",
             "machines",
+            "moving-data",
             "processes",
             "proxies",
             "pytest",
