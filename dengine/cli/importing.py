@@ -22,9 +22,11 @@ from dengine.cli.kv import client_options
 from dengine.cli.output import print_error
 from dengine.cli.progress import Bar
 from dengine.client import Client
-from dengine.client._commands.batch import CHANGE_BYTES, LIMITS, MIB, ROOM
+from dengine.client._commands.batch import LIMITS, MAX_CHANGES, MIB
 
 Put = tuple[int, bytes, bytes, float | None]  # line number, key, value, ttl
+PUT_BYTES = 100  # more than the JSON around a put with a TTL
+BATCH_BYTES = MAX_CHANGES * PUT_BYTES  # within every default limit
 SPARE_BYTES = 8192  # of a line, for the key and the syntax
 UNCHANGED = re.compile(r"[:;,.] nothing was changed", re.IGNORECASE)  # true only of one batch
 
@@ -135,8 +137,8 @@ def batches(text: io.TextIOWrapper, value_bytes: int) -> Iterator[list[Put]]:
                 raise ValueError(f"the line is too long; a value has at most {value_bytes} bytes")
             if (line := line.lstrip("\ufeff")) and not line.isspace():  # files may be concatenated
                 key, value, ttl = parse(line)
-                more = (len(key) + len(value)) * 4 // 3 + CHANGE_BYTES
-                if puts and size + more > ROOM:
+                more = (len(key) + len(value)) * 4 // 3 + PUT_BYTES
+                if puts and size + more > BATCH_BYTES:
                     yield puts
                     puts, size = [], 0
                 puts.append((number + 1, key, value, ttl))
