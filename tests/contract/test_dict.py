@@ -106,16 +106,6 @@ def test_clear_deletes_the_longest_keys(blocking, request):
     assert len(blocking) == 0
 
 
-def test_update_copies_a_client_in_one_request(plain, tmp_path, monkeypatch):
-    with dengine.Client(**plain) as client, dengine.open(tmp_path, strategy="MemFirst") as store:
-        client.clear()
-        client.update(a="1", b="2")
-        monkeypatch.delattr(dengine.Client, "get")
-        monkeypatch.delattr(dengine.Database, "get")
-        store.update(client)
-        assert store == {"a": "1", "b": "2"}
-
-
 def test_a_client_is_true_hashable_and_unequal_without_a_request():
     client = dengine.Client(f"127.0.0.1:{free_ports(1)[0]}")
     assert client

@@ -44,6 +44,16 @@ def test_one_program_prints_the_same_for_a_directory_and_a_cluster(plain, tmp_pa
     assert capsys.readouterr().out == output
 
 
+def test_update_copies_a_client_in_one_request(plain, tmp_path, monkeypatch):
+    with dengine.Client(**plain) as client, dengine.open(tmp_path, strategy="MemFirst") as store:
+        client.clear()
+        client.update(a="1", b="2")
+        monkeypatch.delattr(dengine.Client, "get")
+        monkeypatch.delattr(dengine.Database, "get")
+        store.update(client)
+        assert store == {"a": "1", "b": "2"}
+
+
 @pytest.mark.parametrize("timeout", [20, 1e9, math.inf])
 def test_requests_take_a_timeout(db, timeout):
     with db.lease(timeout=timeout) as lease:

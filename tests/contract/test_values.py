@@ -7,7 +7,6 @@ from dataclasses import dataclass, field
 from datetime import date, timedelta
 from functools import partial
 
-import numpy as np
 import pytest
 
 import dengine
@@ -215,6 +214,7 @@ def test_a_transaction_that_only_reads_has_its_results_and_limits(db):
 
 
 def test_arrays(db):
+    np = pytest.importorskip("numpy")  # the pure wheel is tested without extras
     vectors, vector = wrapped(db, unwrapped(db).typed("v/", np.ndarray, codec="npy")), np.ones(3)
     vectors.put("a", vector)
     assert vectors.modify("a", lambda old: old * 2).tolist() == [2, 2, 2]

@@ -29,7 +29,8 @@ pytestmark = pytest.mark.long
 
 WINE = os.environ.get("DENGINE_WINE")
 SUITE = [
-    f"tests/contract/test_{name}.py" for name in ("exports", "keys", "locks", "machines", "values")
+    f"tests/contract/test_{name}.py"
+    for name in ("dict", "exports", "keys", "locks", "machines", "values")
 ]
 SUPPORT = [
     "tests/__init__.py",
