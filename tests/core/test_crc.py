@@ -8,7 +8,7 @@ from dengine._core.base.crc import checksum
 
 POLYNOMIAL = 0x82F63B78
 DATA = random.Random(3720).randbytes(16_384)
-IMPLEMENTATIONS = pytest.mark.parametrize("portable", [False, True])
+IMPLEMENTATIONS = pytest.mark.parametrize("most", [0, 1, 2])
 
 
 def bit_by_bit(data: bytes, seed: int = 0) -> int:
@@ -40,8 +40,8 @@ RFC_3720_READ_COMMAND = bytes.fromhex(
         (RFC_3720_READ_COMMAND, 0xD9963A56),
     ],
 )
-def test_published_vectors(data: bytes, expected: int, portable: bool) -> None:
-    assert checksum(data, portable=portable) == expected
+def test_published_vectors(data: bytes, expected: int, most: int) -> None:
+    assert checksum(data, most=most) == expected
     assert bit_by_bit(data) == expected
 
 
@@ -50,22 +50,21 @@ def test_implementations_agree_at_every_length_and_offset() -> None:
     for size in range(1101):
         for offset in range(8):
             part = view[offset : offset + size]
-            assert checksum(part, size) == checksum(part, size, portable=True)
+            assert checksum(part, size) == checksum(part, size, 1) == checksum(part, size, 0)
 
 
 @pytest.mark.parametrize("size", [3071, 3072, 3073, 6144, 6144 + 192 + 13, 16_384])
 def test_long_streams(size: int) -> None:
     expected = bit_by_bit(DATA[:size], 0xDEADBEEF)
-    assert checksum(DATA[:size], 0xDEADBEEF) == expected
-    assert checksum(DATA[:size], 0xDEADBEEF, portable=True) == expected
+    assert [checksum(DATA[:size], 0xDEADBEEF, most) for most in range(3)] == [expected] * 3
 
 
 @IMPLEMENTATIONS
-def test_checksum_can_be_computed_incrementally(portable: bool) -> None:
-    whole = checksum(DATA, portable=portable)
+def test_checksum_can_be_computed_incrementally(most: int) -> None:
+    whole = checksum(DATA, most=most)
     for cut in (0, 1, 7, 8, 191, 192, 1000, 3072, 16_383, 16_384):
-        first = checksum(DATA[:cut], portable=portable)
-        assert checksum(DATA[cut:], first, portable=portable) == whole
+        first = checksum(DATA[:cut], most=most)
+        assert checksum(DATA[cut:], first, most=most) == whole
 
 
 def test_any_changed_bit_changes_the_checksum() -> None:

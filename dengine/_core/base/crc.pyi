@@ -1,7 +1,7 @@
 from typing_extensions import Buffer
 
-def checksum(data: Buffer, seed: int = 0, portable: bool = False) -> int:
+def checksum(data: Buffer, seed: int = 0, most: int = 2) -> int:
     """Return the CRC-32C of a bytes-like object, continuing from `seed`.
 
-    `portable` selects the software implementation, which gives the same result.
+    `most` selects a slower implementation with the same result: 0 for tables, 1 for one stream.
     """

@@ -3,24 +3,28 @@ from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 
 cdef extern from "crc32c.h" nogil:
     ctypedef uint32_t (*crc32c_function)(const void *p, size_t n, uint32_t seed) noexcept nogil
-    crc32c_function crc32c_choose()
-    uint32_t crc32c_portable(const void *p, size_t n, uint32_t seed)
+    enum:
+        CRC32C_THREE_STREAMS
+    void crc32c_init() noexcept
+    crc32c_function crc32c_choose(int most) noexcept
 
-cdef crc32c_function best = crc32c_choose()
+crc32c_init()
+cdef crc32c_function best = crc32c_choose(CRC32C_THREE_STREAMS)
 
 
 cdef uint32_t crc32c(const void *p, size_t n, uint32_t seed) noexcept nogil:
     return best(p, n, seed)
 
 
-def checksum(data, uint32_t seed=0, bint portable=False) -> int:
+def checksum(data, uint32_t seed=0, unsigned char most=CRC32C_THREE_STREAMS) -> int:
     """Return the CRC-32C of a bytes-like object, continuing from `seed`.
 
-    `portable` selects the software implementation, which gives the same result.
+    `most` selects a slower implementation with the same result: 0 for tables, 1 for one stream.
     """
     cdef Py_buffer view
     PyObject_GetBuffer(data, &view, PyBUF_SIMPLE)
     try:
-        return (crc32c_portable if portable else best)(view.buf, view.len, seed)
+        return (best if most == CRC32C_THREE_STREAMS else crc32c_choose(most))(
+            view.buf, view.len, seed)
     finally:
         PyBuffer_Release(&view)
