@@ -204,6 +204,11 @@ def require_compiler() -> None:
     include = {sysconfig.get_path(name) for name in ("include", "platinclude")}
     command = compiler()
     program = "#include <Python.h>\n#ifdef __linux__\n#include <linux/fs.h>\n#endif\n"
+    if sys.maxsize < 1 << 32:
+        sys.exit(
+            "\ndengine cannot be built here: a node needs a 64-bit system and Python. Nothing was "
+            "installed.\nThe clients alone work with the wheel from `make pure-wheel`.\n"
+        )
     if sys.platform not in ("linux", "darwin"):
         missing = f"a node runs on Linux and macOS, and this is {sys.platform}"
     elif shutil.which(command[0]) is None:

@@ -72,6 +72,14 @@ def test_build_reports_a_missing_compiler(tmp_path: Path, compiler: str, expecte
     assert not (tmp_path / "build").exists(), "the build must not have started"
 
 
+def test_build_refuses_a_32_bit_python(tmp_path: Path) -> None:
+    (tmp_path / "sitecustomize.py").write_text("import sys\nsys.maxsize = 2**31 - 1\n")
+    done = build(tmp_path, PYTHONPATH=str(tmp_path))
+    assert done.returncode == 1
+    assert "a node needs a 64-bit system" in done.stderr
+    assert not (tmp_path / "build").exists(), "the build must not have started"
+
+
 def test_build_reports_missing_python_headers(tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text(
         "import sysconfig\nsysconfig.get_path = lambda *_, **__: '/nowhere'\n"

@@ -28,6 +28,7 @@
 #define SLAB_BYTES (64ul << 10)
 #define ARENA_BYTES CHUNK_BYTES /* 32 slabs */
 #define ARENA_SPARE (8ul << 20) /* unused bytes allowed, in addition to half of the used bytes */
+_Static_assert(sizeof(void *) == 8, "dengine needs a 64-bit system");
 #define ADDRESS_BITS 48         /* width of the addresses that mmap returns by default */
 
 static pthread_mutex_t slab_mutex = PTHREAD_MUTEX_INITIALIZER;      /* guards slabs and heap */
