@@ -25,7 +25,7 @@ from dengine._system import logs
 from dengine.cli.credentials import NAMES as CREDENTIALS
 from tests.released import versions
 from tests.support.client_clock import ClientClock
-from tests.support.cluster import ROOT, eventually
+from tests.support.cluster import ROOT, SLOWDOWN, eventually
 from tests.support.fake_node import Peer, serving
 from tests.support.requirements import require
 
@@ -247,7 +247,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item], config: pytest.Confi
         config.hook.pytest_deselected(items=[item for item in items if tier_of(item) != tier])
         items[:] = [item for item in items if tier_of(item) == tier]
     for item in items:
-        if tier_of(item) != "quick" and config.option.timeout is None:
+        if (tier_of(item) != "quick" or SLOWDOWN > 1) and config.option.timeout is None:
             item.add_marker(pytest.mark.timeout(LONG_TIMEOUT_S))
     if WORKERS > 1:
         items[:] = spread(items)

@@ -33,8 +33,10 @@ from urllib.parse import quote
 
 ROOT = Path(__file__).resolve().parents[2]
 POLL_S = 0.01
+# Multiplies the limits after which something counts as hanging. `make arm` sets it.
+SLOWDOWN = float(os.environ.get("TEST_SLOWDOWN", "1"))
 START_S = 15.0  # Python startup on a busy machine, plus an election
-STOP_S = 10.0
+STOP_S = 10.0 * SLOWDOWN
 TURN_S = 0.3  # the next node stops after this time at the latest
 CONTEXTS: dict[int, ssl.SSLContext] = {}  # by port, for ports that require TLS
 LOG_LINES = 40  # printed per node when a test fails
@@ -48,10 +50,10 @@ T = TypeVar("T")
 
 def eventually(what: str, probe: Callable[[], T], seconds: float) -> T:
     """Poll until `probe` returns a true value, and return that value."""
-    deadline = time.monotonic() + seconds
+    deadline = time.monotonic() + seconds * SLOWDOWN
     while not (value := probe()):
         if time.monotonic() > deadline:
-            raise AssertionError(f"{what}: not within {seconds:g} s")
+            raise AssertionError(f"{what}: not within {seconds * SLOWDOWN:g} s")
         time.sleep(POLL_S)
     return value
 

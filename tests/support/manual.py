@@ -17,7 +17,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.support.cluster import ROOT, eventually, free_ports, request
+from tests.support.cluster import ROOT, SLOWDOWN, eventually, free_ports, request
 from tests.support.requirements import PATH, not_installed, require
 
 HTTP_PORTS, HEALTH_PORTS = (8081, 8082, 8083), (10001, 10002, 10003)
@@ -31,7 +31,7 @@ SERVERS = {
 }
 FENCED = re.compile(r"^```(\w*)\n(.*?)\n```$", re.MULTILINE | re.DOTALL)
 TIMEOUT_S = 60.0
-STOP_TIMEOUT_S = 15.0
+STOP_TIMEOUT_S = 15.0 * SLOWDOWN
 
 
 def run_page(page: Path, directory: Path, config: Path = ROOT / "config") -> None:
@@ -106,7 +106,7 @@ class Shell:
             text=True,
             input=stdin,
             capture_output=True,
-            timeout=TIMEOUT_S,
+            timeout=TIMEOUT_S * SLOWDOWN,
         )
         assert done.returncode == 0, (stdin, done)
         assert not done.stderr or "dengine run" in stdin, (stdin, done)  # it logs to stderr
