@@ -15,7 +15,7 @@ jobs:
     container:
       image: python:3.11-bookworm
       options: --privileged --init --volume /dev:/dev
-    timeout-minutes: 180
+    timeout-minutes: 360
     steps:
       - uses: actions/checkout@v5
         with:

@@ -18,7 +18,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.15"]
+        python: ["3.11", "3.14", "3.15"]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
@@ -36,3 +36,18 @@ jobs:
       - run: make test
       - run: make test-long
       - run: make released RELEASES=2413fc08
+
+  arm:  # emulation on x86-64 hides faults of memory ordering
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - run: sudo apt-get update
+      - run: sudo apt-get install --yes --no-install-recommends libnghttp2-dev
+      - run: make test
+      - run: make sanitize SECONDS=60
