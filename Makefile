@@ -44,7 +44,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DELETE_ON_ERROR:
 .PHONY: help install runnable start-cluster start-node1 start-node2 start-node3 start-nginx test \
-        test-long test-all test-portable test-lowest cross sim mutants chaos torture life spec \
+        test-long test-all test-portable test-lowest cross arm sim mutants chaos torture life spec \
         sanitize guard fuzz histories released lint bench bench-quick bench-peers wheel pure-wheel \
         wheels image docs generate site release clean bench-baseline bench-compare
 
@@ -191,6 +191,9 @@ site: .venv/site ## build the documentation site into build/site
 
 cross: $(BUILT) .venv/cross ## compile and link the core for macOS and musl: SHORT=1
 	$(RUN) -m tools.cross $(if $(SHORT),--short)
+
+arm: $(BUILT_TESTS) $(INSTALLED) ## build the aarch64 wheel into dist/ and test it under qemu, as root: ONLY=
+	$(RUN) -m tools.arm $(ONLY)
 
 ##@ Benchmarks
 bench: $(BUILT_TESTS) $(INSTALLED) .venv/bench ## latency behind Nginx, and everyday calls, three minutes: ONLY=

@@ -24,6 +24,7 @@ LEVELS = {"e12d8fd": 1, "72aac04": 2, "5ba338b": 3, "5fe701d": 4, "2413fc08": 4}
 LEVEL = 5
 RELEASED = {commit: ROOT / "build" / "released" / commit for commit in LEVELS}
 THIS = Path(os.environ.get("DENGINE_TREE", ROOT)).resolve()
+ARM = ROOT / "build" / "arm" / "root"  # has the current version for aarch64, after `make arm`
 CCACHE = "/usr/lib/ccache"  # Debian's ccache compiler wrappers
 WAIT_S = 120.0
 
@@ -78,10 +79,15 @@ def environment(tree: Path) -> dict[str, str]:
     return own | {"PYTHONPATH": str(tree)}
 
 
+def python(tree: Path) -> list[str]:
+    emulated = ["qemu-aarch64-static", "-L", str(ARM), str(ARM / "usr/bin/python3")]
+    return emulated if tree == ARM else [sys.executable]
+
+
 def run(tree: Path, *words: str | Path) -> subprocess.CompletedProcess[str]:
     """Run Python with only the version in `tree` on its path."""
     return subprocess.run(
-        [sys.executable, *map(str, words)],
+        [*python(tree), *map(str, words)],
         env=environment(tree),
         cwd="/",
         capture_output=True,
@@ -99,12 +105,12 @@ class Mixed(Cluster):
         self.trees = trees or {}
 
     def spawn(self, i: int) -> subprocess.Popen[bytes]:
-        node = self.nodes[i]
+        node, tree = self.nodes[i], self.trees.get(i, THIS)
         with node.log.open("ab") as log:
             return subprocess.Popen(
-                [sys.executable, "-m", "dengine", "serve", "--config-path", str(node.config)],
+                [*python(tree), "-m", "dengine", "serve", "--config-path", str(node.config)],
                 cwd=node.directory,
-                env=environment(self.trees.get(i, THIS)),
+                env=environment(tree),
                 stdout=log,
                 stderr=log,
                 stdin=subprocess.DEVNULL,

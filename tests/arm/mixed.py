@@ -1,0 +1,37 @@
+"""Nodes and data on x86-64 and on aarch64. `make arm` builds the latter, and runs this file."""
+
+import pytest
+
+from tests.released import test_released as both
+from tests.released.versions import ARM, THIS, run
+
+
+def test_the_other_side_is_arm():
+    done = run(ARM, "-c", "import dengine._core.base.crc as module; print(module.__file__)")
+    assert done.stdout.startswith(str(ARM)), done
+    assert done.stdout.endswith("-aarch64-linux-gnu.so\n")
+
+
+@pytest.mark.parametrize(
+    ("majority", "strategy"), [("released", "DiskFirst"), ("this", "MemFirst")]
+)
+def test_cluster_with_a_snapshot_transfer(tmp_path, majority, strategy):
+    both.test_mixed_cluster(tmp_path, ARM, majority, strategy)
+
+
+@pytest.mark.parametrize(("strategy", "how"), [("DiskFirst", "closed"), ("MemFirst", "killed")])
+def test_directories_open_on_both(tmp_path, strategy, how):
+    both.test_versions_open_each_others_directories(tmp_path, ARM, strategy, how)
+
+
+@pytest.mark.parametrize(("source", "target"), [(THIS, ARM), (ARM, THIS)], ids=["to ARM", "back"])
+def test_backups_are_restored_on_the_other(tmp_path, source, target):
+    content = both.fill(source, tmp_path / "db", "DiskFirst", "closed")
+    for tree, *arguments in (
+        (source, "backup", tmp_path / "db", tmp_path / "saved"),
+        (target, "restore", tmp_path / "saved", tmp_path / "new"),
+    ):
+        done = run(tree, "-m", "dengine", *arguments)
+        assert done.returncode == 0, done
+    restored = both.summary_of(target, tmp_path / "new", "DiskFirst")[0]
+    assert (restored["keys"], restored["digest"]) == (content["keys"], content["digest"])

@@ -1,0 +1,92 @@
+"""Cross-builds the wheel for aarch64 into dist/, and tests it under emulation. Needs root.
+
+    python -m tools.arm [PART...]
+
+user      the README's examples, the contract suite, the scenarios and a failover
+mixed     a cluster of x86-64 and ARM nodes, and data that moves between them
+kernel    the mapped log, returning memory and direct reads, on a kernel with 16 KiB pages
+
+Everything that it downloads and builds stays in build/arm for the next run.
+"""
+
+import os
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+
+from tools.arm import build, emulators
+
+NEEDED = {
+    "mmdebstrap": "mmdebstrap",
+    "aarch64-linux-gnu-gcc": "gcc-aarch64-linux-gnu libc6-dev-arm64-cross",
+    "qemu-aarch64-static": "qemu-user-static",
+    "qemu-system-aarch64": "qemu-system-arm",
+    "cpio": "cpio",
+    "ip": "iproute2",
+    "mkfs.ext4": "e2fsprogs",
+}
+SLOWDOWN = "10"
+PYTEST = f"cd /src && TEST_SLOWDOWN={SLOWDOWN} python3 -m pytest -m 'not timing'"
+IN_USER_MODE = (
+    "tests/project/test_docs.py::test_examples[README.md]",
+    "tests/core/test_crc.py",
+    "tests/contract",
+    "tests/scenarios",
+    "tests/etcd/test_grpc.py",
+    "tests/node/test_cluster.py",
+)
+ON_KERNEL = (
+    "tests/store/test_mapped_log.py",
+    "tests/store/test_memory.py",
+    "tests/core/test_slabs.py",
+    "tests/shared/test_memory.py",
+    "tests/shared/test_direct.py",
+)
+
+
+def user() -> bool:
+    return emulators.in_user_mode(f"{PYTEST} -n {os.cpu_count()} {' '.join(IN_USER_MODE)}")
+
+
+def mixed() -> bool:
+    command = [sys.executable, "-m", "pytest", "tests/arm/mixed.py"]
+    environment = os.environ | {"TEST_SLOWDOWN": SLOWDOWN}
+    return subprocess.run(command, cwd=build.ROOT, env=environment).returncode == 0
+
+
+def kernel() -> bool:
+    is_16k = "python3 -c 'import mmap; assert mmap.PAGESIZE == 16384'"
+    return emulators.on_kernel(f"{is_16k} && {PYTEST} --color=no {' '.join(ON_KERNEL)}")
+
+
+PARTS: dict[str, Callable[[], bool]] = {"user": user, "mixed": mixed, "kernel": kernel}
+
+
+def main(names: list[str]) -> int:
+    if not {*names} <= {*PARTS}:
+        sys.exit(__doc__)
+    if os.geteuid() != 0:
+        sys.exit("this needs root; run: sudo make arm")
+    os.environ["PATH"] += ":/usr/sbin"
+    if missing := [packages for tool, packages in NEEDED.items() if not shutil.which(tool)]:
+        sys.exit(f"not installed: apt install {' '.join(missing)}")
+    began = time.monotonic()
+    build.make_system()
+    build.install(wheel := build.build_wheel())
+    results, failed = [f"{wheel.name}: built in {time.monotonic() - began:.0f} s"], False
+    for name in names or PARTS:
+        began = time.monotonic()
+        failed |= not (passed := PARTS[name]())
+        outcome = "passed" if passed else "FAILED"
+        results.append(f"{name}: {outcome} in {time.monotonic() - began:.0f} s")
+    print(*results, sep="\n")
+    if not failed:
+        (build.ROOT / "dist").mkdir(exist_ok=True)
+        shutil.copy(wheel, build.ROOT / "dist")
+    return failed
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
