@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from difflib import get_close_matches
 from typing import Any
@@ -21,6 +22,28 @@ class Seconds(click.FloatRange):
 
 SECONDS = Seconds(0, min_open=True)
 OPTION = re.compile(r"--?[A-Za-z]|--[A-Za-z][A-Za-z-]*(=.*)?", re.DOTALL)
+DENIED = "permission denied; run the command as its owner, or with sudo"
+
+
+class ExistingPath(click.Path):
+    """A path that must exist. click alone reports one in a private directory as missing."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(exists=True, **options)
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if not (self.allow_dash and value == "-") and is_denied(value):
+            self.fail(f"{click.format_filename(value)}: {DENIED}.", param, ctx)
+        return super().convert(value, param, ctx)
+
+
+def is_denied(path: str) -> bool:
+    """Return whether this user may not look up the path. `os.path.exists` is then false too."""
+    try:
+        os.stat(path)
+    except OSError as error:
+        return isinstance(error, PermissionError)
+    return False
 
 
 def bytes_of(argument: str) -> bytes:

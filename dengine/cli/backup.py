@@ -35,7 +35,7 @@ from dengine._system.files import Files
 from dengine._system.paths import user_path
 from dengine._system.unix import address_of
 from dengine.cli.admin import open_response, refuse_password, urls_of
-from dengine.cli.arguments import SECONDS
+from dengine.cli.arguments import DENIED, SECONDS, is_denied
 from dengine.cli.attach import attached, directory_option, load_if_closed
 from dengine.cli.directory import signals_raise, writable
 from dengine.cli.output import discard_output, print_error
@@ -109,6 +109,8 @@ def require_source(source: str) -> None:
         return
     if not os.path.lexists(source) and re.match("[^/]*:[^/]*@", source):
         refuse_password(source)
+    if is_denied(source):
+        raise errors.StorageError(f"{source}: {DENIED}")
     what = "is a file" if os.path.lexists(source) else "does not exist"
     raise errors.StorageError(
         f"{source} {what}; specify a node's data directory, or the health "
@@ -386,6 +388,8 @@ def restore(file: str, directory: str, min_timeout_ms: int | None, node_id: int)
             raise click.UsageError(
                 "-: standard input is closed or a terminal; redirect it with < FILE."
             )
+    elif is_denied(file):
+        raise errors.StorageError(f"{file}: {DENIED}")
     elif not os.path.isfile(file):
         what = "is not a file" if os.path.lexists(file) else "does not exist"
         raise errors.StorageError(

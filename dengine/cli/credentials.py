@@ -10,6 +10,7 @@ import os
 import click
 
 from dengine._model.names import CA, CERTIFICATE, KEY, TOKEN, TOKEN_FILE
+from dengine.cli.arguments import ExistingPath
 
 ENDPOINT_PARAMETERS = {"endpoint", "health"}  # a command with one of these connects to a node
 URL_COMMANDS = {"backup"}  # these take the node's URL as an argument
@@ -33,7 +34,7 @@ def options() -> list[click.Option]:
             help=f"{text}  [env var: {NAMES[name.strip('-').replace('-', '_')]}]",
             expose_value=False,
             callback=export,
-            type=click.Path(exists=True),
+            type=ExistingPath(),
         )
 
     return [

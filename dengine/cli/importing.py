@@ -18,6 +18,7 @@ from msgspec import UNSET, UnsetType
 
 from dengine import errors
 from dengine._system import stdio
+from dengine.cli.arguments import ExistingPath
 from dengine.cli.kv import client_options
 from dengine.cli.output import print_error
 from dengine.cli.progress import Bar
@@ -32,7 +33,7 @@ UNCHANGED = re.compile(r"[:;,.] nothing was changed", re.IGNORECASE)  # true onl
 
 
 @click.command("import")
-@click.argument("file", type=click.Path(exists=True, dir_okay=False, allow_dash=True))
+@click.argument("file", type=ExistingPath(dir_okay=False, allow_dash=True))
 @client_options("Total timeout of each batch, including retries.")
 def import_(file: str, endpoint: Any, timeout: float) -> None:
     """Write the keys in a FILE of JSON lines.

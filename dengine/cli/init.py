@@ -296,7 +296,10 @@ def example_command(plan: Plan) -> tuple[str, str] | None:
         directory = os.path.abspath(plan.directory)
         default = f"{directory}/db" if LOCAL in plan.targets else DATA_DIR
         data = os.path.abspath(plan.data or default)
-        return program.shell_command(), " " + shlex.join(
+        command = program.shell_command()
+        if SYSTEMD in plan.targets:  # the data directory is private, and sudo has its own PATH
+            command = f"sudo {plan.service_program}"
+        return command, " " + shlex.join(
             [
                 "--endpoint",
                 first.url,

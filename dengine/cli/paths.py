@@ -3,11 +3,14 @@
 import os
 
 from dengine._system.ownership import SUBDIRECTORIES
+from dengine.cli.arguments import DENIED, is_denied
 from dengine.errors import StorageError
 
 
 def diagnose_path(directory: str) -> str:
     """Return why the path is not a data directory and what to use instead, or "" if it may be."""
+    if is_denied(directory):
+        return f"could not be read: {DENIED}"
     if not os.path.isdir(directory):
         what = "it is a file" if os.path.lexists(directory) else "no such directory"
         return f"could not be read: {what}; specify a node's data directory"

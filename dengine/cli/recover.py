@@ -10,6 +10,7 @@ from dengine import config as configuration
 from dengine import errors
 from dengine._node.datadir import Setup, setup_of
 from dengine._system.paths import user_path
+from dengine.cli.arguments import ExistingPath
 from dengine.cli.backup import election_timeout_option, require_empty
 from dengine.cli.directory import require_stopped, verify, writable
 from dengine.cli.paths import diagnose_path
@@ -17,7 +18,7 @@ from dengine.cli.progress import Bar
 
 
 @click.command()
-@click.argument("directory", metavar="DIR", type=click.Path(exists=True, file_okay=False))
+@click.argument("directory", metavar="DIR", type=ExistingPath(file_okay=False))
 @click.argument("new", metavar="[NEW]", type=click.Path(), required=False)
 @click.option("--yes", is_flag=True, help="Do not prompt for confirmation.")
 @election_timeout_option

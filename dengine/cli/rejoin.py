@@ -16,6 +16,7 @@ from dengine._fsck.findings import Severity
 from dengine._fsck.verify import Verification
 from dengine._node.datadir import Setup, setup_of
 from dengine.cli.admin import open_response, urls_of
+from dengine.cli.arguments import ExistingPath
 from dengine.cli.directory import require_stopped, verify, writable
 from dengine.cli.paths import diagnose_path
 
@@ -23,7 +24,7 @@ HEALTH_S = 5.0
 
 
 @click.command()
-@click.argument("directory", metavar="DIR", type=click.Path(exists=True, file_okay=False))
+@click.argument("directory", metavar="DIR", type=ExistingPath(file_okay=False))
 @click.option(
     "--config-path", required=True, metavar="FILE", help="Configuration file of this node."
 )

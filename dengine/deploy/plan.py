@@ -13,7 +13,7 @@ from itertools import count
 from dengine._node import ports
 from dengine.config import explain_address, explain_text
 from dengine.config._schema import ADDRESS, FIELDS, Strategy, split_address
-from dengine.deploy.program import PLAIN_PATH, is_hidden
+from dengine.deploy.program import INSTALLED, PLAIN_PATH, for_service, is_hidden
 from dengine.errors import ConfigError
 from dengine.version import VERSION
 
@@ -86,6 +86,11 @@ class Plan:
     @property
     def is_local(self) -> bool:
         return all(LOOPBACK.fullmatch(host) for host, _ in map(self._split, self.hosts))
+
+    @property
+    def service_program(self) -> str:
+        """The executable that the systemd unit runs."""
+        return self.program or (for_service() if self.is_local else INSTALLED)
 
     def nodes(self) -> list[Node]:
         """Return the nodes. Nodes that share a machine get consecutive ports."""

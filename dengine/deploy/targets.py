@@ -79,7 +79,7 @@ def systemd(plan: Plan) -> Target:
     ):
         data_dir = real  # the sandboxed service could not follow the symlink
     texts = node_configs(plan, data_dir, "/etc/dengine")
-    binary = plan.program or (program.for_service() if plan.is_local else program.INSTALLED)
+    binary = plan.service_program
     directory: list[str] = []
     data = "StateDirectory=dengine/%i\nStateDirectoryMode=0700"
     if plan.data:

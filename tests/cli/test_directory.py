@@ -6,6 +6,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 
 import pytest
 
@@ -17,6 +18,9 @@ from dengine._node.datadir import random_id, setup_of
 from dengine.cli.directory import writable
 from tests.cli.invoke import dengine
 from tests.support.cluster import Cluster
+from tests.support.processes import in_fork
+
+NOBODY = 65534
 
 
 @pytest.fixture
@@ -141,3 +145,32 @@ def test_empty_log_opens_only_if_it_is_known_to_be_a_store(tmp_path, old_member)
     shutil.rmtree(tmp_path / "log")
     done = dengine("put", "k", "v", "--dir", tmp_path, status=int(old_member))
     assert ("has not joined" in done.stderr) == old_member
+
+
+@pytest.mark.parametrize(
+    ("command", "status"),
+    [
+        ("get k --token-file {}/n1/admin.token", 2),
+        ("status --ca {}/ca.crt", 2),
+        ("import {}/keys", 2),
+        ("recover {}/n1", 2),
+        ("rejoin {}/n1 --config-path a --health b", 2),
+        ("get k --dir {}/n1", 1),
+        ("backup {}/n1 -", 1),
+        ("restore {0}/backup {0}.new", 1),
+        ("check {}/n1", 3),
+        ("log dump {}/n1", 3),
+    ],
+)
+def test_path_in_a_private_directory_is_not_reported_as_missing(command, status):
+    def run():
+        if os.geteuid() == 0:
+            os.setuid(NOBODY)
+        assert "permission denied" in dengine(*words, status=status).stderr
+
+    with tempfile.TemporaryDirectory() as private:
+        words = command.format(private).split()
+        # This also imports the modules, which the other user may be unable to read.
+        assert "permission denied" not in dengine(*words).stderr
+        os.chmod(private, 0)
+        in_fork(run)

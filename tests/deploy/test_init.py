@@ -171,6 +171,14 @@ def test_systemd_analyze_accepts_the_unit(tmp_path: Path) -> None:
     assert (done.returncode, done.stderr) == (0, "")
 
 
+@pytest.mark.parametrize("flags", [[], ["--program", "/usr/bin/dengine"]])
+def test_admin_token_of_a_service_is_read_with_sudo(tmp_path: Path, flags: list[str]) -> None:
+    output = run_init(tmp_path, "--for", "systemd", "--secure", "--force", *flags)
+    (binary,) = re.findall(r"ExecStart=(\S+)", (tmp_path / "dengine@.service").read_text())
+    readers = [each.split()[:3] for each in printed_commands(output) if "admin.token" in each]
+    assert readers == [["sudo", binary, "put"], ["sudo", binary, "get"]]
+
+
 def test_service_program_must_be_world_accessible(tmp_path: Path) -> None:
     assert program.is_world_accessible("/usr/bin/env")
     (tmp_path / "own").mkdir(mode=0o700)
