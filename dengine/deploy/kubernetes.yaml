@@ -68,7 +68,7 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: dengine, app.kubernetes.io/instance: "<<name>>"}
     spec:
-      terminationGracePeriodSeconds: 30     # time to finish requests and transfer leadership
+      terminationGracePeriodSeconds: 30     # for preStop, and up to 20 s for the node to stop
       automountServiceAccountToken: false
       enableServiceLinks: false     # or Kubernetes would inject DENGINE_* variables
       securityContext:
@@ -111,6 +111,8 @@ spec:
           readinessProbe:
             httpGet: {path: /ready, port: health, scheme: <<SCHEME>>}
             periodSeconds: 2
+          lifecycle:                # keep serving until the Service stops sending connections
+            preStop: {exec: {command: [sleep, "5"]}}    # the built-in action needs Kubernetes 1.30
           resources:                # all keys and values are in memory
             requests: {cpu: 250m, memory: 512Mi}
             # With `limits: {memory: 512Mi}`, a node refuses new data before it would be killed.

@@ -245,6 +245,15 @@ def test_kubernetes_pods_form_a_cluster(tmp_path: Path) -> None:
             )
 
 
+def test_pod_serves_until_it_has_left_the_service(tmp_path: Path) -> None:
+    run_init(tmp_path, "--for", "kubernetes")
+    *_, stateful = yaml.safe_load_all((tmp_path / "kubernetes.yaml").read_text())
+    pod = stateful["spec"]["template"]["spec"]
+    command, seconds = pod["containers"][0]["lifecycle"]["preStop"]["exec"]["command"]
+    assert command == "sleep"
+    assert 0 < int(seconds) <= pod["terminationGracePeriodSeconds"] - 20, "a node needs 20 s"
+
+
 @pytest.mark.long
 def test_compose_service_passes_its_health_check(tmp_path: Path) -> None:
     run_init(tmp_path, "--for", "compose", "--force")
