@@ -5,6 +5,10 @@
 # Clients on this machine connect to <<urls>>.
 # Clients in other containers of this project connect to <<inner>>.
 # They need ca.crt and a token: docker compose exec n1 dengine token new NAME --read  #if secure
+#  #if etcd
+# etcd clients on this machine connect to <<etcd>>.  #if etcd
+# They must not switch to the names in the member list, which resolve only in the containers.  #if etcd
+# For Patroni, set `use_proxies: true` under `etcd3`.  #if etcd
 
 name: "<<name>>"
 

@@ -7,6 +7,10 @@
 # Clients in the same namespace connect to <<scheme>>://<<name>>:<<http>>.
 # They need ca.crt and a token: kubectl exec <<name>>-1 -- dengine token new NAME --read  #if secure
 # The ports require no authentication. Restrict access with a NetworkPolicy.  #if open
+#  #if etcd
+# etcd clients in the same namespace connect to <<scheme>>://<<name>>:<<etcd>>.  #if etcd
+# Those in others use <<name>>.NAMESPACE.svc, and must not switch to the names in the member list,  #if etcd
+# which do not resolve there. For Patroni, set `use_proxies: true` under `etcd3`.  #if etcd
 
 apiVersion: v1
 kind: ConfigMap

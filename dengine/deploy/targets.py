@@ -186,6 +186,7 @@ def compose(plan: Plan) -> Target:
         volumes="\n".join(volumes),
         urls=", ".join(n.url for n in external),
         inner=", ".join(n.url for n in inside),
+        etcd=", ".join(n.url_of(n.etcd_port) for n in external if n.etcd_port),
     )
     return Target(
         {"compose.yaml": text, SHARED: settings(plan, inside, DATA_DIR, certs=TLS)},

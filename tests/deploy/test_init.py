@@ -591,3 +591,19 @@ def test_containers_publish_the_etcd_port(tmp_path):
         assert tomllib.loads(text)["etcd"] == {"port": 2379}
     services = yaml.safe_load((tmp_path / "compose.yaml").read_text())["services"]
     assert "127.0.0.1:2380:2379" in services["n2"]["ports"]
+
+
+@pytest.mark.parametrize(
+    ("target", "addresses"),
+    [
+        ("compose", "http://127.0.0.1:2379, http://127.0.0.1:2380, http://127.0.0.1:2381"),
+        ("kubernetes", "dengine.NAMESPACE.svc"),
+    ],
+)
+def test_files_tell_outside_etcd_clients_how_to_connect(tmp_path, target, addresses):
+    file = tmp_path / f"{target}.yaml"
+    run_init(tmp_path, "--for", target, "--etcd-port", 2379, "--force")
+    assert addresses in file.read_text()
+    assert "`use_proxies: true`" in file.read_text()
+    run_init(tmp_path, "--for", target, "--force")
+    assert "etcd" not in file.read_text()
