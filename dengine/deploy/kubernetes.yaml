@@ -4,6 +4,9 @@
 #     kubectl apply -f kubernetes.yaml
 #     kubectl rollout status statefulset/<<name>>
 #
+# Wait until all pods are ready before you apply a change: a rolling update deletes a pod even if
+# another one is down, and ignores the disruption budget.
+#
 # Clients in the same namespace connect to <<scheme>>://<<name>>:<<http>>.
 # They need ca.crt and a token: kubectl exec <<name>>-1 -- dengine token new NAME --read  #if secure
 # The ports require no authentication. Restrict access with a NetworkPolicy.  #if open
@@ -64,7 +67,7 @@ spec:
   replicas: <<count>>               # raising this does not add members to the cluster
   ordinals: {start: 1}              # <<name>>-1 is node 1
   serviceName: <<name>>-nodes
-  podManagementPolicy: Parallel     # the cluster forms only when all nodes are up
+  podManagementPolicy: Parallel     # no pod is ready alone, so OrderedReady would wait forever
   minReadySeconds: 10               # let a node catch up before the next one is updated
   selector:
     matchLabels: {app.kubernetes.io/name: dengine, app.kubernetes.io/instance: "<<name>>"}

@@ -245,6 +245,13 @@ def test_kubernetes_pods_form_a_cluster(tmp_path: Path) -> None:
             )
 
 
+def test_pods_start_together_and_are_updated_as_documented(tmp_path: Path) -> None:
+    run_init(tmp_path, "--for", "kubernetes")
+    *_, stateful = yaml.safe_load_all((tmp_path / "kubernetes.yaml").read_text())
+    assert stateful["spec"]["podManagementPolicy"] == "Parallel", "it is immutable"
+    assert "updateStrategy" not in stateful["spec"], "applying it would undo a patch to OnDelete"
+
+
 def test_pod_serves_until_it_has_left_the_service(tmp_path: Path) -> None:
     run_init(tmp_path, "--for", "kubernetes")
     *_, stateful = yaml.safe_load_all((tmp_path / "kubernetes.yaml").read_text())
