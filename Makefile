@@ -9,9 +9,10 @@ DENGINE_BUILD ?= release
 TESTS ?=
 EVIDENCE ?= tests/evidence
 RUN := .venv/bin/python
-PIP := $(RUN) -m pip install --quiet --disable-pip-version-check --no-compile
+PIP = $(RUN) -m pip install --quiet --disable-pip-version-check --no-compile
 CORE := $(wildcard dengine/_core/*/*.pyx dengine/_core/*/*.pxd dengine/_core/*/*.h)
 SIM := $(wildcard tests/*/*.pyx tests/*/*.pxd)
+QUICK_MODULES := 'sim/* torture/*'
 
 # Stamp files: the build tools; the package with its dependencies; the same with what `make test`
 # needs; the same with all test and lint tools. Then each flavour of the compiled modules: the core,
@@ -46,7 +47,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help install runnable start-cluster start-node1 start-node2 start-node3 start-nginx test \
         test-long test-all test-portable test-lowest cross arm sim mutants chaos torture life spec \
         sanitize guard fuzz histories released lint bench bench-quick bench-peers wheel pure-wheel \
-        wheels image docs generate site release clean bench-baseline bench-compare
+        wheels image docs generate site release clean bench-baseline bench-compare test-python
 
 help:
 	@awk -F ':.*## ' '/^##@ / { print substr($$0, 5) } \
@@ -96,6 +97,18 @@ test-lowest: $(BUILT_SIM) ## run the quick tests on the lowest allowed versions 
 	build/lowest/bin/pip install --quiet --disable-pip-version-check --no-compile \
 		--no-warn-conflicts -r build/lowest/requirements
 	build/lowest/bin/python -m pytest --numprocesses $(PROCESSES) --tier quick $(TESTS)
+
+# The modules of each Python have their own suffix, so they lie side by side, and share the C files.
+# Those would count as outdated if the .pxd files of the newly installed Cython kept their dates.
+OTHER = build/python$(shell $(PYTHON) -c 'import sysconfig; print(sysconfig.get_python_version())')
+test-python: RUN = $(OTHER)/bin/python
+test-python: ## run the quick tests with another interpreter, without using .venv: PYTHON=python3.14
+	$(PYTHON) -m venv --clear $(OTHER)
+	$(PIP) $$($(RUN) -c '$(REQUIRES)' < pyproject.toml)
+	$(call install,.[test])
+	find $(OTHER) -path '*/Cython/*.pxd' -exec touch -t 200001010000 {} +
+	DENGINE_TESTS=$(QUICK_MODULES) $(RUN) setup.py --quiet build_ext --inplace
+	$(PYTEST) --tier quick $(TESTS)
 
 PORTABLE := tests/contract tests/store/test_store.py::test_kill_at_any_moment_loses_nothing_acknowledged
 CRASHES := tests/store/test_store.py tests/engine/test_processes.py tests/node/test_cluster.py tests/torture
@@ -269,7 +282,7 @@ $(BUILT): $(CORE) setup.py $(TOOLS)
 	@touch $@
 
 $(BUILT_SIM): $(CORE) $(SIM) setup.py $(TOOLS)
-	$(call build,'sim/* torture/*')
+	$(call build,$(QUICK_MODULES))
 	@touch $@ $(BUILT)
 
 $(BUILT_TESTS): $(CORE) $(SIM) setup.py $(TOOLS)

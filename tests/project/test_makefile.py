@@ -95,3 +95,9 @@ def test_wheel_ends_with_a_warning_if_it_lacks_grpc(tmp_path, has_grpc):
         text=True,
     )
     assert ("libnghttp2-dev" in output.splitlines()[-1]) != has_grpc
+
+
+def test_another_python_is_tested_without_the_checkouts_environment() -> None:
+    plan = make("--dry-run", "test-python", f"PYTHON={sys.executable}").replace(sys.executable, "")
+    assert f"build/python3.{sys.version_info.minor}/bin/python -m pytest" in plan
+    assert ".venv" not in plan
