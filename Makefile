@@ -47,7 +47,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help install runnable start-cluster start-node1 start-node2 start-node3 start-nginx test \
         test-long test-all test-portable test-lowest cross arm sim mutants chaos torture life spec \
         sanitize guard fuzz histories released lint bench bench-quick bench-peers wheel pure-wheel \
-        wheels image docs generate site release clean bench-baseline bench-compare test-python
+        wheels image guest docs generate site release clean bench-baseline bench-compare test-python
 
 help:
 	@awk -F ':.*## ' '/^##@ / { print substr($$0, 5) } \
@@ -247,6 +247,15 @@ wheels: $(BUILT) $(INSTALLED) ## build the sdist, the pure wheel and a wheel per
 
 image: $(INSTALLED) ## test the Dockerfile without a container engine, as root: PACKAGE=
 	$(RUN) -m tools.image $(if $(PACKAGE),--package $(PACKAGE))
+
+GUEST_WHEEL = $(or $(PACKAGE),dist/dengine-*-cp311-*_x86_64.whl)
+guest: $(if $(PACKAGE),$(INSTALLED),wheel) ## run the systemd and Compose files under QEMU, as root: ONLY=systemd|docker PACKAGE=
+	@$(MAKE) --no-print-directory --silent build/guest/root
+	$(RUN) -m tools.guest build/guest/root $(GUEST_WHEEL) $(if $(ONLY),--only $(ONLY))
+
+build/guest/root: tools/guest/root.sh pyproject.toml
+	mkdir -p $(@D)
+	tools/guest/root.sh $(CURDIR)/$@ $(RUN) $(GUEST_WHEEL)
 
 # The quick checks come first. The checksums are written last, once everything has passed.
 release: ## build and check a release in dist/, without publishing: PYTHONS= IMAGE=0

@@ -1,0 +1,1 @@
+"""Runs the generated deployment files in an emulated Debian machine: `make guest`."""

@@ -1,0 +1,221 @@
+"""The checks. Each one returns what it saw, and leaves a healthy cluster for the next."""
+
+import json
+import re
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from dengine.version import VERSION
+from tools.guest.machine import HANG_S, Guest
+
+NODES = (1, 2, 3)
+IMAGE = f"dengine:{VERSION}"
+WATCHDOG_S = 6  # instead of the unit's five minutes
+LIMIT_MIB = 128
+WRITES = 300  # acknowledged before the reset
+
+
+@dataclass
+class Cluster:
+    """Three nodes from `dengine init`, on the guest's default ports."""
+
+    guest: Guest
+    secure: bool
+    directory: str = ""
+    token: str = ""
+
+    def init(self, target: str, new_token: str) -> str:
+        """Run the commands that `dengine init` prints. The last one reads the greeting."""
+        options = f"--for {target}" + " --secure" * self.secure
+        printed = self.guest.run(f"cd && dengine init {target}-{self.scheme} {options}")
+        commands = re.findall(r"(?m)^    (.+)", printed)
+        outputs = [self.guest.run(command) for command in commands]
+        assert outputs[-1] == "hello", outputs
+        self.directory = self.guest.run("pwd")
+        if self.secure:
+            self.token = self.guest.run(new_token)
+        return f"{len(commands)} commands ran as printed"
+
+    @property
+    def scheme(self) -> str:
+        return "https" if self.secure else "http"
+
+    def curl(self, port: int, path: str) -> str:
+        access = f"--cacert {self.directory}/ca.crt --oauth2-bearer {self.token} " * self.secure
+        return f"curl -sS --fail-with-body {access}'{self.scheme}://127.0.0.1:{port}{path}'"
+
+    def status(self, node: int) -> Any:
+        return json.loads(self.guest.run(self.curl(10000 + node, "/admin/status")))
+
+    def leader(self) -> int:
+        """Wait until all nodes are ready, and return their leader."""
+        states = [self.guest.until(self.curl(10000 + node, "/ready")) for node in NODES]
+        return int(json.loads(states[-1])["leader"])
+
+    def put(self, node: int, key: str) -> None:
+        self.guest.until(self.curl(8080 + node, f"/kv/{key}") + f" -X PUT -d {key}")
+
+    def has(self, node: int, key: str) -> None:
+        """Wait until the node's own copy has the key."""
+        self.guest.until(self.curl(8080 + node, f"/kv/{key}?consistency=eventual"))
+
+    def fail_over(self, kill: Callable[[int], str], key: str) -> int:
+        """Disable the leader, write through another node, and wait until the first has the key."""
+        old = self.leader()
+        term = self.status(old)["term"]
+        self.guest.run(kill(old))
+        self.put(old % len(NODES) + 1, key)
+        self.has(old, key)
+        assert self.status(self.leader())["term"] > term, "there was no election"
+        return old
+
+    def unit(self, node: int, name: str) -> str:
+        return self.guest.run(f"systemctl show --value --property {name} dengine@n{node}")
+
+    def restart_with(self, setting: str) -> None:
+        """Restart all services with a drop-in, which replaces the previous one."""
+        self.guest.run(
+            f"printf '[Service]\\n{setting}\\n' | sudo install -D -m 644 /dev/stdin "
+            "/run/systemd/system/dengine@.service.d/check.conf && sudo systemctl daemon-reload && "
+            "sudo systemctl restart dengine@n{1,2,3}"
+        )
+
+
+def services(cluster: Cluster) -> str:
+    return cluster.init(
+        "systemd",
+        "sudo /opt/dengine/bin/dengine token new guest --admin --health https://127.0.0.1:10001 "
+        "--ca ca.crt --token-file /var/lib/dengine/n1/admin.token",
+    )
+
+
+def readiness(cluster: Cluster) -> str:
+    cluster.guest.run(f"sudo systemctl restart dengine@n1 && {cluster.curl(10001, '/health')}")
+    leader = cluster.leader()
+    roles = [cluster.unit(node, "StatusText").partition(",")[0] for node in NODES]
+    assert roles == ["leader" if node == leader else "follower" for node in NODES], roles
+    return "a node responds as soon as systemctl returns, and systemd shows each role"
+
+
+def killed_service(cluster: Cluster) -> str:
+    old = cluster.fail_over(lambda n: f"sudo systemctl kill --signal KILL dengine@n{n}", "killed")
+    assert cluster.unit(old, "NRestarts") == "1"
+    return f"leader n{old} was restarted, and has a write that it missed"
+
+
+def watchdog(cluster: Cluster) -> str:
+    assert cluster.unit(1, "WatchdogUSec") == "5min"
+    cluster.restart_with(f"WatchdogSec={WATCHDOG_S}")
+    cluster.guest.run(f"sleep {2 * WATCHDOG_S}")
+    old = cluster.fail_over(lambda n: f"sudo systemctl kill --signal STOP dengine@n{n}", "frozen")
+    restarts = [int(cluster.unit(node, "NRestarts")) for node in NODES]
+    assert restarts == [node == old for node in NODES], restarts
+    cluster.guest.run(f"sudo journalctl --unit dengine@n{old} --grep 'Watchdog timeout'")
+    return f"with WatchdogSec={WATCHDOG_S}, only the frozen leader n{old} was restarted"
+
+
+def memory_limit(cluster: Cluster) -> str:
+    guest = cluster.guest
+    cluster.restart_with(f"MemoryMax={LIMIT_MIB}M")
+    leader = cluster.leader()
+    fill = f"sudo -u dengine /opt/dengine/bin/python /srv/fill.py /var/lib/dengine/n{leader}"
+    stored = int(guest.run(fill))
+    group = f"/sys/fs/cgroup{cluster.unit(leader, 'ControlGroup')}"
+    shared = int(guest.run(f"grep '^shmem ' {group}/memory.stat").split()[1])
+    assert shared >= stored > (LIMIT_MIB << 20) // 4, (shared, stored)
+    assert cluster.status(leader)["memory_limit_bytes"] == LIMIT_MIB << 20
+    guest.run(cluster.curl(8080 + leader, "/kv?prefix=fill/") + " -X DELETE")
+    cluster.put(leader, "resumed")
+    for node in NODES:
+        cluster.has(node, "resumed")
+        assert cluster.unit(node, "NRestarts") == "0", f"n{node} was killed"
+    return (
+        f"with {LIMIT_MIB} MiB, writes were refused at {stored >> 20} MiB of shared data, "
+        "and resumed after a delete; no node was killed"
+    )
+
+
+def reset(cluster: Cluster) -> str:
+    guest = cluster.guest
+    guest.run("sync")  # the installation, which is not under test
+    guest.send(
+        cluster.curl(8080 + cluster.leader(), "/kv/reset/[1-100000]") + " -X PUT -d value "
+        "--parallel --parallel-max 8 --no-progress-meter -w '%{stderr}%{http_code} %{url}\\n' "
+        "> /dev/null"
+    )
+    deadline = time.monotonic() + HANG_S
+    output = "".join(guest.line(deadline) for _ in range(WRITES)) + guest.power_off()
+    guest.boot()
+    acknowledged = set(re.findall(r"(?m)^200 .*/kv/(.+)\n", output))
+    assert len(acknowledged) >= WRITES, output
+    cluster.leader()
+    for node in NODES:
+        found = guest.run(cluster.curl(8080 + node, "/kv?prefix=reset/&limit=10000"))
+        lost = acknowledged - {item["key"] for item in json.loads(found)["items"]}
+        assert not lost, f"n{node} has lost {len(lost)} of {len(acknowledged)} writes"
+    return f"the services started at boot, with all {len(acknowledged)} acknowledged writes"
+
+
+def image(cluster: Cluster) -> str:
+    guest = cluster.guest
+    guest.run("sudo systemctl start docker && docker import /srv/base.tar base")
+    guest.run(
+        f"cd ~/dengine && DOCKER_BUILDKIT=1 docker build --tag {IMAGE} "
+        "--build-arg BASE=base --build-arg PACKAGE=$(echo dist/*.whl) ."
+    )
+    guest.run(f"docker run --detach --name single --publish 127.0.0.1:8081:8081 {IMAGE}")
+    guest.until("docker inspect --format '{{.State.Health.Status}}' single | grep -x healthy")
+    guest.run("curl -sS --fail-with-body http://127.0.0.1:8081/kv/key -X PUT -d value")
+    guest.run("docker exec single sh -c '[ $(id -u) = 10001 ] && ! command -v gcc'")
+    assert guest.run("docker stop single > /dev/null && docker wait single") == "0"
+    return "docker build succeeds; a container becomes healthy, serves, and stops with status 0"
+
+
+def containers(cluster: Cluster) -> str:
+    return cluster.init("compose", "docker compose exec n1 dengine token new guest --admin")
+
+
+def inspect(node: int, field: str) -> str:
+    return f"docker inspect --format '{{{{.{field}}}}}' dengine-n{node}-1"
+
+
+def killed_container(cluster: Cluster) -> str:
+    # Docker does not restart a container after `docker kill`.
+    old = cluster.fail_over(lambda n: f"sudo kill -9 $({inspect(n, 'State.Pid')})", "killed")
+    assert cluster.guest.run(inspect(old, "RestartCount")) == "1"
+    return f"leader n{old} was restarted, and has a write that it missed"
+
+
+def recreated_container(cluster: Cluster) -> str:
+    node = cluster.leader()
+    before = cluster.guest.run(inspect(node, "Id"))
+    cluster.guest.run(f"docker compose up --wait --force-recreate n{node}")
+    assert cluster.guest.run(inspect(node, "Id")) != before
+    cluster.has(node, "greeting")
+    cluster.put(node, "recreated")
+    assert not cluster.status(node)["recovering"]
+    return f"leader n{node} has its data in a new container, and serves writes"
+
+
+Check = Callable[[Cluster], str]
+SYSTEMD: dict[str, Check] = {
+    "init": services,
+    "readiness": readiness,
+    "kill -9": killed_service,
+    "watchdog": watchdog,
+    "MemoryMax": memory_limit,
+    "reset": reset,
+}
+COMPOSE: dict[str, Check] = {
+    "init": containers,
+    "kill -9": killed_container,
+    "recreate": recreated_container,
+}
+# These make room for the next cluster, which has the same names and ports.
+REMOVE_SERVICES = (
+    "sudo systemctl disable --now dengine@n{1,2,3}; "
+    "sudo rm -rf /etc/dengine /var/lib/dengine /run/systemd/system/dengine@.service.d"
+)
+REMOVE_CONTAINERS = "docker compose down --volumes"

@@ -1,0 +1,102 @@
+"""Makes the guest's disk, boots it under QEMU, and runs shell commands in it."""
+
+import select
+import shutil
+import subprocess
+import time
+from pathlib import Path
+
+HERE = Path(__file__).parent
+CHECKOUT = HERE.parents[1]
+HANG_S = 1800  # of the host's time, for one command; the longest is `docker build`
+WAIT_S = 120  # of the guest's time, for a condition
+# With -icount, the guest's clock advances by 1 ns per instruction. Its timeouts are then those of a
+# slow machine, however busy the host is.
+QEMU = """qemu-system-x86_64 -accel tcg -icount shift=0 -cpu Westmere,+rdrand -smp 1 -m 2G
+    -nodefaults -display none -nic none -no-reboot -device nvme,drive=disk,serial=1"""
+KERNEL = "root=/dev/nvme0n1 rw console=ttyS0 panic=-1 mitigations=off systemd.getty_auto=no"
+
+
+class Guest:
+    """A machine with one shell, of an ordinary user who may use sudo."""
+
+    def __init__(self, root: Path, disk: Path) -> None:
+        self.root, self.disk = root, disk
+
+    def boot(self) -> None:
+        self.qemu = subprocess.Popen(
+            [
+                *QEMU.split(),
+                *("-kernel", str(next(self.root.glob("boot/vmlinuz-*"))), "-append", KERNEL),
+                *("-drive", f"id=disk,if=none,format=raw,file={self.disk}"),
+                *("-serial", f"file:{self.root.parent}/console.log", "-serial", "stdio"),
+            ],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            bufsize=0,
+        )
+        self.result("the boot")
+
+    def power_off(self) -> str:
+        """Stop the machine without notice, and return the output that has not been read."""
+        self.qemu.kill()
+        return self.qemu.communicate()[0].decode()
+
+    def run(self, command: str) -> str:
+        """Run a command that must succeed, and return its output and its error output."""
+        self.send(command)
+        return self.result(command)
+
+    def until(self, condition: str) -> str:
+        """Repeat a command until it succeeds, and return its last output."""
+        return self.run(
+            f"(end=$((SECONDS + {WAIT_S})); until out=$({{ {condition}; }} 2>&1); do "
+            '((SECONDS < end)) || { echo "$out"; exit 1; }; sleep 0.5; done; echo "$out")'
+        )
+
+    def send(self, command: str) -> None:
+        assert self.qemu.stdin
+        self.qemu.stdin.write(command.encode() + b"\0")
+
+    def result(self, command: str) -> str:
+        output, deadline = "", time.monotonic() + HANG_S
+        while not (line := self.line(deadline)).startswith("\0"):
+            output += line
+        assert line == "\0" + "0\n", f"status {line[1:-1]} from: {command}\n{output.strip()}"
+        return output.strip()
+
+    def line(self, deadline: float) -> str:
+        assert self.qemu.stdout
+        line = b""
+        while not line.endswith(b"\n"):
+            if not select.select([self.qemu.stdout], [], [], max(deadline - time.monotonic(), 0))[
+                0
+            ]:
+                raise TimeoutError("the guest hangs; see console.log")
+            if not (byte := self.qemu.stdout.read(1)):
+                raise EOFError("the guest has stopped; see console.log")
+            line += byte
+        return line.decode(errors="replace")
+
+
+def make_disk(root: Path, wheel: Path, disk: Path) -> None:
+    """Write `root` to a disk, with dengine in the user's home, and a checkout for the image."""
+    tree = disk.with_name("tree")
+    subprocess.run(["cp", "--archive", "--link", root, tree], check=True)
+    checkout = tree / "home/user/dengine"
+    for name in ("Dockerfile", ".dockerignore", "config/container.toml"):
+        (checkout / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(CHECKOUT / name, checkout / name)
+    (checkout / "dist").mkdir()
+    shutil.copy(wheel, checkout / "dist")
+    shutil.copy(HERE / "fill.py", tree / "srv")
+    shutil.copy(HERE / "shell.service", tree / "etc/systemd/system")
+    install = """systemctl --quiet add-wants multi-user.target shell.service
+        cd /home/user
+        python3 -m venv venv
+        venv/bin/pip install --quiet "$PWD"/dengine/dist/*.whl
+        chown --recursive user: dengine venv"""
+    path = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}
+    subprocess.run(["chroot", tree, "sh", "-ec", install], check=True, env=path)
+    subprocess.run(["mkfs.ext4", "-q", "-d", tree, disk, "8G"], check=True, env=path)
+    shutil.rmtree(tree)
