@@ -183,7 +183,8 @@ def inspect(node: int, field: str) -> str:
 
 def killed_container(cluster: Cluster) -> str:
     # Docker does not restart a container after `docker kill`.
-    old = cluster.fail_over(lambda n: f"sudo kill -9 $({inspect(n, 'State.Pid')})", "killed")
+    kill = "sudo sh -c 'kill -9 $0' "
+    old = cluster.fail_over(lambda n: f"{kill}$({inspect(n, 'State.Pid')})", "killed")
     assert cluster.guest.run(inspect(old, "RestartCount")) == "1"
     return f"leader n{old} was restarted, and has a write that it missed"
 
