@@ -21,7 +21,11 @@ def test_cluster_with_a_snapshot_transfer(tmp_path, majority, strategy):
 
 @pytest.mark.parametrize(("strategy", "how"), [("DiskFirst", "closed"), ("MemFirst", "killed")])
 def test_directories_open_on_both(tmp_path, strategy, how):
-    both.test_versions_open_each_others_directories(tmp_path, ARM, strategy, how)
+    """After a kill the revision may jump, as it would on another machine."""
+    for source, target in [(ARM, THIS), (THIS, ARM)] * 2:
+        content = both.fill(source, tmp_path / "db", strategy, how)
+        found = both.summary_of(target, tmp_path / "db", strategy)[0]
+        assert both.agree(found, content) if how == "killed" else found == content
 
 
 @pytest.mark.parametrize(("source", "target"), [(THIS, ARM), (ARM, THIS)], ids=["to ARM", "back"])

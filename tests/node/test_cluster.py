@@ -15,7 +15,7 @@ from threading import Event, Thread
 
 import pytest
 
-from tests.support.cluster import Answer, Cluster, eventually, put, request
+from tests.support.cluster import STOP_S, Answer, Cluster, eventually, put, request
 
 IDS = (1, 2, 3)
 FAILOVER_S = 2.0
@@ -246,7 +246,7 @@ def refused(cluster: Cluster, i: int) -> str:
     start = node.log.stat().st_size
     process = cluster.spawn(i)
     try:
-        assert process.wait(10.0) not in (0, -signal.SIGKILL)
+        assert process.wait(STOP_S) not in (0, -signal.SIGKILL)
     finally:
         process.kill()
         process.wait()

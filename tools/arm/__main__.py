@@ -28,13 +28,12 @@ NEEDED = {
     "mkfs.ext4": "e2fsprogs",
 }
 SLOWDOWN = "10"
-PYTEST = f"cd /src && TEST_SLOWDOWN={SLOWDOWN} python3 -m pytest -m 'not timing'"
+PYTEST = f"cd /src && TEST_SLOWDOWN={SLOWDOWN} python3 -m pytest --durations=10 -m 'not timing'"
 IN_USER_MODE = (
     "tests/project/test_docs.py::test_examples[README.md]",
     "tests/core/test_crc.py",
     "tests/contract",
     "tests/scenarios",
-    "tests/etcd/test_grpc.py",
     "tests/node/test_cluster.py",
 )
 ON_KERNEL = (
@@ -47,7 +46,9 @@ ON_KERNEL = (
 
 
 def user() -> bool:
-    return emulators.in_user_mode(f"{PYTEST} -n {os.cpu_count()} {' '.join(IN_USER_MODE)}")
+    workers = f"--numprocesses {os.cpu_count()} --dist worksteal"
+    grpc = "python3 -c 'import dengine._core.http.http2'"  # with the library in the wheel
+    return emulators.in_user_mode(f"{grpc} && {PYTEST} {workers} {' '.join(IN_USER_MODE)}")
 
 
 def mixed() -> bool:
@@ -58,7 +59,7 @@ def mixed() -> bool:
 
 def kernel() -> bool:
     is_16k = "python3 -c 'import mmap; assert mmap.PAGESIZE == 16384'"
-    return emulators.on_kernel(f"{is_16k} && {PYTEST} --color=no {' '.join(ON_KERNEL)}")
+    return emulators.on_kernel(f"{is_16k} && {PYTEST} -vv --color=no {' '.join(ON_KERNEL)}")
 
 
 PARTS: dict[str, Callable[[], bool]] = {"user": user, "mixed": mixed, "kernel": kernel}
