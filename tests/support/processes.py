@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from tests.support.cluster import ROOT
+from tests.support.cluster import ROOT, SLOWDOWN
 
-WAIT_S = 20.0
+WAIT_S = 20.0 * SLOWDOWN
 
 
 def child(code: str, *arguments: object, **more: Any) -> "subprocess.Popen[bytes]":
