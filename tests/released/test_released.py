@@ -154,6 +154,7 @@ def test_directory_with_the_features_of_cluster_version_3_opens(
 ) -> None:
     name = f"level{versions.LEVELS[release]}"
     directory = unpacked(release, tmp_path, name) / name
+    (directory / "clock").unlink(missing_ok=True)  # or its TTLs would count the age of the archive
     done = versions.run(versions.THIS, HERE / "level3.py", "check", directory)
     assert done.returncode == 0, done.stderr
 
