@@ -64,6 +64,9 @@ def test_pop_and_setdefault(db):
     assert (db.pop("a"), db.pop("a", None), db.pop("b", "unused")) == (b"1", None, b"")
     with pytest.raises(KeyError):
         db.pop("a")
+    for n in range(10):  # a lagging follower has not seen the latest write
+        db.put(f"new/{n}", "1")
+        assert db.pop(f"new/{n}", None) == b"1"
     assert db.count() == 0
 
 
