@@ -12,7 +12,7 @@ from dengine._shared.launch import HELPER
 from tests.support.cluster import eventually
 
 WAIT_S = 30.0
-PIDFD_OPEN = 434
+PIDFD_OPEN, PROCESS_MRELEASE = 434, 448
 
 
 def helpers(root):
@@ -31,12 +31,15 @@ def node_pid(path):
     return int((path / "lock").read_text())
 
 
-def kill(pid):
-    """Send SIGKILL, and wait until the process has exited."""
-    fd = ctypes.CDLL(None).syscall(PIDFD_OPEN, pid, 0)  # conda's Python has no os.pidfd_open
+def kill(pid, reap=False):
+    """Send SIGKILL, and wait until the process has exited. `reap` frees its memory at once."""
+    syscall = ctypes.CDLL(None).syscall
+    fd = syscall(PIDFD_OPEN, pid, 0)  # conda's Python has no os.pidfd_open
     assert fd >= 0, f"there is no process {pid}"
     try:
         os.kill(pid, signal.SIGKILL)
+        if reap:
+            syscall(PROCESS_MRELEASE, fd, 0)
         assert select.select([fd], [], [], WAIT_S)[0]
     finally:
         os.close(fd)

@@ -1,6 +1,7 @@
 """A read from the node's memory has the guarantees of a read through its socket."""
 
 import asyncio
+import ctypes
 import os
 import pickle
 import random
@@ -185,6 +186,22 @@ def test_dead_node_is_not_read(path):
         with dengine.open(path) as unshared:
             unshared["k"] = "new"
         assert store["k"] == b"new"
+
+
+@pytest.mark.long
+def test_node_whose_memory_was_reaped_is_not_read(path):
+    """An OOM killer frees the private memory of its victim, in a race with the victim's exit."""
+    with dengine.connect(path) as writer:
+        for _ in range(10):
+            writer["k"] = "old"
+            with dengine.connect(path) as reader:
+                assert reader["k"] == b"old"
+                os.sched_setscheduler(pid := node_pid(path), os.SCHED_IDLE, os.sched_param(0))
+                os.sched_setaffinity(pid, {ctypes.CDLL(None).sched_getcpu()})  # so that it loses
+                with paused(pid):
+                    kill(pid, reap=True)
+                writer["k"] = "new"
+                assert reader["k"] == b"new"
 
 
 @pytest.mark.long

@@ -3,3 +3,9 @@ def extend(capsule: object) -> None:
 
 def sealed_memory(size: int) -> int:
     """Return the descriptor of an anonymous file that cannot shrink."""
+
+def hold_until_exit(address: int) -> bool:
+    """Hold a robust futex in these five words. Return whether the kernel will mark it at exit.
+
+    It replaces the thread's list of robust mutexes; docs/internals/decisions.md gives the reason.
+    """

@@ -43,6 +43,17 @@ cdef extern from "<fcntl.h>" nogil:
 cdef extern from "<unistd.h>" nogil:
     int ftruncate(int fd, long size)
     int usleep(unsigned int us)
+    long syscall(long number, ...)
+
+cdef extern from "<sys/syscall.h>":
+    long SYS_gettid, SYS_set_robust_list
+
+ctypedef struct RobustFutex:    # with a circular list that holds only this futex
+    uint64_t owner
+    void *entry
+    void *head                  # from here on, the kernel's robust_list_head
+    int64_t futex_offset        # from the entry
+    void *pending
 
 cdef extern from * nogil:
     """
@@ -153,6 +164,13 @@ def sealed_memory(long size) -> int:
     error = errno
     POSIX.close(NULL, fd)
     raise OSError(error, os.strerror(error))
+
+
+def hold_until_exit(size_t address) -> bool:
+    cdef RobustFutex *futex = <RobustFutex *>address
+    futex[0] = RobustFutex(syscall(SYS_gettid), &futex.head, &futex.entry,
+                           <char *>&futex.owner - <char *>&futex.entry, NULL)
+    return syscall(SYS_set_robust_list, &futex.head, 3 * sizeof(void *)) == 0
 
 
 cdef int do_allocate(void *ctx, int fd, int64_t offset, int64_t n) noexcept nogil:

@@ -210,9 +210,7 @@ cdef inline bint is_alive(const Table *table) noexcept:
 
 
 cdef bint has_died(const Table *table) noexcept:
-    """The thread ID is in the first half of the word on glibc, and in the second on musl."""
-    cdef uint64_t word = load_acquire(&table.mutex[0]) & ~table.alive
-    return (word | word >> 32) & OWNER_DIED != 0
+    return load_acquire(&table.mutex[0]) & OWNER_DIED != 0
 
 
 cdef void unmap(NodeMemory self) noexcept:

@@ -16,19 +16,9 @@ import os
 from dengine._system.backend import PORTABLE
 
 if not PORTABLE:
-    from dengine._core.base.linux import sealed_memory
+    from dengine._core.base.linux import hold_until_exit, sealed_memory
 
-cdef extern from "system.h" nogil:
-    ctypedef struct pthread_mutex_t:
-        pass
-    ctypedef struct pthread_mutexattr_t:
-        pass
-    int PTHREAD_PROCESS_SHARED, PTHREAD_MUTEX_ROBUST
-    int pthread_mutexattr_init(pthread_mutexattr_t *)
-    int pthread_mutexattr_setpshared(pthread_mutexattr_t *, int)
-    int pthread_mutexattr_setrobust(pthread_mutexattr_t *, int)
-    int pthread_mutex_init(pthread_mutex_t *, const pthread_mutexattr_t *)
-    int pthread_mutex_lock(pthread_mutex_t *)
+cdef extern from "<pthread.h>" nogil:
     int pthread_atfork(void *prepare, void *parent, void (*child)() noexcept nogil)
 
 cdef Table *newest = NULL
@@ -67,8 +57,8 @@ cdef class NodeTable:
                                           fd, 0)
         if <void *>table == MAP_FAILED:
             raise OSError(errno, os.strerror(errno))
-        # Without robust mutexes (macOS, emulators) the node never looks alive.
-        cdef bint locked = not PORTABLE and lock(<pthread_mutex_t *>table.mutex)
+        # Without robust futexes (macOS, emulators) the node never looks alive.
+        cdef bint locked = not PORTABLE and hold_until_exit(<size_t>&table.mutex[0])
         table.never = ~table.mutex[0]
         table.alive = table.mutex[0] if locked else table.never
         table.base = heap_address()
@@ -87,14 +77,6 @@ cdef class NodeTable:
 
     def __del__(self):
         self.close()
-
-
-cdef bint lock(pthread_mutex_t *mutex) noexcept:
-    cdef pthread_mutexattr_t kind
-    return not (pthread_mutexattr_init(&kind)
-                or pthread_mutexattr_setpshared(&kind, PTHREAD_PROCESS_SHARED)
-                or pthread_mutexattr_setrobust(&kind, PTHREAD_MUTEX_ROBUST)
-                or pthread_mutex_init(mutex, &kind) or pthread_mutex_lock(mutex))
 
 
 cdef int temporary_file() except -1:

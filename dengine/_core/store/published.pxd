@@ -27,8 +27,8 @@ ctypedef struct Roots:          # addresses are those of the node's process
     uint64_t earliest_ms        # no lease has an earlier deadline
 
 ctypedef struct Table:
-    # A robust pthread mutex that the node holds until it exits. Its first word contains the
-    # holder's thread ID on glibc and musl, and the kernel marks that word when the thread dies.
+    # A robust futex that the node holds until it exits. Its first word contains the holder's
+    # thread ID, and the kernel marks that word when the thread dies.
     uint64_t mutex[15]
     # Releases 0.4 and 0.5 know the fields up to `counter`. They use their read cache while the
     # first word of the mutex equals `never`.
