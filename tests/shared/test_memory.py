@@ -172,6 +172,19 @@ def test_memory_limit_counts_it(path):
         assert 20 < mib(store) < 110
 
 
+@pytest.mark.long
+def test_it_is_not_used_if_its_holes_count_as_memory(tmp_path):
+    """gVisor derives the number of a file's blocks from its size."""
+    cluster = Cluster(tmp_path, 1)
+    cluster.prelude = (
+        "import os; real = os.fstat; os.fstat = lambda fd: "
+        "os.stat_result(s := real(fd), s.__reduce__()[1][1] | {'st_blocks': s.st_size // 512})"
+    )
+    with cluster, dengine.connect(cluster.nodes[1].data) as db:
+        db["k"] = "v"
+        assert (db["k"], db._attachment.node.is_mapped) == (b"v", False)
+
+
 class Forker(dengine.Machine):
     @dengine.query
     def fork(self) -> None:

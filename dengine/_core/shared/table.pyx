@@ -37,7 +37,8 @@ if pthread_atfork(NULL, NULL, after_fork):
 
 def share_stores(size_t size, bint huge_pages):
     cdef int fd = sealed_memory(size)
-    if open_heap(fd, size, huge_pages) < 0:
+    # gVisor reports a sparse file as full, and does not free parts of it.
+    if os.fstat(fd).st_blocks or open_heap(fd, size, huge_pages) < 0:
         os.close(fd)
 
 
