@@ -1,6 +1,7 @@
 """POST /locks/NAME and POST /waiter, on real nodes."""
 
 import json
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from urllib.parse import quote
@@ -10,7 +11,8 @@ import pytest
 from dengine import Client, errors
 from dengine.client._commands import kv, leases
 from tests.security.harness import create_token, token_request
-from tests.support.cluster import Cluster, eventually, request
+from tests.shared.processes import paused
+from tests.support.cluster import SLOW_ELECTIONS, Cluster, eventually, request
 
 SOON_S = 10
 
@@ -160,3 +162,20 @@ def test_waiting_needs_no_history(tmp_path):
 def test_invalid_request_changes_nothing(ports, client, target, body):
     assert request(ports[0], "POST", target, body.encode()).status == 400
     assert client.count("a/") == 0
+
+
+@pytest.mark.long
+@pytest.mark.timing
+def test_wait_counts_towards_the_request_timeout(tmp_path):
+    """A proxy would otherwise take the node for frozen."""
+    settings = {**SLOW_ELECTIONS, "http.request_timeout_ms": 1500}
+    with Cluster(tmp_path, 2, settings=settings) as cluster, ThreadPoolExecutor() as pool:
+        leader = cluster.wait_leader()
+        port = cluster.nodes[leader].http
+        assert acquire(port, "busy", grant(port)).status == 200
+        lease, began = grant(port), time.monotonic()
+        waiting = pool.submit(acquire, port, "busy", lease, wait=1.4)
+        eventually("it waits", lambda: time.monotonic() > began + 1, SOON_S)
+        with paused(cluster.nodes[3 - leader].process.pid):
+            assert waiting.result().status == 503
+            assert time.monotonic() - began < 2.2

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from dengine.config._schema import Config
 
 POLL_S = 0.1  # on a node that keeps no history for watches
+LAST_READ_S = 0.25  # at least, after a wait; the proxies allow 0.5 s beyond the request timeout
 QUEUED = (
     "The lock has another holder or an earlier waiter. The lease keeps its place in the queue: "
     "repeat the request to go on waiting, or revoke the lease to give up."
@@ -82,9 +83,10 @@ class Locks:
             )
         key, owner = name.key(lease), request.peer.encode()
         now = asyncio.get_running_loop().time
-        end = now() + wait
+        end, deadline = now() + wait, now() + self.deadline_s
         while True:
-            token, (ahead, since, is_orphan) = await self.find(name, key, lease)
+            timeout = max(deadline - now(), LAST_READ_S)
+            token, (ahead, since, is_orphan) = await self.find(name, key, lease, timeout)
             self.check(request, name, key, owner)  # each time, as the token may be revoked
             if ahead is None:
                 try:
@@ -106,10 +108,10 @@ class Locks:
         check_put(len(key), len(value), self.limits.key_bytes, self.limits.value_bytes)
 
     async def find(
-        self, name: locks.Name, key: bytes, lease: int
+        self, name: locks.Name, key: bytes, lease: int, timeout: float
     ) -> tuple[int, locks.QueuePosition]:
         """Return the token and the position of the lease's key."""
-        pin = await self.engine._pin(consistency="linearizable")
+        pin = await self.engine._pin(consistency="linearizable", timeout=timeout)
         row = next(pin.scan(b"", key, key + b"\0", part=Part.ROWS), None)
         token = row[2] if row is not None and row[5] == lease else 0
         position = predecessor(self.engine._driver, pin, name.waiters, key, token)
