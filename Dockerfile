@@ -19,7 +19,8 @@ RUN apt-get update && apt-get install --yes --no-install-recommends libnghttp2-1
     && rm -rf /var/lib/apt/lists/*
 COPY --from=build /opt/dengine /opt/dengine
 COPY config/container.toml /etc/dengine/node.toml
-RUN groupadd --gid 10001 dengine \
+RUN chmod -R a+rX /etc/dengine \
+    && groupadd --gid 10001 dengine \
     && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /var/lib/dengine dengine \
     && install --directory --owner=10001 --group=10001 --mode=750 /var/lib/dengine
 # DENGINE_HEALTH is for commands run in the container, such as `dengine status` and `dengine backup`.

@@ -581,7 +581,7 @@ def test_service_is_never_installed_by_name(tmp_path, monkeypatch, source, is_lo
     monkeypatch.setattr(program, "origin", lambda: origin)
     monkeypatch.setattr(program, "INSTALLED", str(tmp_path / "missing"))
     before, files, commands = program.installation(program.INSTALLED, is_local=is_local)
-    package = commands[-1].split()[-1]
+    [package] = [each.split()[-1] for each in commands if "pip install" in each]
     if before:
         assert (files, package) == ([program.WHEEL], f"./{program.WHEEL}")
     else:

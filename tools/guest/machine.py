@@ -69,9 +69,8 @@ class Guest:
         assert self.qemu.stdout
         line = b""
         while not line.endswith(b"\n"):
-            if not select.select([self.qemu.stdout], [], [], max(deadline - time.monotonic(), 0))[
-                0
-            ]:
+            left = max(deadline - time.monotonic(), 0)
+            if not select.select([self.qemu.stdout], [], [], left)[0]:
                 raise TimeoutError("the guest hangs; see console.log")
             if not (byte := self.qemu.stdout.read(1)):
                 raise EOFError("the guest has stopped; see console.log")
@@ -95,6 +94,7 @@ def make_disk(root: Path, wheel: Path, disk: Path) -> None:
         cd /home/user
         python3 -m venv venv
         venv/bin/pip install --quiet "$PWD"/dengine/dist/*.whl
+        chmod --recursive go= dengine
         chown --recursive user: dengine venv"""
     path = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}
     subprocess.run(["chroot", tree, "sh", "-ec", install], check=True, env=path)
