@@ -270,7 +270,7 @@ def container_values(plan: Plan) -> dict[str, object]:
 def proxy_target(plan: Plan, kind: str) -> Target:
     command = {
         "nginx": "mkdir -p logs && nginx -p . -c nginx.conf -e stderr",
-        "haproxy": "haproxy -f haproxy.cfg",
+        "haproxy": "haproxy -f haproxy.cfg -W",
     }[kind]
     port, etcd = plan.proxy_ports(kind)
     also = f" and etcd port {etcd}" if etcd else ""
