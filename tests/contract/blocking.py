@@ -7,8 +7,9 @@ from concurrent.futures import Future
 from contextlib import contextmanager
 
 from dengine import MachineProxy
+from tests.support.cluster import SLOWDOWN
 
-WAIT_S = 60
+WAIT_S = 60 * SLOWDOWN
 
 
 @contextmanager

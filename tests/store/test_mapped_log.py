@@ -111,6 +111,14 @@ def test_puts_make_almost_no_write_calls(tmp_path):
         assert all(store[b"%d" % (n % 1000)] == b"%0256d" % n for n in range(99_000, 100_000))
 
 
+@pytest.mark.long
+def test_kill_loses_no_mapped_write_and_causes_no_revision_jump(tmp_path):
+    program = OPEN.format("", "") + "os.kill(os.getpid(), signal.SIGKILL)"
+    assert finish(child(program, tmp_path))[0] == -signal.SIGKILL
+    with dengine.open(tmp_path / "store", strategy="MemFirst") as store:
+        assert (store["k"], store.put("k", "w")) == (b"v", 2)
+
+
 def test_forked_child_inherits_no_mapping(tmp_path):
     def check():
         assert not mapped_segments()

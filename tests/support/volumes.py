@@ -12,9 +12,9 @@ import pytest
 from dengine import Database
 from dengine.errors import NoSpaceError
 from tests.chaos.ground import missing
-from tests.support.cluster import ROOT
+from tests.support.cluster import ROOT, SLOWDOWN
 
-RUN_S = 120.0
+RUN_S = 120.0 * SLOWDOWN
 needs_mounts = pytest.mark.needs(missing())
 
 

@@ -28,13 +28,14 @@ NEEDED = {
     "mkfs.ext4": "e2fsprogs",
 }
 SLOWDOWN = "10"
-PYTEST = f"cd /src && TEST_SLOWDOWN={SLOWDOWN} python3 -m pytest --durations=10 -m 'not timing'"
+PYTEST = f"cd /src && DENGINE_CI=1 TEST_SLOWDOWN={SLOWDOWN} python3 -m pytest --durations=10"
 IN_USER_MODE = (
     "tests/project/test_docs.py::test_examples[README.md]",
     "tests/core/test_crc.py",
     "tests/contract",
     "tests/scenarios",
     "tests/node/test_cluster.py",
+    "tests/shared/test_direct.py::test_dead_node_is_not_read",  # it has no robust futexes
 )
 ON_KERNEL = (
     "tests/store/test_mapped_log.py",
@@ -46,9 +47,9 @@ ON_KERNEL = (
 
 
 def user() -> bool:
-    workers = f"--numprocesses {os.cpu_count()} --dist worksteal"
+    options = f"-m 'not timing' --numprocesses {os.cpu_count()} --dist worksteal"
     grpc = "python3 -c 'import dengine._core.http.http2'"  # with the library in the wheel
-    return emulators.in_user_mode(f"{grpc} && {PYTEST} {workers} {' '.join(IN_USER_MODE)}")
+    return emulators.in_user_mode(f"{grpc} && {PYTEST} {options} {' '.join(IN_USER_MODE)}")
 
 
 def mixed() -> bool:
@@ -62,7 +63,7 @@ def kernel() -> bool:
     return emulators.on_kernel(f"{is_16k} && {PYTEST} -vv --color=no {' '.join(ON_KERNEL)}")
 
 
-PARTS: dict[str, Callable[[], bool]] = {"user": user, "mixed": mixed, "kernel": kernel}
+PARTS: dict[str, Callable[[], bool]] = {"kernel": kernel, "mixed": mixed, "user": user}
 
 
 def main(names: list[str]) -> int:

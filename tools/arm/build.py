@@ -14,7 +14,8 @@ TREE = SYSTEM / "src"  # the checkout without its package
 DEBIAN, PYTHON, GLIBC = "bookworm", "3.11", 36
 PACKAGES = (
     "python3,libpython3-dev,libnghttp2-dev,libstdc++6,tzdata,base-passwd,busybox-static,"
-    "dash,coreutils,findutils,grep,sed,mawk,util-linux,mount,make,curl,nginx-light"
+    "dash,coreutils,findutils,grep,sed,mawk,util-linux,mount,make,curl,nginx-light,"
+    "e2fsprogs,btrfs-progs,iproute2,nftables"
 )
 CONFIGURATION = "_sysconfigdata__aarch64-linux-gnu"
 

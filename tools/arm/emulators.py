@@ -22,7 +22,7 @@ mount --bind "$2" "$1/tmp"
 exec chroot "$1" {ENVIRONMENT} sh -c "$3"
 """
 KERNEL = WORK / "kernel"
-MODULES = ("virtio_mmio", "virtio_blk", "crc32c_generic", "ext4")
+MODULES = ("virtio_mmio", "virtio_blk", "crc32c_generic", "ext4", "loop", "btrfs")
 INIT = f"""#!/busybox sh
 for module in /*.ko; do /busybox insmod $module; done
 /busybox mount -t devtmpfs none /dev
