@@ -85,8 +85,8 @@ class Locks:
         now = asyncio.get_running_loop().time
         end, deadline = now() + wait, now() + self.deadline_s
         while True:
-            timeout = max(deadline - now(), LAST_READ_S)
-            token, (ahead, since, is_orphan) = await self.find(name, key, lease, timeout)
+            left = max(deadline - now(), LAST_READ_S)
+            token, (ahead, since, is_orphan) = await self.find(name, key, lease, left)
             self.check(request, name, key, owner)  # each time, as the token may be revoked
             if ahead is None:
                 try:
@@ -108,10 +108,10 @@ class Locks:
         check_put(len(key), len(value), self.limits.key_bytes, self.limits.value_bytes)
 
     async def find(
-        self, name: locks.Name, key: bytes, lease: int, timeout: float
+        self, name: locks.Name, key: bytes, lease: int, seconds: float
     ) -> tuple[int, locks.QueuePosition]:
         """Return the token and the position of the lease's key."""
-        pin = await self.engine._pin(consistency="linearizable", timeout=timeout)
+        pin = await self.engine._pin(consistency="linearizable", timeout=seconds)
         row = next(pin.scan(b"", key, key + b"\0", part=Part.ROWS), None)
         token = row[2] if row is not None and row[5] == lease else 0
         position = predecessor(self.engine._driver, pin, name.waiters, key, token)
