@@ -39,15 +39,13 @@ class Figure:
     peer: str
     goal: float = 1  # the minimum ratio
     chart: str = ""  # its label in the chart, if it appears there
-    headline: bool = False  # whether the README lists it, under the chart's label
     in_summary: bool = False  # on the last screen of `make bench`
 
 
 def figures(group: str, name: str, unit: Unit, *rows: tuple[str, ...]) -> list[Figure]:
     """Return a figure for each row of a label, a peer, and optionally the label in the chart.
 
-    `name` makes the measurement's name of the label. A label that begins with * is in the summary,
-    and one that begins with ** also in the README.
+    `name` makes the measurement's name of the label. A label that begins with * is in the summary.
     """
     return [
         Figure(
@@ -57,7 +55,6 @@ def figures(group: str, name: str, unit: Unit, *rows: tuple[str, ...]) -> list[F
             "/s" if label.endswith("rate") else unit,
             peer,
             chart="".join(chart),
-            headline=label.startswith("**"),
             in_summary=label.startswith("*"),
         )
         for label, peer, *chart in rows
@@ -69,7 +66,7 @@ FIGURES = [
         NGINX,
         "Nginx, DiskFirst {}",
         "s",
-        ("**put, 1 client: p50", "etcd", "Put through Nginx, p50"),
+        ("*put, 1 client: p50", "etcd", "Put through Nginx, p50"),
         ("*put, 1,000/s: p99", "etcd", "Put through Nginx, p99 at 1,000/s"),
         ("*put, 64 clients: rate", "etcd", "Puts through Nginx, 64 clients"),
         ("*get, 64 clients: rate", "etcd", "Reads through Nginx, 64 clients"),
@@ -83,7 +80,7 @@ FIGURES = [
         ("*get_many of 20", "etcd"),
         ("get_many of 20", "Redis"),
         ("range of 10", "etcd"),
-        ("**put", "etcd", "Client put"),
+        ("*put", "etcd", "Client put"),
         ("*put", "Redis"),
         ("add", "etcd"),
         ("add", "Redis"),
@@ -99,9 +96,9 @@ FIGURES = [
         CONNECT,
         "connect: {}",
         "s",
-        ("**put with fsync", "SQLite", "connect: put"),
+        ("*put with fsync", "SQLite", "connect: put"),
         ("put with fsync", "lmdb"),
-        ("**get", "lmdb", "connect: get"),
+        ("*get", "lmdb", "connect: get"),
         ("get of hot keys", "lmdb"),
         ("*get", "SQLite"),
         ("get", "SQLite with mmap"),
@@ -127,7 +124,7 @@ FIGURES = [
         "open: {}",
         "s",
         ("*put with fsync", "SQLite", "open: put"),
-        ("**get", "lmdb", "open: get"),
+        ("*get", "lmdb", "open: get"),
         *(
             (call, "lmdb")
             for call in ("get_many of 20", "range of 10", "put", "transact on 2 keys")
@@ -185,6 +182,14 @@ FIGURES = [
     ),
     Figure(PROCESSES, "attach to a shared store", "shared attach", "s", LIMIT),
 ]
+# The README's rows: the use, its group, and the labels of a read and of a write with fsync.
+USES = [
+    ("Three nodes behind Nginx, 64 connections", NGINX, "get, 64 clients", "put, 64 clients"),
+    ("A Python client of three nodes", CLIENT, "get", "put"),
+    ("Several processes on a directory (`connect`)", CONNECT, "get", "put with fsync"),
+    ("One process (`open`)", OPEN, "get", "put with fsync"),
+]
+NO_CONSENSUS = "Redis"  # so it does not do the job of a cluster
 
 
 @dataclass(frozen=True)

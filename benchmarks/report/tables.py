@@ -5,7 +5,7 @@ from itertools import groupby
 from statistics import median
 from textwrap import fill
 
-from benchmarks.report.figures import LIMIT, Row, Run, amount, number
+from benchmarks.report.figures import LIMIT, NO_CONSENSUS, USES, Row, Run, amount, number
 
 NOISY = 0.1  # above this share of background load, a run should be repeated
 HEAD = ["dengine", "peer", "ratio (95% CI)", "goal"]
@@ -77,16 +77,26 @@ def markdown(run: Run) -> str:
         table += [[f"**{group}**", "", "", ""], *map(published, rows)]
     source = f"Measured by `{run.command}` on\n" + ",\nwith ".join(setup(run, run.rows())) + "."
     source = "\n".join(fill(line, 110, break_on_hyphens=False) for line in source.splitlines())
-    return "".join(f"| {' | '.join(line)} |\n" for line in table) + f"\n{source}\n"
+    return f"{as_markdown(table)}\n{source}\n"
 
 
 def headlines(run: Run) -> str:
-    """Return the README's list of figures."""
-    lines = [
-        f"- {row.figure.chart}: **{amount(median(row.ours), row.figure.unit)}** "
-        f"({row.figure.peer} {run.versions[row.figure.peer]}: "
-        f"{amount(median(row.theirs), row.figure.unit)}{', a tie' * (row.verdict == 'tie')})\n"
-        for row in run.rows()
-        if row.figure.headline
-    ]
-    return "".join(lines) + f"\nMeasured on {run.machine}.\n"
+    """Return the README's table, with each figure beside the fastest peer for the same job."""
+    rows = [row for row in run.rows() if row.figure.peer != NO_CONSENSUS]
+    table = [["Use", "Read", "Fastest peer", "Write with fsync", "Fastest peer"], ["---"] * 5]
+    for use, group, *labels in USES:
+        table.append([use])
+        for label in labels:
+            peers = (row for row in rows if (row.figure.group, row.figure.label) == (group, label))
+            row = min(peers, key=lambda row: row.ratio)
+            _, ours, theirs, *_ = cells(row)
+            table[-1] += {
+                "": [f"**{ours}**", theirs],
+                "tie": [ours, f"{theirs}, a tie"],
+                "worse": [ours, f"**{theirs}**"],
+            }[row.verdict]
+    return f"{as_markdown(table)}\nThe faster one is in bold. Measured on {run.machine}.\n"
+
+
+def as_markdown(table: list[list[str]]) -> str:
+    return "".join(f"| {' | '.join(line)} |\n" for line in table)

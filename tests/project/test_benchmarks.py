@@ -406,4 +406,15 @@ def test_the_documents_can_be_filled() -> None:
     assert all(f"| {figure.label} |" in text for figure in FIGURES)
     assert not re.search(rf"goal|missed|\| {LIMIT} ", text)
     assert tables.published(Row(Figure("", "", "", "s", "peer"), [1.0], [2.0]))[-1] == "2x"
-    assert 3 <= tables.headlines(run).count("- ") <= 5
+
+
+@pytest.mark.parametrize("peer", ["lmdb", "SQLite"])
+def test_the_readme_names_the_fastest_peer_for_the_same_job(peer: str) -> None:
+    run = complete_run()
+    run.measurements["connect: put with fsync"] = {
+        name: [1.0 if name == peer else 2.0] for name in ("dengine", "lmdb", "SQLite")
+    }
+    run.measurements["Client: put"] = {"dengine": [2.0], "etcd": [3.0], "Redis": [1.0]}
+    client, shared = tables.headlines(run).splitlines()[3:5]
+    assert client.endswith("| **2 s** | etcd 3 s |")
+    assert shared.endswith(f"| 2 s | **{peer} 1 s** |")
