@@ -3,7 +3,7 @@
     python -m tests.life.memory [--limit-mib 512] [--sizes 1000000,200,1000000]
 
 Each refill uses the next value size, while a follower that holds the old data is down. It then gets
-a snapshot. The nodes' anonymous memory must stay below the limit throughout, and every node must
+a snapshot. The nodes' memory must stay below the limit throughout, and every node must
 have exactly the acknowledged data. The exit status is 1 otherwise.
 """
 
@@ -16,7 +16,7 @@ import json
 import multiprocessing
 import os
 import random
-import resource
+import re
 import shutil
 import tempfile
 import time
@@ -39,7 +39,7 @@ TEXT = base64.b64encode(random.Random(1).randbytes(3 << 20)).decode()  # LZ4 can
 
 
 class Sampler:
-    """Samples the nodes' anonymous memory in a process, which the writers' threads cannot delay."""
+    """Samples the nodes' memory in a process, which the writers' threads cannot delay."""
 
     def __init__(self) -> None:
         context = multiprocessing.get_context("spawn")
@@ -66,10 +66,14 @@ def sample(pids: Any, peak: Any) -> None:
     while os.getppid() == parent:
         time.sleep(SAMPLE_S)
         for pid in pids[:]:
-            with suppress(OSError), open(f"/proc/{pid}/statm") as file:  # it may be down
-                resident, shared = map(int, file.read().split()[1:3])
-                with peak.get_lock():
-                    peak.value = max(peak.value, (resident - shared) * resource.getpagesize())
+            with suppress(OSError), peak.get_lock():  # it may be down
+                peak.value = max(peak.value, memory_bytes(pid))
+
+
+def memory_bytes(pid: int) -> int:
+    """Return the resident memory that no file on a disk backs. A node's data is shared memory."""
+    status = Path(f"/proc/{pid}/status").read_text()
+    return sum(map(int, re.findall(r"Rss(?:Anon|Shmem):\s*(\d+)", status))) << 10
 
 
 class Run:
@@ -117,7 +121,7 @@ class Run:
             f"peak {peak >> 20} MiB; {keys[0]} keys of {self.size} bytes; "
             f"{time.monotonic() - began:.0f} s"
         )
-        if not 0 < peak < self.limit:
+        if not keys[0] * self.size < peak < self.limit:
             self.violations.append(f"{name}: a node used {peak >> 20} MiB")
 
     def start(self, *ids: int) -> None:
