@@ -47,7 +47,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help install runnable start-cluster start-node1 start-node2 start-node3 start-nginx test \
         test-long test-all test-portable test-lowest cross arm sim mutants chaos torture life spec \
         sanitize guard fuzz histories released lint bench bench-quick bench-peers wheel pure-wheel \
-        wheels image guest docs generate site release clean bench-baseline bench-compare test-python
+        wheels image guest docs generate site release clean bench-baseline bench-compare test-python soak
 
 help:
 	@awk -F ':.*## ' '/^##@ / { print substr($$0, 5) } \
@@ -145,6 +145,9 @@ life: $(BUILT_TESTS) $(INSTALLED) ## test failover, sick nodes and membership ch
 	$(RUN) -m tests.life.scripts --evidence $(EVIDENCE)/life.json
 	$(RUN) -m tests.life.closing --evidence $(EVIDENCE)/life.json
 	$(RUN) -m tests.life.sick --evidence $(EVIDENCE)/life.json
+
+soak: $(BUILT_TESTS) $(INSTALLED) ## check that memory, disk and descriptors level off, in two hours: MINUTES=
+	$(RUN) -m tests.life.soak $(if $(MINUTES),--minutes $(MINUTES),--evidence $(EVIDENCE)/soak.json)
 
 sim: $(BUILT_TESTS) $(INSTALLED) ## run the cluster simulator: SEEDS= FROM= WORKERS= MINUTES= SEED= TRACE=1
 	$(RUN) -m tests.sim $(if $(SEEDS),--seeds $(SEEDS)) $(if $(FROM),--from $(FROM)) \

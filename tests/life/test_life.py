@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.ground import missing
-from tests.life import closing, follow, handover, locks, memory, once, outcomes
+from tests.life import closing, follow, handover, locks, memory, once, outcomes, soak
 from tests.support.cluster import ROOT, Cluster, eventually, request
 
 pytestmark = pytest.mark.long
@@ -65,6 +65,15 @@ def test_memory(tmp_path: Path) -> None:
     result = memory.campaign(tmp_path, 384 << 20, [1_000_000, 20_000])
     assert result["violations"] == []
     assert "6 transfer" in result
+
+
+def test_soak(tmp_path: Path) -> None:
+    """It is too short for anything to level off."""
+    result = soak.campaign(tmp_path, 3)
+    assert all([*result["cluster"].values(), *result["shared"].values()])
+    assert all(max(result[f"{name} memory MiB"]) for name in ("node 1", "helper", "nginx"))
+    peaks = {("a", "descriptors"): [20, 40, 60], ("b", "descriptors"): [20, 40, 41]}
+    assert soak.growing(peaks) == ["a: descriptors grew from 40 to 60"]
 
 
 def test_users_of_leases_locks_and_watches(tmp_path: Path) -> None:

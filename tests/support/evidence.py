@@ -28,6 +28,7 @@ CAMPAIGNS = {
     "life.json": "life",
     "mutants.json": "mutants",
     "sim.json": "sim",
+    "soak.json": "soak",
     "torture.json": "torture",
     "traces.json": "spec",
 }

@@ -1,0 +1,154 @@
+"""Keeps three nodes behind Nginx and a shared store busy, and checks that their usage levels off.
+
+    python -m tests.life.soak [--minutes 120]
+
+Callers write values of changing sizes, contend for a lock, watch and reconnect. No call may fail.
+The peaks of memory, disk space and descriptors in the last third of the run must be those of the
+second third. The first third is for logs and histories to fill, which takes several minutes.
+"""
+
+import argparse
+import itertools
+import os
+import random
+import tempfile
+import threading
+import time
+from collections import defaultdict
+from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import dengine
+from tests.life.memory import memory_bytes
+from tests.shared.processes import node_pid
+from tests.support import evidence
+from tests.support.cluster import Cluster
+from tests.support.proxies import proxy_process
+
+KEYS = 2000
+SIZES = (100, 3000, 40_000, 500, 12_000)  # the largest value of successive passes over the keys
+PAUSE_S, SAMPLE_S, WAIT_S = 0.002, 0.5, 30
+GROWTH = 1.05
+SLACK = {"memory MiB": 8, "disk MiB": 64, "descriptors": 8}  # 64 MiB are one segment of the log
+
+
+class Callers:
+    """The load on one store. Each public method is one step of a caller."""
+
+    def __init__(self, url, db):
+        self.url, self.db, self.rng = url, db, random.Random(1)
+
+    def write(self, n):
+        value = self.rng.randbytes(self.rng.randrange(SIZES[n // KEYS % len(SIZES)]))
+        self.db.put(key := f"value/{n % KEYS}", value)
+        assert self.db.get(key) == value
+
+    def expire(self, n):
+        with self.db.lock(f"job/{n}"):
+            self.db.put(f"brief/{n}", "v", ttl=2)
+        assert f"brief/{n - 1000}" not in self.db  # written at least 20 s ago
+
+    def count(self, _):
+        with self.db.lock("counter", timeout=WAIT_S) as lock:
+            self.db.put("count", str(int(self.db.get("count", 0)) + 1), fence=lock)
+
+    def reconnect(self, n):
+        with dengine.connect(self.url) as db, db.watch("visit", timeout=WAIT_S) as watch:
+            for _ in range(20):
+                db.transact(lambda txn: txn.put("visit", str(int(txn.get("visit", 0)) + 1)))
+            seen = [int(next(watch).changes[0].value) for _ in range(20)]
+            assert seen == [*range(20 * n + 1, 20 * n + 21)]
+
+
+def repeat(step, stop, pause_s):
+    """Return the number of steps."""
+    n = 0
+    while not stop.wait(pause_s):
+        step(n)
+        n += 1
+    return n
+
+
+def usage(pids, directory):
+    blocks = 0
+    for file in directory.rglob("*") if directory else ():
+        with suppress(FileNotFoundError):
+            blocks += file.stat().st_blocks
+    return {
+        "memory MiB": sum(map(memory_bytes, pids)) >> 20,
+        "descriptors": sum(len(os.listdir(f"/proc/{pid}/fd")) for pid in pids),
+        **({"disk MiB": blocks >> 11} if directory else {}),
+    }
+
+
+def growing(peaks):
+    return [
+        f"{name}: {kind} grew from {before} to {after}"
+        for (name, kind), (_, before, after) in peaks.items()
+        if after > before * GROWTH + SLACK[kind]
+    ]
+
+
+def sample(users, callers, seconds):
+    """Return the peaks of each third of the time. Stop if a caller fails."""
+    peaks, began = defaultdict(lambda: [0, 0, 0]), time.monotonic()
+    while (third := int(3 * (time.monotonic() - began) / seconds)) < 3:
+        for name, user in users.items():
+            for kind, value in usage(*user).items():
+                peaks[name, kind][third] = max(peaks[name, kind][third], value)
+        for failed in wait(callers, SAMPLE_S, FIRST_EXCEPTION).done:
+            failed.result()
+    return peaks
+
+
+def campaign(root, seconds):
+    with ExitStack() as stack:
+        nodes = stack.enter_context(Cluster(root, strategy="DiskFirst")).nodes.values()
+        ports = [*(node.http for node in nodes), *(node.health for node in nodes)]
+        front, nginx = stack.enter_context(proxy_process("nginx", ports, root))
+        urls = {"cluster": f"http://127.0.0.1:{front}", "shared": str(root / "shared")}
+        stores = {name: stack.enter_context(dengine.connect(url)) for name, url in urls.items()}
+        mirrors = {name: stack.enter_context(db.mirror("value/1")) for name, db in stores.items()}
+        pool, stop = stack.enter_context(ThreadPoolExecutor(10)), threading.Event()
+        stack.callback(stop.set)
+        running = {}
+        for name, db in stores.items():
+            each = Callers(urls[name], db)
+            running[name] = [pool.submit(repeat, each.write, stop, PAUSE_S)] + [
+                pool.submit(repeat, step, stop, 10 * PAUSE_S)
+                for step in (each.expire, each.reconnect, each.count, each.count)
+            ]
+        workers = Path(f"/proc/{nginx.pid}/task/{nginx.pid}/children").read_text().split()
+        users = {
+            **{f"node {node.id}": ([node.process.pid], node.data) for node in nodes},
+            "helper": ([node_pid(root / "shared")], root / "shared"),
+            "nginx": (workers, None),
+            "callers": ([os.getpid()], None),
+        }
+        peaks = sample(users, [*itertools.chain(*running.values())], seconds)
+        stop.set()
+        result = {"minutes": seconds / 60}
+        for name, db in stores.items():
+            writes, free, watches, *locks = (caller.result() for caller in running[name])
+            assert int(db["count"]) == sum(locks), "two callers held the lock"
+            mirrors[name].wait(db.put("value/1", "last"), timeout=WAIT_S)
+            assert dict(mirrors[name].items()) == dict(db.items("value/1"))
+            result[name] = {"values": writes, "locks": free + sum(locks), "watches": watches}
+    result |= {" ".join(key): values for key, values in peaks.items()}
+    return result | {"violations": growing(peaks)}
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
+    parser.add_argument("--minutes", type=float, default=120)
+    parser.add_argument("--evidence", type=Path)
+    options = parser.parse_args()
+    with tempfile.TemporaryDirectory(prefix="dengine-soak-") as root:
+        found = campaign(Path(root), 60 * options.minutes)
+    evidence.note(options.evidence, {"what": "peaks in each third of a soak test", **found})
+    return 1 if found["violations"] else 0
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())
