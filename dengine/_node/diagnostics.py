@@ -93,7 +93,7 @@ class Diagnostics:
         if reason and reason != before:
             self.report(
                 logging.WARNING,
-                f"this node is unavailable because {reason}; it serves only eventual reads",
+                f"this node is unavailable because {reason}; it serves at most eventual reads",
                 "available",
                 CHANGES,
             )
