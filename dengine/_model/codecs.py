@@ -81,7 +81,7 @@ def codec_of(
                 data = dumps_with_numbers(kind, encode, decode, value)
         except Exception as error:
             pass_interrupt(error)
-            raise ValueError(f"{error}; {advice(name, kind, value)}") from error
+            raise ValueError(f"{error}; {advice(name, kind, value, for_result)}") from error
         if len(data) == 1 and for_cache and data.isdigit():
             return DIGIT_PREFIXES[name] + data
         return data
@@ -128,9 +128,9 @@ def new_codec(name: str, kind: Any, for_result: bool) -> Codec:
     encode = module.Encoder(enc_hook=hook).encode
     decode = decoders.decoder_of(module, decodable).decode
     if name == "json" and records.is_model(kind) and not records.is_table(kind):
-        check = partial(results.refuse_related_rows, models) if for_result else None
+        check = partial(results.check_rows, models, is_shown) if for_result else None
         encode, decode = model_codec(kind, encode, check)
-    if for_result and models and not is_shown:
+    if for_result and models:
         encode = results.keeping_unset(module, encode, decode)
     find_losses = losses.finder(decodable, decode, is_json=name == "json")
     report = losses.refuse if for_result else losses.warn
@@ -143,15 +143,18 @@ def new_codec(name: str, kind: Any, for_result: bool) -> Codec:
         read = decode(data)  # msgspec checks types only when decoding
         if lost := find_losses(value, data, read):
             report(lost)
+        if is_shown and models:
+            results.check_aliases(value, read)
         if has_factories and (complete := encode(read)) != data:
             # Store the defaults that plain data lacks, or each read would make others.
             with ignoring(ValueError):
                 data = complete if are_same(read, decode(complete)) else data
         return data
 
-    return Codec(
-        results.converting(kind, dumps, decode) if for_result and models else dumps, decode
-    )
+    if not models:
+        return Codec(dumps, decode)
+    convert = results.converting(kind, dumps, decode)
+    return Codec(convert if for_result else results.converting_rows(models, convert, dumps), decode)
 
 
 def model_codec(
@@ -159,12 +162,14 @@ def model_codec(
 ) -> Codec:
     """Let pydantic read and write the JSON of a model. `encode` is for plain data."""
     from dengine._model.decoders import validator_of
+    from dengine._model.records import refresh_rows
 
     def dumps(value: Any) -> bytes:
         if not isinstance(value, kind):
             return encode(value)
         if check:
             check(value)
+        refresh_rows(value)
         data: bytes = validator_of(kind).dump_json(
             value, by_alias=False, round_trip=True, warnings=False
         )
@@ -173,8 +178,12 @@ def model_codec(
     return Codec(dumps, lambda data: validator_of(kind).validate_json(data, by_name=True))
 
 
-def advice(failed: str, kind: Any, value: Any) -> str:
+def advice(failed: str, kind: Any, value: Any, for_result: bool) -> str:
     """Name a codec that can store the value, after trying it."""
+    from dengine._model.records import rows_in
+
+    if for_result and rows_in(value):  # a pickled row could not load its related rows
+        return "annotate the function with a model that holds no table class"
     if type(value).__name__ == "ndarray":
         with suppress(ArgumentError, ImportError):
             npy_codec().encode("", value)

@@ -87,11 +87,11 @@ def differences(
     It does not enter a part whose values `are_alike`, if their `==` is reliable.
     """
     written, read, kind = part.written, part.read, part.read.__class__
-    if (is_reliable or has_reliable_eq(kind)) and are_alike(written, read):
+    if written is read or ((is_reliable or has_reliable_eq(kind)) and are_alike(written, read)):
         return
     given, kept = paired(written, read)
     if given is None or kept is None:
-        if written is not read and not (given is kept and are_equal(written, read)):
+        if not (given is kept and are_equal(written, read)):
             yield part
         return
     is_mapping = isinstance(written, Mapping) and isinstance(read, Mapping)

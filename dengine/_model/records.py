@@ -7,6 +7,7 @@ the program uses it.
 from __future__ import annotations
 
 import dataclasses
+import sys
 from collections import abc, deque
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
@@ -79,15 +80,22 @@ def members(value: Any) -> Mapping[Any, Any] | None:
     return value if isinstance(value, Mapping) else fields_of(value)
 
 
-def within(value: Any) -> Iterator[Any]:
-    """Yield a value, its members, theirs and so on, each once."""
+def within(value: Any, skipped: tuple[type, ...] = ()) -> Iterator[Any]:
+    """Yield a value, its members, theirs and so on, each once, except those of some classes."""
     found, seen = [value], {id(value)}
     for each in found:
+        if type(each) in skipped:
+            continue
         yield each
         for member in (members(each) or {}).values():
             if id(member) not in seen:
                 seen.add(id(member))
                 found.append(member)
+
+
+def rows_in(value: Any, skipped: tuple[type, ...] = ()) -> list[Any]:
+    found = within(value, skipped) if "sqlmodel" in sys.modules else ()
+    return [each for each in found if is_table(each.__class__)]
 
 
 def by_field(kind: Any, names: Iterable[str], data: Any) -> dict[str, Any]:
@@ -199,10 +207,22 @@ def encode_model(value: Any, **options: Any) -> Any:
     """The `enc_hook` of msgspec."""
     if not is_model(type(value)):
         raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
-    if is_table(value.__class__):
-        from sqlalchemy import inspect
-
-        for name in [*inspect(value).expired_attributes]:  # by a commit; they would be left out
-            getattr(value, name)
+    refresh_rows(value)
     options = {"by_alias": False, "round_trip": True} | options
     return value.model_dump(mode="json", warnings=False, **options)
+
+
+def refresh_rows(model: Any) -> None:
+    """Load the columns that a commit has expired, which pydantic would leave out."""
+    if "sqlmodel" in sys.modules and may_hold_rows(model.__class__):
+        from sqlalchemy import inspect
+
+        for row in rows_in(model):
+            for name in [*inspect(row).expired_attributes]:
+                getattr(row, name)
+
+
+@lru_cache(CLASSES)
+def may_hold_rows(kind: Any) -> bool:
+    base = sys.modules["sqlmodel"].SQLModel
+    return is_untyped(kind) or any(is_model(t) and issubclass(t, base) for t in types_in(kind))

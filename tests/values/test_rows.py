@@ -6,7 +6,7 @@ from typing import Any, Optional
 from uuid import UUID
 
 import pytest
-from pydantic import BaseModel
+from pydantic import BaseModel, computed_field
 from sqlalchemy.orm import load_only
 from sqlmodel import Field, Relationship, Session, SQLModel, create_engine, select
 
@@ -41,6 +41,24 @@ class InvoiceShown(InvoiceBase):
 
 class Page(BaseModel):
     invoices: list[Invoice]
+
+
+class Note(SQLModel, table=True):
+    id: int = Field(primary_key=True)
+    text: str = ""
+
+
+class Tag(SQLModel, table=True):
+    name: str = Field(primary_key=True)
+
+    @property
+    def slug(self):
+        return self.name.lower()
+
+
+class Envelope(BaseModel):
+    data: Any = None
+    note: str = ""
 
 
 class Books(dengine.Machine):
@@ -113,7 +131,7 @@ def test_a_memoized_row_never_loses_its_related_rows(store, session, caplog, kin
     first, second, _ = memoized(store, kind, row := session.get(Invoice, 1))
     assert first is second is row
     assert caplog.text.count("the related rows in Invoice.lines would be lost") == 1
-    assert memoized(store, kind, session.get(Invoice, 2))[2]
+    assert memoized(store, kind, session.get(Invoice, 2))[2] == (kind is Invoice)
 
 
 @pytest.mark.parametrize("codec", ["json", "msgpack"])
@@ -133,3 +151,45 @@ def test_columns_that_were_not_loaded_are_not_needed(store, session):
 def test_a_row_may_lack_a_required_column(store, caplog):
     store.typed("v/", Line)["k"] = Line(invoice_id=1)
     assert (store.typed("v/", Line)["k"].text, caplog.messages) == (None, [])
+
+
+@pytest.mark.parametrize("kind", [Any, Note, Note | None])
+def test_memoize_neither_loads_nor_invents_a_deferred_column(store, session, kind):
+    session.add(Note(id=1, text="secret"))
+    session.commit()
+    session.expunge_all()
+    row = session.exec(select(Note).options(load_only(Note.id))).one()
+    assert [each.model_dump() for each in memoized(store, kind, row)[:2]] == [{"id": 1}] * 2
+
+
+def test_an_undeclared_row_becomes_a_dict_only_if_that_has_all_its_attributes(store, caplog):
+    assert memoized(store, Any, Tag(name="A"))[1].slug == "a"
+    assert "Tag.slug; annotate the function" in caplog.text
+    assert memoized(store, Any, Note(id=1))[1:] == ({"id": 1, "text": ""}, True)
+
+
+@pytest.mark.parametrize("codec", ["json", "msgpack"])
+def test_a_view_converts_a_row_from_its_attributes(store, session, codec):
+    (view := store.typed("v/", list[InvoiceShown], codec=codec))["k"] = [session.get(Invoice, 1)]
+    assert view["k"] == [InvoiceShown(lines=[LineShown(text="tea")])]
+
+
+@pytest.mark.parametrize("codec", ["json", "msgpack"])
+def test_an_expired_row_in_a_model_is_stored_whole(store, session, codec):
+    session.add(row := Note(id=1, text="kept"))
+    session.commit()
+    (view := store.typed("v/", Envelope, codec=codec))["k"] = Envelope(data=row)
+    assert view["k"].data == {"id": 1, "text": "kept"}
+
+
+@pytest.mark.parametrize("codec", ["json", "msgpack"])
+def test_a_memoized_envelope_is_sent_as_it_was(store, codec):
+    class Square(BaseModel):
+        @computed_field
+        def area(self) -> int:
+            return 4
+
+    for data, is_cached in ((Square(), False), (LineShown(text="tea"), True)):
+        _, read, was_hit = memoized(store, Envelope, sent := Envelope(data=data), codec)
+        assert read.model_dump(exclude_unset=True) == sent.model_dump(exclude_unset=True)
+        assert was_hit == is_cached
