@@ -496,7 +496,7 @@ class Limits(Section, frozen=True, kw_only=True):
             "bytes",
             -1,
             1 << 50,
-            "Limit on the anonymous memory of the node's process. At about 75% "
+            "Limit on the anonymous memory of the node's process, plus its store. At about 75% "
             "of it, the node has no room for new data. -1 uses the cgroup's limit, and 0 disables "
             "the check",
         ),

@@ -107,8 +107,8 @@ class Engine(EngineBase, BaseEngine):  # type: ignore[misc]  # `_commit` takes o
 
     Its methods may be called from any event loop. Reads accept a `consistency` of "linearizable",
     "lease" or "eventual", which defaults to the configured policy. A request's `timeout` is in
-    seconds and defaults to http.request_timeout_ms. `get`, `entry`, `put` and `delete` start at
-    once and return futures. Cancelling one only discards its result.
+    seconds and defaults to http.request_timeout_ms. `get`, `entry`, `put`, `delete`, `add` and
+    `txn` start at once and return futures. Cancelling one only discards its result.
     """
 
     def __init__(
