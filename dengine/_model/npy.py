@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from ast import literal_eval
 from contextlib import suppress
+from copy import deepcopy
 from functools import lru_cache
 from importlib import import_module
 from io import BytesIO
@@ -56,6 +57,8 @@ def reader() -> Any:
             size = (offset := len(header)) + prod(shape) * dtype.itemsize
             if len(data) != size:
                 raise ValueError(f"it has {len(data)} bytes, but its npy header describes {size}")
+            if dtype.names:  # a caller can rename the fields in place
+                return ndarray(shape, deepcopy(dtype), bytearray(data), offset, None, order)
             latest = header, size, shape, dtype, offset, order
         return ndarray(shape, dtype, bytearray(data), offset, None, order)
 
