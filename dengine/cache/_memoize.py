@@ -26,7 +26,7 @@ from zlib import crc32
 
 from dengine._model.arguments import Duration
 from dengine._model.codecs import Codec, codec_of
-from dengine._model.interrupts import pass_interrupt
+from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.once import Turn, exclusively, is_async, is_held, not_async
 from dengine.cache._entries import LONG_KEY, Entries, deadline_after
@@ -165,11 +165,14 @@ class Results:
             name = name_of(function)
             code = getattr(function, "__code__", None) if name.endswith("<lambda>") else None
             self.owner = crc32(repr((name, code and examine_code(code)[0])).encode()) or 1
+        self.kind: Any = None  # the result type, if another process has resolved it
         self.codec: Codec | None = None
         self.resume_at = 0.0  # after an outage, or never if the result type cannot be used
         self.has_warned = False  # of a result that cannot be encoded
 
     def __getstate__(self) -> dict[str, Any]:
+        with ignoring(Exception):  # joblib sends only the globals that the function's body uses
+            self.kind = result_type(self.__wrapped__)
         return vars(self) | {"codec": None, "resume_at": 0.0}
 
     def make_codec(self) -> Codec:
@@ -177,7 +180,7 @@ class Results:
         codec: Codec = self.cache._codec
         if (name := self.cache._codec_name) in ("json", "msgpack"):
             try:
-                codec = codec_of(name, result_type(self.__wrapped__), for_result=True)
+                codec = codec_of(name, self.kind or result_type(self.__wrapped__), for_result=True)
             except Exception as error:  # evaluating an annotation can raise anything
                 pass_interrupt(error)
                 self.warn(f"its annotation cannot be used: {error}")
