@@ -187,7 +187,7 @@ def advice(failed: str, kind: Any, value: Any, for_result: bool) -> str:
     if type(value).__name__ == "ndarray":
         with suppress(ArgumentError, ImportError):
             npy_codec().encode("", value)
-            return "codec='npy' can store it"
+            return "annotate it as numpy.ndarray" if for_result else "codec='npy' can store it"
     other = "json" if failed == "msgpack" else "msgpack"
     with suppress(ArgumentError, TypeError):
         codec = msgspec_codec(other, kind, for_result=True)  # which logs nothing
@@ -195,5 +195,5 @@ def advice(failed: str, kind: Any, value: Any, for_result: bool) -> str:
             return f"codec={other!r} can store it"
     with suppress(ArgumentError):
         checked_codec("pickle", kind).encode("", value)
-        return "declare its exact type, or use codec='pickle'"
+        return "use codec='pickle', unless declaring its exact type helps"
     return "codec='pickle' cannot store it either"

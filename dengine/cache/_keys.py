@@ -38,8 +38,9 @@ UNBUFFERED = PLAIN - {bytes}
 PRINTABLE = UNBUFFERED | {Decimal, UUID, date, timedelta, type(...)}
 WITHOUT_DATA = {object, type(threading.Lock()), type(threading.RLock())}
 SCRIPTS = ("__main__", "__mp_main__")
+NOTEBOOK = "__main__."  # begins the names of functions that have no file
 LONG_TEXT = 500  # is hashed, as a text repeats every object that is shared
-LARGE_BYTES = 64 << 10  # a larger buffer in an argument is hashed, and never turned into text
+LARGE_BYTES = 64 << 10  # a larger buffer is hashed, and never turned into text
 FUNCTIONS = 1024  # bounds the caches
 Variable = tuple[Callable[[], Any], Any]  # a function that reads it, and the value that it had
 _names: set[str] = set()  # of the functions that were memoized so far
@@ -122,7 +123,7 @@ def are_short(values: tuple[Any, ...]) -> bool:
 
 
 def describe_defaults(function: Any, store: object) -> str | None:
-    """Describe the defaults that have no `__eq__` by what pickle would store.
+    """Describe the defaults and a notebook's globals that have no `__eq__`, as pickle would.
 
     Return None if one may differ between processes unseen, as a connection does.
     """
@@ -140,6 +141,8 @@ def describe_defaults(function: Any, store: object) -> str | None:
     describer.captured(
         [getattr(function, name, None) for name in ("__defaults__", "__kwdefaults__")]
     )
+    if name_of(function).startswith(NOTEBOOK):
+        describer.captured(function)
     describer.stand_in = identity  # a reference cycle would keep the store open
     return None if None in found else "".join(map(str, found))
 
@@ -170,7 +173,7 @@ class Describer:
         if (kind := type(value)) in PRINTABLE:
             return repr(value)
         if kind is bytes:
-            return f"bytes#{hashed(value)}" if self._is_large(len(value)) else repr(value)
+            return f"bytes#{hashed(value)}" if len(value) > LARGE_BYTES else repr(value)
         if seen := self.seen.get(place := (id(value), self.is_captured)):
             self.repeated.add(seen[0])
             return seen[0]
@@ -190,6 +193,8 @@ class Describer:
 
     def _contents(self, value: Any) -> str:
         kind: Any = type(value)
+        if kind is numpy_class("memmap") and value.nbytes > LARGE_BYTES:  # as joblib passes arrays
+            return self._contents(value.view(numpy_class("ndarray")))
         if kind in (list, tuple):
             parts = [*map(self.describe, value)]
         elif kind in (set, frozenset):
@@ -224,10 +229,10 @@ class Describer:
         if kind in (datetime, time):
             return [repr(value), str(value.utcoffset())]
         if kind is memoryview:
-            if self._is_large(value.nbytes):
+            if value.nbytes > LARGE_BYTES:
                 return [repr((value.format, value.shape)), hashed(value)]
             return [repr((value.format, value.shape, value.tobytes()))]
-        if kind is PickleBuffer or (kind is bytearray and self._is_large(len(value))):
+        if kind is PickleBuffer or (kind is bytearray and len(value) > LARGE_BYTES):
             return [hashed(PickleBuffer(value).raw())]
         if isinstance(value, Enum):
             return [repr(value.name), self.captured(value.value)]
@@ -271,7 +276,7 @@ class Describer:
         try:
             reducer = copyreg.dispatch_table.get(type(value))
             size = getattr(value, "nbytes", 0) if hasattr(type(value), "nbytes") else 0
-            protocol = 5 if type(size) is int and self._is_large(size) else 4  # 5 copies no buffer
+            protocol = 5 if type(size) is int and size > LARGE_BYTES else 4  # 5 copies no buffer
             reduced: Any = reducer(value) if reducer else value.__reduce_ex__(protocol)
         except Exception as error:
             pass_interrupt(error)
@@ -281,14 +286,18 @@ class Describer:
         build, arguments, *rest = reduced
         if rest and isinstance(value, (dict, list, tuple, set, frozenset)):
             rest[0] = self.captured(rest[0])  # the attributes of a subclass, as for a record
+        is_array = isinstance(value, numpy_class("ndarray"))
+        if (
+            is_array
+            and getattr(value, "__dict__", None)
+            and class_name(type(value))[:6] != "numpy."
+        ):
+            rest.append(self.captured(vars(value)))  # which numpy does not pickle
         return [
             getattr(build, "__qualname__", ""),
             self.describe([each for each in arguments if each is not type(value)]),
             *(self.describe([*each] if isinstance(each, Iterator) else each) for each in rest),
         ]
-
-    def _is_large(self, size: int) -> bool:
-        return size > LARGE_BYTES and not self.is_captured
 
     def _function(self, function: FunctionType) -> list[str]:
         code, used, assigned = examine_code(function.__code__)
@@ -300,7 +309,7 @@ class Describer:
             )
         ]
         # All notebooks have one name, and a script's lambda may read the variable of a loop.
-        if (title := name_of(function)).startswith("__main__.") or (
+        if (title := name_of(function)).startswith(NOTEBOOK) or (
             title.endswith("<lambda>") and not self.is_captured
         ):
             readers += [
@@ -347,6 +356,10 @@ def examine_code(code: CodeType) -> tuple[str, set[str], set[str]]:
         used,
         assigned - {*code.co_cellvars},
     )
+
+
+def numpy_class(name: str) -> Any:
+    return getattr(sys.modules.get("numpy"), name, ())
 
 
 def hashed(buffer: Any) -> str:

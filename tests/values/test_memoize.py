@@ -306,6 +306,20 @@ with dengine.open("data") as store:
     ] == ["ran True A", "ran True a", "ran True B", "A"]
 
 
+@pytest.mark.long
+def test_notebooks_tell_globals_apart_that_have_no_equality(tmp_path):
+    code = """if True:
+        import sys, dengine
+        class Table: ...
+        (table := Table()).name = sys.argv[1]
+        with dengine.open("data") as store:
+            @dengine.Cache(store).memoize()
+            def load(): return print(end="ran ") or table.name
+            print(end=load())"""
+    found = [subprocess.check_output([sys.executable, "-c", code, n], cwd=tmp_path) for n in "aba"]
+    assert found == [b"ran a", b"ran b", b"a"]
+
+
 def test_two_functions_with_one_key_get_their_own_results(store):
     cache = dengine.Cache(store)
     lower, upper = map(cache.memoize(key=str), (str.lower, str.upper))
@@ -421,8 +435,9 @@ class User:
 store = dengine.connect("data")
 store.typed("users/", list[User])
 @dengine.Cache(store).memoize()
-def load(n) -> User:
+def load(n) -> "Result":
     return User(Role.ADMIN, os.getpid())
+Result = User  # which is not sent, since the body does not use it
 load(0)
 users = joblib.Parallel(2)(map(joblib.delayed(load), range(2)))
 print([user.made_by == os.getpid() for user in users], users == [load(0), load(1)])""")

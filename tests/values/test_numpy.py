@@ -370,3 +370,40 @@ def test_a_memoized_scalar_is_converted_only_if_it_is_declared(store):
 
 if __name__ == "__main__":  # python -m tests.values.test_numpy ROUNDS
     print(fuzz(2, int(sys.argv[1])), "files were read, and the others refused")
+
+
+def test_arrays_that_are_read_share_no_field_names(store):
+    view = store.typed("v/", np.ndarray, codec="npy")
+    view["a"] = view["b"] = np.ones(1, RECORDS)
+    (dtype := view["a"].dtype)["xy"].names = ("y",)
+    dtype.names = ("at", "id", "xy")
+    assert view["b"].dtype == RECORDS
+
+
+class Signal(np.ndarray):
+    rate = 1
+
+
+def test_a_key_has_the_attributes_of_an_array(store):
+    @dengine.Cache(store).memoize()
+    def seconds(signal):
+        return len(signal) / signal.rate
+
+    slow, fast = np.zeros(10).view(Signal), np.zeros(10).view(Signal)
+    fast.rate = 10
+    assert (seconds(slow), seconds(fast)) == (10, 1)
+
+
+def test_large_mapped_and_captured_arrays_are_hashed_in_place(store, tmp_path):
+    np.save(tmp_path / "a.npy", weights := np.arange(1e6))
+
+    @dengine.Cache(store).memoize()
+    def noisy(array):
+        return len(weights) + random.random()
+
+    tracemalloc.start()
+    try:
+        assert noisy(weights) == noisy(np.load(tmp_path / "a.npy", mmap_mode="r"))
+        assert tracemalloc.get_traced_memory()[1] < weights.nbytes / 2
+    finally:
+        tracemalloc.stop()
