@@ -19,7 +19,7 @@ from dengine._shared import attachment
 from dengine._shared.handshake import greet
 from dengine.errors import ArgumentError, ClosedError, TooLargeError, UnavailableError
 from tests.shared.processes import WAIT_S, engine_on, kill, node_pid, paused
-from tests.support.cluster import Cluster, free_ports
+from tests.support.cluster import SLOWDOWN, Cluster, free_ports
 from tests.support.engines import run, until
 from tests.support.processes import child, finish
 
@@ -340,7 +340,7 @@ def test_finalizer_closes_the_handle_during_a_read(path):
                 except dengine.errors.ClosedError:
                     print(end=".")"""
     command = [sys.executable, "-Xdev", "-c", code, path]  # which overwrites freed memory
-    assert subprocess.check_output(command, timeout=WAIT_S) == b"." * 20
+    assert subprocess.check_output(command, timeout=WAIT_S * SLOWDOWN) == b"." * 20
 
 
 def test_cache_bytes_has_no_effect(path):

@@ -27,7 +27,7 @@ NEEDED = {
     "ip": "iproute2",
     "mkfs.ext4": "e2fsprogs",
 }
-SLOWDOWN = "10"
+SLOWDOWN = "40"
 PYTEST = f"cd /src && DENGINE_CI=1 TEST_SLOWDOWN={SLOWDOWN} python3 -m pytest --durations=10"
 IN_USER_MODE = (
     "tests/project/test_docs.py::test_examples[README.md]",

@@ -33,7 +33,7 @@ exec /busybox switch_root /root /bin/sh -c '
     mkdir /dev/shm; mount -t tmpfs shm /dev/shm; busybox ip link set lo up
     {ENVIRONMENT} sh /command; echo "exit status $?"; busybox poweroff -f'
 """
-LIMIT_S = 3600
+LIMIT_S = 7200
 
 
 def in_user_mode(command: str) -> bool:
