@@ -39,7 +39,7 @@
 #define MADV_REMOVE MADV_NORMAL
 #define move_mapping(at, size, new_size, to) MAP_FAILED
 #define SIOCOUTQ 0
-#define pthread_mutexattr_setrobust(attributes, robust) ENOTSUP
+
 #define sem_init(semaphore, shared, value) ((void)0)
 #define sem_destroy(semaphore) ((void)0)
 #define sem_post(semaphore) ((void)0)
