@@ -175,7 +175,9 @@ def test_wait_counts_towards_the_request_timeout(tmp_path):
         assert acquire(port, "busy", grant(port)).status == 200
         lease, began = grant(port), time.monotonic()
         waiting = pool.submit(acquire, port, "busy", lease, wait=1.4)
-        eventually("it waits", lambda: time.monotonic() > began + 1, SOON_S)
+        key = f"busy/lock@{lease:016x}"
+        eventually("it is queued", lambda: cluster.get(leader, key).status == 200, SOON_S)
+        assert cluster.put(leader, "k", "v").status == 200  # so it has read its position
         with paused(cluster.nodes[3 - leader].process.pid):
             assert waiting.result().status == 503
             assert time.monotonic() - began < 2.2
