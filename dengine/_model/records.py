@@ -224,5 +224,5 @@ def refresh_rows(model: Any) -> None:
 
 @lru_cache(CLASSES)
 def may_hold_rows(kind: Any) -> bool:
-    base = sys.modules["sqlmodel"].SQLModel
+    base = getattr(sys.modules["sqlmodel"], "SQLModel", ())  # another thread may be importing it
     return is_untyped(kind) or any(is_model(t) and issubclass(t, base) for t in types_in(kind))
