@@ -24,10 +24,10 @@ import dengine
 from dengine._system import logs
 from dengine.cli.credentials import NAMES as CREDENTIALS
 from tests.released import versions
+from tests.support import requirements
 from tests.support.client_clock import ClientClock
 from tests.support.cluster import ROOT, SLOWDOWN, eventually
 from tests.support.fake_node import Peer, serving
-from tests.support.requirements import require
 
 COMPILED = importlib.util.find_spec("tests.sim.live") is not None
 LEAK_CHECKED = (
@@ -150,8 +150,9 @@ def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
+    requirements.tier = tier_of(item)
     for mark in item.iter_markers("needs"):
-        require(*mark.args)
+        requirements.require(*mark.args)
     for mark in item.iter_markers("released"):
         if not versions.is_built(*mark.args):
             pytest.skip(f"release {mark.args[0]} is not built: make released")

@@ -332,6 +332,7 @@ def test_proxy_config_for_remote_hosts_is_valid(name: str, tmp_path: Path) -> No
     assert done.returncode == 0, done.stderr
 
 
+@needs_program("haproxy")
 def test_haproxy_starts_although_a_host_name_is_gone(tmp_path: Path) -> None:
     hosts = "10.0.0.1,10.0.0.2,10.0.0.3"
     run_init(tmp_path, "--hosts", hosts, "--proxy", "haproxy", "--etcd-port", 2379)

@@ -10,6 +10,7 @@ import shutil
 import pytest
 
 PATH = f"{os.environ.get('PATH', '')}:/usr/sbin:/usr/local/sbin"
+tier = ""  # of the running test
 
 
 def require(missing: str) -> None:
@@ -24,6 +25,7 @@ def not_installed(name: str) -> str:
 
 def program(name: str) -> str:
     """Return the path of a required program."""
+    assert tier != "quick", f"`make test` must run without {name}: add `needs_program`"
     require(not_installed(name))
     return str(shutil.which(name, path=PATH))
 
