@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from dengine._core.node.peer import Peer, decode_discovery, encode_discovery
 from dengine._node.datadir import has_node
 from dengine._node.resolver import reason
-from dengine._node.transport import dial
+from dengine._node.transport import HANDSHAKE_S, dial
 from dengine._security.tls import identity_of
 from dengine._system.logs import LogRateLimiter, with_count
 from dengine.config._schema import LEARNER, split_address
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("dengine.join")
 
-QUERY_S = 2.0  # timeout for querying one peer
 RETRY_S = 0.5  # delay before querying all peers again
 NO_NODE = 0  # both ids in a query that does not come from an empty node
 
@@ -43,7 +42,7 @@ async def cluster_to_join(config: Config) -> int:
         for member in cluster.peers:
             why = "it closed the connection"
             try:
-                async with asyncio.timeout(QUERY_S):
+                async with asyncio.timeout(HANDSHAKE_S):
                     if found := await _query(identity, cluster.node_id, member.id, member.address):
                         return found
             except (OSError, TimeoutError, ValueError) as error:
@@ -75,7 +74,7 @@ async def refuse_second_cluster(config: Config, identity: Identity | None, own: 
 
     async def cluster_of(member: Member) -> int:
         with suppress(OSError, ValueError):
-            async with asyncio.timeout(QUERY_S):
+            async with asyncio.timeout(HANDSHAKE_S):
                 return await _query(identity, NO_NODE, NO_NODE, member.address)
         return 0
 

@@ -19,7 +19,7 @@ from dengine._node import ports, resolver
 from dengine._node.datadir import Directory, SnapshotRequest, setup_of, upgrade_warning
 from dengine._node.diagnostics import Diagnostics, opening
 from dengine._node.join import QueryOnlyPeer, refuse_second_cluster
-from dengine._node.transport import dial, listen
+from dengine._node.transport import HANDSHAKE_S, dial, listen
 from dengine._security.tls import hosts_in, identity_of, is_for, is_of_node
 from dengine._system import logs
 from dengine._system.files import Files
@@ -49,7 +49,7 @@ log = logging.getLogger("dengine.node")
 TICK_S = 0.02  # pre-votes are staggered by 20 ms, and heartbeats are 100 ms apart
 CHECK_S = 0.25  # interval between checks of the connections
 EMPTY_CHECKS = 12  # checks for which an empty node waits for a leader before it warns
-CONNECT_S = 1.0  # timeout for connecting and for the handshake
+CONNECT_S = 1.0  # timeout for the TCP connection; short, so that a returning host is soon reached
 MAX_PENDING = 64  # maximum connections that have not completed the handshake
 CHANGE_S = 10.0  # timeout for committing a membership change
 LISTEN_RETRY_S = 5.0  # retry delay after failing to bind the peer port
@@ -235,7 +235,7 @@ class Node:
         for peer in list(self._peers.values()):
             peer.keep_alive(ping_us, silent_us)
         for peer in list(self._pending):
-            peer.keep_alive(ping_us, int(CONNECT_S * 1e6))
+            peer.keep_alive(ping_us, int(HANDSHAKE_S * 1e6))
         self.diagnostics.check(CHECK_S, status.disk_busy_us(self.driver) / 1e6, self.directory.path)
         self.diagnostics.check_availability(self.driver.core.unavailable)
         if (
@@ -442,16 +442,13 @@ class Node:
             self.diagnostics.report(logging.WARNING, warning, NUMBER.sub("0", warning))
 
     async def _connect(self, peer: Peer, host: str, port: int) -> None:
+        async def begin(connection: socket.socket, tls: dict[str, Any]) -> None:
+            timeout.reschedule(self.loop.time() + HANDSHAKE_S)
+            await self.loop.create_connection(lambda: peer, sock=connection, **tls)
+
         self._pending.add(peer)  # first, as the handshake may finish before dial() returns
-        async with asyncio.timeout(CONNECT_S):
-            await dial(
-                self.identity,
-                host,
-                port,
-                lambda connection, tls: self.loop.create_connection(
-                    lambda: peer, sock=connection, **tls
-                ),
-            )
+        async with asyncio.timeout(CONNECT_S) as timeout:
+            await dial(self.identity, host, port, begin)
 
     def _on_up(self, peer: Peer, slot: int) -> None:
         """Register a connection after its handshake, replacing any older one to the same peer."""
