@@ -1474,6 +1474,48 @@ MUTANTS = {
         "Python values",
         ("tests/values/test_results.py::test_the_caller_gets_its_own_result_with_one_warning",),
     ),
+    1412: Mutant(
+        "a memoized row gets a column that was not loaded",
+        "Python values",
+        ("tests/values/test_rows.py::test_memoize_neither_loads_nor_invents_a_deferred_column",),
+    ),
+    1413: Mutant(
+        "a memoized row becomes a dict without its properties",
+        "Python values",
+        (
+            "tests/values/test_rows.py::test_an_undeclared_row_becomes_a_dict_only_if_that_has_all_its_attributes",
+        ),
+    ),
+    1414: Mutant(
+        "a model inside a memoized one loses its aliases",
+        "Python values",
+        ("tests/values/test_rows.py::test_a_memoized_envelope_is_sent_as_it_was",),
+    ),
+    1415: Mutant(
+        "a view of a response model drops related rows",
+        "Python values",
+        ("tests/values/test_rows.py::test_a_view_converts_a_row_from_its_attributes",),
+    ),
+    1416: Mutant(
+        "an expired row inside a model is stored empty",
+        "Python values",
+        ("tests/values/test_rows.py::test_an_expired_row_in_a_model_is_stored_whole",),
+    ),
+    1417: Mutant(
+        "structured arrays share one dtype",
+        "Python values",
+        ("tests/values/test_numpy.py::test_arrays_that_are_read_share_no_field_names",),
+    ),
+    1418: Mutant(
+        "a key lacks the global objects of a notebook",
+        "Python values",
+        ("tests/values/test_memoize.py::test_notebooks_tell_globals_apart_that_have_no_equality",),
+    ),
+    1419: Mutant(
+        "a key lacks the attributes of an array",
+        "Python values",
+        ("tests/values/test_numpy.py::test_a_key_has_the_attributes_of_an_array",),
+    ),
     602: Mutant(
         "the connection of an interrupted request returns to the pool",
         "Clients",
@@ -1563,6 +1605,11 @@ MUTANTS = {
         "a forked child of the node can close its table",
         "Shared stores",
         ("tests/shared/test_memory.py::test_forked_child_of_the_node_changes_nothing",),
+    ),
+    459: Mutant(
+        "a node looks alive without a futex that the kernel marks",
+        "Shared stores",
+        ("tests/shared/test_direct.py::test_dead_node_is_not_read",),
     ),
     620: Mutant(
         "releasing a pin lets writes change what a scan still reads",
