@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from enum import Enum
 from functools import lru_cache
 from itertools import zip_longest
-from types import NoneType, UnionType
+from types import UnionType
 from typing import (
     Annotated,
     Any,
@@ -27,6 +27,7 @@ import msgspec
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.records import (
     CLASSES,
+    SCALARS,
     SEQUENCES,
     PydanticType,
     by_field,
@@ -41,7 +42,6 @@ from dengine._model.records import (
 )
 
 MISSING: Any = object()  # what a part is read as if it is gone
-SCALARS = frozenset((str, int, float, bool, bytes, NoneType))
 GENERATED = ("__eq__", "__create_fn__.<locals>.__eq__")  # by attrs, and by dataclasses
 
 

@@ -11,6 +11,7 @@ import sys
 from collections import abc, deque
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
+from types import NoneType
 from typing import Any, Literal, TypeVar, get_args, get_origin, get_type_hints
 
 import msgspec
@@ -20,6 +21,7 @@ from dengine._model.interrupts import ignoring
 CLASSES = 1024  # bounds the caches, as programs may create classes without end
 UNTYPED = (Any, object, dict, list, tuple, set, frozenset)
 SEQUENCES = (list, tuple, deque, set, frozenset)
+SCALARS = frozenset((str, int, float, bool, bytes, NoneType))
 
 
 class PydanticType(type):
@@ -81,14 +83,14 @@ def members(value: Any) -> Mapping[Any, Any] | None:
 
 
 def within(value: Any, skipped: tuple[type, ...] = ()) -> Iterator[Any]:
-    """Yield a value, its members, theirs and so on, each once, except those of some classes."""
+    """Yield a value, its members, theirs and so on, each once, except scalars and some classes."""
     found, seen = [value], {id(value)}
     for each in found:
         if type(each) in skipped:
             continue
         yield each
         for member in (members(each) or {}).values():
-            if id(member) not in seen:
+            if type(member) not in SCALARS and id(member) not in seen:
                 seen.add(id(member))
                 found.append(member)
 
