@@ -192,11 +192,13 @@ class Forker(dengine.Machine):
             with tempfile.TemporaryDirectory() as name, dengine.open(name) as own:
                 own.update(dict.fromkeys(DATA, b"the child's"))
                 assert own["5"] == b"the child's"
-            [table] = [each for each in gc.get_objects() if type(each) is NodeTable]
             table.close()
             discard_stores()
 
+        [table] = [each for each in gc.get_objects() if type(each) is NodeTable]
+        before = os.pread(table.fds[0], 4096, 0)
         in_fork(use_and_free_everything)
+        assert os.pread(table.fds[0], 4096, 0) == before
 
     def save(self) -> bytes:
         return b""
