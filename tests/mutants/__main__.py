@@ -47,6 +47,7 @@ EVIDENCE = ROOT / "tests" / "evidence" / "mutants.json"
 def python(tree: Path, mutant: int, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Run Python, and kill the nodes that it leaves behind. Raise TimeoutExpired if it hangs."""
     env = {**os.environ, "DENGINE_MUTANT": str(mutant), "PYTHONHASHSEED": "0"}
+    env["PYTHONPATH"] = str(tree)  # or a test's subprocess in another folder imports the checkout
     with subprocess.Popen(
         [sys.executable, *arguments],
         cwd=tree,
