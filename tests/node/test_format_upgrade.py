@@ -17,6 +17,7 @@ from dengine import config
 from dengine._node.datadir import Directory
 from dengine.errors import FormatError
 from dengine.store import Store
+from tests.released.versions import LEVEL
 from tests.support.builds import FAILING, why_not
 from tests.support.processes import WAIT_S
 from tests.torture.directories import contents
@@ -84,7 +85,7 @@ def test_upgrade_works_and_rollback_needs_a_backup(tmp_path: Path) -> None:
     create_store(directory)
     assert run("-m", "dengine", "backup", directory, tmp_path / "old", next_format=False)[0] == "0"
     before = formats(directory)
-    assert all(n == (4 if name.endswith(".snap") else 1) for name, n in before.items())
+    assert all(n == (LEVEL if name.endswith(".snap") else 1) for name, n in before.items())
 
     assert run("-c", PROGRAM, directory, 101, 0, 0)[0] == "0"  # opened, nothing written
     assert formats(directory)["meta"] == 2
@@ -95,7 +96,7 @@ def test_upgrade_works_and_rollback_needs_a_backup(tmp_path: Path) -> None:
     }  # old files are not rewritten
     assert {n for name, n in after.items() if name not in before} == {2}
     assert run("-c", PROGRAM, directory, 151, 0, 1)[0] == "0"
-    assert 5 in {n for name, n in formats(directory).items() if name.endswith(".snap")}
+    assert LEVEL + 1 in {n for name, n in formats(directory).items() if name.endswith(".snap")}
     assert "intact" in run("-m", "dengine", "check", directory)
     assert run("-c", PROGRAM, directory, 151, 0, 0)[0] == "0"
 
