@@ -303,6 +303,7 @@ def test_interrupted_export(db: library.Client, file: Path, number: int, status:
     assert_import_refuses(output, file)
 
 
+@pytest.mark.long
 def test_export_to_a_closed_pipe_or_a_full_disk(db: library.Client, file: Path) -> None:
     db.put("a", "v" * 5000)
     reader, writer = os.pipe()

@@ -48,6 +48,7 @@ def test_update_with_a_bad_pair_writes_nothing_of_its_batch(db, bad):
     assert db.count() == 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("count", "size"), [(10_001, 1), (40, 100_000)])
 def test_update_splits_a_large_input(db, count, size):
     data = {b"%d" % n: bytes([n % 256]) * size for n in range(count)}

@@ -70,6 +70,7 @@ def test_waiters_keep_their_places_and_wake_in_order(ports, client):
             request(ports[0], "DELETE", f"/leases/{lease}")
 
 
+@pytest.mark.long
 def test_ended_lease_is_not_told_to_go_on_waiting(ports, client):
     lease = grant(ports[0])
     with ThreadPoolExecutor() as pool, client.lock("ended"):
@@ -120,6 +121,7 @@ def test_failed_request_cannot_take_the_lock_later(client, monkeypatch, is_overt
     assert (client.count("overtaken/"), client._unconfirmed) == (0, {})
 
 
+@pytest.mark.long
 def test_revoked_token_gets_no_lock(tmp_path):
     with Cluster(tmp_path, 1, settings={"access.required": True}) as cluster:
         node = cluster.nodes[1]
@@ -136,6 +138,7 @@ def test_revoked_token_gets_no_lock(tmp_path):
             assert waiting.result().status == 403
 
 
+@pytest.mark.long
 def test_waiting_needs_no_history(tmp_path):
     with Cluster(tmp_path, 1, settings={"watch.history_bytes": 0}) as cluster:
         port = cluster.nodes[1].http

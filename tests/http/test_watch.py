@@ -142,6 +142,7 @@ def test_heartbeats_advance_the_last_event_id(tmp_path: Path) -> None:
     serving(tmp_path, test, heartbeat_s=0.02)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [100, 20_000])
 def test_idle_stream_reports_before_its_position_leaves_the_history(
     size: int, tmp_path: Path

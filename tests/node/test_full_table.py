@@ -28,6 +28,7 @@ def fill(port):
         assert i < ROOM
 
 
+@pytest.mark.long
 def test_locks_are_released_and_the_operator_is_told(tmp_path):
     with Small(tmp_path) as cluster:
         leader = cluster.nodes[cluster.wait_leader()]

@@ -88,6 +88,7 @@ def test_results_equal_those_of_an_unshared_store(path, tmp_path, seed):
             assert all(shared[key] == value for key, value in own.items())
 
 
+@pytest.mark.long
 def test_bad_arguments_are_refused(path):
     with dengine.connect(path) as db:
         db.update({"a": bytes(16 << 20), "b": "1"})
@@ -169,6 +170,7 @@ def test_every_kind_of_delete_is_seen(path):
             assert "k" not in reader
 
 
+@pytest.mark.long
 def test_expiry_is_seen(path):
     with dengine.open(path, shared=True) as store, store.watch("k", timeout=WAIT_S) as watch:
         store.put("k", "v", ttl=0.3)
@@ -250,6 +252,7 @@ def test_stopped_node_is_not_read(path):
     table.close()
 
 
+@pytest.mark.long
 def test_table_for_older_releases(path):
     with dengine.connect(path) as db:
         db["k"] = "v"
@@ -263,6 +266,7 @@ def test_table_for_older_releases(path):
     assert applied > revision == 1
 
 
+@pytest.mark.long
 def test_another_layout_uses_the_socket(path, monkeypatch):
     monkeypatch.setattr(attachment, "layout", lambda: "another")
     with dengine.connect(path) as db:
@@ -299,6 +303,7 @@ POLLS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("poll", POLLS)
 def test_polling_task_lets_others_run(path, poll):
     async def main():
@@ -312,6 +317,7 @@ def test_polling_task_lets_others_run(path, poll):
     run(main())
 
 
+@pytest.mark.long
 def test_polling_greenlet_lets_others_run(path):
     code = """if True:
         from gevent import monkey, spawn; monkey.patch_all()
@@ -322,6 +328,7 @@ def test_polling_greenlet_lets_others_run(path):
     assert finish(child(code, path)) == (0, "True\n", "")
 
 
+@pytest.mark.long
 def test_finalizer_closes_the_handle_during_a_read(path):
     code = """if True:
         import gc, sys, dengine

@@ -80,6 +80,7 @@ def test_another_user_gets_it_read_only(tmp_path):
         in_fork(attach)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("end", ["close", "kill", "kill and close"])
 def test_it_is_freed_beside_idle_readers(path, end):
     with opened(path) as db, files_of(path) as (_, store):
@@ -114,6 +115,7 @@ def test_closed_table_proves_no_death(path):
         assert db["k"] == b"v"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("limit", [None, 300 * MIB])
 def test_deleted_data_returns_to_the_kernel(path, limit):
     with opened(path, memory_bytes=limit) as db, files_of(path) as (_, store):
@@ -154,6 +156,7 @@ def test_locked_mapping_is_unlocked_before_it_grows(path):
         assert memory_mib(os.getpid(), "VmLck") == 0
 
 
+@pytest.mark.long
 def test_blocks_of_any_size_are_reused(path):
     rng, expected = random.Random(1), {}
     with opened(path) as db, files_of(path) as (_, store):
@@ -165,6 +168,7 @@ def test_blocks_of_any_size_are_reused(path):
             assert all(db[key] == value for key, value in expected.items())
 
 
+@pytest.mark.long
 def test_memory_limit_counts_it(path):
     with opened(path, memory_bytes=150 * MIB) as db, files_of(path) as (_, store):
         with pytest.raises(NoMemoryError):
@@ -207,6 +211,7 @@ class Forker(dengine.Machine):
         pass
 
 
+@pytest.mark.long
 def test_forked_child_of_the_node_changes_nothing(path):
     with opened(path, machines={"forker": Forker}) as db:
         db.update(DATA)
@@ -218,6 +223,7 @@ def test_forked_child_of_the_node_changes_nothing(path):
         assert node_pid(path) == pid
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("limit", ["AS", "DATA", "FSIZE"])
 @pytest.mark.parametrize("is_starter", [False, True])
 def test_process_with_a_limit(path, limit, is_starter):

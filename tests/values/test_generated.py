@@ -5,6 +5,7 @@ import pytest
 from tests.values.generated import check
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("first", [0, 100, 200])
 def test_what_is_read_was_written_or_is_reported(store, first):
     counts, faults = check(range(first, first + 100), store)

@@ -186,6 +186,7 @@ def fuzz(seed, rounds):
     return read
 
 
+@pytest.mark.long
 @pytest.mark.filterwarnings("ignore")
 def test_fuzzed_headers_are_read_or_refused_in_bounded_memory():
     tracemalloc.start()
