@@ -72,6 +72,7 @@ HOT = {
     "store/results",
     "store/writes",
     "store/kv",
+    "store/tree",
     "store/command",
     "calls/store",
     "calls/engine",
