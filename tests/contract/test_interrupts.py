@@ -17,6 +17,7 @@ import pytest
 
 import dengine
 from tests.contract.bank import Bank, Payment
+from tests.support.interrupts import runs_handlers
 
 pytestmark = pytest.mark.filterwarnings(
     "ignore:coroutine .* was never awaited",
@@ -116,7 +117,7 @@ def interrupt(call, point, error):
     points, struck = count(), []
 
     def profile(frame, event, _):
-        is_point = event in ("call", "c_return") and not frame.f_code.co_filename.endswith(UNSAFE)
+        is_point = runs_handlers(frame, event) and not frame.f_code.co_filename.endswith(UNSAFE)
         if is_point and next(points) == point:
             struck.append(f"{frame.f_code.co_filename}:{frame.f_lineno}, {event}")
             raise error
@@ -170,6 +171,20 @@ def test_every_point_of_a_call(db, name, record_property):
             CALLS[name](db, next(numbers))
     assert tried
     record_property("points", tried)
+    free_abandoned_sockets(db)
+
+
+@pytest.mark.parametrize("db", ["Client-plain"], indirect=True)
+@pytest.mark.parametrize("kind", [KeyboardInterrupt, TimeoutError, TimeLimit])
+def test_every_point_of_a_search_for_the_leader(db, kind):
+    """Other calls begin one only every few seconds."""
+    db.put("a", "1")
+    for point in count():
+        db._leader.search, db._leader.countdown, db._leader.due = None, 0, 0.0
+        if not interrupt(lambda: db.get("a"), point, kind("time is up")):
+            break
+        assert db.get("a") == b"1"
+    assert db._leader.due
     free_abandoned_sockets(db)
 
 

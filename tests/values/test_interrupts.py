@@ -14,6 +14,7 @@ import dengine
 from dengine._model.interrupts import ignoring
 from dengine._recipes import locks
 from tests.support.cluster import eventually
+from tests.support.interrupts import runs_handlers
 
 FILES = "locks.py", "leases.py", "once.py", "blocking.py", "_memoize.py", "contextlib.py"
 
@@ -23,7 +24,7 @@ def interrupt(call, step, files=FILES):
     steps = count()
 
     def profile(frame, event, _):
-        is_point = event in ("call", "c_return") and frame.f_code.co_filename.endswith(files)
+        is_point = runs_handlers(frame, event) and frame.f_code.co_filename.endswith(files)
         if is_point and next(steps) == step:
             raise KeyboardInterrupt
 
