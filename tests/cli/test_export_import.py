@@ -109,6 +109,7 @@ def test_format(db: library.Client) -> None:
     assert dengine("export", "none", status=0).output == ""
 
 
+@pytest.mark.long
 @given(st.lists(st.text() | st.text('\\"n\n\0éu')))
 def test_escaping_keeps_the_text(texts: list[str]) -> None:
     escaped = to_ascii("".join(json.dumps(t, ensure_ascii=False) + "\n" for t in texts).encode())
@@ -228,6 +229,7 @@ def test_unavailable_node(closed: str, file: Path) -> None:
     assert dengine("export", *options, status=3).stdout == ""
 
 
+@pytest.mark.long
 def test_interrupted_import(db: library.Client) -> None:
     with spawn("import", "-") as process:
         process.stdin.write(lines(3000))

@@ -123,6 +123,7 @@ def test_nodes_with_a_lower_limit_apply_what_the_leader_admits(make):
     assert converge(c).revision == 9
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("version", "status"), [(4, KEYS_FULL), (5, OK)])
 def test_only_version_5_goes_beyond_the_limit_of_older_releases(make, version, status):
     """The leader admits both writes at once, so the second is decided when it is applied."""

@@ -7,6 +7,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import re
 import shutil
@@ -118,8 +119,11 @@ def test_program_for_the_released_version_runs(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "name",
-    [pytest.param(name, marks=[pytest.mark.long] * (name != "mem-killed")) for name in ALONE],
+    ("commit", "name"),
+    [
+        pytest.param(*each, marks=[pytest.mark.long] * (each != ("2413fc08", "mem-killed")))
+        for each in itertools.product(versions.LEVELS, ALONE)
+    ],
 )
 def test_directory_of_the_released_version_opens(commit: str, tmp_path: Path, name: str) -> None:
     content = json.loads((unpacked(commit, tmp_path, name) / "content.json").read_text())[name]
@@ -132,6 +136,7 @@ def test_directory_of_the_released_version_opens(commit: str, tmp_path: Path, na
     assert summary_of(versions.THIS, directory, strategy)[0] == after
 
 
+@pytest.mark.long
 def test_store_stays_at_cluster_version_2_until_upgraded(tmp_path: Path) -> None:
     directory = unpacked("72aac04", tmp_path, "level2") / "level2"
     done = versions.run(versions.THIS, HERE / "level2.py", "check", directory)
@@ -159,6 +164,7 @@ def test_directory_with_the_features_of_cluster_version_3_opens(
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.long
 def test_directory_with_an_oversized_entry_opens(tmp_path: Path) -> None:
     """Version 0.2 could never open it again."""
     directory = unpacked("72aac04", tmp_path, "poisoned") / "poisoned"

@@ -55,7 +55,7 @@ def test_reads_need_no_response(path):
             assert (db.typed("n/", list[int])["x"], cache.get("k")) == ([1], "v")
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.long)])
 def test_results_equal_those_of_an_unshared_store(path, tmp_path, seed):
     def key():
         return rng.choice(stems) + bytes(rng.choices(b"\0a\xff", k=rng.randrange(7)))

@@ -95,6 +95,7 @@ def test_it_is_freed_beside_idle_readers(path, end):
         assert mib(store) == 0
 
 
+@pytest.mark.long
 def test_server_frees_it(tmp_path):
     with Cluster(tmp_path, 1) as cluster, files_of(cluster.nodes[1].data) as (_, store):
         assert mib(store) > 0
@@ -102,6 +103,7 @@ def test_server_frees_it(tmp_path):
         assert mib(store) == 0
 
 
+@pytest.mark.long
 def test_closed_table_proves_no_death(path):
     with opened(path) as db, files_of(path) as (table, store), mmap.mmap(table, 0) as words:
         db["k"] = "v"
@@ -144,6 +146,7 @@ def test_memory_returns_when_an_iterator_ends(path, size):
         eventually("it is freed", lambda: mib(store) < 20, WAIT_S)
 
 
+@pytest.mark.long
 def test_locked_mapping_is_unlocked_before_it_grows(path):
     """After mlockall, the kernel would give memory to all of the sparse file."""
     with opened(path) as db, files_of(path) as (_, store):

@@ -48,7 +48,10 @@ def test_pin_is_kept_only_if_more_may_follow(path):
     run(main())
 
 
-@pytest.mark.parametrize("prefix", [b"k/000", b"k/0", b"k/", b"none"])
+@pytest.mark.parametrize(
+    "prefix",
+    [b"k/", *(pytest.param(each, marks=pytest.mark.long) for each in (b"k/000", b"k/0", b"none"))],
+)
 @pytest.mark.parametrize("reverse", [False, True])
 def test_iterator_has_the_revision_of_its_call(store, prefix, reverse):
     expected = sorted(((k, v) for k, v in DATA.items() if k.startswith(prefix)), reverse=reverse)

@@ -140,6 +140,7 @@ def test_open_store_is_refused(path, shared, lock_file):
             dengine.open(path, readonly=True)
 
 
+@pytest.mark.long
 def test_helper_without_users_gives_way(path):
     code = "import os, sys, dengine; db = dengine.connect(sys.argv[1]); db['k'] = 'v'; os._exit(0)"
     assert finish(child(code, path))[0] == 0
