@@ -144,5 +144,21 @@ def surface() -> dict[str, object]:
     }
 
 
+def listing(found: dict[str, object]) -> str:
+    """Return the surface as JSON, with one line for each name, setting, command or function."""
+
+    def section(entries: object) -> str:
+        if not isinstance(entries, dict):
+            return "[\n" + ",\n".join(f"  {json.dumps(name)}" for name in entries) + "\n ]"
+        lines = [
+            f"  {json.dumps(name)}: {json.dumps(entry, sort_keys=True)}"
+            for name, entry in sorted(entries.items())
+        ]
+        return "{\n" + ",\n".join(lines) + "\n }"
+
+    sections = [f' "{title}": {section(entries)}' for title, entries in sorted(found.items())]
+    return "{\n" + ",\n".join(sections) + "\n}"
+
+
 if __name__ == "__main__":
-    print(json.dumps(surface(), indent=1, sort_keys=True))
+    print(listing(surface()))
