@@ -33,6 +33,7 @@ from dengine._system.fork_hooks import call_after_fork
 from dengine.client import _tracing
 from dengine.client._auth import File, load_credentials
 from dengine.client._commands import kv, leases, ranges, txn
+from dengine.client._commands.batch import LIMITS
 from dengine.client._commands.kv import Request
 from dengine.client._commands.machines import RemoteMachine
 from dengine.client._commands.watch import WatchState
@@ -43,7 +44,8 @@ from dengine.client._network import Network
 from dengine.client._retry import Latency, RetryLoop, Steps, send
 
 STREAMS: dict[str, Any] = {"items": ranges.items, "keys": ranges.keys, "values": ranges.values}
-REJOIN_S = 60.0  # after a refusal, until it is tried again to take a lock in one commit
+LOCK_VERSION = 5  # the cluster version from which one commit creates a lock's lease and key
+VERSION_CACHE_S = 60.0
 T = TypeVar("T")
 
 
@@ -55,7 +57,7 @@ class BaseClient(TwinBackend):
 
     _writes: Any = SimpleNamespace(put=kv.put, delete=kv.delete, add=txn.add, txn=txn.request)
     _network = Network()
-    _joins_at = float("-inf")
+    _version, _version_expires = 0, float("-inf")  # see `_cluster_version`
 
     def __init__(
         self,
@@ -75,6 +77,9 @@ class BaseClient(TwinBackend):
         ]
         if not self._endpoints:
             raise errors.ConfigError("endpoints: none given; pass at least one URL")
+        names = [*dict.fromkeys(each.host for each in self._endpoints if each.is_name)]
+        for endpoint in self._endpoints:
+            endpoint.names = names
         if not isinstance(timeout, (int, float)) or timeout != timeout:
             raise errors.ConfigError(f"timeout must be a number of seconds, not {timeout!r}")
         if not isinstance(silence, (int, float)) or not silence > 0:
@@ -251,14 +256,14 @@ class BaseClient(TwinBackend):
         self, key: bytes, value: str, lease: int, ttl: float, timeout: float | None
     ) -> Any:
         async def join() -> Any:
-            if monotonic() < self._joins_at:
+            if await self._cluster_version(timeout) < LOCK_VERSION:
                 raise failure("NOT_UPGRADED")
             header = kv.idempotency_header()
             try:
                 request = leases.join_lock(key, value, ttl, header)
                 return await resolve(self._request_for_lease(request, timeout))
             except errors.RequestError:
-                self._joins_at = monotonic() + REJOIN_S
+                self._version = 0  # the cluster may have been restored, or a proxy may refuse it
                 raise
             except BaseException as error:
                 if not isinstance(error, errors.NotProposedError):
@@ -266,6 +271,20 @@ class BaseClient(TwinBackend):
                 raise
 
         return self._run(join())
+
+    async def _cluster_version(self, timeout: float | None) -> int:
+        """Return the cached cluster version, before a write. Raises NotProposedError."""
+        if monotonic() >= self._version_expires:
+            try:
+                self._version = (await resolve(self._request_for_lease(LIMITS, timeout))).level
+            except errors.RequestError:  # an older node without /limits
+                self._version = 0
+            except errors.NotProposedError:
+                raise
+            except errors.UnavailableError as error:
+                raise errors.NotProposedError(f"nothing was changed, because {error}") from None
+            self._version_expires = monotonic() + VERSION_CACHE_S
+        return self._version
 
     def _lock_entry(self, key: bytes, timeout: float) -> Any:
         return self._drive(kv.entry(key, "linearizable"), timeout)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from math import inf
 from typing import TYPE_CHECKING
@@ -14,7 +14,8 @@ from urllib.parse import urlsplit
 from dengine import errors
 from dengine.client._auth import Credentials
 from dengine.client._connection import Connection
-from dengine.client._network import Lookup, Network, Resolved, SocketAddress, addresses_of
+from dengine.client._network import Lookup, Network
+from dengine.client._resolver import Resolved, SocketAddress, addresses_of
 
 if TYPE_CHECKING:
     from dengine.client._tls import TlsSocket
@@ -104,6 +105,7 @@ class Endpoint:
 
     failed = 0.0  # time of its last failed lookup; used while it has no address
     is_name = False
+    names: Sequence[str] = ()  # all host names of its client
     exists = False  # according to the last lookup that could tell
     resolved = -inf  # when the last successful lookup ended
     error = ""  # of the last lookup
@@ -142,7 +144,9 @@ class Endpoint:
         """Return the lookup in progress, or start one. Raises OSError or RuntimeError."""
         if (lookup := self.lookup) is None or lookup.has_ended:
             self.lookup_started = self.network.now()
-            lookup = self.lookup = self.network.look_up(self.host, self.port, self.update)
+            lookup = self.lookup = self.network.look_up(
+                self.host, self.port, self.names, self.update
+            )
         return lookup
 
     def update(self, found: Resolved | Exception) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -12,14 +12,14 @@ from dengine._model.interrupts import ignoring, pass_time_limit
 from dengine._system import readiness, stdio
 from dengine._system.clock import monotonic
 from dengine._system.unix import address_of
+from dengine.client._resolver import Resolved, SocketAddress, resolve
 
 # The kernel stops retransmitting unacknowledged data after this time, even if the socket was closed
 # or this process is paused.
 UNACKNOWLEDGED_MS = 10_000
 TCP_MAXRT, TCP_RXT_CONNDROPTIME = 5, 0x80  # the options on Windows and macOS, in seconds
 
-SocketAddress = tuple[Any, ...] | str  # an IP address and port, or the path of a Unix socket
-Resolved = list[tuple[int, SocketAddress]]  # with their families
+Report = Callable[[Resolved | Exception], None]  # receives the result of a lookup
 
 
 class Network:
@@ -44,11 +44,12 @@ class Network:
             raise
         return sock
 
-    def look_up(
-        self, host: str, port: int, report: Callable[[Resolved | Exception], None]
-    ) -> Lookup:
-        """Start to resolve a host name. Raises OSError, or RuntimeError without a free thread."""
-        return Lookup(host, port, report)
+    def look_up(self, host: str, port: int, names: Sequence[str], report: Report) -> Lookup:
+        """Start to resolve one of a client's host `names`.
+
+        Raises OSError, or RuntimeError if no thread can start.
+        """
+        return Lookup(host, port, names, report)
 
 
 class Lookup:
@@ -57,15 +58,15 @@ class Lookup:
     has_ended = False  # `report` has been called, in that thread
     done = notify = -1  # the ends of a socket pair
 
-    def __init__(
-        self, host: str, port: int, report: Callable[[Resolved | Exception], None]
-    ) -> None:
+    def __init__(self, host: str, port: int, names: Sequence[str], report: Report) -> None:
+        if sys.is_finalizing():  # Python 3.11 would wait for the thread for ever
+            raise RuntimeError("the interpreter is exiting")
         import threading
 
         stdio.hold()
         self.done, self.notify = (end.detach() for end in socket.socketpair())
         threading.Thread(
-            target=self.resolve, args=(host, port, report), name="dengine-name", daemon=True
+            target=self.run, args=(host, port, names, report), name="dengine-name", daemon=True
         ).start()
 
     def __del__(self) -> None:
@@ -80,9 +81,9 @@ class Lookup:
         """
         return socket.socket(fileno=socket.dup(self.done))
 
-    def resolve(self, host: str, port: int, report: Callable[[Resolved | Exception], None]) -> None:
+    def run(self, host: str, port: int, names: Sequence[str], report: Report) -> None:
         try:
-            report(addresses_of(host, port))
+            report(resolve(host, port, names))
         except (OSError, UnicodeError) as error:
             report(error)
         self.has_ended = True
@@ -91,13 +92,6 @@ class Lookup:
             notify.shutdown(socket.SHUT_WR)
         finally:
             notify.detach()
-
-
-def addresses_of(host: str, port: int, flags: int = 0) -> Resolved:
-    """Return the addresses of a host, without duplicates."""
-    name = host.encode()  # passing a str would import the idna codec
-    found = socket.getaddrinfo(name, port, type=socket.SOCK_STREAM, flags=flags)
-    return list(dict.fromkeys((int(family), address) for family, _, _, _, address in found))
 
 
 def connect_tcp(sock: socket.socket, address: tuple[Any, ...]) -> None:

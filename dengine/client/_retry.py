@@ -292,8 +292,11 @@ class RetryLoop(Generic[T]):
         if all(each is not endpoint for each, *_ in self.lookups.values()):
             try:
                 subscription = (lookup := endpoint.look_up()).subscribe()
-            except (OSError, RuntimeError) as error:  # too many files or threads
-                raise TransportError(f"cannot resolve {endpoint.host}: {reason(error)}") from None
+            except (OSError, RuntimeError) as error:  # no descriptor or thread is available
+                why = reason(error)
+                if isinstance(target, Address) and endpoint.exists:  # as if the resolver were down
+                    return target.reuse(now) or target.connect()
+                raise TransportError(f"cannot resolve {endpoint.host}: {why}") from None
             self.lookups[subscription.fileno()] = endpoint, subscription, lookup
         # If the resolver stays silent, the last addresses are used.
         self.not_before[endpoint] = (

@@ -219,7 +219,7 @@ class World(Network):
     def connect(self, family, address):
         return Socket(self, address[0])
 
-    def look_up(self, host, port, report):
+    def look_up(self, host, port, names, report):
         return Lookup(self, host, report)
 
     def poller(self, fd):

@@ -183,6 +183,26 @@ def test_name_that_does_not_exist_is_not_revived_by_an_outage_of_the_resolver():
                 client.put("1", "")
 
 
+@pytest.mark.parametrize("error", [RuntimeError("no thread"), OSError("no descriptor")])
+def test_lookup_that_cannot_start_is_an_outage(error):
+    def fail(*_):
+        raise error
+
+    with client_in(world := World(1), ["n1"]) as client:
+        busy(world, client, 1)
+        world.look_up = fail
+        world.sleep(15)
+        assert client.put("1", "") == 1
+        del world.look_up
+        world.recreate(world.nodes[0], 1000)
+        world.sleep(15)
+        with pytest.raises(errors.NotProposedError, match="Name not known"):
+            client.put("1", "")
+        world.look_up = fail
+        with pytest.raises(errors.NotProposedError, match=f"cannot resolve n1: {error}"):
+            client.put("1", "")
+
+
 def test_closed_connection_makes_an_address_suspect_at_once():
     with client_in(world := World(1), ["n1"]) as client:
         busy(world, client, 1)

@@ -1864,4 +1864,34 @@ MUTANTS = {
         "Retries",
         ("tests/core/test_availability.py",),
     ),
+    790: Mutant(
+        "a client takes an outage of DNS for a name that does not exist",
+        "Clients",
+        ("tests/client/test_resolver.py::test_last_address_is_used_in_an_outage",),
+    ),
+    791: Mutant(
+        "a client takes a missing name for an outage, whatever nsswitch.conf lists",
+        "Clients",
+        ("tests/client/test_resolver.py::test_last_address_is_not_used_if_the_name_is_gone",),
+    ),
+    792: Mutant(
+        "a client takes a missing name for an outage although another one resolves",
+        "Clients",
+        ("tests/client/test_resolver.py::test_last_address_is_not_used_if_the_name_is_gone",),
+    ),
+    793: Mutant(
+        "a name in /etc/hosts shows that DNS works",
+        "Clients",
+        ("tests/client/test_resolver.py::test_last_address_is_used_in_an_outage",),
+    ),
+    794: Mutant(
+        "a lookup that cannot start revives a name that does not exist",
+        "Clients",
+        ("tests/client/test_simulated.py::test_lookup_that_cannot_start_is_an_outage",),
+    ),
+    795: Mutant(
+        "a client drops its addresses if a lookup cannot start",
+        "Clients",
+        ("tests/client/test_simulated.py::test_lookup_that_cannot_start_is_an_outage",),
+    ),
 }
