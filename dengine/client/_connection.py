@@ -12,6 +12,10 @@ import sys
 import weakref
 from contextlib import suppress
 from errno import ENOTCONN
+from functools import partial
+from itertools import repeat
+from operator import attrgetter
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Protocol
 
 import httptools
@@ -31,6 +35,8 @@ RAFT = b"not a dengine peer"  # a node's reply to HTTP on its Raft port
 NAMES = b"""Cache-Control Content-Encoding Content-Length Content-Type Date Dengine-Revision ETag
     Idempotency-Key Location Retry-After Server Transfer-Encoding Vary X-Accel-Buffering""".split()
 SPELLED, SPELLING = frozenset(NAMES), {name.lower(): name for name in NAMES}
+
+Head = tuple[int, bool, dict[bytes, bytes]]  # the status, whether to keep alive, and the headers
 
 # The exceptions that decoding a malformed response can raise.
 MALFORMED = (
@@ -90,10 +96,8 @@ class Connection:
         self.process = os.getpid()
         self.headers: dict[bytes, bytes] = {}
         self.body: list[bytes] = []
-        # Callbacks in Python would take as long as the rest of the parser.
-        self.on_message_begin, self.on_header = self.headers.clear, self.headers.__setitem__
-        self.on_body = self.body.append
-        self.parser = httptools.HttpResponseParser(self)
+        self.events: list[Head | None] = []  # from the parser; None is the end of a message
+        self.parser = httptools.HttpResponseParser(self.callbacks())
         try:
             sock = self.sock = address.network.connect(address.family, address.address)
         except OSError as error:
@@ -193,24 +197,49 @@ class Connection:
             return True
         try:
             self.parser.feed_data(data)
-        except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
-            if isinstance(error, httptools.HttpParserCallbackError) and error.__context__:
-                raise error.__context__ from None  # raised by a callback or a signal handler
+        except (httptools.HttpParserError, httptools.HttpParserUpgrade):
             if RAFT in data:
                 raise WrongPort("the Raft port of a node") from None
             raise self.transport_error("the response is not HTTP") from None
+        for head in self.events:
+            if head is None:
+                self.complete = self.response is not None
+            else:
+                self.on_head(*head)
+        self.events.clear()
         return True
 
     def transport_error(self, why: str, error: OSError | None = None) -> TransportError:
         return TransportError(why, sent=self.fully_sent and not getattr(error, "unread", False))
 
-    # -------------------------------------------------------------------------- httptools callbacks
-    def on_headers_complete(self) -> None:
+    # ------------------------------------------------------------------------------------ parsing
+    def callbacks(self) -> Any:
+        """Return callbacks for httptools that only record what it has parsed.
+
+        They run no Python code, and so no signal handler. Httptools passes on a callback's
+        exception only as the `__context__` of its own, which Python replaces in an `except` block.
+        """
+        parser = map(attrgetter("parser"), repeat(self))
+        heads = zip(
+            map(httptools.HttpResponseParser.get_status_code, parser),
+            map(httptools.HttpResponseParser.should_keep_alive, parser),
+            map(dict.copy, repeat(self.headers)),
+            strict=False,
+        )
+        return SimpleNamespace(
+            on_message_begin=self.headers.clear,
+            on_header=self.headers.__setitem__,
+            on_headers_complete=map(self.events.append, heads).__next__,
+            on_body=self.body.append,
+            on_message_complete=partial(self.events.append, None),
+        )
+
+    def on_head(self, status: int, keep_alive: bool, headers: dict[bytes, bytes]) -> None:
         if self.response is not None:
             raise self.transport_error("the server sent two responses to one request")
-        if (status := self.parser.get_status_code()) < 200:  # the final response follows
+        if status < 200:  # the final response follows
             return
-        headers = self.headers.copy()
+        self.keep_alive = keep_alive
         if not SPELLED.issuperset(headers):
             headers = {SPELLING.get(name.lower(), name): value for name, value in headers.items()}
         self.response = response = Response(status, headers)
@@ -220,9 +249,6 @@ class Connection:
             raise self.transport_error(
                 f"a proxy compressed the response ({coding}); disable its compression"
             )
-
-    def on_message_complete(self) -> None:
-        self.complete, self.keep_alive = self.response is not None, self.parser.should_keep_alive()
 
     # ------------------------------------------------------------------------------------ cleanup
     def abort(self) -> None:

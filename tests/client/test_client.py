@@ -1,14 +1,18 @@
 """The blocking client, against a fake node in this process."""
 
 import errno
+import gc
+import itertools
 import math
 import os
 import select
 import socket
+import sys
 import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 
@@ -22,7 +26,8 @@ from dengine.client._response import ERRORS, retry_after, row_of
 from dengine.client._retry import RETRY_WINDOW_S
 from tests.support.cluster import eventually, free_ports
 from tests.support.fake_node import Handler, drop, hang, serving
-from tests.support.processes import in_fork
+from tests.support.interrupts import runs_handlers
+from tests.support.processes import child, finish, in_fork
 
 
 def test_put_get_delete(kind, peer):
@@ -633,6 +638,26 @@ def test_hanging_dns_lookup_does_not_outlast_the_timeout(kind, peer, monkeypatch
     released.set()
 
 
+def test_last_address_is_used_while_the_interpreter_exits(peer):
+    """No thread can start then, so there is no lookup."""
+    program = """if True:
+        import sys, dengine
+
+        class Registration:
+            client = dengine.Client(sys.argv[1])
+
+            def __del__(self):
+                self.client.delete("worker")
+
+        registration = Registration()
+        registration.client.put("worker", "up")
+        registration.client.close()
+        dengine.client._retry.CURRENT_S = dengine.client._retry.BURST_S = 0  # as after a pause
+    """
+    assert finish(child(program, f"localhost:{peer.server_port}")) == (0, "", "")
+    assert peer.requests == ["PUT /kv/worker", "DELETE /kv/worker"]
+
+
 @pytest.mark.usefixtures("client_clock")
 def test_unresolvable_host_name(kind):
     with (
@@ -674,10 +699,32 @@ def test_error_identifies_the_raft_port(kind, peer):
         client.put("k", "v")
 
 
-def test_interrupt_inside_the_http_parser_reaches_the_caller(peer, monkeypatch):
-    def interrupt(*_):
-        raise KeyboardInterrupt
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+@pytest.mark.parametrize("method", ["get", "keys"])
+def test_interrupt_reaches_a_caller_that_is_handling_another_exception(url, method):
+    def interrupt(frame, event, _):
+        is_parsing = frame.f_code.co_filename.endswith("client/_connection.py")
+        if is_parsing and runs_handlers(frame, event) and next(points) == at:
+            raise KeyboardInterrupt
 
-    monkeypatch.setattr("dengine.client._connection.Connection.on_headers_complete", interrupt)
-    with Client(peer.url, timeout=1) as client, pytest.raises(KeyboardInterrupt):
-        client.get("k")
+    def call():
+        try:
+            raise KeyError("a cache miss")
+        except KeyError:
+            sys.setprofile(interrupt)
+            try:
+                return list(getattr(client, method)("interrupted"))
+            finally:
+                sys.setprofile(None)
+
+    with Client(url, 60) as client:
+        for at in itertools.count():  # noqa: B007 - `interrupt` reads it
+            client.put("interrupted", "v")  # opens a connection
+            points = itertools.count()
+            with suppress(KeyboardInterrupt):
+                assert call()
+                break
+        assert 10 < next(points) <= at
+        client.delete("interrupted")
+        client._after_fork()  # closes what a misplaced interrupt left busy
+    gc.collect()

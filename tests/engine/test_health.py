@@ -92,6 +92,25 @@ def test_health_port_is_closed_by_default(tmp_path: Path) -> None:
     run(main())
 
 
+def test_bad_request_while_the_application_handles_an_exception(tmp_path: Path) -> None:
+    def send(port: int, data: bytes) -> bytes:
+        with socket.create_connection(("127.0.0.1", port), 10) as connection:
+            connection.sendall(data)
+            return connection.recv(12)
+
+    async def main() -> None:
+        [port] = free_ports(1)
+        async with Engine.open(tmp_path / "n", loop="current", health_port=port):
+            assert await asyncio.to_thread(send, port, b"rubbish\r\n\r\n") == b"HTTP/1.1 400"
+            long = b"GET /%b HTTP/1.1\r\n\r\n" % (b"a" * 20_000)
+            assert await asyncio.to_thread(send, port, long) == b"HTTP/1.1 431"
+
+    try:
+        raise KeyError("unrelated")
+    except KeyError:
+        run(main())
+
+
 def test_port_in_use_is_reported_and_a_failed_start_releases_the_port(
     tmp_path: Path, loop: Loop
 ) -> None:

@@ -8,7 +8,7 @@ handled in server.pyx.
 cimport cython
 import re
 from time import time_ns
-from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
+from httptools import HttpParserCallbackError, HttpParserError, HttpParserUpgrade, HttpRequestParser
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport UINT64_MAX
@@ -51,7 +51,7 @@ cdef enum Deferred:                 # headers that are evaluated when the head i
 
 
 class Stop(Exception):
-    """Aborts parsing on a connection. `fault` has the reason, unless input had already ended."""
+    """Aborts parsing on a connection. `fault` has the reason."""
 
 
 cdef class RequestSink:
@@ -123,7 +123,7 @@ cdef class RequestReader:
             except HttpParserUpgrade as error:
                 left = error.args[0]
             except HttpParserError as error:
-                if error.__context__ is not None and not isinstance(error.__context__, Stop):
+                if isinstance(error, HttpParserCallbackError) and not self.fault:
                     raise                   # a bug in our callback, not bad input
                 return self.fault or BAD_REQUEST
             if likely(left == 0):
@@ -159,6 +159,7 @@ cdef class RequestReader:
         if unlikely(self.phase == BODY):    # synthetic head from `decline_upgrade`
             return
         if self.phase == ENDED:
+            self.fault = self.fault or BAD_REQUEST
             raise Stop
         if likely(self.target is None):
             memset(r, 0, sizeof(Request))
