@@ -25,6 +25,7 @@ from dengine.client._commands.ranges import Rows
 from dengine.client._commands.watch import WatchState
 from dengine.client._connection import Connection, ResponseStream
 from dengine.client._coroutines import Coroutines
+from dengine.client._mixins import prefer_mixins
 from dengine.client._retry import MAX_TIMEOUT_S
 from dengine.errors import Error, OverloadedError, RequestError
 
@@ -61,6 +62,10 @@ class AsyncClient(BaseClient, Coroutines):
         self._known_limits, self._limits_expire = DEFAULTS, 0.0
         # Last, because this registers the client with the fork handler.
         super().__init__(endpoints, timeout, silence, token, ca, certificate)
+
+    def __init_subclass__(cls, **named: Any) -> None:
+        super().__init_subclass__(**named)
+        prefer_mixins(cls, AsyncClient)
 
     def __getstate__(self) -> dict[str, Any]:
         return super().__getstate__() | {"max_calls": self._max_calls}

@@ -30,6 +30,7 @@ from dengine.client._commands.kv import Request
 from dengine.client._commands.ranges import Rows
 from dengine.client._commands.watch import WatchState
 from dengine.client._connection import Connection, ResponseStream
+from dengine.client._mixins import prefer_mixins
 from dengine.client._retry import FIRST_WAIT_S
 
 T = TypeVar("T")
@@ -73,6 +74,10 @@ class Client(BaseClient, Database):
         self._renewer = Renewer()
         super().__init__(endpoints, timeout, silence, token, ca, certificate)
 
+    def __init_subclass__(cls, **named: Any) -> None:
+        super().__init_subclass__(**named)
+        prefer_mixins(cls, Client)
+
     def __setstate__(self, arguments: dict[str, Any]) -> None:
         Client.__init__(self, **arguments)
 
@@ -81,7 +86,7 @@ class Client(BaseClient, Database):
 
     def __bool__(self) -> bool:
         """A client is true without a request, whereas a Store is false if it is empty."""
-        return True
+        return type(self).__len__ is Client.__len__ or len(self) > 0  # a subclass may have its own
 
     def close(self) -> None:
         """Close idle connections now, and the others when their calls end."""
