@@ -196,10 +196,8 @@ class Helper:
             self.shut_down("because its socket was removed")
         elif is_reserved(self.files):
             self.shut_down("to make way for `dengine serve`")
-        elif os.fstat(2).st_size > LOG_BYTES:
-            with suppress(OSError):
-                rotate_log(self.files)
-            open_log(self.files)
+        else:
+            rotate_log(self.files)
         self.loop.call_later(CHECK_S, self.check, idle)
 
     def shut_down(self, why: str) -> None:
@@ -231,10 +229,15 @@ def open_log(files: Files) -> None:
 
 
 def rotate_log(files: Files) -> None:
-    if any(files.is_foreign(name, OWN_LOG) for name in (LOG_FILE, f"{LOG_FILE}.1")):
-        os.ftruncate(2, 0)
-    else:
-        files.rename(LOG_FILE, f"{LOG_FILE}.1")
+    """Begin a new log if this one is full, unless another helper has just done so."""
+    if (own := os.fstat(2)).st_size <= LOG_BYTES:
+        return
+    with suppress(OSError):
+        if any(files.is_foreign(name, OWN_LOG) for name in (LOG_FILE, f"{LOG_FILE}.1")):
+            os.ftruncate(2, 0)
+        elif (current := files.stat(LOG_FILE)) and os.path.samestat(own, current):
+            files.rename(LOG_FILE, f"{LOG_FILE}.1")
+    open_log(files)
 
 
 def detach() -> tuple[Options, socket.socket]:
@@ -323,6 +326,7 @@ def main(directory: str) -> Any:
     drop_root(files, options)
     os.umask(0o077)
     open_log(files)
+    rotate_log(files)  # it may exit before its first check
     sys.path += [each for each in options.path if each not in sys.path]
     with suppress(OSError):
         os.chdir(options.cwd)

@@ -152,6 +152,15 @@ def test_log_rotation(path):
         assert older.read_text() == "mine"
 
 
+@pytest.mark.long
+def test_log_is_rotated_by_a_helper_that_exits_at_once(path):
+    dengine.open(path, shared=True).close()
+    with (path / "node.log").open("a") as file:
+        file.write("line\n" * 300_000)
+    dengine.open(path, shared=True).close()
+    assert (path / "node.log").stat().st_size < 1000 < (path / "node.log.1").stat().st_size
+
+
 def test_path_that_cannot_be_a_store(path):
     path.write_text("")
     with pytest.raises(StorageError, match="is a file, not a directory"):
