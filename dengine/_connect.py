@@ -75,7 +75,7 @@ def connect_async(url: Url) -> Engine | AsyncClient:
     from dengine.config import single
     from dengine.config._schema import STRATEGY
     from dengine.engine import Engine
-    from dengine.engine._shared import SharedEngine
+    from dengine.engine._shared import DirectoryEngine
 
     strategy = options.get("strategy")
     overrides = {"cluster.count_downtime": options.get("count_downtime")}
@@ -84,7 +84,7 @@ def connect_async(url: Url) -> Engine | AsyncClient:
     # The same settings as for `connect`. Engine.open has other defaults.
     settings = single(directory, strategy=strategy or "DiskFirst", overrides=overrides)
     attachment = attachment_for(settings, True, (STRATEGY,) if strategy else ())
-    return cast("Engine", SharedEngine(attachment))
+    return cast("Engine", DirectoryEngine(attachment))
 
 
 def parse(url: Url) -> Target:

@@ -51,6 +51,7 @@ from dengine.version import VERSION
 if TYPE_CHECKING:
     import asyncio
 
+TIMEOUT_S = 60.0  # of a request without a configuration, as for an unshared store
 CONNECT_S = 60.0  # for a node that another process is starting, or that is paused
 LEAVE_S = 5.0  # for the node to confirm that a handle has closed
 EXIT_S = 60.0  # for a helper to sync its log and exit
@@ -105,7 +106,7 @@ class Attachment(Pool):
         self.level = 0  # the cluster version when it met the node's process; 0 before release 0.6
         # Not a WeakSet, whose callback is Python code and would swallow Ctrl-C.
         self._links: set[weakref.ref[Link]] = set()
-        self.channels = {}
+        self.channels, self.latest = {}, None
 
     def __reduce__(self) -> tuple[Any, ...]:
         return (
@@ -343,6 +344,7 @@ class Attachment(Pool):
         for link in self.links:
             link.shutdown()
         self.idle.clear()
+        self.latest = None
         self._in_loops(Channel.close)
         self.channels.clear()
         if was_open and wait and self.has_connected:

@@ -16,7 +16,7 @@ from dengine._model.arguments import RangeArguments
 from dengine._model.types import Bytes, Consistency
 from dengine._recipes.interfaces import AsyncRangeIterator, AsyncWatch
 from dengine._shared.async_streams import AsyncSharedWatch, AsyncStream, to_thread
-from dengine._shared.attachment import Attachment
+from dengine._shared.attachment import TIMEOUT_S, Attachment
 from dengine._shared.calls import NodeCalls
 from dengine._shared.pins import RemotePin
 from dengine._shared.readers._async import AsyncSharedReader
@@ -38,13 +38,15 @@ class SharedEngine(NodeCalls, calls.EngineCalls, BaseEngine):
 
     def _bind(self, attachment: Attachment) -> None:
         self.config = configuration.from_table(attachment.options.settings)
-        self._attach(
-            attachment,
-            False,
-            self.config.http.request_timeout_ms / 1000,
-            self.config.raft.read_consistency.default_consistency,
-        )
+        self._set_defaults(attachment)
         self._renewers = {}
+
+    def _set_defaults(self, attachment: Attachment) -> None:
+        consistency = self.config.raft.read_consistency.default_consistency
+        self._attach(attachment, False, self._default_timeout(attachment), consistency)
+
+    def _default_timeout(self, attachment: Attachment) -> float:
+        return self.config.http.request_timeout_ms / 1000
 
     async def start(self) -> None:
         """Attach to the node. Like a client, the handle can be entered again after `close`."""
@@ -56,6 +58,7 @@ class SharedEngine(NodeCalls, calls.EngineCalls, BaseEngine):
         attachment.usable, attachment.closed = True, CLOSED  # not in the thread, after a `close`
         try:
             await to_thread(attachment.open)
+            self._set_defaults(attachment)  # it now has the options of the running node
             await self._call("state", consistency="eventual")  # connects this event loop
         except BaseException:  # failed or cancelled
             await self.close()
@@ -155,3 +158,12 @@ class SharedEngine(NodeCalls, calls.EngineCalls, BaseEngine):
             return
         finally:
             stream.close()
+
+
+class DirectoryEngine(SharedEngine):
+    """What `connect_async` returns for a directory. It waits for a helper as long as a Store."""
+
+    def _default_timeout(self, attachment: Attachment) -> float:
+        if attachment.options.from_directory:
+            return TIMEOUT_S
+        return super()._default_timeout(attachment)

@@ -12,7 +12,7 @@ from dengine._model.arguments import RangeArguments
 from dengine._model.types import Consistency
 from dengine._recipes.interfaces import Watch
 from dengine._recipes.leases import Renewer
-from dengine._shared.attachment import Attachment
+from dengine._shared.attachment import TIMEOUT_S, Attachment
 from dengine._shared.calls import NodeCalls
 from dengine._shared.pins import RemotePin, WholeRange
 from dengine._shared.readers._sync import SharedReader
@@ -21,7 +21,6 @@ from dengine.store._base import VIEWS, BaseStore
 from dengine.store._unshared import Store
 from dengine.store._views import PinnedRange
 
-TIMEOUT_S = 60.0  # of a request without a configuration, as for an unshared store
 SNAPSHOT_S = 86_400.0
 
 

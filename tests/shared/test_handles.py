@@ -173,6 +173,36 @@ def test_ctrl_c_during_a_call(path, size):
     assert helpers(path) == []
 
 
+@pytest.mark.parametrize("error", [KeyboardInterrupt, OutcomeUnknownError])
+@pytest.mark.long
+def test_iterator_outlives_an_abandoned_call(path, error):
+    def interrupt():
+        if error is KeyboardInterrupt:
+            raise error
+
+    with dengine.open(path, shared=True) as store:
+        store.update({b"%04d" % i: b"v" for i in range(3000)})
+        keys, pid = store.keys(), node_pid(path)
+        next(keys)
+        with paused(pid), pytest.raises(error), signalled(interrupt):
+            store.add("n", timeout=WAIT_S if error is KeyboardInterrupt else 0.1)
+        dengine.open(path, shared=True).close()  # this would stop a helper without other handles
+        assert (sum(1 for _ in keys), node_pid(path)) == (2999, pid)
+
+
+@pytest.mark.long
+def test_connect_async_waits_as_long_as_connect(path):
+    async def main():
+        async with dengine.connect_async(path) as db:
+            with paused(node_pid(path)):
+                waiting = db.put("k", "v")
+                with pytest.raises(OutcomeUnknownError):  # longer than http.request_timeout_ms
+                    await db.add("n", timeout=5.5)
+            assert await waiting
+
+    run(main())
+
+
 def test_a_connection_in_a_reference_cycle_is_closed(store):
     """The traceback of a cancelled start forms such a cycle."""
     cycle = [store._attachment.connect(WAIT_S)]

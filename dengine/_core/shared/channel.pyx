@@ -147,7 +147,7 @@ cdef class Channel:
             for id in list(self.pending):
                 self.fail(id, error)
             return
-        self.link = link
+        self.link = self.pool.latest = link
         # An empty context, so that the loop does not keep that of some task alive.
         Context().run(self.loop.add_reader, link.fd, self.receive)
         self.encoded_id = next(iter(self.pending)) - 1 if self.pending else self.last_id

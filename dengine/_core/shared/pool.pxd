@@ -13,6 +13,9 @@ cdef class Pool:
     cdef object __weakref__
     cdef public NodeMemory node     # of the node that was last connected to
     cdef public list idle           # Links
+    # The Link that was last taken for a request. It stays open if that request is abandoned, since
+    # the node forgets a handle without connections: it drops the pins, and a helper may exit.
+    cdef public Link latest
     cdef public list sessions       # idle Sessions
     cdef public list notices        # bodies of calls that need no response, yet to be sent
     cdef public dict channels       # event loop -> Channel

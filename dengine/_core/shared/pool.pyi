@@ -11,6 +11,7 @@ class Pool:
 
     node: NodeMemory
     idle: list[Link]
+    latest: Link | None
     sessions: list[object]
     notices: list[bytes]
     channels: dict[asyncio.AbstractEventLoop, Any]

@@ -52,7 +52,7 @@ cdef class Pool:
         cdef Link link
         cdef uint64_t retry_us = min(<uint64_t>RETRY_US, request.deadline_us - request.begun_us)
         while True:
-            link = self.take_link(request)
+            link = self.latest = self.take_link(request)
             try:
                 self.send(link, request)
                 if request.begun_us < link.used_us + POLL_US:
