@@ -35,7 +35,7 @@ jobs:
         if: matrix.python == '3.11'
       - run: make test
       - run: make test-long
-      - run: make released RELEASES=2413fc08
+      - run: make released RELEASES=59b4d6d2
 
   arm:  # emulation on x86-64 hides faults of memory ordering
     runs-on: ubuntu-24.04-arm

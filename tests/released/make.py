@@ -114,7 +114,7 @@ def main(commit: str) -> None:
             names.append("poisoned")
         if level > 1:
             name = f"level{level}"
-            program = CONTENT.with_stem(f"level{min(level, 3)}")  # version 4 has no further calls
+            program = CONTENT.with_stem(f"level{min(level, 3)}")  # later versions add no calls
             done = versions.run(released, program, "fill", where / name)
             assert done.returncode == 0, done.stderr
             names.append(name)

@@ -38,6 +38,7 @@ SURFACES = {
     "5ba338b": HERE / "surface-0.3.json",
     "5fe701d": HERE / "surface-0.4.json",
     "2413fc08": HERE / "surface-0.5.json",
+    "59b4d6d2": HERE / "surface-0.6.json",
 }
 MIB = 1 << 20
 Known = dict[str, Any]
@@ -121,7 +122,7 @@ def test_program_for_the_released_version_runs(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("commit", "name"),
     [
-        pytest.param(*each, marks=[pytest.mark.long] * (each != ("2413fc08", "mem-killed")))
+        pytest.param(*each, marks=[pytest.mark.long] * (each != ("59b4d6d2", "mem-killed")))
         for each in itertools.product(versions.LEVELS, ALONE)
     ],
 )

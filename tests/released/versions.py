@@ -19,8 +19,8 @@ import pytest
 
 from tests.support.cluster import ROOT, Cluster
 
-# The highest cluster version of releases 0.1 to 0.5, and of the current version.
-LEVELS = {"e12d8fd": 1, "72aac04": 2, "5ba338b": 3, "5fe701d": 4, "2413fc08": 4}
+# The highest cluster version of releases 0.1 to 0.6, and of the current version.
+LEVELS = {"e12d8fd": 1, "72aac04": 2, "5ba338b": 3, "5fe701d": 4, "2413fc08": 4, "59b4d6d2": 5}
 LEVEL = 5
 RELEASED = {commit: ROOT / "build" / "released" / commit for commit in LEVELS}
 THIS = Path(os.environ.get("DENGINE_TREE", ROOT)).resolve()
