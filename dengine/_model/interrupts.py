@@ -15,9 +15,13 @@ from typing import Any
 
 def pass_interrupt(error: BaseException) -> None:
     """Raise the exception of a signal handler, if `error` is one or was converted from one."""
+    # Reading the variables of the frame that has caught the error would put both into a cycle.
+    catching = error.__traceback__ and error.__traceback__.tb_frame
     for each in (error, error.__cause__):
-        if each is not None and any(_is_handler(frame) for frame, _ in walk_tb(each.__traceback__)):
-            raise each
+        if each is not None:
+            for frame, _ in walk_tb(each.__traceback__):
+                if frame is not catching and _is_handler(frame):
+                    raise each
 
 
 def pass_time_limit(error: BaseException) -> None:
