@@ -2,7 +2,8 @@
 
 The hash covers the function's code, defaults and captured values, which may be long or secret. An
 object that has an identity but no value, such as a connection, is refused as an argument. A closure
-that has captured one gets keys that no other process uses.
+that has captured one gets keys that no other process uses. In a notebook, the globals that a
+function reads count too, and a class counts with its body.
 """
 
 from __future__ import annotations
@@ -21,14 +22,14 @@ from datetime import date, datetime, time, timedelta, tzinfo
 from decimal import Decimal
 from enum import Enum
 from functools import cached_property, lru_cache, partial
-from inspect import unwrap
+from inspect import signature, unwrap
 from pickle import PickleBuffer
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any
 from uuid import UUID
 
 from dengine._digest import blake2b
-from dengine._model.interrupts import pass_interrupt
+from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine.cache._entries import digest
 from dengine.errors import ArgumentError
 
@@ -39,6 +40,8 @@ PRINTABLE = UNBUFFERED | {Decimal, UUID, date, timedelta, type(...)}
 WITHOUT_DATA = {object, type(threading.Lock()), type(threading.RLock())}
 SCRIPTS = ("__main__", "__mp_main__")
 NOTEBOOK = "__main__."  # begins the names of functions that have no file
+# What Python, enum, abc and SQLAlchemy add to a class.
+BOOKKEEPING = re.compile(r"_.*_$|_abc_|_sa_")
 LONG_TEXT = 500  # is hashed, as a text repeats every object that is shared
 LARGE_BYTES = 64 << 10  # a larger buffer is hashed, and never turned into text
 FUNCTIONS = 1024  # bounds the caches
@@ -56,13 +59,17 @@ class Keys:
         ):
             raise ArgumentError(f"{function!r} has no name of its own; pass key= to memoize")
         self.function, self.name, self.store = function, name_of(function), store
+        # A notebook's function may also run in a worker of joblib, which has a file.
+        main_file = getattr(sys.modules.get("__main__"), "__file__", "<stdin>")
+        self.in_notebook = self.name.startswith(NOTEBOOK) or main_file == "<stdin>"
+        self.bodies: dict[type, tuple[str, list[Variable]]] = {}  # of the classes of arguments
         # The name of a module's function stands for the objects in its decorators.
         self.is_unique = "<locals>" not in self.name and self.name not in _names
         _names.add(self.name)
         self.known: tuple[str, list[Variable]] = "", []
 
     def __getstate__(self) -> dict[str, Any]:
-        return vars(self) | {"known": ("", [])}
+        return vars(self) | {"known": ("", []), "bodies": {}}
 
     def key(self, args: tuple[Any, ...], named: dict[str, Any]) -> str:
         prefix, variables = known = self.known
@@ -83,7 +90,9 @@ class Keys:
                 return f"{prefix}({args[0]!r},)"
             elif UNBUFFERED.issuperset(map(type, args)) or are_short(args):
                 return f"{prefix}{args!r}"
-            return prefix + Describer(self._identity).describe((args, named))
+            describer = Describer(self._identity, None, self.in_notebook)
+            describer.known_body = self._body
+            return prefix + describer.describe((args, named))
         except (TypeError, ValueError, RecursionError) as error:
             pass_interrupt(error)
             raise ArgumentError(
@@ -92,17 +101,28 @@ class Keys:
 
     def _examine(self, outdated: object) -> str:
         """Hash the function, on its first call and after a captured variable was assigned."""
-        defaults = describe_defaults(unwrap(self.function), self.store) if self.is_unique else None
+        defaults = None
+        if self.is_unique:
+            defaults = describe_defaults(unwrap(self.function), self.store, self.in_notebook)
         self.is_unique = defaults is not None
-        describer = Describer(self._stand_in, self.store)
+        describer = Describer(self._stand_in, self.store, self.in_notebook)
         prefix = f"{self.name}#{digest(describer.captured(self.function) + (defaults or ''))[:16]}"
-        variables = [
-            variable for name, variable in describer.variables if name not in describer.assigned
-        ]  # such as a counter of its calls
+        variables = describer.unassigned_variables()
         if self.known is outdated or any(read() is not value for read, value in self.known[1]):
             self.known = prefix, variables
             return prefix
         return self.known[0]  # of a thread that saw the function before its first run
+
+    def _body(self, kind: type) -> str:
+        """Hash the body of an argument's class, again only if a variable that it reads changes."""
+        text, variables = self.bodies.get(kind, ("", []))
+        if not text or any(read() is not value for read, value in variables):
+            describer = Describer(self._identity, self.store, in_notebook=True)
+            text = digest(describer.captured(kind))
+            if len(self.bodies) >= FUNCTIONS:  # a program may create classes without end
+                self.bodies.clear()
+            self.bodies[kind] = text, describer.unassigned_variables()
+        return text
 
     def _stand_in(self, value: Any) -> str:
         if self.is_unique and not self.known[0]:
@@ -122,7 +142,7 @@ def are_short(values: tuple[Any, ...]) -> bool:
     return True
 
 
-def describe_defaults(function: Any, store: object) -> str | None:
+def describe_defaults(function: Any, store: object, in_notebook: bool) -> str | None:
     """Describe the defaults and a notebook's globals that have no `__eq__`, as pickle would.
 
     Return None if one may differ between processes unseen, as a connection does.
@@ -135,9 +155,11 @@ def describe_defaults(function: Any, store: object) -> str | None:
                 found.append(repr([class_name(type(value)), describer._pickled(value)]))
             except TypeError:
                 found.append(None)
+            if describer.is_of_notebook(type(value)):
+                found.append(describer.captured(type(value)))
         return ""
 
-    describer = Describer(note, store)
+    describer = Describer(note, store, in_notebook)
     describer.captured(
         [getattr(function, name, None) for name in ("__defaults__", "__kwdefaults__")]
     )
@@ -160,8 +182,15 @@ def identity(value: Any) -> str:
 class Describer:
     """Makes texts that differ whenever the types or contents of values do."""
 
-    def __init__(self, stand_in: Callable[[Any], str] = identity, store: object = None) -> None:
+    def __init__(
+        self,
+        stand_in: Callable[[Any], str] = identity,
+        store: object = None,
+        in_notebook: bool = False,
+    ) -> None:
         self.stand_in, self.store = stand_in, store  # the one that has the cache
+        self.in_notebook = in_notebook  # where a class keeps its name when its cell is edited
+        self.known_body: Callable[[type], str] | None = None  # saves describing such a class again
         self.is_captured = False  # the value that is being described
         self.seen: dict[tuple[int, bool], tuple[str, object]] = {}  # holding it keeps its ID unique
         self.repeated: set[str] = set()
@@ -191,6 +220,13 @@ class Describer:
         self.seen[place] = text, value
         return text
 
+    def is_of_notebook(self, kind: type) -> bool:
+        return self.in_notebook and kind.__module__ in SCRIPTS
+
+    def unassigned_variables(self) -> list[Variable]:
+        """Return the variables that the functions read, except such as a counter of their calls."""
+        return [variable for name, variable in self.variables if name not in self.assigned]
+
     def _contents(self, value: Any) -> str:
         kind: Any = type(value)
         if kind is numpy_class("memmap") and value.nbytes > LARGE_BYTES:  # as joblib passes arrays
@@ -209,6 +245,8 @@ class Describer:
                 parts.append(shape_of(kind))
             if "<locals>" in kind.__qualname__:
                 parts.append(self.captured(body_of(kind)))
+            if self.is_of_notebook(kind):
+                parts.append(self.captured(kind))
             return f"{class_name(kind)}({','.join(parts)})"
         return f"{kind.__name__}({','.join(parts)})"
 
@@ -238,6 +276,10 @@ class Describer:
             return [repr(value.name), self.captured(value.value)]
         if isinstance(value, ModuleType):
             return [value.__name__]
+        if isinstance(value, type) and self.is_of_notebook(value):
+            if self.known_body:
+                return [self.known_body(value)]
+            return [class_name(value), shape_of(value), self.captured(notebook_body_of(value))]
         if isinstance(value, type) and "<locals>" not in value.__qualname__:
             return [class_name(value), shape_of(value)]
         if kind is FunctionType:
@@ -406,6 +448,40 @@ def body_of(kind: type) -> dict[str, Any]:
         if (type(each) in PLAIN and name[:2] != "__")
         or (type(each) is FunctionType and each.__code__.co_qualname.startswith(kind.__qualname__))
     }
+
+
+def notebook_body_of(kind: type) -> list[Any]:
+    """Return what a notebook's cell has defined for a class: bases, defaults, values and code."""
+    from dengine._model.records import default_factories, field_names
+
+    defaults = []
+    if field_names(kind) or issubclass(kind, tuple):  # with slots, only the signature has them
+        with ignoring(TypeError, ValueError):
+            defaults = [each.default for each in signature(kind).parameters.values()]
+    body = {}
+    for name, each in vars(kind).items():
+        if name.startswith("__annotate"):
+            continue
+        if functions := functions_in(each):
+            body[name] = functions
+        elif not (BOOKKEEPING.match(name) or hasattr(type(each), "__get__")):
+            body[name] = each
+    constants = [
+        each for each in defaults if type(each) in PRINTABLE or isinstance(each, (tuple, Enum))
+    ]
+    return [kind.__bases__, constants, default_factories(kind), body]
+
+
+def functions_in(member: Any) -> list[FunctionType]:
+    """Return the functions of a method or property, unless a library has generated them."""
+    inner = (getattr(member, name, None) for name in ("__wrapped__", "fget", "fset", "func"))
+    found = [member, *inner] if hasattr(type(member), "__get__") else []
+    functions = [each for each in found if type(each) is FunctionType]
+    return [f for f in functions if f.__module__ in SCRIPTS and not is_generated(f.__code__)]
+
+
+def is_generated(code: CodeType) -> bool:
+    return code.co_qualname.startswith("__create_fn__") or code.co_filename.startswith("<attrs")
 
 
 def contents(cell: CellType) -> Any:

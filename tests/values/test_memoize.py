@@ -1,6 +1,8 @@
 """The keys and results of memoized functions."""
 
+import abc
 import asyncio
+import enum
 import gc
 import os
 import pickle
@@ -13,11 +15,12 @@ import weakref
 from collections import OrderedDict, defaultdict, namedtuple
 from concurrent.futures import ThreadPoolExecutor
 from copy import deepcopy
-from dataclasses import dataclass, make_dataclass
+from dataclasses import dataclass, field, make_dataclass
 from datetime import datetime
 from decimal import Decimal
 from enum import Enum
 from functools import partial, wraps
+from types import ModuleType
 from zoneinfo import ZoneInfo
 
 import numpy
@@ -318,6 +321,36 @@ def test_notebooks_tell_globals_apart_that_have_no_equality(tmp_path):
             print(end=load())"""
     found = [subprocess.check_output([sys.executable, "-c", code, n], cwd=tmp_path) for n in "aba"]
     assert found == [b"ran a", b"ran b", b"a"]
+
+
+@pytest.mark.parametrize(
+    ("cell", "expression"),
+    [
+        ("class S: x = {}", "S.x"),
+        ("class S: x = [{}]", "S.x[0]"),
+        ("class B: x = {}\nclass S(B): ...", "S.x"),
+        ("class S:\n class Inner: x = {}", "S.Inner.x"),
+        ("class S:\n @classmethod\n def f(cls): return {}", "S.f()"),
+        ("class S:\n @property\n def x(self): return {}", "S().x"),
+        ("X = {}\nclass S:\n def f(self): return X", "S().f()"),
+        ("class S:\n def f(self): return {}\ns = S()", "s.f()"),
+        ("@dataclass(slots=True)\nclass S: x: int = {}", "S().x"),
+        ("@dataclass\nclass S: x: int = field(default_factory=lambda: {})", "S().x"),
+        ("class S(enum.Enum):\n A = 0\n def f(self): return {}", "S.A.f()"),
+        ("@dataclass\nclass S:\n def f(self): return {}\nARGUMENT = S()", "argument.f()"),
+        ("class S(abc.ABC): x = {}\nARGUMENT = S", "argument.x"),
+    ],
+)
+def test_a_notebooks_class_counts_with_its_body(store, monkeypatch, cell, expression):
+    def run(number):
+        monkeypatch.setattr("dengine.cache._keys._names", set())  # as in a new process
+        notebook = ModuleType("__main__")
+        monkeypatch.setitem(sys.modules, "__main__", notebook)
+        vars(notebook).update(abc=abc, enum=enum, dataclass=dataclass, field=field, ARGUMENT=0)
+        exec(f"{cell.format(number)}\ndef load(argument): return {expression}", vars(notebook))
+        return dengine.Cache(store).memoize()(notebook.load)(notebook.ARGUMENT)
+
+    assert ([run(1), run(2), run(1)], store.count("cache/k/")) == ([1, 2, 1], 2)
 
 
 def test_two_functions_with_one_key_get_their_own_results(store):
