@@ -3,6 +3,7 @@
 python -m benchmarks.values [TREE]      TREE is a built release, such as build/released/5ba338b
 """
 
+import itertools
 import json
 import os
 import subprocess
@@ -25,7 +26,7 @@ import pydantic
 
 import dengine
 
-ROUNDS = 7
+ROUNDS = 15
 
 
 @dataclass
@@ -59,6 +60,12 @@ class Event(pydantic.BaseModel):
     details: dict[str, Any]
 
 
+class Note(pydantic.BaseModel):
+    text: str
+    author: str | None = None
+    tags: list[str] = pydantic.Field(default_factory=list)
+
+
 class LineStruct(msgspec.Struct):
     article: str
     quantity: int
@@ -78,6 +85,17 @@ def count(*args: object, **named: object) -> int:
 
 def first_order(customer: str) -> OrderModel:
     return OrderModel(customer=customer, lines=[{"article": "a", "quantity": 1, "price": 1}])
+
+
+def missing(cache: dengine.Cache, name: str, kind: Any, result: Any) -> Callable[[], object]:
+    """Return a memoized function whose every call is a miss."""
+
+    def compute() -> Any:
+        return result
+
+    compute.__annotations__["return"] = kind
+    numbers = itertools.count()
+    return cache.memoize(key=lambda: f"{name}/{next(numbers)}")(compute)
 
 
 def cpu_us(call: Callable[[], object]) -> float:
@@ -103,6 +121,9 @@ def typed_values() -> dict[str, tuple[Any, Any]]:
         "pydantic order of 200": (OrderModel, OrderModel(customer="Ada", lines=lines)),
         "pydantic event": (Event, event(details={"tags": ["a"], "n": 1})),
         "pydantic event, converted": (Event, event(details={"user": UUID(int=2), "n": 1})),
+        "pydantic dict": (OrderModel, {"customer": "Ada", "lines": lines[:20]}),
+        "pydantic defaults": (list[Note], [Note(text="tea") for _ in range(50)]),
+        "dataclass order of 200": (Order, Order("Ada", [Line(**each) for each in lines])),
         "dataclass line": (Line, Line(**lines[0])),
         "dataclass order": (Order, Order("Ada", [Line(**each) for each in lines[:20]])),
         "attrs lines": (list[LineAttrs], [LineAttrs(**each) for each in lines[:20]]),
@@ -114,12 +135,13 @@ def typed_values() -> dict[str, tuple[Any, Any]]:
 def measure(directory: str) -> dict[str, float]:
     rows = [{"id": n, "name": f"user {n}", "score": n / 7, "tags": ["a", "b"]} for n in range(1000)]
     with dengine.open(directory, strategy="MemFirst") as store:
-        cache, calls = dengine.Cache(store), {}
+        cache, calls = dengine.Cache(store, max_bytes=1 << 30), {}
         for name, (kind, value) in typed_values().items():
             if dengine.__version__ >= "0.4" or not name.startswith("pydantic"):
                 view = store.typed(f"{name}/", kind)
                 calls[f"put {name}"] = partial(view.put, "1", value)
                 calls[f"get {name}"] = partial(view.get, "1")
+                calls[f"miss {name}"] = missing(cache, name, kind, value)
         model, counted = typed_values()["pydantic order"][1], cache.memoize()(count)
 
         def by_hand() -> None:

@@ -309,8 +309,8 @@ class Method(Generic[P, T]):
             decoded = self.decoder.decode(data)
             lost = self.find_losses(tuple(args), data, decoded)
             self.check_fields(args, decoded)
-            if lost:
-                losses.warn(lost)
+            for loss in lost:
+                losses.warn_once(loss)
             if self.calls_to_watch:
                 self.warn_of_changed_type(args, decoded)
             if unknown:
@@ -395,8 +395,8 @@ class Method(Generic[P, T]):
                 undo_initializers(copy, builtins(value))
         except msgspec.ValidationError:
             copy = DECODER.decode(data)
-        if checked and (lost := self.find_result_losses(value, data, copy)):
-            losses.warn(lost)
+        for loss in self.find_result_losses(value, data, copy) if checked else ():
+            losses.warn_once(loss)
         return copy
 
     def argument_error(self, why: str) -> RequestError:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any, Literal, NamedTuple
 
 from dengine._model.interrupts import ignoring, pass_interrupt
+from dengine._model.types import Decode, Encode, RoundTrip
 from dengine.errors import ArgumentError, DecodeError
 
 CodecName = Literal["json", "msgpack", "pickle", "npy"]
@@ -19,13 +19,14 @@ DIGIT_PREFIXES = {"json": b" ", "msgpack": b"\xcc"}
 class Codec(NamedTuple):
     """A pair of functions that convert the values of one type."""
 
-    dumps: Callable[[Any], bytes]
-    loads: Callable[[bytes], Any]
+    dumps: Encode
+    loads: Decode
+    round_trip: RoundTrip | None = None  # if `dumps` decodes its result anyway
 
     def encode(self, key: str, value: Any) -> bytes:
         """Return the bytes to store. Raise ArgumentError if the value cannot be encoded."""
         try:
-            return self.dumps(value)
+            return self.round_trip(value)[0] if self.round_trip else self.dumps(value)
         except Exception as error:
             pass_interrupt(error)
             raise ArgumentError(
@@ -51,7 +52,7 @@ def codec_of(
     """Return the named codec for values of the type `kind`, which pickle does not check.
 
     JSON and msgpack refuse a value that does not decode, and report what it loses; see losses.py.
-    With `for_result`, they are for a memoized function, and refuse every loss; see results.py.
+    With `for_result`, they are for a memoized function, and refuse more; see results.py.
     """
     if name == "pickle":
         import pickle
@@ -59,34 +60,34 @@ def codec_of(
         return Codec(partial(pickle.dumps, protocol=5), pickle.loads)
     if name not in ("json", "msgpack", "npy"):
         raise ArgumentError(f"codec must be 'json', 'msgpack', 'pickle' or 'npy', not {name!r}")
-    from dengine._model.numpy_types import dumps_with_numbers, is_array, numbers_in
+    from dengine._model.numpy_types import is_array, numbers_in, round_trip_numbers
 
     if name == "npy" or (for_result and is_array(kind)):
         if kind is not Any and not is_array(kind):
             raise TypeError(f"codec='npy' is for the type numpy.ndarray, not {kind!r}")
         return npy_codec()
     try:
-        encode, decode = msgspec_codec(name, kind, for_result)
+        copy, decode = msgspec_codec(name, kind, for_result)
     except TypeError as error:
         raise TypeError(f"{error}; codec='pickle' accepts any type") from None
 
-    def dumps(value: Any) -> bytes:
+    def round_trip(value: Any) -> tuple[bytes, Any]:
         try:
             try:
-                data = encode(value)
+                data, read = copy(value)
             except Exception as error:
                 pass_interrupt(error)
                 if not numbers_in(value):
                     raise
-                data = dumps_with_numbers(kind, encode, decode, value)
+                data, read = round_trip_numbers(kind, copy, value)
         except Exception as error:
             pass_interrupt(error)
             raise ValueError(f"{error}; {advice(name, kind, value, for_result)}") from error
         if len(data) == 1 and for_cache and data.isdigit():
-            return DIGIT_PREFIXES[name] + data
-        return data
+            data = DIGIT_PREFIXES[name] + data
+        return data, read
 
-    return Codec(dumps, decode)
+    return Codec(lambda value: round_trip(value)[0], decode, round_trip)
 
 
 def checked_codec(name: CodecName, kind: Any) -> Codec:
@@ -108,74 +109,56 @@ def npy_codec() -> Codec:
     return Codec(npy.dumps, npy.reader())
 
 
-def msgspec_codec(name: str, kind: Any, for_result: bool = False) -> Codec:
+def msgspec_codec(name: str, kind: Any, for_result: bool) -> tuple[RoundTrip, Decode]:
     with suppress(TypeError):  # an annotation need not be hashable
         return new_codec(name, kind, for_result)
     return new_codec.__wrapped__(name, kind, for_result)
 
 
 @lru_cache(256)  # a program may make a view for each request
-def new_codec(name: str, kind: Any, for_result: bool) -> Codec:
+def new_codec(name: str, kind: Any, for_result: bool) -> tuple[RoundTrip, Decode]:
     import msgspec  # lazy, so that importing a client stays fast
 
     from dengine._model import decoders, losses, records, results
     from dengine._model.differences import are_same
+    from dengine._model.models import keeping_unset, model_codec
 
     module, types = getattr(msgspec, name), records.types_in(kind)
     models, decodable = tuple(filter(records.is_model, types)), decoders.decodable(kind)
     is_shown = for_result and records.is_untyped(kind)
     hook = partial(results.encode_model, models, is_shown) if for_result else records.encode_model
     encode = module.Encoder(enc_hook=hook).encode
-    decode = decoders.decoder_of(module, decodable).decode
+    decoder_of = partial(decoders.decoder_of, module, decodable)
+    loads = decode = decoder_of().decode
     if name == "json" and records.is_model(kind) and not records.is_table(kind):
-        check = partial(results.check_rows, models, is_shown) if for_result else None
+        check = partial(results.check_model, models, is_shown) if for_result else None
         encode, decode = model_codec(kind, encode, check)
+        loads = decode
+    elif any(map(records.is_iterable, types)):  # writes are checked as in 0.6, which stored more
+        loads = decoder_of(partial(decoders.decode_items, module)).decode
     if for_result and models:
-        encode = results.keeping_unset(module, encode, decode)
-    find_losses = losses.finder(decodable, decode, is_json=name == "json")
-    report = losses.refuse if for_result else losses.warn
-    has_factories = any(map(records.has_default_factory, types))
+        encode = partial(keeping_unset(module, encode, results.is_constant), decode=decode)
+    find_losses = losses.finder(decodable, decode, is_json=name == "json", is_strict=for_result)
+    has_factories = any(map(records.default_factories, types))
 
-    def dumps(value: Any) -> bytes:
+    def round_trip(value: Any) -> tuple[bytes, Any]:
         if type(value) is OrderedDict:  # msgspec ignores `move_to_end`
             value = dict(value)
         data: bytes = encode(value)
         read = decode(data)  # msgspec checks types only when decoding
-        if lost := find_losses(value, data, read):
-            report(lost)
-        if is_shown and models:
-            results.check_aliases(value, read)
+        for loss in find_losses(value, data, read):
+            losses.warn_once(loss)
         if has_factories and (complete := encode(read)) != data:
             # Store the defaults that plain data lacks, or each read would make others.
             with ignoring(ValueError):
-                data = complete if are_same(read, decode(complete)) else data
-        return data
+                if are_same(read, completed := decode(complete)):
+                    return complete, completed
+        return data, read
 
     if not models:
-        return Codec(dumps, decode)
-    convert = results.converting(kind, dumps, decode)
-    return Codec(convert if for_result else results.converting_rows(models, convert, dumps), decode)
-
-
-def model_codec(
-    kind: Any, encode: Callable[[Any], bytes], check: Callable[[Any], None] | None
-) -> Codec:
-    """Let pydantic read and write the JSON of a model. `encode` is for plain data."""
-    from dengine._model.decoders import validator_of
-    from dengine._model.records import refresh_rows
-
-    def dumps(value: Any) -> bytes:
-        if not isinstance(value, kind):
-            return encode(value)
-        if check:
-            check(value)
-        refresh_rows(value)
-        data: bytes = validator_of(kind).dump_json(
-            value, by_alias=False, round_trip=True, warnings=False
-        )
-        return data
-
-    return Codec(dumps, lambda data: validator_of(kind).validate_json(data, by_name=True))
+        return round_trip, loads
+    convert = results.converting(kind, round_trip)
+    return convert if for_result else results.converting_rows(models, convert, round_trip), loads
 
 
 def advice(failed: str, kind: Any, value: Any, for_result: bool) -> str:
@@ -189,9 +172,9 @@ def advice(failed: str, kind: Any, value: Any, for_result: bool) -> str:
             npy_codec().encode("", value)
             return "annotate it as numpy.ndarray" if for_result else "codec='npy' can store it"
     other = "json" if failed == "msgpack" else "msgpack"
-    with suppress(ArgumentError, TypeError):
-        codec = msgspec_codec(other, kind, for_result=True)  # which logs nothing
-        if codec.loads(codec.encode("", value)) == value:
+    with ignoring(Exception):
+        round_trip, _ = msgspec_codec(other, kind, for_result=True)  # which logs nothing
+        if round_trip(value)[1] == value:
             return f"codec={other!r} can store it"
     with suppress(ArgumentError):
         checked_codec("pickle", kind).encode("", value)

@@ -5,27 +5,17 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from types import SimpleNamespace
-from typing import Annotated, Any, ForwardRef, TypeVar
+from typing import Annotated, Any, ForwardRef, TypeVar, get_args
 
 import msgspec
 
-from dengine._model.interrupts import pass_interrupt
-from dengine._model.records import (
-    CLASSES,
-    SEQUENCES,
-    PydanticType,
-    encode_model,
-    field_names,
-    field_types,
-    fields_of,
-    is_model,
-    is_table,
-    types_in,
-)
+from dengine._model import records
+from dengine._model.interrupts import ignoring, pass_interrupt
+from dengine._model.records import CLASSES, PydanticType, encode_model, is_model, types_in
 
-CONTAINERS = (dict, *SEQUENCES)
+CONTAINERS = (dict, *records.SEQUENCES)
 Repair = Callable[[Any], None]
 
 
@@ -63,7 +53,7 @@ def adapter_of(hint: Any, config: Any = None) -> Any:
 
 
 def has_forward_references(kind: Any) -> bool:
-    hints = field_types(kind).values() if is_model(kind) else ()
+    hints = records.field_types(kind).values() if is_model(kind) else ()
     found = (each for hint in hints for each in types_in(hint, in_records=False))
     return any(isinstance(each, (ForwardRef, str)) for each in found)
 
@@ -74,6 +64,19 @@ def decode_model(kind: Any, value: Any, validator_of: Any = validator_of) -> Any
         data = msgspec.json.encode(value, enc_hook=encode_model)
         return validator_of(kind).validate_json(data, by_name=True)
     return value
+
+
+def decode_items(module: Any, kind: Any, value: Any) -> Any:
+    """The same, but it reads `Iterable[X]` as `list[X]` if it can. No state machine may use it."""
+    if type(value) is list and records.is_iterable(kind):
+        with ignoring(Exception):
+            return list_decoder(module, get_args(kind)[0]).decode(module.encode(value))
+    return decode_model(kind, value)
+
+
+@lru_cache(CLASSES)
+def list_decoder(module: Any, item: Any) -> Any:
+    return decoder_of(module, decodable(list[item]), partial(decode_items, module))
 
 
 def decoder_of(module: Any, kind: Any, hook: Any = decode_model) -> Any:
@@ -106,7 +109,7 @@ def typing_rows(kind: Any, validator: Any) -> Any:
 
 def repair_of_row(kind: Any) -> Repair | None:
     """Return a function that gives a row's fields their declared types."""
-    if not is_table(kind):
+    if not records.is_table(kind):
         return None
 
     def repair(row: Any) -> None:
@@ -148,7 +151,7 @@ def repair_of_dataclass(kind: Any) -> Repair | None:
             if getattr(record, name, field).__class__ is field.__class__:
                 if field.is_required():
                     raise msgspec.ValidationError(f"Object missing required field `{name}`")
-                others, is_changed = fields_of(record), True
+                others, is_changed = records.fields_of(record), True
                 default = field.get_default(call_default_factory=True, validated_data=others)
                 object.__setattr__(record, name, default)
         if is_changed and hasattr(record, "__post_init__"):
@@ -166,11 +169,11 @@ def repairing(repair_of: Callable[[Any], Repair | None]) -> Callable[[Any], Any]
 
     @lru_cache(CLASSES)
     def plan_for(kind: Any) -> tuple[list[str], Repair | None] | None:
-        if field_names(kind) is None:
+        if records.field_names(kind) is None:
             return None
         return [
             name
-            for name, hint in field_types(kind).items()
+            for name, hint in records.field_types(kind).items()
             if needs(repair_of, hint) or any(isinstance(each, TypeVar) for each in types_in(hint))
         ], repair_of(kind)
 

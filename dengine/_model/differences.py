@@ -3,43 +3,20 @@
 from __future__ import annotations
 
 import dataclasses
+import typing
 from collections.abc import Callable, Iterator, Mapping
 from enum import Enum
 from functools import lru_cache
 from itertools import zip_longest
+from numbers import Number
 from types import UnionType
-from typing import (
-    Annotated,
-    Any,
-    Final,
-    ForwardRef,
-    Literal,
-    NotRequired,
-    Required,
-    TypeVar,
-    Union,
-    get_args,
-    get_origin,
-)
+from typing import Any, ForwardRef, Literal, TypeVar, Union, get_args, get_origin
 
 import msgspec
 
+from dengine._model import records
 from dengine._model.interrupts import pass_interrupt
-from dengine._model.records import (
-    CLASSES,
-    SCALARS,
-    SEQUENCES,
-    PydanticType,
-    by_field,
-    field_names,
-    field_types,
-    fields_of,
-    is_record,
-    is_table,
-    members,
-    related_rows,
-    types_in,
-)
+from dengine._model.records import CLASSES, SEQUENCES, field_names, is_record, is_table, members
 
 MISSING: Any = object()  # what a part is read as if it is gone
 GENERATED = ("__eq__", "__create_fn__.<locals>.__eq__")  # by attrs, and by dataclasses
@@ -55,6 +32,7 @@ class Part:
     key: Any = None  # its name, index or key in the parent
     is_key: bool = False  # it is that key of a dict, and not the value under it
     hints: list[Any] | None = None  # the types that may be declared for it, once they are known
+    is_json: bool = True  # of the outermost part: False if the codec is msgpack
 
     @property
     def lineage(self) -> list[Part]:
@@ -73,8 +51,9 @@ class Part:
 
 def are_equal(written: Any, read: Any) -> bool:
     try:
-        return bool(read == written)
-    except Exception as error:  # as for an array
+        result = read == written  # for an array it is another array, and ignores the dtype
+        return result is True or (not hasattr(result, "__len__") and bool(result))
+    except Exception as error:
         pass_interrupt(error)
         return False
 
@@ -91,7 +70,8 @@ def differences(
         return
     given, kept = paired(written, read)
     if given is None or kept is None:
-        if not (given is kept and are_equal(written, read)):
+        is_equal = given is kept and are_equal(written, read)
+        if not is_equal and (not isinstance(read, Number) or is_comparable(part)):  # NaN stays NaN
             yield part
         return
     is_mapping = isinstance(written, Mapping) and isinstance(read, Mapping)
@@ -101,15 +81,16 @@ def differences(
         old, new = [k for k in given if k not in kept], [k for k in kept if k not in given]
         renamed = dict(zip_longest(old, new[: len(old)], fillvalue=MISSING))
     reliable = reliable_fields(kind)
+    is_same_record = is_record(read) and isinstance(read, type(written))  # it has every field
     for name, value in given.items():
         key = renamed.get(name, name) if is_mapping else name
         if key is not name and key is not MISSING:
             yield from differences(Part(name, key, part, key, is_key=True))
         if key in kept:
-            if not (type(value) in SCALARS and are_equal(value, kept[key])):
+            if not (type(value) in records.SCALARS and are_equal(value, kept[key])):
                 inner = Part(value, kept[key], part, key)
                 yield from differences(inner, are_alike, is_reliable or key in reliable)
-        elif is_mapping or (is_record(read) and should_have(read, written, name)):
+        elif is_mapping or is_same_record or name in getattr(read, "__private_attributes__", ()):
             yield Part(value, MISSING, part, name)
 
 
@@ -131,33 +112,26 @@ def is_comparable(part: Part) -> bool:
 def paired(written: Any, read: Any) -> tuple[Mapping[Any, Any] | None, Mapping[Any, Any] | None]:
     """Return the members of both values, such that those that correspond have the same key."""
     if isinstance(read, (set, frozenset)) and isinstance(written, SEQUENCES):
+        json_of = msgspec.json.Encoder(enc_hook=repr).encode
         written, read = (sorted(each, key=json_of) for each in (written, read))
     given, kept = members(written), members(read)
     if given is not None and is_record(written) and not is_record(read):
-        return given, by_field(written.__class__, given, read)
+        return given, records.by_field(written.__class__, given, read)
     if kept is not None and is_record(read) and not is_record(written):
-        return by_field(read.__class__, kept, written), kept
+        return records.by_field(read.__class__, kept, written), kept
     if extra := getattr(read, "model_extra", None) if is_record(read) else None:
         # A field that is not found under its name leaves an extra one of that name.
         kept = {**(kept or {}), **{name: vars(read)[name] for name in extra if name in vars(read)}}
     if is_table(read.__class__) and is_table(written.__class__):
-        given, kept = {**(fields_of(written) or {}), **related_rows(written)}, fields_of(read)
+        given = {**(records.fields_of(written) or {}), **records.related_rows(written)}
+        kept = records.fields_of(read)
     return given, kept
-
-
-def should_have(read: Any, written: Any, name: Any) -> bool:
-    """Return whether a record lacks this field although its class is meant to hold it."""
-    return isinstance(read, type(written)) or name in getattr(read, "__private_attributes__", ())
 
 
 def is_resized(part: Part) -> bool:
     sized = (Mapping, *SEQUENCES)
     both = isinstance(part.written, sized) and isinstance(part.read, sized)
     return both and len(part.written) != len(part.read)
-
-
-def json_of(value: Any) -> bytes:
-    return msgspec.json.encode(value, enc_hook=repr)
 
 
 # ---------------------------------------------------------------------------- what `==` can prove
@@ -169,7 +143,7 @@ def has_reliable_eq(kind: Any) -> bool:
 
 @lru_cache(CLASSES)
 def reliable_fields(kind: Any) -> frozenset[str]:
-    hints = field_types(kind) if field_names(kind) else {}
+    hints = records.field_types(kind) if field_names(kind) else {}
     return frozenset(name for name, hint in hints.items() if is_reliable(hint))
 
 
@@ -178,8 +152,8 @@ def is_reliable(hint: Any) -> bool:
     return all(
         compares_all_fields(each)
         if isinstance(each, type) and field_names(each) is not None
-        else not isinstance(each, (TypeVar, ForwardRef, str))
-        for each in types_in(hint)
+        else not isinstance(each, (TypeVar, ForwardRef, str)) and not hasattr(each, "__array__")
+        for each in records.types_in(hint)
     )
 
 
@@ -222,7 +196,7 @@ def member_hints(hint: Any, outer: Any, part: Part) -> list[Any]:
         return []
     if is_typed_dict or field_names(origin) is not None or hasattr(origin, "_fields"):
         name = origin._fields[part.key] if hasattr(origin, "_fields") else part.key
-        fields = {} if part.is_key else field_types(origin)
+        fields = {} if part.is_key else records.field_types(origin)
         return [applied(fields[name], hint)] if name in fields else []
     if origin is tuple and ... not in arguments:
         return [*arguments[part.key : part.key + 1]]
@@ -237,14 +211,15 @@ def alternatives(hints: list[Any], root: Part) -> list[Any]:
         origin, arguments, inner = get_origin(each), get_args(each), []
         if origin in (Union, UnionType):
             inner = [*arguments]
-        elif origin in (Annotated, Final, Required, NotRequired):
+        elif origin in (typing.Annotated, typing.Final, typing.Required, typing.NotRequired):
             inner = [arguments[0]]
         elif origin is Literal:
             inner = [*map(type, arguments)]
-        elif isinstance(each, PydanticType):
+        elif isinstance(each, records.PydanticType):
             inner = [each.declared]
         elif isinstance(each, (ForwardRef, str)) and root.hints:  # as in a recursive alias
-            inner = [each for each in types_in(root.hints[0]) if not isinstance(each, PydanticType)]
+            known = records.types_in(root.hints[0])
+            inner = [each for each in known if not isinstance(each, records.PydanticType)]
         elif not isinstance(origin or each, type):
             names = [name for name in ("__supertype__", "__value__") if hasattr(each, name)]
             inner = [applied(getattr(each, name), each) for name in names]

@@ -8,24 +8,27 @@ cause it. These losses are certain, so the value is refused:
 - NaN or infinity in a model becomes None.
 - A model in a union is read as another member.
 
-Any other loss may be intended, as with a serializer that rounds, and gets a warning.
+Any other loss may be intended, as with a serializer that rounds, and gets a warning. So does a
+part that cannot be compared. A memoized result is held to a stricter rule; see `is_unproved`.
 """
 
 from __future__ import annotations
 
 import logging
 import re
+import sys
 from base64 import b64encode, urlsafe_b64encode
 from collections import deque
 from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
-from functools import cache, lru_cache
+from functools import cache, lru_cache, partial
 from math import isfinite
 from types import NoneType, UnionType
-from typing import Any, NamedTuple, Union, get_args, get_origin
+from typing import Any, Union, get_args, get_origin
 
 import msgspec
 
+from dengine._model import records
 from dengine._model.decoders import validator_of, with_typed_rows
 from dengine._model.differences import (
     MISSING,
@@ -39,21 +42,8 @@ from dengine._model.differences import (
     is_resized,
 )
 from dengine._model.interrupts import ignoring, pass_interrupt
-from dengine._model.records import (
-    CLASSES,
-    PydanticType,
-    aliases_of,
-    encode_model,
-    field_names,
-    field_types,
-    fields_of,
-    is_model,
-    is_record,
-    is_table,
-    is_untyped,
-    members,
-    types_in,
-)
+from dengine._model.records import field_types, is_model, is_record, is_table, members, types_in
+from dengine._model.types import Decode
 
 log = logging.getLogger("dengine.values")
 BINARY = (bytes, bytearray, memoryview)
@@ -66,66 +56,52 @@ pack = msgspec.msgpack.Encoder(enc_hook=lambda _: None).encode
 Places = set[tuple[Any, ...]]
 
 
-class Loss(NamedTuple):
-    """The field of a class that has lost something. Outside any record, it is a stand-in."""
-
-    kind: Any
-    name: str
-
-    def __str__(self) -> str:
-        if self.name:
-            place = f"the field {self.kind.__qualname__}.{self.name}"
-        else:
-            place = f"a value of type {self.kind.declared}"
-        return f"{place} is not read back as it was written"
-
-
-def warn(lost: Sequence[Loss]) -> None:
-    for loss in lost:
-        warn_once(loss)
-
-
-@lru_cache(CLASSES)
-def warn_once(loss: Loss) -> None:
+@lru_cache(records.CLASSES)
+def warn_once(loss: str) -> None:
     log.warning("%s; unless that is intended, check its type and its serializers", loss)
 
 
-def refuse(lost: Sequence[Loss]) -> None:
-    raise ValueError(str(lost[0]))
-
-
 def finder(
-    kind: Any, decode: Callable[[bytes], Any] | None = None, is_json: bool = False
-) -> Callable[[Any, bytes, Any], Sequence[Loss]]:
+    kind: Any, decode: Decode | None = None, is_json: bool = False, is_strict: bool = False
+) -> Callable[[Any, bytes, Any], Sequence[str]]:
     """Return a function that takes a value, its encoding and what that was decoded to.
 
-    It raises ValueError for a certain loss, and returns the others. msgspec has no options that
-    alter a value, so its own types are compared only if they may hold bytes or a secret.
+    It raises ValueError for a certain loss, or with `is_strict` for any, and describes the
+    others. msgspec has no options that alter a value, so its own types are compared only if
+    they may hold bytes or a secret, or if the check is strict and they have a record.
     """
     types = types_in(kind)
+    outermost = [each for each in types_in(kind, in_records=False) if isinstance(each, type)]
     has_options = any(is_model(each) or has_private_fields(each) for each in types)
-    declares_bytes = any(each in BINARY for each in types)
+    is_compared = has_options or (is_strict and any(map(records.is_bounded, types)))
+    has_records = is_strict and any(records.field_names(t) and not is_model(t) for t in outermost)
+    is_packed, declares_bytes = is_json or has_records, any(each in BINARY for each in types)
+    keeps_keys = is_json or not (is_strict and records.is_untyped(kind))
+    are_alike_when_plain = partial(are_equal_when_plain, is_json)
     # These are first called after decoding, which resolves forward references.
     trusts_eq, trusts_data = cache(lambda: is_reliable(kind)), cache(lambda: is_unambiguous(kind))
 
-    def find(written: Any, data: bytes, read: Any) -> Sequence[Loss]:
+    def find(written: Any, data: bytes, read: Any) -> Sequence[str]:
         is_masked = MASK[0] in data and MASK in data  # one byte is found much faster
-        if not (has_options or is_masked or (is_json and may_differ_in_bytes(written, read))):
+        if not (is_compared or is_masked or (is_packed and may_differ(written, read))):
             return ()
-        are_alike = are_equal if is_masked else are_equal_when_plain
+        are_alike = are_equal if is_masked else are_alike_when_plain
         if trusts_eq() and are_alike(written, read):
             return ()
-        if has_options and trusts_data() and is_plain_data(written):
+        if has_options and not has_records and trusts_data() and is_plain_data(written, keeps_keys):
             return ()
-        root = Part(written, read, hints=[kind])
+        root = Part(written, read, hints=[kind], is_json=is_json)
         root.hints = alternatives([kind], root)
-        return Comparison(root, lambda: decode(data) if decode else read).losses(are_alike)
+        comparison = Comparison(root, lambda: decode(data) if decode else read)
+        if (lost := comparison.losses(are_alike, is_strict)) and is_strict:
+            raise ValueError(lost[0])
+        return lost
 
-    def may_differ_in_bytes(written: Any, read: Any) -> bool:
+    def may_differ(written: Any, read: Any) -> bool:
         try:
             packed = pack(written)
             has_marker = 0xC4 in packed or 0xC5 in packed or 0xC6 in packed  # as all bytes have
-            return (declares_bytes or has_marker) and packed != pack(read)
+            return (has_records or declares_bytes or has_marker) and packed != pack(read)
         except (OverflowError, TypeError):  # JSON has larger integers
             return True
 
@@ -141,8 +117,8 @@ class Comparison:
         self.validated: dict[Part, Places | None] = {}
         self.varying: Places | None = None
 
-    def losses(self, are_alike: Callable[[Any, Any], bool]) -> list[Loss]:
-        found: dict[Loss, None] = {}
+    def losses(self, are_alike: Callable[[Any, Any], bool], is_strict: bool) -> list[str]:
+        found: dict[str, None] = {}
         for part in differences(self.root, are_alike):
             written, lineage = part.written, part.lineage
             in_model = any(is_model(type(each.read)) for each in lineage[:-1])
@@ -150,14 +126,18 @@ class Comparison:
                 raise changed(part)
             if any(is_dumped(each) for each in lineage[:-1]):
                 continue
-            if (is_converted := is_conversion(part)) and not is_record(written):
-                continue
-            self.refuse_omitted(lineage)
-            if is_converted or not is_comparable(part):
-                continue
-            if is_other_model(part) or is_recoded(written, part.read):
+            is_converted = is_conversion(part)
+            if is_strict and is_unproved(part, is_converted):
                 raise changed(part)
-            loss, is_certain = loss_at(lineage), is_destroyed(part)
+            if not is_converted or is_record(written):
+                self.refuse_omitted(lineage)
+            if is_converted:
+                continue
+            are_models = is_model(type(written)) and is_model(type(part.read))
+            if (are_models and is_other_member(part)) or is_recoded(written, part.read):
+                raise changed(part)
+            loss = f"{place_of(lineage)} is not read back as it was written"
+            is_certain = is_destroyed(part)
             if (is_certain or loss not in found) and self.is_lost(part, is_certain):
                 if is_certain:
                     raise changed(part)
@@ -173,15 +153,18 @@ class Comparison:
                     by_pydantic and self.is_excluded(outer, part.key)
                 )
             else:  # a declared key of a TypedDict
-                is_omitted = part.read is MISSING and any(
-                    hasattr(each, "__total__") and part.key in field_types(get_origin(each) or each)
-                    for each in (hints_of(outer) if by_pydantic else ())
-                )
+                hints = hints_of(outer) if by_pydantic and part.read is MISSING else []
+                dicts = [get_origin(each) or each for each in hints if hasattr(each, "__total__")]
+                is_omitted = any(part.key in field_types(each) for each in dicts)
             if is_omitted:
                 raise ValueError(f"the encoding omits or alters the field `${part.path}`")
 
     def is_excluded(self, record: Part, name: str) -> bool:
-        dump = self.dump(record) if name in (field_names(record.read.__class__) or ()) else None
+        dump = (
+            self.dump(record)
+            if name in (records.field_names(record.read.__class__) or ())
+            else None
+        )
         return dump is not None and name not in dump
 
     def dump(self, part: Part) -> dict[str, Any] | None:
@@ -190,7 +173,7 @@ class Comparison:
             value, dump = part.written, None
             with ignoring(Exception):  # a dataclass may need the configuration of its model
                 if is_model(type(value)):
-                    dump = None if value.__pydantic_root_model__ else encode_model(value)
+                    dump = None if value.__pydantic_root_model__ else records.encode_model(value)
                 elif is_record(value):
                     options = {"mode": "json", "by_alias": False, "warnings": False}
                     dump = validator_of(value.__class__).dump_python(value, **options)
@@ -198,7 +181,9 @@ class Comparison:
         return self.dumps[part]
 
     def is_lost(self, part: Part, is_certain: bool) -> bool:
-        """Return whether the encoding has caused a difference, and not a validator."""
+        """Return whether the encoding may have caused a difference, and not a validator."""
+        if not is_comparable(part):
+            return True
         lineage = part.lineage
         checks = [each for each in lineage if is_validated(each)]
         if not checks:  # the only other cause is `__post_init__`
@@ -214,13 +199,12 @@ class Comparison:
                 if not verdicts[-1]:
                     return False
         # If no validator takes what was written, a value of a wrong type has been converted.
-        is_typed = type(part.written) is type(part.read) or is_declared(part)
-        if not (verdicts or is_certain or is_typed or part.read is MISSING):
+        is_text = isinstance(part.read, str) and str not in hints_of(part)
+        if not (verdicts or is_certain or is_text or is_typed(part) or part.read is MISSING):
             return False
         if self.varying is None:  # as with a validator that stamps the time
-            self.varying = changed_places(
-                Part(self.decode(), self.root.read, hints=self.root.hints)
-            )
+            again = Part(self.decode(), self.root.read, hints=self.root.hints)
+            self.varying = changed_places(again)
         return not is_among(part, self.varying)
 
     def validate(self, part: Part) -> Places | None:
@@ -236,7 +220,9 @@ class Comparison:
             else:
                 dump = self.dump(outer) if is_model(type(outer.written)) else None
                 whole = as_input(outer.written) if dump is None else dump | {part.key: given}
-                value = (fields_of(validated(type(outer.read), whole)) or {}).get(part.key, MISSING)
+                value = (records.fields_of(validated(type(outer.read), whole)) or {}).get(
+                    part.key, MISSING
+                )
             return changed_places(Part(value, part.read, outer, part.key, hints=hints_of(part)))
         return None
 
@@ -248,7 +234,7 @@ def is_validated(part: Part) -> bool:
 
 
 def stand_in_of(part: Part) -> Any:
-    return next((each for each in hints_of(part) if isinstance(each, PydanticType)), None)
+    return next((each for each in hints_of(part) if isinstance(each, records.PydanticType)), None)
 
 
 def validated(kind: Any, given: Any) -> Any:
@@ -281,13 +267,14 @@ def is_among(part: Part, places: Places) -> bool:
     return any(place[:depth] in places for depth in range(len(place) + 1))
 
 
-def loss_at(lineage: list[Part]) -> Loss:
+def place_of(lineage: list[Part]) -> str:
     for part in reversed(lineage):
         if part.parent is not None and is_record(record := part.parent.read):
-            kind = type(record)  # the names of extra fields are data, and have no bound
+            kind = type(record).__qualname__  # the names of extra fields are data, without a bound
             is_extra = part.key in (getattr(part.parent.written, "model_extra", None) or ())
-            return Loss(kind, "model_extra" if is_extra else part.key)
-    return Loss(next(filter(None, map(stand_in_of, lineage)), None), "")
+            return f"the field {kind}.{'model_extra' if is_extra else part.key}"
+    kind = next(filter(None, map(stand_in_of, lineage)), hints_of(lineage[0])[0])
+    return f"a value of type {getattr(kind, 'declared', kind)}"
 
 
 def changed(part: Part) -> ValueError:
@@ -307,33 +294,31 @@ def is_unambiguous(kind: Any) -> bool:
     )
 
 
-def is_plain_data(value: Any) -> bool:
+def is_plain_data(value: Any, keeps_keys: bool) -> bool:
     """Return whether a value has no model, bytes or NaN, as is usual for a dict in a model's place.
 
     No serializer sees such data, so comparing it would only cost time.
     """
     try:
-        if not MAY_BE_BYTES_OR_NAN.search(msgspec.msgpack.encode(value)):
+        if keeps_keys and not MAY_BE_BYTES_OR_NAN.search(msgspec.msgpack.encode(value)):
             return True
-        data = msgspec.to_builtins(value, builtin_types=BINARY, str_keys=True)
+        data = msgspec.to_builtins(value, builtin_types=BINARY, str_keys=keeps_keys)
         return pack(data) == pack(msgspec.json.decode(msgspec.json.encode(data)))
     except (OverflowError, TypeError) as error:
         pass_interrupt(error)
         return False
 
 
-def are_equal_when_plain(written: Any, read: Any) -> bool:
+def are_equal_when_plain(is_json: bool, written: Any, read: Any) -> bool:
     """Compare two values, but the undeclared fields of a model in their plain form.
 
     This only saves time, since such fields often hold a date or a UUID.
     """
     if type(written) is not type(read) or not (names := undeclared_fields(read.__class__)):
         return are_equal(written, read)
-    import pydantic_core
-
     try:
         if (given := vars(written)) != vars(read):
-            given = given | {name: pydantic_core.to_jsonable_python(given[name]) for name in names}
+            given = given | {name: plain_form(given[name], is_json) for name in names}
             if given != vars(read):
                 return False
         return bool(written.__pydantic_extra__ == read.__pydantic_extra__)
@@ -342,17 +327,22 @@ def are_equal_when_plain(written: Any, read: Any) -> bool:
         return False
 
 
-@lru_cache(CLASSES)
+def plain_form(value: Any, is_json: bool) -> Any:
+    convert = sys.modules["pydantic_core"].to_jsonable_python
+    if is_json:  # bytes must not equal the text that the model has made of them
+        return convert(value, bytes_mode="hex")
+    return msgspec.msgpack.decode(msgspec.msgpack.encode(value, enc_hook=convert))
+
+
+@lru_cache(records.CLASSES)
 def undeclared_fields(kind: Any) -> list[str]:
     """Return the fields that declare only JSON's own types, of a model without private ones."""
     if not is_model(kind) or is_base_model(kind) or kind.__private_attributes__:
         return []
-    hints = field_types(kind).items()
-    return [
-        name
-        for name, hint in hints
-        if is_untyped(hint) and all((get_origin(each) or each) in PLAIN for each in types_in(hint))
-    ]
+    if kind.model_config.get("ser_json_bytes") == "hex":  # see `plain_form`
+        return []
+    untyped = {n: types_in(t) for n, t in field_types(kind).items() if records.is_untyped(t)}
+    return [n for n, types in untyped.items() if all((get_origin(t) or t) in PLAIN for t in types)]
 
 
 def is_conversion(part: Part) -> bool:
@@ -360,21 +350,21 @@ def is_conversion(part: Part) -> bool:
     written, read = part.written, part.read
     if isinstance(written, datetime) and isinstance(read, datetime):  # `==` may deny it in a fold
         return None not in (written.utcoffset(), read.utcoffset()) and not written - read
-    if type(written) is type(read) or read is MISSING or is_declared(part):
+    if read is MISSING or is_typed(part):
         return False
     if members(written) is not None and members(read) is not None:
         return not (is_resized(part) or is_base_model(type(read)))
-    if isinstance(written, BINARY):
-        return isinstance(read, str) and written == read.encode()
+    is_aware = isinstance(written, datetime) and written.tzinfo is not None
+    is_kept = is_aware or (part.is_key and isinstance(written, (int, float, tuple, NoneType)))
+    if isinstance(written, BINARY) or (is_kept and not part.lineage[0].is_json):
+        return False  # the codec would keep it, but a model is always dumped as JSON
     if part.is_key and isinstance(read, str):
         return True
     with ignoring(TypeError, ValueError):
-        if are_equal(msgspec.to_builtins(written, enc_hook=encode_model), read):
+        if are_equal(msgspec.to_builtins(written, enc_hook=records.encode_model), read):
             return True
-    with ignoring(ImportError, ValueError):
-        from pydantic_core import to_jsonable_python
-
-        return are_equal(to_jsonable_python(written), read)
+    with ignoring(KeyError, ValueError):  # no value can need pydantic unless it is imported
+        return are_equal(sys.modules["pydantic_core"].to_jsonable_python(written), read)
     return False
 
 
@@ -383,28 +373,44 @@ def is_dumped(part: Part) -> bool:
     return is_model(type(part.written)) and not is_record(part.read)
 
 
-def is_declared(part: Part) -> bool:
-    """Return whether the written class is declared, or its base class, which is not read."""
+def is_typed(part: Part) -> bool:
+    """Return whether the written class is read or declared, or a declared base is not read."""
+    if type(part.written) is type(part.read):
+        return True
     kind, classes = type(part.written), [get_origin(each) or each for each in hints_of(part)]
     return kind in classes or (
         is_record(part.written)
         and not isinstance(part.written, type(part.read))
-        and any(base in classes and field_names(base) for base in kind.__mro__)
+        and any(base in classes and records.field_names(base) for base in kind.__mro__)
     )
 
 
 # ------------------------------------------------------------------------------------------ losses
+def is_unproved(part: Part, is_converted: bool) -> bool:
+    """Return whether a difference keeps a result out of the cache, whatever has caused it.
+
+    What has its declared type must be read back equal. Other data is judged as in a view.
+    """
+    written, read, hints, outer = part.written, part.read, hints_of(part), part.lineage[:-1]
+    if is_dumped(part) and any(is_model(type(each.written)) for each in outer):
+        shown = records.encode_model(
+            written, by_alias=True, round_trip=False
+        )  # as a web framework does
+        return is_typed(part) or repr(shown) != repr(records.encode_model(written))
+    if is_converted:  # but not to the bound of a type variable
+        return is_record(read) and type(read) not in [get_origin(each) or each for each in hints]
+    is_built = any(is_record(p.read) and not isinstance(p.written, type(p.read)) for p in outer)
+    drops_keys = any(hasattr(each, "__total__") for each in hints)  # as a TypedDict may
+    return (is_typed(part) or is_base_model(type(read))) and not (is_built or drops_keys)
+
+
 def is_other_member(part: Part) -> bool:
     """Return whether a record in a union is read as another member with the same plain form."""
     written, read = part.written, part.read
     if type(read) is type(written) or not is_record(written):
         return False
     is_root = getattr(written, "__pydantic_root_model__", False)
-    return (is_root or members(read) is not None) and is_declared(part)
-
-
-def is_other_model(part: Part) -> bool:
-    return is_model(type(part.written)) and is_model(type(part.read)) and is_other_member(part)
+    return (is_root or members(read) is not None) and is_typed(part)
 
 
 def is_recoded(written: Any, read: Any) -> bool:
@@ -449,7 +455,7 @@ def is_base_model(kind: Any) -> bool:
 def has_private_fields(kind: Any) -> bool:
     """Return whether this is an attrs class with fields that msgspec does not encode."""
     is_attrs = isinstance(kind, type) and hasattr(kind, "__attrs_attrs__")
-    return is_attrs and any(n[0] == "_" for n in field_names(kind) or ())
+    return is_attrs and any(n[0] == "_" for n in records.field_names(kind) or ())
 
 
 def is_hidden(read: Any, name: str) -> bool:
@@ -459,6 +465,6 @@ def is_hidden(read: Any, name: str) -> bool:
         return name[0] == "_" and hasattr(kind, "__attrs_attrs__")
     if name not in kind.model_fields:
         return name in kind.__private_attributes__
-    aliases = aliases_of(kind.model_fields[name]) - {name}
+    aliases = records.aliases_of(kind.model_fields[name]) - {name}
     is_missed = name not in read.model_fields_set or name in (read.model_extra or ())
     return bool(aliases and (is_missed or aliases & kind.model_fields.keys()))

@@ -1,9 +1,8 @@
-"""pydantic models as the arguments of commands, which must mean the same whenever they are run."""
+"""Encodes pydantic models, and validates them so that a logged command keeps its meaning."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any
 
@@ -11,24 +10,51 @@ import msgspec
 
 from dengine._model.decoders import decode_model, typing_rows, validator_of
 from dengine._model.differences import are_same
-from dengine._model.records import CLASSES, encode_model, fields_of, is_model
+from dengine._model.interrupts import ignoring
+from dengine._model.records import CLASSES, SCALARS, encode_model, fields_of, is_model, refresh_rows
+from dengine._model.types import Decode, Encode
 
+Check = Callable[[Any], None]
+MayOmit = Callable[[Any, Any], bool]  # takes an unset field and its value
+
+
+def model_codec(kind: Any, encode: Encode, check: Check | None) -> tuple[Encode, Decode]:
+    """Let pydantic read and write the JSON of a model. `encode` is for plain data."""
+
+    def dumps(value: Any) -> bytes:
+        if not isinstance(value, kind):
+            return encode(value)
+        if check:
+            check(value)
+        refresh_rows(value)
+        data: bytes = validator_of(kind).dump_json(
+            value, by_alias=False, round_trip=True, warnings=False
+        )
+        return data
+
+    return dumps, lambda data: validator_of(kind).validate_json(data, by_name=True)
+
+
+def keeping_unset(module: Any, encode: Encode, may_omit: MayOmit) -> Callable[..., bytes]:
+    """Extend `encode` to leave out unset fields of models, if the value is still read the same."""
+    encode_sparse = module.Encoder(
+        enc_hook=lambda model: encode_model(model, exclude=unset_fields(model, may_omit))
+    ).encode
+
+    def dumps(value: Any, decode: Decode) -> bytes:
+        whole = encode(value)
+        with ignoring(ValueError):  # a union may need those fields to find its member
+            sparse: bytes = encode_sparse(value)
+            if sparse != whole and are_same(decode(sparse), decode(whole)):
+                return sparse
+        return whole
+
+    return dumps
+
+
+# Fields that default to None stay unset, or a command that applies a partial update erases them.
 encode_whole = msgspec.msgpack.Encoder(enc_hook=encode_model).encode
-encode_sparse = msgspec.msgpack.Encoder(
-    enc_hook=lambda value: encode_model(value, exclude=unset_fields(value))
-).encode
-
-
-def encode_given(value: Any, decode: Callable[[bytes], Any]) -> bytes:
-    """Encode a value so that the fields of its models that default to None stay unset.
-
-    Otherwise a command that applies a partial update would erase them.
-    """
-    whole, sparse = encode_whole(value), encode_sparse(value)
-    with suppress(msgspec.ValidationError):  # a union may need those fields to find its member
-        if sparse == whole or are_same(decode(sparse), decode(whole)):
-            return sparse
-    return whole
+encode_given = keeping_unset(msgspec.msgpack, encode_whole, lambda f, v: v is f.default is None)
 
 
 def encode_argument(value: Any) -> Any:
@@ -37,15 +63,18 @@ def encode_argument(value: Any) -> Any:
     return msgspec.Raw(encode_given(value, decoder.decode))
 
 
-def unset_fields(value: Any) -> dict[Any, Any]:
-    """Return pydantic's `exclude` for the unset fields whose value and default are None."""
+def unset_fields(value: Any, may_omit: MayOmit) -> dict[Any, Any]:
+    """Return pydantic's `exclude` for the unset fields that may be omitted."""
     if getattr(value, "__pydantic_root_model__", False):
-        return unset_fields(value.root)
+        return unset_fields(value.root, may_omit)
     parts = dict(enumerate(value)) if isinstance(value, (list, tuple)) else value
     parts = parts if isinstance(parts, dict) else fields_of(value) or {}
-    found: dict[Any, Any] = {n: below for n, each in parts.items() if (below := unset_fields(each))}
+    found: dict[Any, Any] = {}
+    for name, each in parts.items():
+        if type(each) not in SCALARS and (below := unset_fields(each, may_omit)):
+            found[name] = below
     for name, field in type(value).model_fields.items() if is_model(type(value)) else ():
-        if name not in value.model_fields_set and parts.get(name) is field.default is None:
+        if name not in value.model_fields_set and may_omit(field, parts.get(name)):
             found[name] = True
     return found
 

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from copy import deepcopy
 from typing import Annotated, Any, get_args, get_origin
 
 from dengine._model.differences import MISSING, Part, alternatives, hints_of, paired
 from dengine._model.records import within
+from dengine._model.types import RoundTrip
 
 
 def is_array(kind: Any) -> bool:
@@ -33,12 +34,10 @@ def numbers_in(value: Any) -> list[Any]:
     return [*filter(is_number, parts + keys)]
 
 
-def dumps_with_numbers(
-    kind: Any, dumps: Callable[[Any], bytes], loads: Callable[[bytes], Any], value: Any
-) -> bytes:
+def round_trip_numbers(kind: Any, round_trip: RoundTrip, value: Any) -> tuple[bytes, Any]:
     """Encode a value with Python's numbers in place of numpy's, if `kind` declares them all."""
-    data = dumps(deepcopy(value, {id(each): each.item() for each in numbers_in(value)}))
-    root = Part(value, loads(data), hints=[kind])
+    data, read = round_trip(deepcopy(value, {id(each): each.item() for each in numbers_in(value)}))
+    root = Part(value, read, hints=[kind])
     root.hints = alternatives([kind], root)
     parts = [root]
     for part in parts:
@@ -52,4 +51,4 @@ def dumps_with_numbers(
             if is_number(key):
                 parts.append(Part(key, key, part, key, is_key=True))
             parts.append(Part(member, (kept or {}).get(key, MISSING), part, key))
-    return data
+    return data, read

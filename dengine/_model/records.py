@@ -16,12 +16,13 @@ from typing import Any, Literal, TypeVar, get_args, get_origin, get_type_hints
 
 import msgspec
 
-from dengine._model.interrupts import ignoring
-
 CLASSES = 1024  # bounds the caches, as programs may create classes without end
 UNTYPED = (Any, object, dict, list, tuple, set, frozenset)
 SEQUENCES = (list, tuple, deque, set, frozenset)
 SCALARS = frozenset((str, int, float, bool, bytes, NoneType))
+# msgspec ignores the item type of these, and pydantic makes some an iterator that encoding uses up.
+ITERABLES = (abc.Iterable, abc.Container, abc.Reversible, abc.Generator)
+EMPTY_LAMBDAS = (lambda: []).__code__.co_code, (lambda: {}).__code__.co_code
 
 
 class PydanticType(type):
@@ -127,14 +128,14 @@ def aliases_of(field: Any) -> set[Any]:
     return {getattr(each, "path", [each])[0] for each in choices} - {None}
 
 
-def related_rows(row: Any, load: bool = False) -> dict[str, Any]:
-    """Return a row's relationships that are not empty. They are no fields, and are not encoded."""
-    found = {}
-    for name in row.__mapper__.relationships.keys():  # noqa: SIM118 - it iterates over values
-        with ignoring(Exception):  # its session is closed, or is async
-            if related := getattr(row, name) if load else vars(row).get(name):
-                found[name] = related
-    return found
+def state_of(row: Any) -> Any:
+    return sys.modules["sqlalchemy"].inspect(row)
+
+
+def related_rows(row: Any) -> dict[str, Any]:
+    """Return a row's loaded relationships that are not empty. They are not encoded."""
+    names = row.__mapper__.relationships.keys()
+    return {name: related for name in names if (related := vars(row).get(name))}
 
 
 def field_types(kind: Any) -> dict[str, Any]:
@@ -152,8 +153,8 @@ def type_hints(kind: Any) -> dict[str, Any]:
         return {}
 
 
-def has_default_factory(kind: Any) -> bool:
-    """Return whether a default of a record may differ each time, as an ID or a timestamp does."""
+def default_factories(kind: Any) -> list[Any]:
+    """Return the factories of a record whose results may differ, as an ID or a timestamp does."""
     if dataclasses.is_dataclass(kind):
         fields = dataclasses.fields(kind)  # a default may be pydantic's `Field`
         found = [getattr(f.default, "default_factory", f.default_factory) for f in fields]
@@ -163,7 +164,12 @@ def has_default_factory(kind: Any) -> bool:
         defaults = [each.default for each in getattr(kind, "__attrs_attrs__", ())]
         defaults += getattr(kind, "__struct_defaults__", ())
         found = [each.factory for each in defaults if hasattr(each, "factory")]
-    return any(callable(each) and each not in (list, dict, set) for each in found)
+    return [each for each in found if callable(each) and not makes_empty(each)]
+
+
+def makes_empty(factory: Any) -> bool:
+    code = getattr(getattr(factory, "__code__", None), "co_code", None)
+    return (get_origin(factory) or factory) in (list, dict, set) or code in EMPTY_LAMBDAS
 
 
 def types_in(kind: Any, *, in_records: bool = True) -> list[Any]:
@@ -195,11 +201,20 @@ def hash_of(kind: Any) -> int:
         return 0
 
 
+def is_iterable(kind: Any) -> bool:
+    return get_origin(kind) in ITERABLES
+
+
+def is_bounded(kind: Any) -> bool:
+    return isinstance(kind, TypeVar) and kind.__bound__ is not None
+
+
 def is_untyped(kind: Any) -> bool:
     """Return whether a type leaves a part of its values undeclared."""
     return any(
         each in UNTYPED
         or isinstance(each, TypeVar)
+        or is_iterable(each)
         or (isinstance(each, type) and each.__module__ == abc.__name__)
         for each in types_in(kind)
     )
@@ -217,10 +232,8 @@ def encode_model(value: Any, **options: Any) -> Any:
 def refresh_rows(model: Any) -> None:
     """Load the columns that a commit has expired, which pydantic would leave out."""
     if "sqlmodel" in sys.modules and may_hold_rows(model.__class__):
-        from sqlalchemy import inspect
-
         for row in rows_in(model):
-            for name in [*inspect(row).expired_attributes]:
+            for name in state_of(row).expired_attributes & {*type(row).model_fields}:
                 getattr(row, name)
 
 

@@ -2,42 +2,46 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from functools import partial
+from collections.abc import Iterator
 from typing import Any
 
 from dengine._model import records
 from dengine._model.decoders import validator_of
-from dengine._model.differences import Part, are_same, differences, json_of
+from dengine._model.differences import Part, are_equal, differences
 from dengine._model.interrupts import ignoring, pass_interrupt
-from dengine._model.losses import changed_places, is_dumped
-from dengine._model.records import is_model, related_rows, rows_in, within
-
-Encode = Callable[[Any], bytes]
-Decode = Callable[[bytes], Any]
+from dengine._model.losses import changed_places
+from dengine._model.records import is_model, related_rows, rows_in, state_of, types_in, within
+from dengine._model.types import RoundTrip
 
 
 def encode_model(declared: tuple[type, ...], is_shown: bool, value: Any) -> Any:
     """The `enc_hook` of msgspec. With `is_shown`, an undeclared model gets its aliases."""
-    check_rows(declared, is_shown, value)
+    check_model(declared, is_shown, value)
     is_shown = is_shown and not isinstance(value, declared)
     return records.encode_model(value, by_alias=is_shown, round_trip=not is_shown)
 
 
-def check_rows(declared: tuple[type, ...], is_shown: bool, value: Any) -> None:
-    """Raise ValueError if a model is or holds a row of which a caller could miss something."""
+def check_model(declared: tuple[type, ...], is_shown: bool, value: Any) -> None:
+    """Raise ValueError if a caller could miss a part of a model. This loads nothing."""
+    if is_shown and declared and has_iterator(value):
+        raise ValueError("encoding it would use up an iterator")
     for row in rows_in(value) if is_model(type(value)) else ():
-        from sqlalchemy import inspect
-
-        kind, state = row.__class__, inspect(row)
+        kind, state = row.__class__, state_of(row)
+        if state.async_session and state.expired_attributes & {*kind.model_fields}:
+            raise ValueError(f"a commit has expired a {kind.__name__}, and its session is async")
         if kind in declared or not isinstance(row, declared):
-            for name in related_rows(row, load=True):
+            lazy = state.unloaded & {*state.mapper.relationships.keys()} if state.persistent else ()
+            for name in (*related_rows(row), *lazy):
                 raise ValueError(f"the related rows in {kind.__name__}.{name} would be lost")
             if state.has_identity and (is_shown or kind in declared):
                 for name in (state.unloaded - state.expired_attributes) & {*kind.model_fields}:
                     raise ValueError(f"the column {kind.__name__}.{name} is not loaded")
             for name in not_dumped(kind) if is_shown and kind not in declared else ():
                 raise ValueError(f"a dict would lack the attribute {kind.__name__}.{name}")
+
+
+def has_iterator(value: Any) -> bool:
+    return any(isinstance(each, Iterator) for each in within(value))
 
 
 def not_dumped(table: Any) -> Iterator[str]:
@@ -53,78 +57,62 @@ def not_dumped(table: Any) -> Iterator[str]:
                 yield name
 
 
-def check_aliases(value: Any, read: Any) -> None:
-    """Raise ValueError if an undeclared model has lost its aliases inside a declared one."""
-    for part in filter(is_dumped, differences(Part(value, read))):
-        if any(is_model(type(p.written)) and not is_dumped(p) for p in part.lineage):
-            shown = records.encode_model(part.written, by_alias=True, round_trip=False)
-            if json_of(shown) != json_of(records.encode_model(part.written)):
-                raise ValueError(f"`${part.path}` would lose its aliases or computed fields")
+def is_constant(field: Any, value: Any) -> bool:
+    """Return whether every reader gives an unset field this value, so that it can stay unset."""
+    if field.default_factory is None:
+        return are_equal(field.default, value)
+    return records.makes_empty(field.default_factory) and not value
 
 
-def keeping_unset(module: Any, encode: Encode, decode: Decode) -> Encode:
-    """Leave out the unset fields of models if nothing else changes, for `exclude_unset`."""
-    encode_set = module.Encoder(enc_hook=partial(records.encode_model, exclude_unset=True)).encode
-
-    def dumps(value: Any) -> bytes:
-        whole = encode(value)
-        with ignoring(ValueError):
-            read, expected = decode(sparse := encode_set(value)), decode(whole)
-            if are_same(read, expected) and encode(read) == encode(expected):
-                return bytes(sparse)
-        return whole
-
-    return dumps
-
-
-def converting(kind: Any, dumps: Encode, decode: Decode) -> Encode:
+def converting(kind: Any, round_trip: RoundTrip) -> RoundTrip:
     """Convert an object of another class than its declared model from its attributes."""
+    fields = {name for each in filter(is_model, types_in(kind)) for name in each.model_fields}
 
-    def converting_dumps(value: Any) -> bytes:
+    def converting_round_trip(value: Any) -> tuple[bytes, Any]:
         try:
-            data = dumps(value)
+            data, read = round_trip(value)
         except Exception as error:
             pass_interrupt(error)
-            if (expected := converted(kind, value)) is None:
+            if (expected := converted(kind, fields, value)) is None:
                 raise
         else:
-            read = decode(data)
-            if not any(map(is_foreign, differences(Part(value, read)))):
-                return data
-            expected = converted(kind, value)
+            expected = converted(kind, fields, value) if foreign_parts(value, read) else None
             if expected is None or not changed_places(Part(expected, read, hints=[])):
-                return data
-        data = dumps(expected)
-        if changed_places(Part(expected, decode(data), hints=[])):
+                return data, read
+        data, read = round_trip(expected)
+        if changed_places(Part(expected, read, hints=[])):
             raise ValueError("its validators change it each time that it is read")
-        return data
+        return data, read
 
-    return converting_dumps
+    return converting_round_trip
 
 
-def converting_rows(declared: tuple[type, ...], convert: Encode, dumps: Encode) -> Encode:
+def converting_rows(declared: tuple[type, ...], convert: RoundTrip, other: RoundTrip) -> RoundTrip:
     """Use `convert` for rows in the place of other models, which may declare their related rows."""
 
-    def rows_dumps(value: Any) -> bytes:
+    def round_trip(value: Any) -> tuple[bytes, Any]:
         if type(value) not in declared and rows_in(value, declared):
             with ignoring(Exception):
                 return convert(value)
-        return dumps(value)
+        return other(value)
 
-    return rows_dumps
-
-
-def is_foreign(part: Part) -> bool:
-    read = type(part.read)
-    return is_model(read) and not isinstance(part.written, (read, dict))
+    return round_trip
 
 
-def converted(kind: Any, value: Any) -> Any:
+def foreign_parts(value: Any, read: Any) -> list[Part]:
+    """Return the objects that are read as a model, and are neither of its class nor a dict."""
+    models = (part for part in differences(Part(value, read)) if is_model(type(part.read)))
+    return [part for part in models if not isinstance(part.written, (type(part.read), dict))]
+
+
+def converted(kind: Any, fields: set[str], value: Any) -> Any:
     """Return the value with its foreign objects as models, or None if it has none that fit."""
     with ignoring(Exception):
-        if not any(isinstance(each, Iterator) for each in within(value)):  # it would be used up
+        # An async session would roll back if it had to load a field, and an iterator be used up.
+        states = [state for state in map(state_of, rows_in(value)) if state.async_session]
+        if not any(state.unloaded & fields for state in states) and not has_iterator(value):
             found = validator_of(kind).validate_python(value, from_attributes=True, by_name=True)
-            parts = [*filter(is_foreign, differences(Part(value, found)))]
+            parts = foreign_parts(value, found)
             # A handler may return a response, which is callable, in place of its model.
             if parts and all(p.read.model_fields_set and not callable(p.written) for p in parts):
                 return found

@@ -1,10 +1,13 @@
 """Value types shared by the embedded store and the clients. Imports nothing from the core."""
 
-from collections.abc import Awaitable
-from typing import Literal, NamedTuple, TypeVar
+from collections.abc import Awaitable, Callable
+from typing import Any, Literal, NamedTuple, TypeVar
 
 Bytes = bytes | bytearray | memoryview | str  # a key or a value; str is encoded as UTF-8
 Consistency = Literal["linearizable", "lease", "eventual"]
+Encode = Callable[[Any], bytes]
+Decode = Callable[[bytes], Any]
+RoundTrip = Callable[[Any], tuple[bytes, Any]]  # gives a value's bytes, and what they decode to
 PAGE_ITEMS = 1000  # default number of items in a page
 MAX_PAGE_ITEMS = 10_000
 PAGE_BYTES = 1 << 20  # a page ends with the item that brings its keys and values to this size

@@ -34,7 +34,6 @@ from dengine.cache._keys import Keys, examine_code, name_of
 from dengine.cache._layout import HEADER_BYTES, ID_BYTES
 from dengine.errors import (
     ArgumentError,
-    DecodeError,
     Error,
     FatalError,
     NoSpaceError,
@@ -62,8 +61,8 @@ class MemoizeMethod:
         """Return a decorator that caches results. Concurrent callers wait for one computation.
 
         Results are decoded to the function's annotated result type. Exceptions are not cached. A
-        result is returned uncached if that type cannot be used, if encoding would lose a part of
-        it, or if the store is full or unavailable.
+        result is returned uncached if that type cannot be used, if it would not be read back
+        equal, or if the store is full or unavailable.
 
         The key covers the function's name, code, defaults, captured values and arguments, unless
         you pass a function `key` that maps the arguments to a str. Most methods need that, and it
@@ -180,7 +179,8 @@ class Results:
         codec: Codec = self.cache._codec
         if (name := self.cache._codec_name) in ("json", "msgpack"):
             try:
-                codec = codec_of(name, self.kind or result_type(self.__wrapped__), for_result=True)
+                check_annotation(kind := self.kind or result_type(self.__wrapped__))
+                codec = codec_of(name, kind, for_result=True)
             except Exception as error:  # evaluating an annotation can raise anything
                 pass_interrupt(error)
                 self.warn(f"its annotation cannot be used: {error}")
@@ -298,9 +298,9 @@ class Miss:
     async def save(self, result: Any) -> None:
         codec = self.results.codec or self.results.make_codec()
         try:
-            payload = codec.encode(self.key, result)
-            self.value = codec.decode(self.key, payload)  # a miss returns the types of a hit
-        except (ArgumentError, DecodeError) as error:
+            payload, self.value = round_trip(codec, result)  # a miss returns the types of a hit
+        except Exception as error:  # a serializer or validator can raise anything
+            pass_interrupt(error)
             self.value = result
             self.results.warn(error)
             return
@@ -341,6 +341,24 @@ def result_type(function: Callable[..., Any]) -> Any:
         annotations = getattr(function, "__annotations__", {})
     stub.__annotations__ = {"return": annotations.get("return", Any)}
     return get_type_hints(stub, getattr(function, "__globals__", {}))["return"]
+
+
+def check_annotation(kind: Any) -> None:
+    """Raise TypeError if an annotation does not say which classes a result must be read as."""
+    from dengine._model.records import is_bounded, is_iterable, types_in  # lazy: it imports msgspec
+
+    for each in filter(is_iterable, types_in(kind)):
+        raise TypeError(f"{each} does not say how to read it back, as a list or tuple would")
+    for each in filter(is_bounded, types_in(kind, in_records=False)):
+        raise TypeError(f"the type variable {each} would be read as its bound")
+
+
+def round_trip(codec: Codec, result: Any) -> tuple[bytes, Any]:
+    """Return the bytes to store, and the value that they decode to."""
+    if codec.round_trip is not None:
+        return codec.round_trip(result)
+    payload = codec.dumps(result)
+    return payload, codec.loads(payload)
 
 
 def unusable(_: object) -> NoReturn:

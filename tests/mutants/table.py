@@ -1516,6 +1516,55 @@ MUTANTS = {
         "Python values",
         ("tests/values/test_numpy.py::test_a_key_has_the_attributes_of_an_array",),
     ),
+    1420: Mutant(
+        "a memoized result is cached although it is read back changed",
+        "Python values",
+        ("tests/values/test_results.py::test_the_caller_gets_its_own_result_with_one_warning",),
+    ),
+    1421: Mutant(
+        "a field that cannot be compared gets no warning",
+        "Python values",
+        (
+            "tests/values/test_losses.py::test_a_field_that_cannot_be_compared_is_stored_with_one_warning",
+        ),
+    ),
+    1422: Mutant(
+        "a conversion of JSON is excused in msgpack",
+        "Python values",
+        ("tests/values/test_losses.py::test_what_only_json_converts_is_a_loss_in_msgpack",),
+    ),
+    1423: Mutant(
+        "memoize loads a relationship that the model lacks",
+        "Python values",
+        ("tests/values/test_rows.py::test_memoize_loads_only_what_the_model_declares",),
+    ),
+    1424: Mutant(
+        "a hit runs a default factory again",
+        "Python values",
+        ("tests/values/test_results.py::test_a_hit_has_the_defaults_that_the_function_made",),
+    ),
+    1425: Mutant(
+        "refreshing an expired row loads its relationships",
+        "Python values",
+        ("tests/values/test_rows.py::test_memoize_loads_only_what_the_model_declares",),
+    ),
+    1426: Mutant(
+        "a state machine decodes an iterable differently from 0.6",
+        "Python values",
+        (
+            "tests/values/test_round_trips.py::test_a_command_gets_plain_items_for_an_iterable_and_says_so",
+        ),
+    ),
+    1427: Mutant(
+        "a key lacks the body of a notebook's class",
+        "Python values",
+        ("tests/values/test_memoize.py::test_a_notebooks_class_counts_with_its_body",),
+    ),
+    1428: Mutant(
+        "memoize uses an iterable or a type variable as its result type",
+        "Python values",
+        ("tests/values/test_results.py::test_the_caller_gets_its_own_result_with_one_warning",),
+    ),
     602: Mutant(
         "the connection of an interrupted request returns to the pool",
         "Clients",

@@ -1,4 +1,4 @@
-"""What a release has stored correctly is still accepted without a warning, and read by both."""
+"""What a release has stored correctly is still accepted, and read by both versions."""
 
 import json
 import os
@@ -12,6 +12,13 @@ from tests.released import versions
 PROGRAM = Path(__file__).parents[1] / "values" / "generated.py"
 TYPES, STEP = int(os.environ.get("TYPES", "500")), 500
 SINCE_0_5 = versions.releases()[4:]  # earlier ones had other rules; see test_values.py
+STRICTER = {
+    "iterable": "does not say how to read it back",
+    "type variable": "would be read as its bound",
+    "array": "`ndarray`",
+    "no __eq__": "`Handle`",
+    "not comparable": "is not read back as it was written",
+}
 
 
 def run(tree, first, *arguments):
@@ -29,11 +36,20 @@ def test_correct_values_stay_correct_in_both_directions(tmp_path, commit, first)
     before, after = (run(tree, first, "--write", tmp_path / tree.name) for tree in (old, new))
     forwards = run(new, first, "--read", tmp_path / old.name)
     backwards = run(old, first, "--read", tmp_path / new.name)
-    print(Counter((was, now) for (was, _), (now, _) in zip(before, after, strict=True)))
-    kept = [n for n, (was, _) in enumerate(before) if was == "kept"]
-    assert len(kept) > STEP / 3
-    assert not [
-        (first + n, after[n], forwards[n], backwards[n])
-        for n in kept
-        if after[n][0] != "kept" or False in (forwards[n], backwards[n])
-    ]
+    changes, faults = Counter(), []
+    for n, ((was, _, way), (now, details, _)) in enumerate(zip(before, after, strict=True)):
+        is_stricter = was == "kept" and now in ("uncached", "not comparable")
+        changes[way, was, now, reason(details) if is_stricter else ""] += 1
+        is_newly_refused = now == "refused" != was and (was == "kept" or commit != "2413fc08")
+        is_kept = now == "kept" and False not in (forwards[n], backwards[n])
+        if is_newly_refused or (was == "kept" and not (is_kept or is_stricter)):
+            faults.append((first + n, was, after[n], forwards[n], backwards[n]))
+    print(*(f"{count} {' / '.join(change)}" for change, count in sorted(changes.items())), sep="\n")
+    assert sum(was == "kept" for was, *_ in before) > STEP / 3
+    assert not faults
+    assert not [change for change in changes if change[3] == "another reason"]
+
+
+def reason(details):
+    """Return why a value that a release has kept is now not cached, or gets a warning."""
+    return next((name for name, text in STRICTER.items() if text in details), "another reason")

@@ -19,17 +19,18 @@ import warnings
 from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from datetime import datetime
+from datetime import UTC, datetime
 from random import Random
 from types import ModuleType
 from typing import Any
+from uuid import UUID
 
 import dengine
 
 PRELUDE = """
-import dataclasses, enum, re, attrs, msgspec, pydantic, sqlmodel
+import dataclasses, enum, re, attrs, msgspec, numpy, pydantic, sqlmodel
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, MutableSequence, Reversible, Sequence
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from ipaddress import IPv4Address
@@ -47,6 +48,16 @@ from typing_extensions import TypeAliasType, TypedDict
 T = TypeVar("T")
 class Color(enum.Enum):
     RED = "red"
+CLOCK = [1]  # advances between a write and a read
+class Handle:  # has no __eq__
+    def __init__(self, number):
+        self.number = getattr(number, "number", number)
+Array = Annotated[
+    numpy.ndarray, pydantic.PlainValidator(numpy.asarray), PlainSerializer(numpy.ndarray.tolist)
+]
+Handled = Annotated[
+    Handle, pydantic.PlainValidator(Handle), PlainSerializer(lambda handle: handle.number % 10)
+]
 """
 LEAVES = {
     "int": ["1", "-7", "2**62"],
@@ -95,12 +106,17 @@ UNDECLARED = {  # with what they may be read as
     "(1, 2)": [[1, 2], (1, 2)],
     "{3}": [[3]],
     "{'k': [Decimal('1.50')]}": [{"k": ["1.50"]}],
-    "{1: 'a'}": [{"1": "a"}, {1: "a"}],
+    "{1: 'a'}": [{1: "a"}],
     "UUID(int=7)": ["00000000-0000-0000-0000-000000000007"],
     "date(2000, 1, 2)": ["2000-01-02"],
     "Color.RED": ["red"],
     "timedelta(seconds=30)": ["PT30S"],
-    "b'abc'": [b"abc", "abc"],
+    "b'abc'": [b"abc"],
+    "datetime(2020, 1, 2, tzinfo=UTC)": [datetime(2020, 1, 2, tzinfo=UTC)],
+}
+UNDECLARED_IN_JSON = UNDECLARED | {
+    "{1: 'a'}": [{"1": "a"}],
+    "datetime(2020, 1, 2, tzinfo=UTC)": ["2020-01-02T00:00:00Z"],
 }
 SETTINGS = [
     "ser_json_bytes='base64'",
@@ -123,6 +139,7 @@ SETTINGS = [
     "revalidate_instances='always'",
     "defer_build=True",
 ]
+MACHINE_WAYS = ("argument", "result")
 Matches = Callable[[Any, Any], bool]
 
 
@@ -152,8 +169,9 @@ def each_of(*inner: Matches) -> Matches:
 class Generator:
     """Writes the classes of one case."""
 
-    def __init__(self, draw: Random, is_json: bool, seed: int) -> None:
-        self.draw, self.is_json, self.seed, self.count = draw, is_json, seed, 0
+    def __init__(self, draw: Random, is_json: bool, way: str, seed: int) -> None:
+        self.draw, self.is_json, self.way, self.seed, self.count = draw, is_json, way, seed, 0
+        self.is_comparable = True  # False once there is a field that `==` cannot compare
         self.classes: list[str] = []
         self.later: list[str] = []  # the targets of forward references
 
@@ -168,14 +186,19 @@ class Generator:
         makers = [self.container, self.union, self.alias, self.model, self.model, self.record]
         if depth <= 0 or self.chance(0.3):
             return self.leaf(in_model)
+        if self.chance(0.15):
+            return self.draw.choice([self.bounded, self.iterable, self.initialized])(in_model)
         return self.draw.choice(makers)(depth - 1, in_model)
 
     def leaf(self, in_model: bool) -> Typed:
         if self.chance(0.12):
-            value, forms = self.draw.choice([*UNDECLARED.items()])
+            undeclared = UNDECLARED_IN_JSON if self.is_json else UNDECLARED
+            value, forms = self.draw.choice([*undeclared.items()])
             return Typed("Any", value, lambda _, read: read in forms)
         if in_model and self.chance(0.12):
             return self.validated()
+        if in_model and self.chance(0.04):
+            return self.incomparable()
         leaves = PYDANTIC_LEAVES if in_model and self.chance(0.15) else LEAVES
         hint, values = self.draw.choice([*leaves.items()])
         if in_model and hint in SERIALIZERS and self.chance(0.35):
@@ -209,7 +232,51 @@ class Generator:
                 ),
             ]
         )
-        return Typed(f"Annotated[{hint}]", value, matches)
+        return Typed(f"Annotated[{hint}]", value, self.unless_memoized(matches))
+
+    def unless_memoized(self, matches: Matches) -> Matches:
+        """Validators and initializers run on every read, but must not change a memoized result."""
+        return equal if self.way == "memoize" else matches
+
+    def incomparable(self) -> Typed:
+        self.is_comparable = False
+        if self.chance(0.3):
+            value = f"Handle({self.draw.choice([7, 17])})"
+            return Typed("Handled", value, lambda written, read: written.number == read.number)
+        items, dtype = self.draw.choice([[1], [1, 2]]), self.draw.choice(["uint8", "int64"])
+        return Typed("Array", f"numpy.array({items}, {dtype!r})", lambda w, r: repr(w) == repr(r))
+
+    def bounded(self, in_model: bool) -> Typed:
+        """Return a type variable, alone or in a generic class, with a subclass of its bound."""
+        base, derived, variable, box = map(self.name, ("Bound", "Derived", "Variable", "Box"))
+        decorator, parent = "", "BaseModel, "
+        if not in_model and self.chance(0.5):
+            decorator, parent = "@dataclasses.dataclass\n", ""
+        self.define(f"{decorator}class {base}({parent}):", ["a: int"])
+        self.define(f"{decorator}class {derived}({base}):", ["b: int"])
+        self.classes.append(f"{variable} = TypeVar({variable!r}, bound={base})")
+        value = self.draw.choice([f"{base}(a=1)", f"{derived}(a=1, b=2)"])
+        matches = self.unless_memoized(lambda written, read: written.a == read.a)
+        if self.chance(0.5):
+            return Typed(variable, value, matches)
+        self.define(f"{decorator}class {box}({parent}Generic[{variable}]):", [f"a: {variable}"])
+        hint = self.draw.choice([box, f"{box}[{value.partition('(')[0]}]"])
+        return Typed(hint, f"{hint}(a={value})", self.by_fields({"a": Typed("", "", matches)}))
+
+    def iterable(self, in_model: bool) -> Typed:
+        """Return an abstract container whose items msgspec does not decode."""
+        if in_model:  # pydantic makes it an iterator, which encoding uses up
+            self.is_comparable = False
+            return Typed("Iterable[UUID]", "[UUID(int=7)]", lambda _, r: [*r] == [UUID(int=7)])
+        hint = self.draw.choice(["Iterable[UUID]", "Reversible[UUID]"])
+        item = str(UUID(int=7)) if self.way in MACHINE_WAYS else UUID(int=7)
+        return Typed(hint, "[UUID(int=7)]", lambda _, read: read == [item])
+
+    def initialized(self, in_model: bool) -> Typed:
+        name, change = self.name("Initialized"), self.draw.choice(["self.a * 2", "abs(self.a)"])
+        lines = ["a: int", f"def __post_init__(self): self.a = {change}"]
+        self.define(f"@dataclasses.dataclass\nclass {name}:", lines)
+        return Typed(name, f"{name}(1)", self.unless_memoized(lambda w, r: type(w) is type(r)))
 
     def container(self, depth: int, in_model: bool) -> Typed:
         inner = self.any(depth, in_model)
@@ -223,6 +290,8 @@ class Generator:
             [
                 Typed(f"list[{hint}]", f"[{value}, {value}]", items),
                 Typed(f"Sequence[{hint}]", f"({value},)", items),
+                Typed(f"{'' if in_model else 'Mutable'}Sequence[{hint}]", f"[{value}]", items),
+                Typed(f"{'list' if in_model else 'Collection'}[{hint}]", f"[{value}]", items),
                 Typed(f"tuple[{hint}, ...]", f"({value},)", items),
                 Typed(f"tuple[{hint}, int]", f"({value}, 1)", each_of(inner.matches, equal)),
                 Typed(f"frozenset[{hint}]", f"frozenset([{value}])", items),
@@ -333,7 +402,7 @@ class Generator:
     def feature(self) -> tuple[list[str], list[str], str, dict[str, Typed]]:
         """Return a model's further lines and arguments, a change to it, and the fields to check."""
         n, z = self.draw.choice("055"), {"z": Typed("", "", equal)}
-        stripped = {"z": Typed("", "", lambda w, r: r in (w, w.strip()))}
+        stripped = {"z": Typed("", "", self.unless_memoized(lambda w, r: r in (w, w.strip())))}
         strip = "_strip = pydantic.field_validator('z')(lambda v: v.strip())"
         halve = "_halve = pydantic.field_serializer('z')(lambda self, v: v // 2 * 2)"
         drop = "{k: v for k, v in then(self).items() if k != 'z'}"
@@ -353,6 +422,8 @@ class Generator:
                 (["z: int = 0", drop], [f"z={n}"], "", z),
                 (["z: int = 0", *computed], [f"z={n}"], "", z),
                 (["z: list[int] = []"], [], "m.z.append(1)", z),
+                (["z: int = Field(default_factory=lambda: CLOCK[0])"], [], "", z),
+                (["z: list = Field(default_factory=lambda: CLOCK[1:] * 2)"], [], "", z),
                 (["z: str = ''", strip], [], "vars(m).update(z=' a ')", stripped),
                 (["_z: int = 0"], [], f"m.__pydantic_private__.update(_z={n})", private),
             ]
@@ -392,17 +463,18 @@ class Case:
 
     def __init__(self, seed: int) -> None:
         draw = Random(seed)
-        self.way = draw.choice(["view", "view", "view", "once", "memoize", "argument", "result"])
-        is_msgpack = self.way in ("argument", "result") or draw.random() < 0.5
+        self.way = draw.choice(["view", "view", "once", "memoize", "memoize", *MACHINE_WAYS])
+        is_msgpack = self.way in MACHINE_WAYS or draw.random() < 0.5
         self.seed, self.codec = seed, "msgpack" if is_msgpack else "json"
         while not self.generate(draw):  # the libraries reject many combinations
             pass
 
     def generate(self, draw: Random) -> bool:
-        generator = Generator(draw, self.codec == "json", self.seed)
+        generator = Generator(draw, self.codec == "json", self.way, self.seed)
         typed = draw.choice([generator.any, generator.model, generator.record])(2, False)
         classes = "\n".join([*generator.classes, *generator.later, f"KIND = {typed.hint}"])
         self.source, self.matches = f"{classes}\nVALUE = {typed.value}", typed.matches
+        self.is_comparable = generator.is_comparable
         self.module = sys.modules["generated_case"] = ModuleType("generated_case")
         names = vars(self.module)
         try:
@@ -427,18 +499,24 @@ class Case:
         with contextlib.suppress(TypeError, RuntimeError):
             checked_codec(self.codec, self.kind)
 
+    def advance_clock(self) -> None:
+        self.module.CLOCK[:] = [2, 2]
+
     def round_trip(self, store: Any) -> list[Any]:
         """Return what each reader gets."""
 
         if self.way == "view":
             self.view(store)["k"] = self.value
+            self.advance_clock()
             return [self.view(store)["k"]]
         if self.way == "once":
             return [store.once(f"{self.seed}/k", lambda: self.value, self.kind, codec=self.codec)]
         if self.way == "memoize":
             memoized = self.memoized(store, self.value)
-            results, is_cached = [memoized(), memoized()], str(self.seed) in dengine.Cache(store)
-            return [each for each in results if is_cached or each is not self.value]
+            miss = memoized()
+            self.advance_clock()
+            hit, is_cached = memoized(), str(self.seed) in dengine.Cache(store)
+            return [each for each in (miss, hit) if is_cached or each is not self.value]
         return self.through_machine()
 
     def memoized(self, store: Any, result: Any) -> Callable[[], Any]:
@@ -461,7 +539,11 @@ class Case:
         take.__annotations__ = {"value": self.kind}
         command, machine, loaded = dengine.command(take), dengine.Machine(), dengine.Machine()
         command.prepare()
-        [machine.value] = command.decode(command.encode([self.value], {}))
+        logged = command.encode([self.value], {})
+        self.advance_clock()
+        [machine.value] = command.decode(logged)
+        if not self.is_comparable or any(each in self.source for each in ("TypeVar(", "Iterable")):
+            return [machine.value]  # such a state may need a `save` of its own
         try:
             loaded.load(machine.save())
         except TypeError as error:
@@ -505,6 +587,8 @@ def outcome(case: Case, store: Any) -> tuple[str, str]:
         return "validated twice", details
     if not results:
         return "uncached" if len(heard.messages) == 1 else "Silent", details
+    if heard.messages and not case.is_comparable and case.way != "memoize":
+        return "not comparable", details
     if all(map(case.is_right, results)):
         return "Warned without a loss" if heard.messages else "kept", details
     if case.way == "result" and is_plain_data(results[0]):  # which machines.md allows
@@ -532,13 +616,15 @@ def check(seeds: range, store: Any) -> tuple[Counter[str], list[str]]:
 
 
 def write(seed: int, store: Any) -> list[str]:
-    return [*outcome(Case(seed), store)]
+    case = Case(seed)
+    return [*outcome(case, store), case.way]
 
 
 def read(seed: int, store: Any) -> bool | None:
     """Return whether a stored value is read as it was written, or None for a machine's."""
-    if (case := Case(seed)).way in ("argument", "result"):
+    if (case := Case(seed)).way in MACHINE_WAYS:
         return None
+    case.advance_clock()
     try:
         found = (
             case.memoized(store, NotImplemented)()

@@ -3,7 +3,7 @@
 import base64
 import itertools
 from dataclasses import dataclass
-from datetime import date, timedelta
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from typing import Annotated, Any
 from uuid import UUID
@@ -131,7 +131,6 @@ def test_any_other_loss_is_stored_with_one_warning(store, caplog, codec, hint, v
         holding(list[Any], [Found("a"), User(password_hash="x")]),
         holding(Annotated[str, AfterValidator(lambda text: "#" + text)], "a"),
         holding(Annotated[int, AfterValidator(lambda _: next(ticks))], 0),
-        holding(Samples, [1, 2]),
         holding(pydantic.Base64Bytes, base64.b64encode(b"abcd")),
         assigned(Annotated[str, AfterValidator(str.strip)], "", " a ", extra="forbid"),
         assigned(
@@ -144,6 +143,24 @@ def test_any_other_loss_is_stored_with_one_warning(store, caplog, codec, hint, v
 def test_conversions_and_validators_lose_nothing(store, caplog, codec, value):
     stored(store, value, codec)
     assert caplog.messages == []
+
+
+@codecs
+@pytest.mark.parametrize("samples", [[1], [1, 2]])
+def test_a_field_that_cannot_be_compared_is_stored_with_one_warning(store, caplog, codec, samples):
+    model = holding(Annotated[numpy.ndarray, *Samples.__metadata__], samples)
+    assert stored(store, model, codec).field.tolist() == samples
+    [message] = caplog.messages
+    assert f"the field {type(model).__name__}.field is not read back" in message
+
+
+@pytest.mark.parametrize("value", [{2026: 1}, b"abc", datetime(2026, 1, 2, tzinfo=UTC)])
+def test_what_only_json_converts_is_a_loss_in_msgpack(store, caplog, value):
+    stored(store, holding(Any, value), "json")
+    assert len(caplog.messages) == isinstance(value, bytes)
+    caplog.clear()
+    stored(store, holding(Any, value), "msgpack")
+    assert len(caplog.messages) == 1
 
 
 def test_looking_for_a_loss_leaves_the_value_alone(store):

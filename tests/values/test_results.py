@@ -1,14 +1,19 @@
 """`memoize` neither changes a function's result nor makes its call fail."""
 
 import asyncio
+import gc
 import sys
+import weakref
+from collections.abc import Iterable
 from dataclasses import dataclass
 from decimal import Decimal
 from types import SimpleNamespace
-from typing import Annotated
+from typing import Annotated, Any, Generic, TypeVar
+from uuid import UUID
 
+import numpy
 import pytest
-from pydantic import AfterValidator, BaseModel, PlainSerializer
+from pydantic import AfterValidator, BaseModel, Field, PlainSerializer, PlainValidator
 
 import dengine
 
@@ -48,6 +53,36 @@ class Response:
     def __call__(self, scope, receive, send): ...
 
 
+@dataclass
+class Price:
+    cents: int
+
+    def __post_init__(self):
+        self.cents *= 100
+
+
+class Tile(BaseModel):
+    pixels: Annotated[
+        numpy.ndarray, PlainValidator(numpy.asarray), PlainSerializer(numpy.ndarray.tolist)
+    ]
+
+
+class Report(BaseModel):
+    data: Any = None
+
+
+class Stream(BaseModel):
+    numbers: Iterable[int]
+
+
+Place = TypeVar("Place", bound=Found)
+
+
+@dataclass
+class Page(Generic[Place]):
+    places: list[Place]
+
+
 def declared(kind, result):
     def function():
         return result
@@ -67,6 +102,16 @@ def declared(kind, result):
         (Shown, Response()),
         (Shown, KeyError()),
         (Marked, SimpleNamespace(city="Bonn")),
+        (Marked, Marked(city="Bonn")),
+        (list[Price], [Price(1)]),
+        (Tile, Tile(pixels=numpy.array([1, 2], "uint8"))),
+        (Tile, Tile(pixels=numpy.array([1], "uint8"))),
+        (Report, Report(data={2026: 1})),
+        (Report, {"data": {2026: 1}}),
+        (Report, Report(data=b"abc")),
+        (Iterable[UUID], [UUID(int=7)]),
+        (list[Place], [Found("Bonn")]),
+        (Page, Page([Labeled("Bonn")])),
     ],
 )
 def test_the_caller_gets_its_own_result_with_one_warning(store, caplog, kind, result):
@@ -74,6 +119,85 @@ def test_the_caller_gets_its_own_result_with_one_warning(store, caplog, kind, re
     assert function() is function() is result
     assert len(caplog.messages) == caplog.text.count("is not cached") == 1
     assert store.count("cache/k/") == 0
+
+
+@pytest.mark.parametrize("codec", ["json", "msgpack"])
+@pytest.mark.parametrize(
+    ("kind", "result", "read"),
+    [
+        (Price, Price(0), Price(0)),
+        (Price, {"cents": 1}, Price(1)),
+        (Marked, {"city": "Bonn"}, Marked(city="Bonn")),
+        (list[Found], (Labeled("Bonn"),), [Found("Bonn")]),
+        (Page[Labeled], Page([Labeled("Bonn")]), Page([Labeled("Bonn")])),
+        (Report, Report(data=(UUID(int=7),)), Report(data=[str(UUID(int=7))])),
+        (Any, Price(1), {"cents": 100}),
+    ],
+)
+def test_what_is_equal_or_converted_is_cached(store, caplog, codec, kind, result, read):
+    function = dengine.Cache(store, codec=codec).memoize(key=str)(declared(kind, result))
+    assert function() == function() == read
+    assert (store.count("cache/k/"), caplog.messages) == (1, [])
+
+
+def test_nan_is_cached(store):
+    kind, result = tuple[Shown, float], (Shown(), float("nan"))
+    function = dengine.Cache(store).memoize(key=str)(declared(kind, result))
+    assert repr(function()) == repr(function()) == repr(result)
+    assert store.count("cache/k/") == 1
+
+
+def test_an_entry_of_release_0_6_is_no_hit_for_an_annotation_that_cannot_be_used(store):
+    (cache := dengine.Cache(store)).set("k", [{"city": "Bonn"}])
+    for kind in (Iterable[Labeled], list[Place]):
+        function = cache.memoize(key=lambda: "k")(declared(kind, [Labeled("Bonn")]))
+        assert function() == [Labeled("Bonn")]
+
+
+@pytest.mark.parametrize("codec", ["json", "msgpack"])
+def test_a_hit_has_the_defaults_that_the_function_made(store, codec):
+    clock, queue = [1], []
+
+    class Quote(BaseModel):
+        at: int = Field(default_factory=lambda: clock[0])
+        waiting: list[int] = Field(default_factory=lambda: [*queue])
+        seen: Annotated[int, AfterValidator(lambda n: n or clock[0])] = Field(
+            0, validate_default=True
+        )
+        currency: str = "EUR"
+        tags: list[str] = Field(default_factory=list)
+        notes: dict[str, str] = Field(default_factory=lambda: {})
+
+    function = dengine.Cache(store, codec=codec).memoize(key=str)(
+        declared(list[Quote], result := [Quote()])
+    )
+    miss = function()
+    clock[0] = 2
+    queue.append(1)
+    assert miss == function() == result
+    assert function()[0].model_fields_set == miss[0].model_fields_set == {"at", "waiting", "seen"}
+
+
+@pytest.mark.parametrize("codec", ["json", "msgpack"])
+def test_an_iterator_in_a_model_is_not_used_up(store, codec):
+    memoize = dengine.Cache(store, codec=codec).memoize(key=str)
+    assert [*memoize(declared(Stream, Stream(numbers=[1])))().numbers] == [1]
+    assert [*memoize(declared(Report, Report(data=(n for n in [1]))))().data] == [1]
+
+
+def test_a_result_that_is_not_cached_is_freed_without_a_collection(store, monkeypatch):
+    monkeypatch.setattr("dengine.cache._memoize.log.disabled", True)  # pytest keeps the records
+
+    @dengine.Cache(store).memoize(key=str)
+    def rate() -> Rate:
+        return Rate(value="0.001")
+
+    gc.disable()
+    try:
+        result = weakref.ref(rate())
+        assert result() is None
+    finally:
+        gc.enable()
 
 
 def test_an_async_function_may_have_an_annotation_that_cannot_be_used(tmp_path, caplog):

@@ -1,6 +1,7 @@
 """msgspec and pydantic convert values, and a write is refused only if it would destroy one."""
 
 from collections import OrderedDict
+from collections.abc import Iterable, Reversible
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime
 from math import inf, isnan, nan
@@ -17,6 +18,7 @@ from hypothesis import strategies as st
 
 import dengine
 from dengine import errors
+from dengine._machines.base import methods_of
 from tests.values.strategies import (
     Color,
     Data,
@@ -166,6 +168,35 @@ def test_a_value_that_would_be_destroyed_is_never_stored(store, caplog, codec, k
 )
 def test_the_documented_conversions(store, codec, kind, value, read):
     assert stored(store, kind, value, codec) == read
+
+
+@codecs
+@pytest.mark.parametrize(
+    ("kind", "value", "read"),
+    [
+        (Iterable[UUID], [UUID(int=1)], [UUID(int=1)]),
+        (dict[str, Reversible[Iterable[Pet]]], {"a": [[Pet(1)]]}, {"a": [[Pet(1)]]}),
+        (Iterable[Person] | None, (Person(name="a"),), [Person(name="a")]),
+        (Iterable[Draft], [Draft(notes="0.6 stored this")], [Draft()]),
+        (Iterable[UUID], ["not a UUID"], ["not a UUID"]),
+        (Iterable[str], "abc", "abc"),
+    ],
+)
+def test_an_iterable_is_read_as_a_list_where_that_succeeds(store, codec, kind, value, read):
+    assert stored(store, kind, value, codec) == read
+    assert store.once("once", lambda: value, kind, codec=codec) == read
+
+
+def test_a_command_gets_plain_items_for_an_iterable_and_says_so(caplog):
+    """Logs of earlier releases must replay to the same state."""
+
+    class Guard(dengine.Machine):
+        @dengine.command
+        def block(self, users: Iterable[UUID]) -> None: ...
+
+    method = methods_of(Guard)["block"]
+    assert method.decode(method.encode([[UUID(int=1)]], {})) == ([str(UUID(int=1))],)
+    assert "block gets a str in place of the UUID" in caplog.text
 
 
 def test_only_json_turns_nan_into_none(store):

@@ -1,5 +1,6 @@
 """The table classes of SQLModel, which validate nothing and have related rows."""
 
+import asyncio
 from datetime import date
 from decimal import Decimal
 from typing import Any, Optional
@@ -7,6 +8,7 @@ from uuid import UUID
 
 import pytest
 from pydantic import BaseModel, computed_field
+from sqlalchemy import event
 from sqlalchemy.orm import load_only
 from sqlmodel import Field, Relationship, Session, SQLModel, create_engine, select
 
@@ -131,7 +133,74 @@ def test_a_memoized_row_never_loses_its_related_rows(store, session, caplog, kin
     first, second, _ = memoized(store, kind, row := session.get(Invoice, 1))
     assert first is second is row
     assert caplog.text.count("the related rows in Invoice.lines would be lost") == 1
-    assert memoized(store, kind, session.get(Invoice, 2))[2] == (kind is Invoice)
+    assert (without_lines := session.get(Invoice, 2)).lines == []
+    assert memoized(store, kind, without_lines)[2] == (kind is Invoice)
+
+
+class Due(BaseModel):
+    due: date
+
+
+@pytest.mark.parametrize("is_expired", [False, True])
+@pytest.mark.parametrize(
+    ("kind", "is_cached", "tables"),
+    [
+        (Due, True, []),
+        (InvoiceBase, True, []),
+        (InvoiceShown, True, ["line"]),
+        (Invoice, False, []),
+        (Any, False, []),
+    ],
+)
+def test_memoize_loads_only_what_the_model_declares(
+    store, session, is_expired, kind, is_cached, tables
+):
+    row, queried = session.get(Invoice, 1), []
+    if is_expired:
+        session.commit()
+
+    @event.listens_for(session.bind, "before_cursor_execute")
+    def note(connection, cursor, statement, *_):
+        queried.append(statement.split("FROM ")[1].split()[0])
+
+    @dengine.Cache(store).memoize(key=str)
+    def handler() -> kind:
+        return row
+
+    miss = handler()
+    assert queried == ["invoice"] * (is_expired and is_cached) + tables
+    queried.clear()
+    assert (handler(), queried, miss is not row) == (miss, [], is_cached)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_expired", [False, True])
+@pytest.mark.parametrize("kind", [Invoice, InvoiceBase, InvoiceShown, Due, Any])
+def test_memoize_leaves_an_async_session_alone(tmp_path, kind, is_expired):
+    from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+
+    async def main():
+        database = create_async_engine("sqlite+aiosqlite://")
+        async with database.begin() as connection:
+            await connection.run_sync(SQLModel.metadata.create_all)
+        async with dengine.Engine.open(tmp_path) as engine, AsyncSession(database) as session:
+
+            @dengine.AsyncCache(engine).memoize(key=str)
+            async def handler() -> kind:
+                return row
+
+            session.add(Invoice(id=1))
+            await session.commit()
+            row = await session.get(Invoice, 1)
+            if is_expired:
+                await session.commit()
+            session.add(Line(text="tea", invoice_id=1))
+            await handler()
+            await session.commit()
+            assert await session.get(Line, "tea")
+        await database.dispose()
+
+    asyncio.run(main())
 
 
 @pytest.mark.parametrize("codec", ["json", "msgpack"])
