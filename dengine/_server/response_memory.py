@@ -29,6 +29,7 @@ SMALL = 64 << 10  # bytes; about what any connection may buffer
 CHECK_S = 0.01  # between checks for room, while anything waits for it
 WAKES = 256  # streams resumed per check
 STALLED_S = 2.0  # without reading, before an attached process must give up its memory
+FEW_OLD_BYTES = 1 << 20  # of replaced values, which a pin may keep even if memory is full
 T = TypeVar("T")
 
 
@@ -104,14 +105,12 @@ class Pins:
     def __init__(self) -> None:
         self.status: Callable[[], dict[str, Any]] | None = None  # the node's, once it serves
         # By the function that ends the response: the bytes replaced and stored when it began.
-        # Whatever was written to the log and is not stored counts as replaced.
         self.open: dict[Callable[[], object], tuple[int, int]] = {}
 
     def add(self, end: Callable[[], object]) -> None:
         """End the oldest responses if they hold more than one copy of the store and MAX_BYTES."""
         status = self.status and self.status()
-        size = status["data_bytes"] if status else 0
-        later = status["counters"]["log_bytes_written"] - size if status else 0
+        later, size = replaced_and_stored(status) if status else (0, 0)
         self.open[end] = later, size
         room = MAX_BYTES + max(stored for _, stored in self.open.values())
         for each, (replaced, stored) in [*reversed(self.open.items())]:
@@ -123,6 +122,18 @@ class Pins:
 
     def discard(self, end: Callable[[], object]) -> None:
         self.open.pop(end, None)
+
+    def holds_up_writes(self, end: Callable[[], object]) -> bool:
+        """Return whether the node's memory is full, and ending this response may free some."""
+        status = self.status and self.status()
+        if not status or not status["memory_full"]:
+            return False
+        return replaced_and_stored(status)[0] - self.open[end][0] > FEW_OLD_BYTES
+
+
+def replaced_and_stored(status: dict[str, Any]) -> tuple[int, int]:
+    """Whatever was written to the log and is not stored counts as replaced."""
+    return status["counters"]["log_bytes_written"] - status["data_bytes"], status["data_bytes"]
 
 
 accounts: WeakKeyDictionary[asyncio.AbstractEventLoop, ResponseMemory] = WeakKeyDictionary()

@@ -34,8 +34,8 @@ def export(prefix: str, endpoint: str, timeout: float) -> None:
     The keys come from a single revision. A key with a lease gets its remaining ttl, and the keys of
     locks are left out. `dengine import` reads the output.
 
-    A node keeps the revision for 60 s, so redirect a large export to a file instead of a slow
-    program. The output is complete only if the exit status is 0.
+    An export has no time limit, but a node ends it if the output is not read for 15 s. The output
+    is complete only if the exit status is 0.
     """
     with open_client(endpoint, timeout, write=False) as source:
         read = from_node if isinstance(source, Client) else from_store

@@ -327,15 +327,28 @@ def test_export_to_a_closed_pipe_or_a_full_disk(db: library.Client, file: Path) 
     assert_import_refuses(file.read_bytes(), file)
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="needs a memory limit")
 @pytest.mark.long
-def test_export_that_outlasts_its_pin(db: library.Client, tmp_path: Path, file: Path) -> None:
-    cluster = Cluster(tmp_path, 1)
-    cluster.prelude = "import dengine._server.http.ranges as r; r.Ranges.__init__.__defaults__ = 0,"
-    with cluster:
-        fill(file, "--endpoint", url(cluster))
-        done = dengine("export", "--endpoint", url(cluster), status=3)
-    assert re.search("the export is incomplete: .* time limit .* export again", done.stderr)
-    assert_import_refuses(done.stdout_bytes, file)
+def test_export_lasts_until_its_old_values_hold_up_writes(
+    db: library.Client, tmp_path: Path, file: Path
+) -> None:
+    cluster = Cluster(tmp_path, 1, settings={"limits.memory_bytes": 200 * MIB})
+    check_s = "import dengine._server.http.ranges as r; r.Ranges.__init__.__defaults__"
+    cluster.prelude = f"{check_s} = 0.001,"
+    with cluster, library.Client(url(cluster)) as client:
+        endpoint = "--endpoint", url(cluster)
+        fill(file, *endpoint)
+        assert dengine("export", *endpoint, status=0).stdout.count("\n") == MANY
+        with spawn("export", *endpoint) as process:
+            output = process.stdout.read(5000)
+            client.delete_range(start=b"\0")
+            for n in range(200):  # the last ones are refused
+                cluster.put(1, f"large/{n}", "v" * MIB)
+            output += process.stdout.read()
+            message = process.stderr.read().decode()
+    assert process.returncode == 3
+    assert re.search("the export is incomplete: .* old revisions; export again", message)
+    assert_import_refuses(output, file)
 
 
 @pytest.mark.long

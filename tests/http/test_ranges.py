@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import random
 from base64 import b64decode
@@ -13,7 +14,7 @@ import pytest
 from dengine._core.base.interfaces import Status
 from dengine._model.types import Page
 from dengine._server.http import ranges
-from dengine._server.response_memory import SMALL
+from dengine._server.response_memory import SMALL, response_memory
 from tests.http.harness import Client, Response, Server, get, request, serving
 from tests.support.range_model import Pairs, after, arguments, content, select
 
@@ -277,7 +278,31 @@ def test_slow_reader_sees_a_single_revision() -> None:
     serving(test)
 
 
-def test_stream_releases_its_snapshot_after_a_time_limit() -> None:
+def report_deletes(*, memory_full: bool, each_time: int) -> None:
+    """Make the node's status show `each_time` bytes less data whenever it is read."""
+    sizes = itertools.count(1 << 50, -each_time)
+    response_memory().pins.status = lambda: {
+        "memory_full": memory_full,
+        "data_bytes": next(sizes),
+        "counters": {"log_bytes_written": 0},
+    }
+
+
+@pytest.mark.parametrize(("memory_full", "deleted"), [(False, 1 << 30), (True, 0)])
+def test_stream_has_no_time_limit(memory_full: bool, deleted: int) -> None:
+    async def test(server: Server) -> None:
+        for i in range(3000):
+            server.driver.put(b"%05d" % i, b"v" * 100)
+        server.table["/kv"] = {"GET": ranges.Ranges(server.gate, pin_s=0)}
+        report_deletes(memory_full=memory_full, each_time=deleted)
+        async with server.client() as client:
+            *items, last = await lines(client, b"/kv?end=9")
+        assert (len(items), last) == (3000, {"revision": server.driver.revision, "next": None})
+
+    serving(test)
+
+
+def test_stream_releases_old_values_if_memory_is_full() -> None:
     """A slow reader gets the key to resume from, and misses nothing."""
 
     async def test(server: Server) -> None:
@@ -285,6 +310,7 @@ def test_stream_releases_its_snapshot_after_a_time_limit() -> None:
         for key in keys:
             server.driver.put(key, b"v" * 100)
         server.table["/kv"] = {"GET": ranges.Ranges(server.gate, pin_s=0)}
+        report_deletes(memory_full=True, each_time=1 << 30)
         found, parts, start = [], 0, "0"
         while start:
             async with server.client() as client:
@@ -299,12 +325,13 @@ def test_stream_releases_its_snapshot_after_a_time_limit() -> None:
     serving(test)
 
 
-def test_stalled_reader_releases_its_snapshot() -> None:
+def test_stalled_reader_releases_old_values_if_memory_is_full() -> None:
     async def test(server: Server) -> None:
+        report_deletes(memory_full=True, each_time=1000)  # too little for the first checks
         scan = (await server.gate._pin()).scan()
         pinned = ranges.PinnedScan(scan, 0)
         await server.eventually(lambda: pinned.released)
-        assert (pinned.timed_out, pinned.rest) == (True, b"a")
+        assert (pinned.ended_early, pinned.rest) == (True, b"a")
         await server.eventually(lambda: scan.ended)
 
     serving(test)

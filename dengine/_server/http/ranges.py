@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 LARGE = 1 << 20  # bytes: the largest value of version 0.2
 LINES = "application/x-ndjson"
 PIECE = 64 << 10  # bytes of lines generated at once
-PIN_S = 60.0  # how long a read view stays pinned for a streaming client
+PIN_S = 60.0  # between checks whether a stream holds memory that writes need
 THREADED_COUNT = 1_000_000  # keys; in a larger store, counting runs in a thread
 FLAGS = ("reverse", "keys", "count", "export")
 PARAMETERS = ("prefix", "start", "end", "limit", *FLAGS, "consistency")
@@ -101,13 +101,12 @@ class Ranges:
                 yield listing(scan, MAX_PAGE_ITEMS, PIECE, True, export)
             pinned.end()
             last = {"revision": revision, **text_of("next", pinned.rest)}
-            if pinned.timed_out:
+            if pinned.ended_early:
                 last |= {
                     "code": "too_slow",
                     "detail": (
-                        f"The read exceeded this node's time limit of {self.pin_s:g} s, or its "
-                        "memory for old revisions. The items so far are complete. Continue from "
-                        "`next`, which will read a newer revision."
+                        "The read exceeded this node's memory for old revisions. The items so far "
+                        "are complete. Continue from `next`, which will read a newer revision."
                     ),
                 }
             yield msgspec.json.encode(last) + b"\n"
@@ -116,22 +115,28 @@ class Ranges:
 
 
 class PinnedScan:
-    """Keeps a scan's read view until the range is read, a timeout expires or `Pins` ends it, also
-    while the client is not reading."""
+    """Keeps a scan's read view until the range is read or the node needs the memory back, which
+    can also happen while the client is not reading."""
 
     def __init__(self, scan: Scan[object], seconds: float, export: Export | None = None) -> None:
         self.scan, self.export = scan, export
         self.released = False
-        self.timed_out = False  # timed out before the end of the range
+        self.ended_early = False  # released before the end of the range
         self.rest: bytes | None = None  # first key not read
-        self._timer = asyncio.get_running_loop().call_later(seconds, self.end)
+        self._timer = asyncio.get_running_loop().call_later(seconds, self.check, seconds)
         response_memory().pins.add(self.end)
+
+    def check(self, seconds: float) -> None:
+        if response_memory().pins.holds_up_writes(self.end):
+            self.end()
+        else:
+            self._timer = asyncio.get_running_loop().call_later(seconds, self.check, seconds)
 
     def end(self) -> None:
         """Release the read view in a thread, since freeing old versions may be slow."""
         if not self.released:
             self.released = True
-            self.timed_out = not self.scan.ended
+            self.ended_early = not self.scan.ended
             self.rest = self.scan.bound()
             self._timer.cancel()
             response_memory().pins.discard(self.end)
