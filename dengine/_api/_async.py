@@ -332,6 +332,9 @@ class AsyncDatabase(AsyncBackend):
 
         At least one bound is required. Keys are deleted in atomic groups of up to 10,000. If a
         later group fails, raises OutcomeUnknownError, and the earlier groups stay deleted.
+
+        Without a `timeout`, each group gets the default one. A client applies an explicit `timeout`
+        to the whole call, and a store or engine to each group.
         """
         return await self._delete_range(prefix, start, end, limit, timeout)
 

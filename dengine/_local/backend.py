@@ -7,11 +7,9 @@ from typing import Any
 
 from dengine._api.backend import TwinBackend
 from dengine._core.calls import writes
-from dengine._model.outcomes import partial_delete_error
 from dengine._model.types import Bytes, Consistency
-from dengine._recipes.blocking import resolve
+from dengine._recipes.deletions import delete_in_chunks
 from dengine._recipes.interfaces import AsyncBatch, Batch
-from dengine.errors import Error
 
 Batch.register(writes.Batch)
 AsyncBatch.register(writes.AsyncBatch)
@@ -34,21 +32,10 @@ class CoreBackend(TwinBackend):
         limit: int | None,
         timeout: float | None,
     ) -> Any:
-        async def delete() -> int:
-            deleted = 0
-            try:
-                for part in writes.chunk_limits(limit):
-                    write = writes.clear(prefix, start, end, part)
-                    deleted += (count := await resolve(self._commit(write, timeout)))
-                    if count < part:
-                        break
-            except Error as error:
-                if deleted:
-                    raise partial_delete_error(deleted) from error
-                raise
-            return deleted
+        def delete(count: int) -> Any:
+            return self._commit(writes.clear(prefix, start, end, count), timeout)
 
-        return self._run(delete())
+        return self._run(delete_in_chunks(delete, limit))
 
     def _watch_key(self, key: bytes, since: int, timeout: float) -> Any:
         return self._watch((key, None, None, None), since, False, timeout)

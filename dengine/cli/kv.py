@@ -9,6 +9,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
+from click.core import ParameterSource
 
 from dengine import errors
 from dengine._model.arguments import CONSISTENCIES
@@ -115,14 +116,21 @@ def get(key: str, consistency: Consistency | None, endpoint: str, timeout: float
 )
 @connection
 def delete(key: str, if_match: int | None, prefix: bool, endpoint: str, timeout: float) -> None:
-    """Delete KEY, or all keys with a prefix."""
+    """Delete KEY, or all keys with a prefix.
+
+    With --prefix, keys are deleted in groups of 10,000. Each gets the default timeout, unless you
+    give a --timeout for all of them.
+    """
     if prefix:
         if not key or if_match is not None:  # an unset shell variable must not delete every key
             raise click.UsageError(
                 "--prefix needs a non-empty KEY and cannot be combined with --if-match."
             )
-        with open_client(endpoint, timeout, write=True) as client:
-            deleted = client.delete_range(bytes_of(key))
+        source = click.get_current_context().get_parameter_source("timeout")
+        total = None if source is ParameterSource.DEFAULT else timeout
+        slow = f"still deleting, or waiting for {endpoint}"
+        with open_client(endpoint, timeout, write=True, slow=slow) as client:
+            deleted = client.delete_range(bytes_of(key), timeout=total)
         click.echo(deleted)
         return
     with open_client(endpoint, timeout, write=True) as client:
@@ -131,16 +139,15 @@ def delete(key: str, if_match: int | None, prefix: bool, endpoint: str, timeout:
 
 
 @contextmanager
-def open_client(endpoint: Any, timeout: float, *, write: bool) -> Iterator[Client]:
+def open_client(endpoint: Any, timeout: float, *, write: bool, slow: str = "") -> Iterator[Client]:
     """Yield a Client. Report a slow request on a terminal, and an interrupted write as unknown."""
     if not isinstance(endpoint, str):  # a store; see `with_directory`
         yield endpoint
         return
     from dengine.client import Client  # not before --dir has started its helper
 
-    waiting = threading.Timer(
-        SLOW_S, print_error, [f"no response yet from {endpoint}; retrying for up to {timeout:g} s"]
-    )
+    slow = slow or f"no response yet from {endpoint}; retrying for up to {timeout:g} s"
+    waiting = threading.Timer(SLOW_S, print_error, [slow])
     waiting.daemon = True
     with Client(endpoint, timeout) as client:
         if sys.stderr is not None and sys.stderr.isatty():

@@ -25,6 +25,7 @@ from dengine._model.outcomes import failure
 from dengine._model.types import Bytes, Consistency, Event
 from dengine._recipes import many
 from dengine._recipes.blocking import resolve
+from dengine._recipes.deletions import delete_in_chunks
 from dengine._recipes.locks import RETRY_DELAY_S, QueuePosition, key_ahead
 from dengine._recipes.mirrors import State
 from dengine._recipes.transact import Bounds, KeyValue, Read
@@ -204,7 +205,11 @@ class BaseClient(TwinBackend):
         limit: int | None,
         timeout: float | None,
     ) -> Any:
-        return self._request(txn.clear(prefix, start, end, limit), timeout)
+        def delete(count: int | None) -> Any:
+            return self._request(txn.clear(prefix, start, end, count), timeout)
+
+        # An explicit timeout covers the whole call, so the node makes the commits.
+        return self._run(delete_in_chunks(delete, limit)) if timeout is None else delete(limit)
 
     def _machine(self, name: str, kind: Any) -> Any:
         return RemoteMachine(self._request, name, kind)

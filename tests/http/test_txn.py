@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from dengine._core.base.interfaces import Status
-from dengine._core.calls import writes
+from dengine._recipes import deletions
 from tests.http.harness import Client, Response, Server, get, request, serving
 
 
@@ -262,7 +262,7 @@ def test_writes_under_a_lock() -> None:
 
 def test_partially_deleted_range_has_an_unknown_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
     """A rejected chunk does not undo the chunks that were already deleted."""
-    monkeypatch.setattr(writes, "DELETE_CHUNK", 2)
+    monkeypatch.setattr(deletions, "DELETE_CHUNK", 2)
 
     async def test(server: Server) -> None:
         for i in range(5):

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from dengine import Client, Engine, Store, Transaction
-from dengine._core.calls import writes
+from dengine._recipes import deletions
 from dengine._recipes.transact import KeyValue, Retries, _sync
 from dengine.errors import OutcomeUnknownError, RequestError, UnavailableError
 from tests.model import Command, Generator, Model, perform, perform_async
@@ -64,7 +64,7 @@ def test_nodes_agree_on_each_transaction(tmp_path: Path) -> None:
 
 
 def test_interrupted_range_delete_reports_its_progress(tmp_path: Path, monkeypatch: Any) -> None:
-    monkeypatch.setattr(writes, "DELETE_CHUNK", 1)
+    monkeypatch.setattr(deletions, "DELETE_CHUNK", 1)
 
     async def main() -> None:
         engine = Engine.open(tmp_path / "e")

@@ -1,4 +1,4 @@
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from dengine._core.store.batch import _Bytes
@@ -6,7 +6,6 @@ from dengine._model.arguments import Duration
 from dengine._model.outcomes import Operations, Outcome
 
 T = TypeVar("T")
-DELETE_CHUNK: int
 
 class Batch: ...
 class AsyncBatch: ...
@@ -61,11 +60,8 @@ def clear(
 ) -> Write[int]:
     """Build a delete of the first `limit` keys of a range. Its result is the number deleted.
 
-    `limit` is at most DELETE_CHUNK.
+    `limit` is at most 10,000.
     """
-
-def chunk_limits(limit: int | None) -> Iterator[int]:
-    """Yield the limit for each entry of a range delete. Stop after one that deletes fewer keys."""
 
 def txn(
     compare: Operations = (), then: Operations = (), otherwise: Operations = ()

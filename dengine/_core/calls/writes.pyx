@@ -30,7 +30,6 @@ cdef extern from "Python.h":
 cdef extern from "<pthread.h>" nogil:
     int pthread_atfork(void *prepare, void *parent, void (*child)() noexcept nogil)
 
-DELETE_CHUNK = 10_000                   # maximum keys that one log entry deletes
 cdef object PUT_NAME = "put"                            # interned, so `is` usually finds it
 cdef object build_txn = txn_builder.build_txn           # saves a lookup per transaction
 
@@ -218,13 +217,6 @@ def clear(prefix, start, end, limit):
 
 def count_result(raw):
     return raw[2]
-
-
-def chunk_limits(limit):
-    while limit is None or (isinstance(limit, int) and limit > DELETE_CHUNK):
-        yield DELETE_CHUNK
-        limit = None if limit is None else limit - DELETE_CHUNK
-    yield limit
 
 
 cdef object fence_of(object fence):

@@ -21,7 +21,8 @@ from dengine._core.store.txn_builder import (
     check_puts,
     with_idempotency_key,
 )
-from dengine._model.outcomes import OUTCOMES, partial_delete_error, sentence
+from dengine._model.outcomes import OUTCOMES, sentence
+from dengine._recipes.deletions import delete_in_chunks
 from dengine._security.permissions import authorize, authorize_txn, restricted
 from dengine._server.http.handler import (
     INLINE_BYTES,
@@ -95,7 +96,16 @@ class Deletions:
         self.engine = engine
 
     async def __call__(self, request: Request) -> Response:
-        revision = deleted = 0
+        revisions: list[int] = []  # of the commits so far
+
+        async def delete(count: int) -> int:
+            command = build_delete_range(
+                fields.get("prefix"), fields.get("start"), fields.get("end"), count
+            )
+            result = await commit(self.engine, request, command, len(revisions))
+            revisions.append(result.revision)
+            return result.number
+
         try:
             check_conditions(request, "use POST /txn to delete a range conditionally")
             data = request.raw_parameters(*BOUNDS)
@@ -106,23 +116,12 @@ class Deletions:
                 None,
                 *(fields.get(name, b"") for name in BOUNDS[:3]),
             )
-            for index, part in enumerate(writes.chunk_limits(number("limit", fields, 10**18))):
-                result = await commit(
-                    self.engine,
-                    request,
-                    build_delete_range(
-                        fields.get("prefix"), fields.get("start"), fields.get("end"), part
-                    ),
-                    index,
-                )
-                revision, deleted = result.revision, deleted + result.number
-                if result.number < part:
-                    break
+            deleted = await delete_in_chunks(delete, number("limit", fields, 10**18))
         except Error as error:
-            return error_response(partial_delete_error(deleted) if deleted else error, "bad_query")
+            return error_response(error, "bad_query")
         return Response(
-            encode({"revision": revision, "deleted": deleted}),
-            headers={"Dengine-Revision": str(revision)},
+            encode({"revision": revisions[-1], "deleted": deleted}),
+            headers={"Dengine-Revision": str(revisions[-1])},
         )
 
 

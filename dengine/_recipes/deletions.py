@@ -1,0 +1,32 @@
+"""Deletes a range of any size in several commits. The caller says how to make each of them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from dengine._model.outcomes import partial_delete_error
+from dengine._recipes.blocking import resolve
+from dengine.errors import Error
+
+DELETE_CHUNK = 10_000  # maximum keys that one log entry deletes
+
+
+async def delete_in_chunks(delete: Callable[[int], Any], limit: int | None) -> int:
+    """Delete up to `limit` keys, and return their number.
+
+    `delete(n)` deletes the first n keys of the range, and returns their number or an awaitable of
+    it. It also rejects an invalid limit.
+    """
+    deleted = 0
+    try:
+        while limit is None or (isinstance(limit, int) and limit - deleted > DELETE_CHUNK):
+            count = int(await resolve(delete(DELETE_CHUNK)))
+            deleted += count
+            if count < DELETE_CHUNK:
+                return deleted
+        return deleted + int(await resolve(delete(limit - deleted if deleted else limit)))
+    except Error as error:
+        if deleted:
+            raise partial_delete_error(deleted) from error
+        raise
