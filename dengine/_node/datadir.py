@@ -69,6 +69,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("dengine.storage")
 
 PROGRESS_S = 1.0  # interval between progress lines during a long recovery
+LONG_LOAD_BYTES = 256 << 20  # of a directory whose recovery is announced before it begins
 MMAP = ("Never", "Auto", "Always")  # in the order of the core's MapMode
 # The desired limit on open files, mostly for client connections. macOS may refuse more than 10,240.
 MAX_FILES = 10240 if PORTABLE else 1 << 16
@@ -408,8 +409,14 @@ class Directory:
         return created
 
     def _progress(self) -> Callable[[int], None]:
-        """Return a callback that logs the progress of recovery once per second."""
+        """Announce a long recovery, and return a callback that logs its progress every second."""
         total, done, logged_at = self._total_bytes(), 0, time.monotonic()
+        if total >= LONG_LOAD_BYTES:
+            log.info(
+                "loading %s (%d MiB on disk); any ports refuse connections until that is done",
+                self._name,
+                total >> 20,
+            )
 
         def progress(n: int) -> None:
             nonlocal done, logged_at

@@ -14,6 +14,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from dengine._model.status_text import size
 from dengine._system.logs import LogRateLimiter, with_count
 
 if TYPE_CHECKING:
@@ -69,6 +70,7 @@ class Diagnostics:
         self._checked = 0.0
         self._slow = False  # whether the disk was slow at the last check
         self._unavailable: str | None = None  # why the node could not serve at the last check
+        self._transfers: set[tuple[int, int]] = set()  # (receiver, index) at the last check
 
     def report(
         self, level: int, text: str, key: Hashable = None, burst: int = 1, event: str = ""
@@ -138,6 +140,21 @@ class Diagnostics:
         if self._unreachable.pop(node, None):
             self._limiter.forget(("unreachable", node))
             self._limiter.forget(("refused", node))
+
+    def check_transfers(self, own: int, transfers: list[dict[str, int]]) -> None:
+        """Report the snapshot transfers that have begun since the last check."""
+        if not transfers and not self._transfers:
+            return
+        before, self._transfers = self._transfers, {(t["to"], t["index"]) for t in transfers}
+        for each in transfers:
+            if (each["to"], each["index"]) not in before:
+                what = f"the snapshot at entry {each['index']} ({size(each['total_bytes'])})"
+                self.change(
+                    f"receiving {what} from node {each['from']}"
+                    if each["to"] == own
+                    else f"sending {what} to node {each['to']}",
+                    ("transfer", each["to"]),
+                )
 
     def unreachable(self) -> list[dict[str, Any]]:
         """Return the address, reason and duration for each unreachable peer."""

@@ -226,6 +226,7 @@ class Node:
         self._timers["tick"] = self.loop.call_later(TICK_S, self._tick)
         self.driver.run()
         self._log_warnings()
+        self.diagnostics.check_transfers(self.id, status.snapshot_transfers(self.driver))
         self._check_snapshot_requests()
 
     def _check(self) -> None:

@@ -112,9 +112,15 @@ def replace(node: int, health: str, timeout: float) -> None:
     """Readmit a node that has lost its data directory.
 
     First start node ID with an empty directory and `join = true` under [cluster]. The cluster no
-    longer accepts its old directory afterwards.
+    longer accepts its old directory afterwards. If the node is already catching up, the command
+    only waits for it.
     """
-    change("replace", health, timeout, id=node)
+    try:
+        change("replace", health, timeout, id=node)
+    except errors.RequestError:
+        rows = members(health, timeout)
+        if not any(row["id"] == node and row["connected"] and row["promoting"] for row in rows):
+            raise
     wait_for_voter(node, health, timeout)
 
 
@@ -156,6 +162,6 @@ def wait_for_voter(node: int, health: str, timeout: float) -> None:
         time.sleep(RETRY_S)
     raise errors.OutcomeUnknownError(
         f"node {node} has not caught up within {timeout:g} s; the change was accepted and the node "
-        "will be promoted when it catches up, so do not retry; check `dengine member list` and the "
+        "will be promoted when it catches up, so do not retry; check `dengine status` and the "
         "node's log"
     )

@@ -15,12 +15,13 @@ from typing import Any
 
 import click
 from rich.box import MINIMAL
-from rich.console import Group
+from rich.console import Group, RenderableType
 from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
 from dengine import errors
+from dengine._model.status_text import describe_memory, describe_transfer, number, size
 from dengine.cli import admin
 from dengine.cli.admin import failure_reason
 from dengine.cli.arguments import Seconds
@@ -53,9 +54,10 @@ def status(
 ) -> None:
     """Show the status of each node.
 
-    Prints each node's role, term, commit index, lag and health, and any peers it cannot reach. Lag
-    is the number of committed entries that the node has not applied yet. With --watch and --json,
-    prints one line of JSON per refresh. Exits with status 3 if no node responds.
+    Prints each node's role, term, commit index, lag and health, the size of its data and its memory
+    in use, any peers it cannot reach, and the progress of snapshot transfers. Lag is the number of
+    committed entries that the node has not applied yet. With --watch and --json, prints one line of
+    JSON per refresh. Exits with status 3 if no node responds.
     """
     urls = [url.strip().rstrip("/") for url in health.split(",") if url.strip()]
     admin.refuse_password(health)
@@ -137,7 +139,7 @@ def name(node: dict[str, Any]) -> str:
 
 
 def table(nodes: list[dict[str, Any]], columns: tuple[str, ...]) -> Group:
-    """Return a table with one row per node that fits 80 columns, followed by any problems."""
+    """Return two tables with one row per node that fit 80 columns, followed by any problems."""
     grid = Table(box=MINIMAL, show_edge=False, pad_edge=False)
     for column in columns:
         grid.add_column(column, no_wrap=column != PORT, overflow="fold")
@@ -151,8 +153,36 @@ def table(nodes: list[dict[str, Any]], columns: tuple[str, ...]) -> Group:
         }  # precandidate -> candidate
         grid.add_row(*(str(row.get(LONG.get(c, c), "-")) for c in columns))
     lines = list(dict.fromkeys(line for node in nodes for line in problems(node)))
-    lines += advice(nodes)
-    return Group(grid, Text("\n".join(["", *lines]))) if lines else Group(grid)
+    lines += [*transfers(nodes), *advice(nodes)]
+    parts: list[RenderableType] = [grid]
+    if (sizes := size_table(nodes)).rows:
+        parts += [Text(), sizes]
+    if lines:
+        parts.append(Text("\n".join(["", *lines])))
+    return Group(*parts)
+
+
+def size_table(nodes: list[dict[str, Any]]) -> Table:
+    """Return the keys, data and memory of the nodes that report them."""
+    grid = Table("node", "keys", "data", "memory", box=MINIMAL, show_edge=False, pad_edge=False)
+    for node in nodes:
+        if "keys" in node:
+            data = size(node["data_bytes"]) if "data_bytes" in node else "-"
+            grid.add_row(
+                str(node["node"]), number(node["keys"]), data, describe_memory(node) or "-"
+            )
+    return grid
+
+
+def transfers(nodes: list[dict[str, Any]]) -> Iterator[str]:
+    """Yield one line for each snapshot transfer. If both ends report it, the receiver is right."""
+    found: dict[int, dict[str, int]] = {}
+    for node in nodes:
+        for each in node.get("snapshot_transfers", ()):
+            if each["to"] == node["node"] or each["to"] not in found:
+                found[each["to"]] = each
+    for receiver, each in sorted(found.items()):
+        yield f"node {receiver} {describe_transfer(each)}"
 
 
 def problems(node: dict[str, Any]) -> Iterator[str]:
@@ -195,7 +225,9 @@ def advice(nodes: list[dict[str, Any]]) -> Iterator[str]:
     for node in up:
         if node.get("formed") is not False:
             continue
-        if not formed:
+        if is_admitted(node, formed):
+            yield f"{name(node)} is getting its data from the leader; leave it running"
+        elif not formed:
             yield (
                 f"{name(node)} is not in a cluster yet; start all nodes of initial_cluster to "
                 "form one, or use `dengine member` to join an existing one"
@@ -220,6 +252,23 @@ def advice(nodes: list[dict[str, Any]]) -> Iterator[str]:
             f"not queried: node {', '.join(map(str, others))}; list all health ports, separated "
             "by commas, in --health or $DENGINE_HEALTH"
         )
+
+
+def is_admitted(node: dict[str, Any], formed: list[dict[str, Any]]) -> bool:
+    """Return whether the cluster has accepted the directory of a node that has no data yet.
+
+    Any one sign is enough: there may be an election, and a node may show only its public status.
+    """
+    return bool(
+        node.get("leader")
+        or node.get("counters", {}).get("snapshot_bytes_received")
+        or any(
+            member["id"] == node["node"] and member.get("connected")
+            for other in formed
+            if other.get("cluster_id") == node.get("cluster_id")
+            for member in other.get("members", ())
+        )
+    )
 
 
 def sample(urls: list[str], timeout: float) -> list[dict[str, Any]]:

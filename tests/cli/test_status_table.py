@@ -64,3 +64,25 @@ def test_empty_node_of_another_cluster_is_not_told_to_wait() -> None:
     for cluster, remedy in (("01", "member add 2"), ("02", "delete the directory")):
         *_, last = advice([leader | {"cluster_id": "01"}, empty | {"cluster_id": cluster}])
         assert remedy in last
+
+
+@pytest.mark.parametrize(
+    ("own", "connected"),
+    [({"leader": 1}, False), ({"counters": {"snapshot_bytes_received": 1}}, False), ({}, True)],
+)
+def test_admitted_node_is_not_told_to_start_over(own: dict[str, Any], connected: bool) -> None:
+    members = [{"id": 1}, {"id": 2, "connected": connected}]
+    other = {"url": "a", "node": 1, "term": 1, "formed": True, "members": members}
+    empty = {"url": "b", "node": 2, "term": 1, "formed": False, **own}
+    [line] = advice([other, empty])
+    assert "leave it running" in line
+
+
+def test_sizes_that_a_node_does_not_report_are_left_out() -> None:
+    node = {"url": "a", "health": "ready", "term": 1}
+    sizes = {"data_bytes": 2 << 30, "memory_bytes": 2600 << 20, "memory_limit_bytes": 8 << 30}
+    nodes = [node | {"node": 1, "keys": 1800} | sizes, node | {"node": 2, "keys": 5}]
+    console = Console(width=80, record=True, file=io.StringIO())
+    console.print(table([*nodes, node | {"node": 3}], COLUMNS))
+    words = " ".join(console.export_text().split())
+    assert words.endswith("1 │ 1,800 │ 2 GiB │ 2.5 GiB of 8 GiB 2 │ 5 │ - │ -")

@@ -30,6 +30,10 @@ STATE: dict[str, Any] = {
     "applied": 990,
     "revision": 900,
     "keys": 12,
+    "data_bytes": 3 << 30,
+    "memory_bytes": 3500 << 20,
+    "memory_limit_bytes": 8 << 30,
+    "snapshot_transfers": [],
     "formed": True,
     "diverged": False,
     "disk_full": False,
@@ -86,6 +90,8 @@ def test_follower_names_the_leader() -> None:
         assert fact in view["standing"]
     assert (view["lag"], view["rate"], view["free"]) == ("10", "–", "5 GiB")
     assert [row["role"] for row in view["members"]] == ["leader", "voter", "voter"]
+    facts = {row["name"]: row["value"] for row in view["facts"]}
+    assert (facts["data"], facts["memory"]) == ("3 GiB", "3.4 GiB of 8 GiB")
 
 
 @pytest.mark.parametrize(
@@ -103,6 +109,15 @@ def test_follower_names_the_leader() -> None:
             "Node 2 is unavailable because its disk is full",
             "bad",
             "The disk is full",
+        ),
+        (
+            {
+                "formed": False,
+                "snapshot_transfers": [{"from": 1, "to": 2, "bytes": 2048, "total_bytes": 2048}],
+            },
+            "Node 2 is catching up",
+            "warn",
+            "Node 2 is loading a snapshot of 2 KiB from node 1",
         ),
         ({"memory_full": True}, LEADER, "bad", "Memory is full"),
         ({"idempotency_full": True}, LEADER, "bad", "idempotency results is full"),

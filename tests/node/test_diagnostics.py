@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 
+import dengine
 from dengine import Engine
-from dengine._node import diagnostics
+from dengine._node import datadir, diagnostics
 from dengine._node.diagnostics import Diagnostics
 from dengine._node.node import Node
 from tests.support.cluster import Cluster, eventually, free_ports
@@ -196,3 +197,15 @@ def test_slow_startup_is_logged_while_it_runs(
     with diagnostics.opening("/data/n2"):
         pass
     assert "n2" not in caplog.text
+
+
+def test_long_load_is_announced_before_it_begins(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(datadir, "LONG_LOAD_BYTES", 1)
+    caplog.set_level(logging.INFO, "dengine.storage")
+    dengine.open(tmp_path).close()
+    assert not any(message.startswith("loading") for message in caplog.messages)
+    caplog.clear()
+    dengine.open(tmp_path).close()
+    assert caplog.messages[0].startswith(f"loading {tmp_path} (")

@@ -11,6 +11,7 @@ from dengine._core.raft.members cimport (LEARNER, PROMOTING, VOTER, Members, all
                                          fill_member, is_joint, remove_member, replace_member,
                                          slot_in)
 from dengine._core.raft.messages cimport LEADER
+from dengine._core.raft.progress cimport SNAPSHOT
 
 from dengine.errors import RequestError, UnavailableError
 
@@ -115,11 +116,16 @@ cdef int require_empty(Driver driver, int slot) except -1:
     """Require that the node to replace is connected with a new, empty data directory."""
     cdef Core core = driver.core
     if core.contacts[slot].up and driver.membership.counts(slot):
+        if not core.raft.peers[slot].diverged and (
+                core.members.flags[slot] & PROMOTING or core.raft.peers[slot].state == SNAPSHOT):
+            raise RequestError(f"node {core.members.id[slot]} is catching up with the leader; "
+                               "leave it running, and see `dengine status` for its progress")
         raise RequestError(f"node {core.members.id[slot]} is running with its original directory; "
                            "restart it with an empty one")
     if not core.contacts[slot].up:
-        raise UnavailableError(f"node {core.members.id[slot]} is not connected; start it with an "
-                               "empty directory, or remove it with `dengine member remove`")
+        raise UnavailableError(f"node {core.members.id[slot]} is not connected; start it, with an "
+                               "empty directory if its own is lost, or remove it with `dengine "
+                               "member remove`")
     if core.contacts[slot].last:
         raise RequestError(f"the directory of node {core.members.id[slot]} is not empty; "
                            "restart it with an empty one")

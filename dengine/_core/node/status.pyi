@@ -40,6 +40,9 @@ def next_snapshot(driver: Driver) -> int:
 def peer_with_log(driver: Driver) -> int:
     """If this node is empty and has no leader, return a connected peer that has a log, or 0."""
 
+def snapshot_transfers(driver: Driver) -> list[dict[str, int]]:
+    """Return the snapshots that this node is receiving or sending, until they are installed."""
+
 def transfer_target(driver: Driver) -> int:
     """Return the target of the leadership transfer in progress, or 0."""
 

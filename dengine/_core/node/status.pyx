@@ -9,7 +9,10 @@ from dengine._core.node.core cimport Core
 from dengine._core.node.driver cimport Driver
 from dengine._core.raft.members cimport OTHER_SELF, PROMOTING, VOTER, VOTER_OLD, Members, is_joint
 from dengine._core.raft.messages cimport FOLLOWER, LEADER
+from dengine._core.raft.progress cimport SNAPSHOT
 from dengine._core.raft.quorum cimport is_voter
+from dengine._core.raft.wire cimport PIECE
+from dengine._core.snapshot.transfer cimport Offer, Source
 from dengine._core.store.clock cimport Clock
 from dengine._core.store.command cimport MAX_VERSION
 from dengine._core.store.idempotency cimport BYTES_PER_RESULT
@@ -63,6 +66,7 @@ def report(Driver driver not None) -> dict:
         "starts": {core.members.id[i]: core.contacts[i].start for i in range(core.members.count)
                    if core.members.id[i] and core.contacts[i].start},
         "connected": [core.members.id[i] for i in range(core.members.count) if core.contacts[i].up],
+        "snapshot_transfers": snapshot_transfers(driver),
         "counters": counters(driver),
         "latency": latency(driver),
     }
@@ -227,15 +231,43 @@ def next_snapshot(Driver driver not None) -> int:
 
 # ------------------------------------------------------------------------------------ the cluster
 def peer_with_log(Driver driver not None) -> int:
-    """If this node is empty and has no leader, return a connected peer that has a log, or 0."""
+    """If this node is empty and has no leader, return a connected peer that has a log, or 0.
+
+    A node that has received part of a snapshot is not empty.
+    """
     cdef Core core = driver.core
     cdef int i
-    if core.raft.config_index or core.raft.leader or core.log.last or core.meta.state.known:
+    if (core.raft.config_index or core.raft.leader or core.log.last or core.meta.state.known
+            or core.transfer.parts):
         return 0
     for i in range(core.members.count):
         if core.contacts[i].up and core.contacts[i].last:
             return core.members.id[i]
     return 0
+
+
+def snapshot_transfers(Driver driver not None) -> list:
+    """Return the snapshots that this node is receiving or sending, until they are installed."""
+    cdef Core core = driver.core
+    cdef const Offer *offer = &core.transfer.offer
+    cdef const Source *source
+    cdef list found = []
+    cdef int i
+    if core.raft.role != LEADER:
+        if offer.index > core.raft.commit:
+            found.append({"from": core.raft.leader, "to": core.meta.state.node,
+                          "index": offer.index, "bytes": core.transfer.written,
+                          "total_bytes": offer.size})
+        return found
+    for i in range(core.members.count):
+        source = &core.transfer.sources[i]
+        if (source.index > core.raft.peers[i].match and core.raft.peers[i].state == SNAPSHOT
+                and core.contacts[i].up):
+            found.append({"from": core.meta.state.node, "to": core.members.id[i],
+                          "index": source.index,
+                          "bytes": min(source.request.offset + PIECE, source.size),
+                          "total_bytes": source.size})
+    return found
 
 
 def transfer_target(Driver driver not None) -> int:
@@ -262,10 +294,12 @@ def members(Driver driver not None) -> list:
         if m.flags[i] == 0:
             continue
         own = m.id[i] == core.meta.state.node
+        # Without a configuration, this node cannot tell one directory of a peer from another.
+        is_known = core.raft.config_index == 0 or driver.membership.counts(i)
         out.append({
             "id": m.id[i], "address": m.address[i][:m.address_size[i]].decode(errors="replace"),
             "role": role_of(m.flags[i]), "promoting": bool(m.flags[i] & PROMOTING),
-            "connected": own or (core.contacts[i].up and driver.membership.counts(i)),
+            "connected": own or (core.contacts[i].up and is_known),
             "match": core.raft.durable if own else core.raft.peers[i].match if is_leader else None})
     return sorted(out, key=lambda row: row["id"])
 

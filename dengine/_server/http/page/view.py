@@ -11,6 +11,8 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import Any, NamedTuple
 
+from dengine._model.status_text import describe_memory, describe_transfer, number, size
+
 State = dict[str, Any]  # the result of Node.overview
 # The value of each placeholder by name: a text, a list of rows with their own placeholders, or an
 # SVG path.
@@ -93,6 +95,8 @@ def headline(state: State, stopping: bool) -> tuple[str, str]:
     node, leader = state["node_id"], state["leader"]
     if stopping:
         return f"Node {node} is stopping", "warn"
+    if is_joining(state):
+        return f"Node {node} is catching up", "warn"
     if not state["formed"]:
         return "The cluster has not formed yet", "warn"
     if state["diverged"]:
@@ -105,12 +109,19 @@ def headline(state: State, stopping: bool) -> tuple[str, str]:
     return f"Node {leader} is the leader", "bad" if is_full else "good"
 
 
+def is_joining(state: State) -> bool:
+    """Return whether the node has no data yet, but a leader has begun to send it."""
+    return not state["formed"] and bool(state["leader"] or state["snapshot_transfers"])
+
+
 def describe_role(state: State) -> str:
     """Describe this node's role and connectivity."""
     node, term = f"This page is from node {state['node_id']}", state["term"]
     members = state["members"]
     voters = [member for member in members if member["role"] != "learner"]
     reached = sum(member["connected"] for member in voters)
+    if is_joining(state):
+        return f"{node}, which is getting its data from the leader. Leave it running."
     if not state["formed"]:
         return (
             f"{node}. The cluster forms once all initial members are connected; "
@@ -162,6 +173,8 @@ def warnings_of(state: State) -> Iterator[str]:
             "This node is recovering: it may have lost entries that it acknowledged, so its "
             "vote does not count until it has caught up."
         )
+    for transfer in state["snapshot_transfers"]:
+        yield f"Node {transfer['to']} {describe_transfer(transfer)}."
     for each in state["tls"]["expiring"] if state["tls"] else ():
         when = f"expires in {span(each['in_s'])}" if each["in_s"] > 0 else "has expired"
         yield f"The certificate in {each['file']} {when}. Renew it; no restart is needed."
@@ -339,6 +352,8 @@ def facts_of(state: State) -> Iterator[tuple[str, str]]:
     counters = state["counters"]
     yield "serving reads", "yes" if state["ready"] else "no"
     yield "keys", number(state["keys"])
+    yield "data", size(state["data_bytes"])
+    yield "memory", describe_memory(state) or UNKNOWN
     yield "revision", number(state["revision"])
     yield "commit index", number(state["commit"])
     yield "writes in flight", number(counters["writes_in_flight"])
@@ -349,21 +364,6 @@ def facts_of(state: State) -> Iterator[tuple[str, str]]:
 
 
 # -------------------------------------------------------------------------------------- formatting
-def number(value: float) -> str:
-    return f"{value:,.0f}" if value >= 10 or value == int(value) else f"{value:.1f}"
-
-
-def size(count: int | None) -> str:
-    if count is None:
-        return "unknown"
-    value = float(count)
-    for unit in ("bytes", "KiB", "MiB", "GiB"):
-        if value < 1024:
-            return f"{number(value)} {unit}"
-        value /= 1024
-    return f"{number(value)} TiB"
-
-
 def duration(seconds: float) -> str:
     """Format a latency with two significant digits."""
     value, unit = next(
