@@ -100,10 +100,10 @@ def are_same(first: Any, second: Any) -> bool:
 
 
 def is_comparable(part: Part) -> bool:
-    """Return False if `==` cannot tell, as for NaN, arrays and objects without an `__eq__`."""
+    """Return False if `==` cannot tell, as for NaN, arrays, iterators and plain objects."""
     written, read = part.written, part.read
     if type(written) is not type(read) or isinstance(written, Enum):
-        return True
+        return not isinstance(read, Iterator)
     return type(written).__eq__ is not object.__eq__ and (  # type: ignore[comparison-overlap]
         are_equal(written, written) or are_equal(read, read)
     )

@@ -20,6 +20,7 @@ import sys
 from base64 import b64encode, urlsafe_b64encode
 from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import cache, lru_cache, partial
 from math import isfinite
@@ -199,8 +200,8 @@ class Comparison:
                 if not verdicts[-1]:
                     return False
         # If no validator takes what was written, a value of a wrong type has been converted.
-        is_text = isinstance(part.read, str) and str not in hints_of(part)
-        if not (verdicts or is_certain or is_text or is_typed(part) or part.read is MISSING):
+        is_plain = type(part.read) in records.SCALARS and type(part.read) not in hints_of(part)
+        if not (verdicts or is_certain or is_plain or is_typed(part) or part.read is MISSING):
             return False
         if self.varying is None:  # as with a validator that stamps the time
             again = Part(self.decode(), self.root.read, hints=self.root.hints)
@@ -223,7 +224,7 @@ class Comparison:
                 value = (records.fields_of(validated(type(outer.read), whole)) or {}).get(
                     part.key, MISSING
                 )
-            return changed_places(Part(value, part.read, outer, part.key, hints=hints_of(part)))
+            return changed_places(replace(part, written=value, hints=hints_of(part)))
         return None
 
 
