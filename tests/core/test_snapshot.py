@@ -27,6 +27,7 @@ from tests.core.small_snapshots import (
 from tests.sim.bench_snapshot import LIMITS, ReaderBench, WriterBench, entries, put
 from tests.sim.disk import CALL_NAMES, Disk
 from tests.sim.store import check, limit_allocations
+from tests.store.resident_memory import resident_bytes
 
 ENGINE, MACHINE, FOOTER, ANSWERS, LZ4 = 1, 2, 3, 4, 1
 
@@ -65,6 +66,17 @@ def test_round_trip(seed: int, tmp_path: Path) -> None:
             each.remove(b"%05d" % (n * 11))
     check(twin)
     assert twin.digest() == kv.digest()
+
+
+@pytest.mark.parametrize("value_bytes", [0, 30], ids=["the table grows", "it is reserved"])
+def test_a_table_of_several_regions_is_loaded(value_bytes: int) -> None:
+    disk, kv, rng = Disk(1, 16 << 20), KV(), random.Random(1)
+    for n in range(120_000):
+        kv.store(b"%06d" % n, rng.randbytes(value_bytes))
+    WriterBench(disk, "snapshot", kv, b"").run()
+    twin = loaded(disk, f"snapshot/{snapshot_name(5)}")[0]
+    check(twin)
+    assert all(twin.lookup(key) == kv.lookup(key) for key in (b"%06d" % n for n in range(120_001)))
 
 
 @pytest.mark.long
@@ -339,6 +351,16 @@ def test_invalid_contents_are_refused_with_bounded_memory(defect: str) -> None:
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
     assert peak < 2 * LIMITS["frame_max"] + len(INVALID[defect])
+
+
+@pytest.mark.parametrize("keys", [20_000_000, 2**64 - 1])
+def test_the_number_of_keys_in_a_header_reserves_little(keys: int) -> None:
+    """The store's memory is not Python's, so `tracemalloc` misses it."""
+    disk, kv, before = Disk(), KV(), resident_bytes()
+    disk.put(NAME, forged(keys=keys))
+    with pytest.raises(CorruptionError):
+        ReaderBench(disk, NAME, kv).run()
+    assert resident_bytes() - before < 16 << 20
 
 
 @pytest.mark.parametrize("what", NEWER)

@@ -30,7 +30,7 @@ from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from dengine._core.base.interfaces cimport Io, Item, Work
 from dengine._core.snapshot.items cimport ItemFields
 from dengine._core.store.idempotency cimport Idempotency, PinnedResults
-from dengine._core.store.kv cimport KV, Pin
+from dengine._core.store.kv cimport KV, BulkLoad, Pin
 from dengine._core.store.leases cimport Leases, PinnedLeases
 from dengine._core.store.machine_log cimport PinnedMachineLog
 from dengine._core.store.tree cimport Cursor, Node
@@ -153,6 +153,7 @@ cdef class SnapshotReader:
     cdef uint64_t last_lease                # id of the last lease read
     cdef int64_t pending_lease_keys         # keys of single-key leases not yet seen
     cdef KV into                            # None: only verify
+    cdef BulkLoad bulk_load                 # of `into`, from the first item on
     cdef uint64_t size                      # file size in bytes
     cdef uint64_t at                        # offset of the next frame
     cdef uint32_t crc                       # of the newest frame

@@ -23,7 +23,6 @@ from dengine._core.snapshot.items cimport (SNAPSHOT_FRAME, SNAPSHOT_FRAME_MAX, I
                                            encoded_size, item_take, items_check, items_encode)
 from dengine._core.snapshot.leases cimport leases_encode, leases_load
 from dengine._core.store.idempotency cimport CachedResult
-from dengine._core.store.kv cimport Lookup
 from dengine._core.store.tree cimport tree_drop, tree_hold, tree_seek
 
 from dengine.errors import CorruptionError, FormatError, InvariantError, StorageError
@@ -36,7 +35,7 @@ cdef enum:
     FRAME_CRC_FROM = 4
     MODE = 0o600
     BUFFER = 2 * SNAPSHOT_FRAME     # initial size of a frame buffer, in bytes
-    LOAD_BATCH = 16                 # items whose hash slots are prefetched together
+    BYTES_PER_KEY = 16              # of the file, at least, for each key that is reserved
     UNNUMBERED = 48                 # size of a stored result in format 1, which lacks `number`
 
 cdef enum Stage:                # of a writer, in this order
@@ -401,7 +400,7 @@ cdef class SnapshotReader:
     cpdef int close(self) except -1:
         cdef int fd = self.fd
         self.fd = -1
-        self.unpacked = None
+        self.unpacked = self.bulk_load = None
         if fd >= 0:
             with nogil:
                 self.io.close(self.io.ctx, fd)
@@ -479,27 +478,20 @@ cdef class SnapshotReader:
     cdef int load(self, const char *raw, size_t n) except -1:
         """Append already validated items to the store."""
         cdef Reader r
-        cdef ItemFields fields[LOAD_BATCH]
-        cdef Lookup lookups[LOAD_BATCH]
-        cdef const ItemFields *x
+        cdef ItemFields x
         cdef Item *item
-        cdef int i, count
+        if self.bulk_load is None:              # the header may claim any number of keys
+            self.bulk_load = BulkLoad(self.into, min(self.header.keys, self.size // BYTES_PER_KEY))
         read_from(&r, raw, n)
         while r.at != r.end:
-            count = 0
-            while count < LOAD_BATCH and r.at != r.end:
-                item_take(&r, &fields[count])
-                self.into.seek(fields[count].key, fields[count].key_size, &lookups[count])
-                count += 1
-            for i in range(count):
-                x = &fields[i]
-                item = self.into.append(&lookups[i], x.key, x.key_size, x.value, x.value_size)
-                item.create_revision = x.create_revision
-                item.mod_revision = x.mod_revision
-                item.version = x.version
-                item.lease = x.lease
-                if unlikely(x.lease != 0):
-                    self.attach_lease(x)
+            item_take(&r, &x)
+            item = self.bulk_load.append(x.key, x.key_size, x.value, x.value_size)
+            item.create_revision = x.create_revision
+            item.mod_revision = x.mod_revision
+            item.version = x.version
+            item.lease = x.lease
+            if unlikely(x.lease != 0):
+                self.attach_lease(&x)
         return 0
 
     cdef int attach_lease(self, const ItemFields *x) except -1:
@@ -542,6 +534,8 @@ cdef class SnapshotReader:
         if self.into is not None:
             if self.pending_lease_keys:
                 self.corrupt("a lease refers to a key that is not in the store")
+            if self.bulk_load is not None:
+                self.bulk_load.finish()
             self.into.revision = self.header.revision
             self.engine = b"".join(self.parts)
         return 0

@@ -26,6 +26,8 @@ cdef enum:
     BUCKET_SLOTS = 512          # 6 KiB; a power of two
     BUCKET_KEYS = 384           # load factor 3/4: a miss reads 8.5 hashes on average
     DIRECTORY_BITS = 23         # the other 9 hash bits select the slot; fits 3 * 10^9 keys
+    REGION_BITS = 6             # a region of a bulk load has 64 buckets
+    REGION_PENDING = 1024
 
 cdef packed struct Slot:        # packed so that a lookup reads one cache line of the table
     uint32_t hash
@@ -36,6 +38,11 @@ ctypedef struct Bucket:
     uint32_t count
     uint32_t depth
     Slot slot[BUCKET_SLOTS]
+
+
+ctypedef struct Region:         # see BulkLoad
+    uint32_t count
+    Slot pending[REGION_PENDING]
 
 
 ctypedef struct Lookup:         # a prefetched lookup: where the key is likely to be
@@ -100,10 +107,6 @@ cdef class KV:
     # Like `overwrite`, given the item.
     cdef bint rewrite(self, Item *item, const char *value, uint32_t value_size,
                       uint64_t lease) noexcept
-    # Add a key above all others when loading a store. The caller sets the item's revisions, version
-    # and lease, and finally `revision`. On MemoryError the store is unchanged.
-    cdef Item *append(self, const Lookup *at, const char *key, uint32_t key_size,
-                      const char *value, uint32_t value_size) except NULL
     # Return the values of `get_many`, or raise TooLargeError. The keys must be bytes.
     cdef list values(self, list keys)
     cpdef Pin pin(self)
@@ -112,12 +115,31 @@ cdef class KV:
     # Return a hash of all keys, values and revisions; equal on nodes that applied the same entries.
     cpdef uint64_t digest(self) except? 0
 
+    cdef int reserve(self, uint64_t keys) except -1     # of an empty store; releases the GIL
     cdef int split(self, uint32_t hash) except -1
     cdef int double_directory(self) except -1
 
 
 cdef inline bytes value_of(const Item *item):
     return PyBytes_FromStringAndSize(item.data + item.key_size, item.value_size)
+
+
+@cython.final
+cdef class BulkLoad:
+    # Fills an empty store in key order: BulkLoad(kv, expected number of keys). Until `finish` has
+    # returned, the store may only be discarded.
+    #
+    # Hashes come in random order, and in a large table each insert would miss the TLB. So the table
+    # is divided into regions, and the inserts for a region are collected and then made together.
+    cdef KV kv
+    cdef uint32_t depth         # there are 2^depth regions
+    cdef Region *regions
+
+    # Add a key above all others. The caller sets the item's revisions, version and lease.
+    cdef Item *append(self, const char *key, uint32_t key_size, const char *value,
+                      uint32_t value_size) except NULL
+    cdef int finish(self) except -1
+    cdef int insert_pending(self, Region *region) except -1
 
 
 @cython.final

@@ -6,7 +6,7 @@ cimport cython
 import os
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
-from libc.stdlib cimport free, malloc
+from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcmp, memcpy, memmove, memset
 
 from dengine._core.base.interfaces cimport MAX_KEY, MAX_VALUE, unlikely
@@ -190,23 +190,6 @@ cdef class KV:
         self.revision += 1
         return 1
 
-    cdef Item *append(self, const Lookup *at, const char *key, uint32_t key_size,
-                      const char *value, uint32_t value_size) except NULL:
-        cdef uint32_t hash = at.hash
-        cdef Item *item
-        if bucket_of(self.directory, self.depth, hash).count == BUCKET_KEYS:
-            self.split(hash)
-        item = item_new(key, key_size, value, value_size)
-        if unlikely(item == NULL):
-            raise out_of_memory()
-        if unlikely(tree_insert(&self.root, item) < 0):
-            item_drop(item)
-            raise out_of_memory()
-        bucket_add(bucket_of(self.directory, self.depth, hash), hash, item)
-        self.count += 1
-        self.bytes += <uint64_t>key_size + value_size
-        return item
-
     cdef list values(self, list keys):
         cdef Lookup lookups[GROUP]
         cdef const Item *item
@@ -269,6 +252,22 @@ cdef class KV:
         return self.count
 
     # ---------------------------------------------------------------- growth
+    cdef int reserve(self, uint64_t keys) except -1:
+        cdef uint32_t depth = 0
+        cdef Bucket **directory
+        while depth < DIRECTORY_BITS and keys >> depth > BUCKET_KEYS:
+            depth += 1
+        if depth == 0:
+            return 0
+        with nogil:
+            directory = directory_new(depth)
+        if directory == NULL:
+            raise out_of_memory()
+        free_all(NULL, self.directory, self.depth)
+        self.directory = directory
+        self.depth = depth
+        return 0
+
     cdef int split(self, uint32_t hash) except -1:
         """Split the full bucket of `hash` until it has a free slot."""
         cdef Bucket *bucket = bucket_of(self.directory, self.depth, hash)
@@ -311,6 +310,59 @@ cdef class KV:
         release(self.directory, entries * sizeof(Bucket *))
         self.directory = doubled
         self.depth += 1
+        return 0
+
+
+@cython.final
+cdef class BulkLoad:
+    def __cinit__(self, KV kv not None, uint64_t keys):
+        kv.reserve(keys)
+        self.kv = kv
+        self.depth = max(kv.depth, <uint32_t>REGION_BITS) - REGION_BITS
+        self.regions = <Region *>calloc(<size_t>1 << self.depth, sizeof(Region))
+        if self.regions == NULL:
+            raise out_of_memory()
+
+    def __dealloc__(self):
+        free(self.regions)
+
+    cdef Item *append(self, const char *key, uint32_t key_size, const char *value,
+                      uint32_t value_size) except NULL:
+        cdef uint32_t hash = hash_of(self.kv.seed, key, key_size)
+        cdef Region *region = &self.regions[directory_index(self.depth, hash)]
+        cdef Item *item = item_new(key, key_size, value, value_size)
+        if unlikely(item == NULL):
+            raise out_of_memory()
+        if unlikely(tree_insert(&self.kv.root, item) < 0):
+            item_drop(item)
+            raise out_of_memory()
+        self.kv.count += 1
+        self.kv.bytes += <uint64_t>key_size + value_size
+        region.pending[region.count] = Slot(hash, item)
+        region.count += 1
+        prefetch(&region.pending[(region.count + 4) % REGION_PENDING])
+        if region.count == REGION_PENDING:
+            self.insert_pending(region)
+        return item
+
+    cdef int finish(self) except -1:
+        cdef size_t index
+        for index in range(<size_t>1 << self.depth):
+            self.insert_pending(&self.regions[index])
+        return 0
+
+    cdef int insert_pending(self, Region *region) except -1:
+        cdef KV kv = self.kv
+        cdef uint32_t i, hash
+        for i in range(region.count):
+            hash = region.pending[i].hash
+            prefetch(&bucket_of(kv.directory, kv.depth, hash).slot[hash % BUCKET_SLOTS])
+        for i in range(region.count):
+            hash = region.pending[i].hash
+            if bucket_of(kv.directory, kv.depth, hash).count == BUCKET_KEYS:
+                kv.split(hash)
+            bucket_add(bucket_of(kv.directory, kv.depth, hash), hash, region.pending[i].item)
+        region.count = 0
         return 0
 
 
@@ -401,6 +453,22 @@ cdef Bucket *bucket_new(uint32_t depth) noexcept nogil:
         memset(bucket, 0, sizeof(Bucket))
         bucket.depth = depth
     return bucket
+
+
+cdef Bucket **directory_new(uint32_t depth) noexcept nogil:
+    """Return a directory with an empty bucket in each entry, or NULL."""
+    cdef Bucket **directory = <Bucket **>allocate(sizeof(Bucket *) << depth)
+    cdef size_t index, built
+    if directory == NULL:
+        return NULL
+    for index in range(<size_t>1 << depth):
+        directory[index] = bucket_new(depth)
+        if directory[index] == NULL:
+            for built in range(index):
+                release(directory[built], sizeof(Bucket))
+            release(directory, sizeof(Bucket *) << depth)
+            return NULL
+    return directory
 
 
 cdef inline size_t directory_index(uint32_t depth, uint32_t hash) noexcept nogil:
