@@ -56,7 +56,7 @@ from dengine._system.fork_hooks import register, registered
 from dengine._system.logs import LogRateLimiter, with_count
 from dengine._system.ownership import SUBDIRECTORIES, chown_tree, owner_of
 from dengine._system.threads import start_thread
-from dengine.config._schema import FOLLOWER
+from dengine.config._schema import FOLLOWER, Snapshot
 from dengine.errors import ConfigError, Error, FormatError, LockedError, StorageError, out_of_memory
 
 if TYPE_CHECKING:
@@ -101,8 +101,11 @@ class Setup(Struct, kw_only=True):
     max_unflushed_us: int
     segment_bytes: int
     snapshot_entries: int
+    snapshot_entries_wait: bool = False  # for the log to grow by half of the last snapshot
     snapshot_bytes: int
     snapshot_keep_bytes: int
+    shrink_bytes: int = 32 << 20  # deleted data that is worth a snapshot, if it is over half
+    shrink_us: int = 5_000_000  # after this delay, since a queue may fill again
     min_timeout_ms: int
     timeout_ms: int
     heartbeat_ms: int
@@ -164,6 +167,7 @@ def setup_of(config: Config, *, from_directory: bool = False, to_join: int = 0) 
         max_unflushed_us=raft.persistence.max_unflushed_ms * 1000,
         segment_bytes=config.log.segment_bytes,
         snapshot_entries=raft.snapshot.entries,
+        snapshot_entries_wait=raft.snapshot.entries == Snapshot().entries,
         snapshot_bytes=raft.snapshot.bytes,
         snapshot_keep_bytes=raft.snapshot.keep_bytes,
         min_timeout_ms=raft.election.election_timeout_min_ms,

@@ -292,7 +292,8 @@ class Snapshot(Section, frozen=True, kw_only=True):
             1,
             1 << 40,
             "Number of applied entries that triggers a snapshot. A node's first "
-            "snapshot may take up to twice as many, so that nodes do not all snapshot at once",
+            "snapshot may take up to twice as many, so that nodes do not all snapshot at once. "
+            "With the default value, the log must also have grown by half of the last snapshot",
         ),
     ] = 1_000_000
     bytes: Annotated[

@@ -315,9 +315,9 @@ cdef class Log:
         if size == 0:
             if self.strategy == MEM_FIRST and self.written > self.synced:
                 return self.request_sync(flusher, commit, now_us)
-            # Dead files are only removed after the next watermark. If they fill the disk, no write
-            # will trigger one, so request a sync.
-            if (unlikely(self.prealloc.full) and self.segments.dead_count and flusher.is_drained()
+            # Dead files are only removed after the next watermark. On an idle node or a full disk,
+            # no write will trigger one, so request a sync.
+            if (unlikely(self.segments.dead_count) and flusher.is_drained()
                     and self.marked_epoch < self.synced_epoch == self.sync_state.written.epoch):
                 return self.request_sync(flusher, commit, now_us)
             return 0

@@ -88,6 +88,7 @@ cdef class Driver:
     cdef bint release_reads(self) except -1
     cdef bint has_deferred_work(self, uint64_t now_us) noexcept
     cdef int serve_peers(self, uint64_t now_us) except -1
+    cdef int request_entry(self, uint64_t now_us) except -1
     cdef int deliver_results(self) except -1
     cdef int reap(self, uint64_t now_us) except -1
     cdef int reap_flusher(self, uint64_t now_us) except -1

@@ -21,11 +21,13 @@ from dengine._core.disk.record cimport (ENTRY_COMMAND, ENTRY_CONFIG, ENTRY_NOOP,
 from dengine._core.disk.segments cimport count_read_ahead
 from dengine._core.disk.worker cimport has_finished_job
 from dengine._core.node.queue cimport push
+from dengine._core.node.snapshots cimport live_bytes
 from dengine._core.raft.members cimport encode_members
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.progress cimport SNAPSHOT
 from dengine._core.raft.raft cimport Raft
 from dengine._core.raft.wire cimport FRAME_ENTRIES, Outbox
+from dengine._core.snapshot.checkpoint cimport observe
 from dengine._core.snapshot.transfer cimport TRANSFER
 from dengine._core.store.command cimport BATCH, encode_jump
 from dengine._core.store.machine_log cimport MAX_BACKLOG_BYTES
@@ -178,6 +180,7 @@ cdef class Driver:
         if unlikely(self.core.state.cluster_version != self.seen_version):
             self.seen_version = self.core.state.cluster_version
             self.membership.disconnect_outdated()
+        observe(self.core.checkpoint, live_bytes(self.core), self.core.state.applied, now_us)
         if unlikely(self.core.checkpoint.due(self.core.state.applied, self.core.log.last, written,
                                              now_us)
                     or (is_due(self.core.prealloc.budget, written, now_us)
@@ -208,6 +211,9 @@ cdef class Driver:
         cdef Core core = self.core
         if unlikely(core.transfer.requesting):
             self.snapshots.serve_pieces(now_us)
+        if unlikely(core.log.last == core.checkpoint.base.index) and (
+                core.checkpoint.repeats or core.log.segments.dead_count):
+            self.request_entry(now_us)
         if unlikely(core.transfer.unusable.index):
             self.snapshots.retake(now_us)
         if unlikely(self.membership.in_progress):
@@ -217,6 +223,18 @@ cdef class Driver:
         if unlikely(core.raft.watched != (core.watchers.count != 0)):
             core.raft.set_watched(core.watchers.count != 0)
         return 0
+
+    cdef int request_entry(self, uint64_t now_us) except -1:
+        """Get an entry that changes nothing into the log.
+
+        Old files need one to go: a second snapshot has another index, and the log that an installed
+        snapshot replaces stays until a new segment is synced.
+        """
+        if self.core.raft.role == LEADER:
+            return self.snapshots.append_noop()
+        if self.core.prealloc.full:             # it would drop the entry, and ask again for ever
+            return 0
+        return self.requests.register(now_us)   # leaders of all releases append a duplicate
 
     @cython.final
     cdef int deliver_results(self) except -1:

@@ -15,6 +15,7 @@ from dengine._core.disk.recovery cimport RecoveredLog, recover
 from dengine._core.disk.segments cimport Segments
 from dengine._core.disk.worker cimport Worker
 from dengine._core.node.core cimport Core
+from dengine._core.node.snapshots cimport live_bytes
 from dengine._core.raft.members cimport (LEARNER, VOTER, Members, fill_member, is_sole_voter,
                                          members_decode, slot_in)
 from dengine._core.raft.messages cimport Options
@@ -126,7 +127,10 @@ cdef RecoveredLog read_log(Driver driver, bytes directory, list names, list snap
                                    core.meta.state.cluster, core.background, warnings,
                                    setup.progress)
     core.checkpoint.entries = setup.snapshot_entries
+    core.checkpoint.entries_wait = setup.snapshot_entries_wait
     core.checkpoint.bytes = setup.snapshot_bytes
+    core.checkpoint.shrink_bytes = setup.shrink_bytes
+    core.checkpoint.shrink_us = setup.shrink_us
     driver.snapshots.keep_bytes = setup.snapshot_keep_bytes
     segments.open(core.io, directory + b"/log", core.meta.state.cluster,
                   core.meta.state.incarnation, setup.segment_bytes, core.background)
@@ -217,6 +221,7 @@ cdef int open_state(Driver driver, RecoveredLog found, object setup) except -1:
     core.checkpoint.written = (core.log.bytes_written
                                - core.log.segments.bytes_after(core.state.applied))
     core.checkpoint.replayed = core.log.last
+    core.checkpoint.peak = live_bytes(core)
     core.raft = Raft()
     open_raft(driver, found, setup, now)
     driver.committed = core.raft.commit

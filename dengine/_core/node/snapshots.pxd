@@ -5,7 +5,9 @@ from libc.stdint cimport uint32_t, uint64_t
 from dengine._core.base.interfaces cimport Job, Work
 from dengine._core.node.core cimport Core
 from dengine._core.node.membership cimport Membership
+from dengine._core.snapshot.items cimport ITEM_HEADER
 from dengine._core.snapshot.transfer cimport Loader
+from dengine._core.store.idempotency cimport CachedResult
 
 
 cdef class Snapshots:
@@ -31,6 +33,7 @@ cdef class Snapshots:
     cdef int help_full_followers(self, uint64_t now_us) except -1
     cdef int retake(self, uint64_t now_us) except -1
     cdef int request_newer(self) except -1
+    cdef int append_noop(self) except -1
     cdef bint is_fetching(self, int slot, uint64_t now_us) noexcept
     cdef int offer_snapshot(self, int slot) except -1
     cdef int fetch_piece(self) except -1
@@ -42,3 +45,9 @@ cdef class Snapshots:
     cdef int start_threads(self) except -1
     cdef int install(self, uint64_t now_us) except -1
     cdef int load_in_place(self, Loader loader) except -1
+
+
+cdef inline uint64_t live_bytes(Core core) noexcept:
+    """Return the uncompressed size of the keys and the idempotency results in a snapshot."""
+    return core.kv.bytes + ITEM_HEADER * core.kv.count + sizeof(CachedResult) * (
+        core.state.idempotency.next - core.state.idempotency.first)

@@ -15,11 +15,10 @@ from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.progress cimport SNAPSHOT
 from dengine._core.raft.wire cimport FRAME_FETCH, FRAME_OFFER, FRAME_PIECE, Outbox, PieceFields
 from dengine._core.snapshot.file cimport CLIENTS, SNAPSHOT_ENGINE, TOKENS, SnapshotHeader
-from dengine._core.snapshot.items cimport ITEM_HEADER
 from dengine._core.snapshot.leases cimport LEASE_BYTES
 from dengine._core.snapshot.metadata cimport engine_decode, engine_encode, format_of
 from dengine._core.snapshot.transfer cimport Loader, Offer, Piece, Source
-from dengine._core.store.idempotency cimport CachedResult, Idempotency
+from dengine._core.store.idempotency cimport Idempotency
 from dengine._core.store.kv cimport KV, DetachedKV, free_detached_kv
 from dengine._core.store.leases cimport Leases, free_detached_leases
 from dengine._core.store.published cimport hold_readers
@@ -72,9 +71,7 @@ cdef class Snapshots:
         """Assume the compression ratio of the latest snapshot, plus a safety margin."""
         cdef Core core = self.core
         cdef uint64_t raw = (
-            core.kv.bytes + ITEM_HEADER * core.kv.count
-            + sizeof(CachedResult) * core.state.idempotency.count()
-            + LEASE_SIZE * core.state.leases.count
+            live_bytes(core) + LEASE_SIZE * core.state.leases.count
             + len(core.state.machine_log.state) + core.state.machine_log.size
             + core.state.tokens.size + core.state.clients.encoded_size()
             + SNAPSHOT_ENGINE // MAX_MEMBERS * core.state.sessions.count + FIXED_SIZE)
@@ -164,7 +161,8 @@ cdef class Snapshots:
         except StorageError:                    # bad block; retry at a later entry
             return 0
         core.checkpoint.begin(&h, core.kv, engine_encode(self.membership.newest(), core.state),
-                              core.state.idempotency.pin(), core.log.bytes_written)
+                              core.state.idempotency.pin(), core.log.bytes_written,
+                              live_bytes(core))
         core.checkpoint.writer.leases = core.state.leases.pin()
         core.checkpoint.writer.commands = core.state.machine_log.pin()
         core.checkpoint.writer.tables = [(TOKENS, core.state.tokens.encode()),
@@ -268,8 +266,12 @@ cdef class Snapshots:
 
     cdef int request_newer(self) except -1:
         """Request a new snapshot, appending a no-op if nothing was written since the last one."""
+        self.core.checkpoint.requested = True
+        return self.append_noop()
+
+    cdef int append_noop(self) except -1:
+        """On the leader, append an entry if the newest snapshot includes the last one."""
         cdef Core core = self.core
-        core.checkpoint.requested = True
         if (core.log.last == core.checkpoint.base.index and core.log.can_append(SMALL, False)
                 and core.raft.accepts_writes(core.io.now_us(core.io.ctx))):
             core.log.append(core.raft.term, ENTRY_NOOP, b"", 0)

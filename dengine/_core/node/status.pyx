@@ -12,6 +12,7 @@ from dengine._core.raft.messages cimport FOLLOWER, LEADER
 from dengine._core.raft.progress cimport SNAPSHOT
 from dengine._core.raft.quorum cimport is_voter
 from dengine._core.raft.wire cimport PIECE
+from dengine._core.snapshot.file cimport SNAPSHOTS_KEPT
 from dengine._core.snapshot.transfer cimport Offer, Source
 from dengine._core.store.clock cimport Clock
 from dengine._core.store.command cimport MAX_VERSION
@@ -160,7 +161,9 @@ def is_starting(Driver driver not None) -> bool:
     if clock.continuous and core.state.leases.count and (
             clock.now_ms < clock.since_ms or core.state.leases.due(clock.since_ms) != NULL):
         return True
-    return core.checkpoint.writer is not None and core.checkpoint.taken == 0
+    if core.checkpoint.writer is None:          # after a deletion, the second needs an entry
+        return core.checkpoint.repeats and core.state.applied < core.log.last
+    return core.checkpoint.taken < SNAPSHOTS_KEPT
 
 
 def has_writes(Driver driver not None) -> bool:

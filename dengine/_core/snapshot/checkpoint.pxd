@@ -21,6 +21,7 @@ cdef class Checkpoint:
     # Keep the log after this index, so that the previous snapshot can rebuild the same state.
     cdef uint64_t keep
     cdef uint64_t entries                   # take a snapshot after this many applied entries
+    cdef bint entries_wait                  # but not before the log has grown by half of `size`
     cdef uint64_t bytes                     # or after this many bytes of log
     # Keeps the nodes of a cluster from all taking snapshots at once. Delays this node's first
     # snapshot, and so all later ones, by this many 256ths of both thresholds.
@@ -34,6 +35,16 @@ cdef class Checkpoint:
     cdef uint64_t retry_us                  # start no snapshot before this time
     cdef uint64_t replayed                  # nor before the log is replayed up to this index
     cdef bint requested                     # a snapshot was explicitly requested
+    # A snapshot also follows once most of the data is gone, so that no start loads it again.
+    cdef uint64_t shrink_bytes              # less deleted data is not worth it
+    cdef uint64_t shrink_us                 # the delay, which `stagger` may nearly double
+    cdef uint64_t peak                      # most live bytes since the newest snapshot
+    cdef uint64_t observed                  # the applied index at the last `observe`
+    cdef uint64_t shrunk_due_us             # when that snapshot is due; 0: the data has not shrunk
+    cdef uint64_t begun_live                # live bytes in the snapshot in progress
+    cdef bint begun_shrunk                  # the data had shrunk when it was started
+    # The previous snapshot and its log hold that data, so another is due at the next entry.
+    cdef bint repeats
     cdef list indexes                       # of the complete files, newest first
     cdef list stale                         # names of obsolete files found at startup
     cdef list damaged
@@ -57,7 +68,7 @@ cdef class Checkpoint:
                   uint64_t now_us) noexcept
     # Start a snapshot. The caller fills in the header fields that describe the last entry.
     cdef int begin(self, SnapshotHeader *header, KV kv, bytes engine, PinnedResults cached_results,
-                   uint64_t written) except -1
+                   uint64_t written, uint64_t live) except -1
     cdef int end(self, uint64_t now_us) except -1
     # When disk space is low, keep only the newest snapshot and the log after it.
     cdef int keep_newest_only(self) except -1
@@ -67,3 +78,21 @@ cdef class Checkpoint:
     cdef int discard(self, uint64_t index) except -1
     cdef int remove(self, uint64_t index) except -1
     cdef bint offer(self, Offer *out) noexcept                  # False if there is no snapshot
+    cdef uint64_t file_size(self, uint64_t index) except? 0     # 0 if it cannot be read
+
+
+cdef inline bint has_shrunk(Checkpoint checkpoint, uint64_t before, uint64_t now) noexcept:
+    return before > 2 * now and before - now > checkpoint.shrink_bytes
+
+
+cdef inline void observe(Checkpoint checkpoint, uint64_t live, uint64_t applied,
+                         uint64_t now_us) noexcept:
+    """Note the size of the live data. Call after applying entries, and before `due`."""
+    if not has_shrunk(checkpoint, checkpoint.peak, live):
+        checkpoint.peak = max(checkpoint.peak, live)
+        checkpoint.shrunk_due_us = 0
+    elif checkpoint.observed < checkpoint.replayed:     # it was deleted before this start
+        checkpoint.shrunk_due_us = now_us
+    elif checkpoint.shrunk_due_us == 0:
+        checkpoint.shrunk_due_us = now_us + checkpoint.shrink_us * (256 + checkpoint.stagger) // 256
+    checkpoint.observed = applied

@@ -1,7 +1,7 @@
 """Selects the snapshot to start from and schedules new ones. See checkpoint.pxd."""
 from os import fsdecode
 
-from libc.stdint cimport uint64_t
+from libc.stdint cimport int64_t, uint64_t
 from libc.string cimport strerror
 
 from dengine._core.snapshot.file cimport (SNAPSHOT_RETRY_US, SNAPSHOTS_KEPT, SnapshotReader,
@@ -9,6 +9,9 @@ from dengine._core.snapshot.file cimport (SNAPSHOT_RETRY_US, SNAPSHOTS_KEPT, Sna
 
 from dengine._core.snapshot.file import snapshot_name, sort_names
 from dengine.errors import CorruptionError, FormatError, StorageError
+
+cdef extern from "<fcntl.h>" nogil:
+    int O_RDONLY, O_CLOEXEC, O_NOFOLLOW
 
 
 cdef class Checkpoint:
@@ -83,26 +86,36 @@ cdef class Checkpoint:
         remove_now(self.io, self.directory, self.stale + [snapshot_name(i) for i in useless])
         self.indexes = [i for i in self.indexes if i not in useless]
         self.keep = self.indexes[1] if len(self.indexes) > 1 else 0
+        # The node may have stopped between the two snapshots that follow a deletion.
+        self.repeats = self.keep != 0 and has_shrunk(self, self.file_size(self.keep), self.size)
         return 0
 
     cdef bint due(self, uint64_t applied, uint64_t last, uint64_t written,
                   uint64_t now_us) noexcept:
-        if not (self.requested or applied - self.base.index >= self.entries
-                or written - self.written >= self.bytes):
+        cdef uint64_t grown = written - self.written
+        if not (self.requested or applied - self.base.index >= self.entries or grown >= self.bytes
+                or self.shrunk_due_us or self.repeats):
             return False                        # the usual case, since `wait` only lengthens these
         if self.writer is not None or applied == self.base.index or now_us < self.retry_us:
             return False
         if self.requested:
             return True
-        return applied >= min(self.replayed, last) and (
-            applied - self.base.index >= self.entries * self.wait // 256
-            or written - self.written >= max(self.bytes, self.size) * self.wait // 256)
+        if applied < min(self.replayed, last):
+            return False
+        if self.repeats or 0 < self.shrunk_due_us <= now_us:
+            return True
+        if grown >= max(self.bytes, self.size) * self.wait // 256:
+            return True
+        return applied - self.base.index >= self.entries * self.wait // 256 and (
+            not self.entries_wait or grown >= self.size // 2 * self.wait // 256)
 
     cdef int begin(self, SnapshotHeader *header, KV kv, bytes engine, PinnedResults cached_results,
-                   uint64_t written) except -1:
+                   uint64_t written, uint64_t live) except -1:
         cdef SnapshotWriter writer = SnapshotWriter()
         self.requested = False
         self.begun = written
+        self.begun_live = live
+        self.begun_shrunk = has_shrunk(self, self.peak, live)
         writer.open(self.io, self.directory, header, engine, cached_results, kv.pin())
         writer.old = [snapshot_name(i) for i in self.indexes[SNAPSHOTS_KEPT - 1:]]
         self.writer = writer
@@ -120,6 +133,9 @@ cdef class Checkpoint:
         self.taken += 1
         self.written = self.begun
         self.wait = 256
+        self.peak = self.begun_live
+        self.shrunk_due_us = 0
+        self.repeats = self.begun_shrunk
         self.indexes = [writer.index, *self.indexes[:SNAPSHOTS_KEPT - 1]]
         self.keep = self.base.index
         self.base.index = self.base.newest = writer.index
@@ -137,6 +153,7 @@ cdef class Checkpoint:
         for index in self.indexes[1:]:
             self.remove(index)
         self.indexes = self.indexes[:1]
+        self.repeats = False
         self.keep = self.base.index
         return 0
 
@@ -154,6 +171,8 @@ cdef class Checkpoint:
         self.raw = 0
         self.header_crc = offer.header_crc
         self.written = written
+        self.peak = self.shrunk_due_us = 0
+        self.repeats = False
         return 0
 
     cdef int discard(self, uint64_t index) except -1:
@@ -171,6 +190,16 @@ cdef class Checkpoint:
         out.header_crc = self.header_crc
         out.size = self.size
         return out.index != 0
+
+    cdef uint64_t file_size(self, uint64_t index) except? 0:
+        cdef bytes path = self.directory + b"/" + snapshot_name(index).encode()
+        cdef int fd = self.io.open(self.io.ctx, path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW, 0)
+        cdef int64_t size
+        if fd < 0:
+            return 0
+        size = self.io.size(self.io.ctx, fd)
+        self.io.close(self.io.ctx, fd)
+        return max(size, 0)
 
 
 def index_of(str name not None) -> int:
