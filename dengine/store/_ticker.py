@@ -1,4 +1,4 @@
-"""A thread that steps an idle store while a key or lease has a deadline or the disk is full."""
+"""A thread that steps an idle store while something can expire or is yet to be freed."""
 
 from __future__ import annotations
 

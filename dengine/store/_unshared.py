@@ -111,7 +111,7 @@ class Store(LocalStore, BaseStore):  # type: ignore[misc]  # `_commit` takes onl
         self._closed = False
         _open.add(self)
         self._warn_of_version()
-        if not self._ticking and (leases.has_deadline(self) or status.report(driver)["disk_full"]):
+        if not self._ticking and self._needs_ticks():
             self._start_ticking()
         return self
 
@@ -192,7 +192,7 @@ class Store(LocalStore, BaseStore):  # type: ignore[misc]  # `_commit` takes onl
         return self._directory.path_of(self._directory.newest_snapshot(self._driver))
 
     def _start_ticking(self) -> None:
-        """Start the thread that expires keys and leases. Called by the core."""
+        """Start the thread that runs steps while there are no calls. Called by the core."""
         self._ticking, ticker = True, None
         try:
             self._ticker = ticker = start_ticker(self, self._directory.downtime)

@@ -34,6 +34,8 @@ class LocalStore:
     def check(self) -> None:
         """Raise `ClosedError`, `ForkedError` or the node's fatal error if the store is unusable."""
     _ticking: bool
+    def _needs_ticks(self) -> bool:
+        """Return whether steps must run without calls."""
     def _tick(self) -> bool:
         """Run one step to advance time, and return whether more ticks are needed."""
     def _start_ticking(self) -> None:

@@ -10,9 +10,11 @@ from dengine._core.base.interfaces cimport (CONFLICT, DISK_FIRST, OK, STOPPED, I
                                             unlikely)
 from dengine._core.calls.arguments cimport check_read, microseconds
 from dengine._core.calls.writes cimport check_fork
+from dengine._core.node.snapshots cimport live_bytes
 from dengine._core.store.command cimport (DELETE, DELETE_IF, PUT, TXN, UPGRADE, encode_put,
                                           encode_upgrade, only_deletes, text)
 from dengine._core.store.kv cimport value_of
+from dengine._core.store.tree cimport is_trim_due
 from dengine._core.store.txn cimport evaluate, is_read_only
 
 import time
@@ -56,6 +58,7 @@ cdef enum:
     WRITE_TIMEOUT_US = 60000000         # default wait of a write for an unresponsive disk
     DISK_FULL_TIMEOUT_US = 5000000  # longest wait while the disk is full
     CALLS_PER_POLL = 16         # without semaphores, this many waiting calls check every POLL_US
+    DELETED_BYTES = 16 << 20    # deleted from this store, from which it returns unused memory
     MAX_IDLE_STEPS = 4          # steps without progress before the thread sleeps
 
 cdef double TICK_S = 0.02       # interval between steps while a caller waits for a tick
@@ -230,9 +233,21 @@ cdef class LocalStore(WriteCalls):
         return 0
 
     cdef bint needs_ticks(self) noexcept:
-        """Return whether steps must run without calls: keys can expire, or the disk is full."""
-        return ((self.core.state.leases.count != 0 or self.core.prealloc.full)
-                and self.usable and self.core.failed is None)
+        """Return whether steps must run without calls.
+
+        They do while keys can expire, the disk is full, or files or memory are yet to be freed.
+        """
+        cdef Core core = self.core
+        cdef bint has_deleted = core.checkpoint.peak > live_bytes(core) + DELETED_BYTES
+        return ((core.state.leases.count != 0 or core.prealloc.full
+                 or core.checkpoint.shrunk_due_us != 0 or core.checkpoint.repeats
+                 or core.checkpoint.writer is not None
+                 or ((has_deleted or self._ticking) and is_trim_due())      # of the process
+                 or (self._ticking and not core.background.is_drained()))
+                and self.usable and core.failed is None)
+
+    def _needs_ticks(self) -> bool:
+        return self.needs_ticks()
 
     def _tick(self) -> bool:
         """Run one step to advance time, and return whether more ticks are needed."""

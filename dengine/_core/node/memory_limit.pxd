@@ -6,6 +6,8 @@
 # most a quarter of the limit. So a small store still works in an application that uses most of the
 # memory itself.
 #
+# With or without a limit, it returns the memory of deleted data to the kernel.
+#
 # This runs within a step, so it neither releases the GIL nor runs Python code. What a shortage
 # means for a write is decided in node/requests.
 from libc.stdint cimport int64_t, uint64_t
@@ -28,7 +30,6 @@ cdef class MemoryLimit:
 
     cdef uint64_t due_us                    # the next check is at this time,
     cdef uint64_t due_bytes                 # or when the log has written this much
-    cdef bint is_alone                      # a pause to free memory cannot start an election
     cdef bint has_news                      # `report` has something to say
     cdef public object on_warning           # called with each message for the operator, or None
 
@@ -40,6 +41,7 @@ cdef class MemoryLimit:
     cdef uint64_t cgroups_due_us
     cdef uint64_t trim_due_us
     cdef int64_t most_data                  # peak size of the data since the last trim
+    cdef uint64_t unused_since_us           # since when much memory has been unused, or 0
     cdef bint machine_low
     cdef bint reported_full, reported_low
 
@@ -48,6 +50,7 @@ cdef class MemoryLimit:
     cdef int report(self) except -1                 # call outside a step
 
     # private
+    cdef void return_unused(self, const Io *io, uint64_t now_us) noexcept
     cdef int measure(self, const Io *io, int64_t data, uint64_t now_us) except -1
     cdef int read_cgroups(self, int64_t own) except -1
     cdef int read_machine(self) except -1

@@ -1,6 +1,6 @@
 """Compares the memory in use with the node's limit. See memory_limit.pxd."""
 cimport cython
-from libc.stdint cimport INT64_MAX, UINT64_MAX, int64_t, uint64_t
+from libc.stdint cimport INT64_MAX, int64_t, uint64_t
 from libc.stdio cimport sscanf
 from libc.string cimport strlen, strstr
 from posix.fcntl cimport O_CLOEXEC, O_RDONLY, open as open_file
@@ -9,7 +9,8 @@ from posix.unistd cimport close, read
 
 from dengine._core.base.interfaces cimport Io
 from dengine._core.base.memory cimport HEADROOM, can_allocate, has_reserve
-from dengine._core.store.tree cimport bytes_reusable, bytes_unused, heap_file, trim
+from dengine._core.store.tree cimport (bytes_reusable, bytes_unused, heap_file, is_trim_due, trim,
+                                       trim_step)
 
 cdef extern from "<unistd.h>":
     enum:
@@ -21,7 +22,8 @@ cdef enum:
     CGROUPS_US = 100000         # their statistics are slower to read than the process's
     UNLIMITED_US = 1000000      # interval between looks for a new limit
     TRIM_PAUSE = 100            # unless the data shrinks, trims take a hundredth of the time
-    TRIM_BYTES = 16 << 20
+    TRIM_DELAY_US = 5000000     # the data may grow again, as in a queue
+    TRIM_STEP_US = 2000         # time for returning memory in one check
     KEY_OVERHEAD = 100          # bytes that the store needs for a key, apart from key and value
     FILE_BYTES = 8192           # enough for the start of memory.stat and meminfo
 
@@ -41,10 +43,10 @@ cdef class MemoryLimit:
     cdef int check(self, const Io *io, KV kv, uint64_t written, uint64_t now_us) except -1:
         cdef int64_t data = kv.bytes + KEY_OVERHEAD * kv.count, margin
         self.due_bytes = written + CHECK_BYTES
-        self.due_us = UINT64_MAX
         if self.enabled:
             self.measure(io, data, now_us)
-            self.due_us = now_us + (CHECK_US if self.limit else UNLIMITED_US)
+        self.due_us = now_us + (CHECK_US if self.limit else UNLIMITED_US)
+        self.return_unused(io, now_us)
         if not (has_reserve() and (can_allocate(HEADROOM) or bytes_unused() >= HEADROOM)):
             self.full = self.critical = self.nearly_full = True
         elif self.limit:
@@ -61,9 +63,22 @@ cdef class MemoryLimit:
         self.has_news = self.full != self.reported_full or self.machine_low != self.reported_low
         return 0
 
+    cdef void return_unused(self, const Io *io, uint64_t now_us) noexcept:
+        """Return memory to the kernel once it has stayed unused for a while, a little at a time."""
+        cdef uint64_t end_us
+        if not is_trim_due():
+            self.unused_since_us = 0
+        elif self.unused_since_us == 0:
+            self.unused_since_us = now_us
+        elif now_us >= self.unused_since_us + TRIM_DELAY_US:
+            end_us = io.now_us(io.ctx) + TRIM_STEP_US
+            while trim_step() and io.now_us(io.ctx) < end_us:
+                pass
+            self.due_us = now_us + CHECK_US
+
     cdef int measure(self, const Io *io, int64_t data, uint64_t now_us) except -1:
         """Update the figures. Freed memory counts until it is trimmed, so do that first."""
-        cdef int64_t own = anonymous_bytes(), margin, live = data
+        cdef int64_t own = anonymous_bytes(), margin
         cdef uint64_t began_us
         if own < 0:                             # out of descriptors: keep the last figures
             return 0
@@ -73,16 +88,14 @@ cdef class MemoryLimit:
             self.read_machine()
             self.cgroups_due_us = now_us + (CGROUPS_US if self.limit else UNLIMITED_US)
         margin = margin_of(self.limit, data)
-        if not self.limit:                      # releasing a pin frees memory too
-            live -= bytes_unused() - bytes_reusable()
-        self.most_data = max(self.most_data, live)
-        if self.most_data - live > trim_after(self, data) or (
-                self.limit and self.limit - own - self.others < margin + margin // 16
-                and now_us >= self.trim_due_us):
+        self.most_data = max(self.most_data, data)
+        if self.limit and (self.most_data - data > self.limit // 64 or (
+                self.limit - own - self.others < margin + margin // 16
+                and now_us >= self.trim_due_us)):
             began_us = io.now_us(io.ctx)
             trim()
             self.trim_due_us = now_us + CHECK_US + TRIM_PAUSE * (io.now_us(io.ctx) - began_us)
-            self.most_data = live
+            self.most_data = data
             own = max(anonymous_bytes(), 0) or own
         self.spare = self.limit - own - self.others - margin // 2
         self.used = max(own + self.others - <int64_t>bytes_reusable(), 0)
@@ -149,13 +162,6 @@ cdef class MemoryLimit:
 
 cdef int64_t margin_of(int64_t limit, int64_t data) noexcept:
     return min(limit // 4, HEADROOM + data)
-
-
-cdef int64_t trim_after(MemoryLimit self, int64_t data) noexcept:
-    """Return by how much the data has to shrink. Without a limit, only a memory file is trimmed."""
-    if self.limit:
-        return self.limit // 64
-    return TRIM_BYTES + data // 8 if self.is_alone and heap_file() >= 0 else INT64_MAX
 
 
 cdef int64_t anonymous_bytes() noexcept:

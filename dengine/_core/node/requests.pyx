@@ -62,7 +62,6 @@ cdef class Requests:
         cdef Waiter waiter
         if unlikely(core.log.bytes_written >= core.memory.due_bytes
                     or now_us >= core.memory.due_us):
-            core.memory.is_alone = core.single_node
             core.memory.check(core.io, core.kv, core.log.bytes_written, now_us)
             core.raft.set_memory_full(core.memory.full)
             # Deletes add to the history, so it must not be able to fill the memory.

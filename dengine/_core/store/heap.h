@@ -18,6 +18,7 @@
 #define HEAP_IDLE_CHUNKS 8
 #define HEAP_CLASSES (8 * 43)
 #define HEAP_TRIES 8                /* blocks of one class that an allocation looks at */
+#define HEAP_TRIM_BLOCKS 8          /* that one step of a trim returns */
 #define HEAP_TAG 16                 /* bytes: the first two fields of a block */
 
 typedef struct heap_block {
@@ -37,6 +38,9 @@ static int heap_huge_pages;
 static heap_block *heap_lists[HEAP_CLASSES];
 static uint8_t heap_chunks[HEAP_MAX_CHUNKS];
 static size_t heap_idle_count;
+/* The progress of `heap_trim_step`: the next list, and the next block of the one before it. */
+static int heap_trim_class;
+static heap_block *heap_trim_next;
 
 static size_t round_up(size_t n, size_t unit) { return (n + unit - 1) & ~(unit - 1); }
 static int heap_has(const void *p) { return (uintptr_t)p - (uintptr_t)heap_base < heap_size; }
@@ -49,6 +53,8 @@ static int heap_class(size_t n) {
 }
 
 static void heap_unlist(heap_block *b) {
+    if (b == heap_trim_next)
+        heap_trim_next = b->next;
     if ((*b->link = b->next))
         b->next->link = b->link;
 }
@@ -137,16 +143,26 @@ static void heap_free(void *p) {
     }
 }
 
-/* Return the memory of all free blocks to the kernel. */
-static void heap_trim(void) {
-    for (int i = heap_class((size_t)sysconf(_SC_PAGESIZE)); i < HEAP_CLASSES; i++)
-        for (heap_block *b = heap_lists[i]; b; b = b->next)
+/* Return the memory of a few free blocks to the kernel. Return 0 at the end of a pass over all. */
+static int heap_trim_step(void) {
+    if (!heap_trim_class)
+        heap_trim_class = heap_class((size_t)sysconf(_SC_PAGESIZE));
+    while (!heap_trim_next && heap_trim_class < HEAP_CLASSES)
+        heap_trim_next = heap_lists[heap_trim_class++];
+    if (heap_trim_next) {
+        heap_block *b = heap_trim_next;
+        for (int n = 0; b && n < HEAP_TRIM_BLOCKS; n++, b = b->next)
             heap_punch(heap_offset(b + 1), heap_offset(b) + b->size);
+        heap_trim_next = b;
+        return 1;
+    }
+    heap_trim_class = 0;
     for (size_t i = 0; heap_idle_count; i++)
         if (heap_chunks[i] == CHUNK_IDLE) {
             heap_chunks[i] = CHUNK_ABSENT;
             heap_idle_count--;
         }
+    return 0;
 }
 
 /* Map over a range. Unlocking comes first, since mlockall would fill all of it. Return 0 or -1. */

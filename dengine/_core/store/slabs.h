@@ -28,11 +28,29 @@
 #define SLAB_BYTES (64ul << 10)
 #define ARENA_BYTES CHUNK_BYTES /* 32 slabs */
 #define ARENA_SPARE (8ul << 20) /* unused bytes allowed, in addition to half of the used bytes */
+#define TRIM_BYTES (16ul << 20) /* a trim is due once this much and an eighth are unused */
+#define TRIM_ARENAS 4           /* that one step of a trim returns */
 _Static_assert(sizeof(void *) == 8, "dengine needs a 64-bit system");
 #define ADDRESS_BITS 48         /* width of the addresses that mmap returns by default */
 
 static pthread_mutex_t slab_mutex = PTHREAD_MUTEX_INITIALIZER;      /* guards slabs and heap */
 static int slab_was_used;                   /* it is too late to open the heap */
+
+/* Bytes that no trim can return: slabs that have blocks, and the blocks outside of slabs. Also
+ * their peak since the last trim. Both are written with the mutex, and read without it. */
+static uint64_t slab_held, slab_held_peak;
+
+static void slab_hold(int64_t n) {
+    __atomic_store_n(&slab_held, slab_held + n, __ATOMIC_RELAXED);
+    if (slab_held > slab_held_peak)
+        __atomic_store_n(&slab_held_peak, slab_held, __ATOMIC_RELAXED);
+}
+
+/* Return whether enough has been freed since the last trim to be worth another. */
+static inline int slab_is_trim_due(void) {
+    uint64_t held = __atomic_load_n(&slab_held, __ATOMIC_RELAXED);
+    return __atomic_load_n(&slab_held_peak, __ATOMIC_RELAXED) > held + held / 8 + TRIM_BYTES;
+}
 
 static void slab_lock(void) { pthread_mutex_lock(&slab_mutex); }
 static void slab_unlock(void) { pthread_mutex_unlock(&slab_mutex); }
@@ -43,21 +61,37 @@ static void *block_alloc(size_t n) {
     void *p = NULL;
     slab_lock();
     slab_was_used = 1;
+    slab_hold((int64_t)n);
     if (heap_fd >= 0)
         p = heap_alloc(n, sizeof(heap_block));
     slab_unlock();
-    return p ? p : malloc(n);
+    if (p || (p = malloc(n)))
+        return p;
+    slab_lock();
+    slab_hold(-(int64_t)n);
+    slab_unlock();
+    return NULL;
 }
 
-static void block_free(void *p) {
-    if (!heap_has(p)) {
-        free(p);
+static void block_free(void *p, size_t n) {
+    if (!p)
         return;
-    }
     slab_lock();
-    if (heap_fd >= 0)
+    slab_hold(n < slab_held ? -(int64_t)n : -(int64_t)slab_held);  /* a fork resets the count */
+    if (heap_has(p) && heap_fd >= 0)
         heap_free(p);
     slab_unlock();
+    if (!heap_has(p))
+        free(p);
+}
+
+/* Continue a trim with the heap, and unlock. Return 0 when the trim is complete. */
+static int slab_end_trim(void) {
+    int has_more = heap_fd >= 0 && heap_trim_step();
+    if (!has_more)
+        __atomic_store_n(&slab_held_peak, slab_held, __ATOMIC_RELAXED);
+    slab_unlock();
+    return has_more;
 }
 
 static int slab_open_heap(int fd, size_t size, int huge_pages) {
@@ -72,6 +106,7 @@ static int slab_open_heap(int fd, size_t size, int huge_pages) {
 static void slab_leave_heap(void) {
     if (heap_fd >= 0) {
         heap_leave();
+        slab_held = slab_held_peak = 0;
         slab_reset();
     }
     slab_unlock();
@@ -92,15 +127,13 @@ __attribute__((constructor)) static void slab_init(void) {
 #if defined(DENGINE_DEBUG) || defined(__SANITIZE_ADDRESS__)
 static void slab_reset(void) {}
 static inline void *slab_alloc(size_t n) { return block_alloc(n); }
-static inline void slab_free(void *p, size_t n) { (void)n; block_free(p); }
+static inline void slab_free(void *p, size_t n) { block_free(p, n); }
 static inline uint64_t slab_blocks(void) { return 0; }
 static inline uint64_t slab_unused(void) { return 0; }
 static inline uint64_t slab_reusable(void) { return 0; }
-static inline void slab_trim(void) {
+static inline int slab_trim_step(void) {
     slab_lock();
-    if (heap_fd >= 0)
-        heap_trim();
-    slab_unlock();
+    return slab_end_trim();
 }
 #else
 
@@ -189,6 +222,7 @@ static slab *slab_new(size_t n) {
     first->empty &= first->empty - 1;
     first->trimmed &= first->empty;
     slab_count++;
+    slab_hold(SLAB_BYTES);
     if (!first->empty)
         slab_list_remove(&first->arena);
     s = (slab *)((char *)first + i * SLAB_BYTES);
@@ -236,14 +270,14 @@ static void *slab_alloc(size_t n) {
 static void slab_free(void *p, size_t n) {
     slab *s = slab_of(p, SLAB_BYTES), *first = slab_of(p, ARENA_BYTES), *unused = NULL;
     if (n > SLAB_LARGEST || p == NULL) {
-        block_free(p);
+        block_free(p, n);
         return;
     }
     slab_lock();
     slab_block_count--;
     if (slab_map == MAP_FAILED || !(*arena_byte(p) & arena_bit(p))) {
         slab_unlock();
-        block_free(p);
+        block_free(p, n);
         return;
     }
     slab_used -= s->size;
@@ -253,6 +287,7 @@ static void slab_free(void *p, size_t n) {
     s->free_list = p;
     if (--s->used == 0) {
         slab_count--;
+        slab_hold(-(int64_t)SLAB_BYTES);
         slab_list_remove(&s->link);
         if (first->empty)
             slab_list_remove(&first->arena);
@@ -302,24 +337,36 @@ static uint64_t slab_reusable(void) {
     return n;
 }
 
-/* Return the memory of unused slabs to the kernel. One remaining block keeps an arena mapped. */
-static void slab_trim(void) {
+/* Return the memory of an arena's unused slabs to the kernel. One block keeps an arena mapped. */
+static void arena_trim(slab *first) {
     size_t page = (size_t)sysconf(_SC_PAGESIZE);
+    uint64_t left = first->empty & ~first->trimmed;
+    if (slab_huge_pages && heap_fd < 0)             /* or the kernel would fill the holes */
+        madvise(first, ARENA_BYTES, MADV_NOHUGEPAGE);
+    while (left) {
+        size_t i = (size_t)__builtin_ctzl(left), run = (size_t)__builtin_ctzl(~(left >> i));
+        size_t kept = i ? 0 : page;                 /* the arena's header */
+        madvise((char *)first + i * SLAB_BYTES + kept, run * SLAB_BYTES - kept,
+                heap_fd < 0 ? MADV_DONTNEED : MADV_REMOVE);
+        left &= ~0ul << (i + run);
+    }
+    first->trimmed = first->empty;
+}
+
+/* Return a few MiB of unused memory to the kernel. Return 0 when there is no more. */
+static int slab_trim_step(void) {
+    int count = 0;
     slab_lock();
     for (slab_link *x = slab_arenas.next; x != &slab_arenas; x = x->next) {
         slab *first = slab_of(x, ARENA_BYTES);
-        uint32_t left = first->empty & ~first->trimmed;
-        if (left && slab_huge_pages && heap_fd < 0)     /* or the kernel would fill the holes */
-            madvise(first, ARENA_BYTES, MADV_NOHUGEPAGE);
-        for (; left; left &= left - 1) {
-            size_t i = (size_t)__builtin_ctz(left), kept = i ? 0 : page;    /* the arena's header */
-            madvise((char *)first + i * SLAB_BYTES + kept, SLAB_BYTES - kept,
-                    heap_fd < 0 ? MADV_DONTNEED : MADV_REMOVE);
+        if (first->empty & ~first->trimmed) {
+            arena_trim(first);
+            if (++count == TRIM_ARENAS) {
+                slab_unlock();
+                return 1;
+            }
         }
-        first->trimmed = first->empty;
     }
-    if (heap_fd >= 0)
-        heap_trim();
-    slab_unlock();
+    return slab_end_trim();
 }
 #endif

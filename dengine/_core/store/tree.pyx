@@ -15,7 +15,8 @@ cdef extern from "slabs.h" nogil:
     uint64_t slab_blocks()
     uint64_t slab_unused()
     uint64_t slab_reusable()
-    void slab_trim()
+    bint slab_is_trim_due()
+    bint slab_trim_step()
     int slab_open_heap(int fd, size_t size, int huge_pages)
     void slab_close_heap()
     int heap_fd
@@ -602,9 +603,20 @@ cdef uint64_t bytes_reusable() noexcept nogil:
     return slab_reusable()
 
 
-cdef void trim() noexcept nogil:
-    slab_trim()
+cdef bint is_trim_due() noexcept nogil:
+    return slab_is_trim_due()
+
+
+cdef bint trim_step() noexcept nogil:
+    if slab_trim_step():
+        return True
     malloc_trim(0)
+    return False
+
+
+cdef void trim() noexcept nogil:
+    while trim_step():
+        pass
 
 
 cdef int open_heap(int fd, size_t size, bint huge_pages) noexcept nogil:
