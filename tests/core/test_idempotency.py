@@ -137,5 +137,5 @@ def test_tick_times_are_monotonic(make):
     c.run_for(3 * SECOND)
     times = [p for _, p in c.commands() if isinstance(p, tuple)]
     assert times == sorted(times)
-    assert 20 <= len(times) <= 31, "at most ten per second"
+    assert 3 <= len(times) <= 8, "one a second, and a few more at first"
     assert times[-1][0] <= 3000

@@ -1,5 +1,5 @@
 # What other modules need of the lookups in leases.pyx.
-from dengine._core.store.state cimport ReplicatedState
+from dengine._core.node.core cimport Core
 
 
-cdef tuple item_of(ReplicatedState state, bytes key)
+cdef tuple item_of(Core core, bytes key)

@@ -29,24 +29,24 @@ cdef enum:
 
 
 # --------------------------------------------------------------------------------------- lookups
-cdef tuple item_of(ReplicatedState state, bytes key):
+cdef tuple item_of(Core core, bytes key):
     """Return (value, create_revision, mod_revision, version, lease, remaining ms), or None."""
-    cdef const Item *item = state.kv.get(PyBytes_AS_STRING(key), <uint32_t>PyBytes_GET_SIZE(key))
+    cdef const Item *item = core.kv.get(PyBytes_AS_STRING(key), <uint32_t>PyBytes_GET_SIZE(key))
     if item == NULL:
         return None
     return (value_of(item), item.create_revision, item.mod_revision, item.version,
-            item.lease or None, remaining_ms(state, state.leases.find(item.lease)))
+            item.lease or None, remaining_ms(core, core.state.leases.find(item.lease)))
 
 
-cdef tuple lease_of(ReplicatedState state, uint64_t id):
+cdef tuple lease_of(Core core, uint64_t id):
     """Return (id, TTL in ms, remaining ms, keys), or None."""
-    cdef const Item *lease = state.leases.find(id)
+    cdef const Item *lease = core.state.leases.find(id)
     if lease == NULL:
         return None
-    return id, ttl_of(lease), remaining_ms(state, lease), state.leases.list_keys(id, b"", -1)
+    return id, ttl_of(lease), remaining_ms(core, lease), core.state.leases.list_keys(id, b"", -1)
 
 
-cdef list leases_of(ReplicatedState state, uint64_t above, uint64_t limit):
+cdef list leases_of(Core core, uint64_t above, uint64_t limit):
     """Return (id, TTL in ms, remaining ms, key count) of up to `limit` leases, ordered by ID."""
     cdef Cursor at
     cdef unsigned char tree_key[8]
@@ -55,18 +55,19 @@ cdef list leases_of(ReplicatedState state, uint64_t above, uint64_t limit):
     cdef list out = []
     for i in range(8):
         tree_key[i] = (above + 1) >> (56 - 8 * i) & 0xFF
-    lease = tree_seek(state.leases.root, &at, <const char *>tree_key, 8)
+    lease = tree_seek(core.state.leases.root, &at, <const char *>tree_key, 8)
     while lease != NULL and <uint64_t>len(out) < limit:
-        out.append((id_of(lease), ttl_of(lease), remaining_ms(state, lease), keys_of(lease)))
+        out.append((id_of(lease), ttl_of(lease), remaining_ms(core, lease), keys_of(lease)))
         lease = tree_next(&at)
     return out
 
 
-cdef object remaining_ms(ReplicatedState state, const Item *lease):
+cdef object remaining_ms(Core core, const Item *lease):
     """Return the remaining TTL (0: expires at the next tick), or None if `lease` is NULL."""
     if lease == NULL:
         return None
-    return max(deadline_of(lease), state.clock.now_ms) - state.clock.now_ms
+    cdef uint64_t now_ms = core.time_ms()
+    return max(deadline_of(lease), now_ms) - now_ms
 
 
 cdef list ended_leases(ReplicatedState state, bytes ids):
@@ -135,32 +136,32 @@ cdef class GrantCall(AsyncCall):
 
 cdef class StateRead(AsyncCall):
     """A read that runs `reader` on the replicated state once its consistency requirement is met."""
-    cdef object (*reader)(StateRead self, ReplicatedState state)
+    cdef object (*reader)(StateRead self, Core core)
     cdef uint64_t lease
     cdef uint64_t limit
 
     cdef object read(self, KV kv):
-        return self.reader(self, self.mailbox.driver.core.state)
+        return self.reader(self, self.mailbox.driver.core)
 
 
-cdef object read_item(StateRead call, ReplicatedState state):
-    return item_of(state, call.key)
+cdef object read_item(StateRead call, Core core):
+    return item_of(core, call.key)
 
 
-cdef object read_lease(StateRead call, ReplicatedState state):
-    return lease_of(state, call.lease)
+cdef object read_lease(StateRead call, Core core):
+    return lease_of(core, call.lease)
 
 
-cdef object read_keys(StateRead call, ReplicatedState state):
-    return state.leases.list_keys(call.lease, b"", -1)
+cdef object read_keys(StateRead call, Core core):
+    return core.state.leases.list_keys(call.lease, b"", -1)
 
 
-cdef object read_leases(StateRead call, ReplicatedState state):
-    return leases_of(state, call.lease, call.limit)
+cdef object read_leases(StateRead call, Core core):
+    return leases_of(core, call.lease, call.limit)
 
 
-cdef object read_ended(StateRead call, ReplicatedState state):
-    return ended_leases(state, call.key)
+cdef object read_ended(StateRead call, Core core):
+    return ended_leases(core.state, call.key)
 
 
 cdef object submit_read(EngineBase engine, StateRead call, object consistency, object timeout):
@@ -170,7 +171,7 @@ cdef object submit_read(EngineBase engine, StateRead call, object consistency, o
     call.policy = engine.begin_read(consistency)
     core = engine.core
     if core.may_read(call.policy):
-        value = call.reader(call, core.state)
+        value = call.reader(call, core)
         if core.may_read(call.policy):          # the process may have been paused meanwhile
             return done_future(engine.mailbox().loop, value)
     return engine.begin(call, timeout)
@@ -285,7 +286,7 @@ def renew_sync(LocalStore store not None, ids) -> list[int]:
 def lease_sync(LocalStore store not None, uint64_t id):
     """Blocking version of `lease`."""
     store.check()
-    return lease_of(store.core.state, id)
+    return lease_of(store.core, id)
 
 
 def item_sync(LocalStore store not None, key, consistency=None, timeout=None):
@@ -293,12 +294,7 @@ def item_sync(LocalStore store not None, key, consistency=None, timeout=None):
     cdef bytes k = text(key)
     check_read(consistency, timeout)
     store.check()
-    return item_of(store.core.state, k)
-
-
-def has_deadline(LocalStore store not None) -> bool:
-    """Return whether any lease exists, so that something can expire."""
-    return store.core.state.leases.count != 0
+    return item_of(store.core, k)
 
 
 def is_expiring(LocalStore store not None) -> bool:

@@ -60,7 +60,7 @@ cdef class Export:
 
     def __cinit__(self, Driver driver not None):
         self.leases = driver.core.state.leases.pin()
-        self.now_ms = driver.core.state.clock.now_ms
+        self.now_ms = driver.core.time_ms()
 
     def close(self) -> None:
         """Free the leases that only this object references. Releases the GIL."""

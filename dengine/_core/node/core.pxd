@@ -85,6 +85,8 @@ cdef class Core:
     cdef bint may_read(self, uint8_t policy) noexcept
     # Update `table` after a step, and let attached processes read again unless the node has failed.
     cdef void publish(self, uint64_t now_us) noexcept
+    # Return the replicated time as of now, for reporting how long a lease has left.
+    cdef uint64_t time_ms(self) noexcept
     # Return the policy for a read over the network. An empty node has no stale data to offer.
     cdef uint8_t remote_policy(self, uint8_t policy) noexcept
     # Return a more specific error message than the default for `status`, or "".

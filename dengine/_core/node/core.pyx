@@ -1,5 +1,5 @@
 """The components of one node. See core.pxd."""
-from libc.stdint cimport UINT64_MAX, int64_t, uint8_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memset
 
 from dengine._core.base.interfaces cimport (EVENTUAL, LEASE, LINEARIZABLE, NOT_PROPOSED,
@@ -8,7 +8,7 @@ from dengine._core.raft.members cimport slot_in
 from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.wire cimport Outbox
 from dengine._core.store.clock cimport TICK_US, Clock
-from dengine._core.store.leases cimport Leases
+from dengine._core.store.leases cimport Leases, next_deadline_ms
 from dengine._core.store.published cimport Roots, end_write, store_release
 from dengine._core.store.tree cimport heap_end
 
@@ -82,13 +82,17 @@ cdef class Core:
         store_release(&table.revision, self.kv.revision)
         update(&table.authoritative, self.single_node and self.may_read(LINEARIZABLE))
         if leases.count:
-            update(&table.clock_offset_us, clock_offset_us(self.state.clock, now_us))
+            update(&table.clock_offset_us, clock_offset_us(self.state.clock, leases, now_us))
         if table.sequence & 1 and self.failed is None and not self.kv.torn:
             table.roots = Roots(self.kv.revision, heap_end(), <uint64_t>self.kv.directory,
                                 self.kv.depth, self.kv.seed, <uint64_t>self.kv.root,
                                 <uint64_t>leases.root,
-                                leases.queue[0].deadline_ms if leases.count else UINT64_MAX)
+                                next_deadline_ms(leases))
             end_write(&table.sequence)
+
+    cdef uint64_t time_ms(self) noexcept:
+        return self.state.clock.estimate_ms(self.io.now_us(self.io.ctx),
+                                            next_deadline_ms(self.state.leases))
 
     cdef uint8_t remote_policy(self, uint8_t policy) noexcept:
         return LEASE if unlikely(self.is_empty) and policy == EVENTUAL else policy
@@ -109,9 +113,9 @@ cdef inline void update(uint64_t *word, uint64_t value) noexcept:
         store_release(word, value)
 
 
-cdef int64_t clock_offset_us(Clock clock, uint64_t now_us) noexcept:
+cdef int64_t clock_offset_us(Clock clock, Leases leases, uint64_t now_us) noexcept:
     """Return how far the replicated time may be ahead of the local clock."""
-    cdef int64_t offset = clock.now_ms * 1000 - now_us
-    if clock.since_us:                          # on a leader, it runs between ticks
+    cdef int64_t offset = clock.estimate_ms(now_us, next_deadline_ms(leases)) * 1000 - now_us
+    if clock.since_us:                          # the same without rounding, so that it is constant
         offset = max(offset, <int64_t>(clock.since_ms * 1000 - clock.since_us))
-    return offset + TICK_US                     # a follower may be one tick behind
+    return offset + TICK_US                     # a follower learns of a tick late

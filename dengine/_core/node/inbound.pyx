@@ -34,7 +34,7 @@ from dengine._core.raft.wire cimport (DISK_FULL, FRAME_APPEND, FRAME_BYE, FRAME_
                                       message_decode, piece_decode)
 from dengine._core.snapshot.transfer cimport Offer
 from dengine._core.store.command cimport (MAX_VERSION, REGISTER, Command, command_decode,
-                                          min_version, only_deletes)
+                                          has_key, min_version, only_deletes)
 from dengine._core.store.sessions cimport PENDING
 
 from dengine.errors import CorruptionError, InvariantError, RemovedError
@@ -409,7 +409,7 @@ cdef object on_forward(Driver driver, int slot, const Frame *f, uint64_t now):
                          and (core.raft.commit < core.raft.noop or core.raft.accepts_writes(now)
                               or hears_quorum(driver, slot, f, now)))
     cdef size_t total = 0
-    cdef bint deletes = core.prealloc.full
+    cdef bint deletes = core.prealloc.full, is_keyed = False
     cdef int status = WAITING
     read_from(&r, f.body, f.size)
     n = take_u32(&r)
@@ -425,9 +425,12 @@ cdef object on_forward(Driver driver, int slot, const Frame *f, uint64_t now):
             return f"session registration for a different node ({c.node})"
         total += padded(RECORD_HEADER + size)
         deletes = deletes and only_deletes(command, size, True)
+        is_keyed = is_keyed or (has_key(command) and driver.requests.has_space_for(command, size))
     if r.bad or r.at != r.end:
         return "malformed FORWARD frame"
     cdef bint registers = n == 1 and c.op == REGISTER
+    if accepts and is_keyed:
+        driver.requests.tick_before_key(now)
     if accepts and driver.requests.fits_budget(total) and core.log.can_append(
             SMALL if registers else space_for(total), False):
         status = OK

@@ -58,6 +58,8 @@ cdef class Requests:
     cdef int expire(self, uint64_t now_us) except -1            # fail requests past their deadline
     cdef int after_pause(self, uint64_t now_us) except -1
     cdef int advance_clock(self, uint64_t now_us) except -1
+    # Call before appending a write with an Idempotency-Key, and before checking that it fits.
+    cdef int tick_before_key(self, uint64_t now_us) except -1
     # Append a command to the leader's log, with a timestamp if the command needs one.
     cdef int append(self, const char *command, size_t n) except -1
     # Queue renewals forwarded by a follower. Return False if too many are pending.
@@ -65,6 +67,7 @@ cdef class Requests:
     # Grant the renewals whose entries are applied. Return whether another step must follow, to
     # report the commit to a follower or to append the next renewals.
     cdef bint grant_renewals(self) except -1
+    cdef int register(self, uint64_t now_us) except -1          # this node's session
     cdef int drain(self, int status) except -1                  # fail all pending requests
     # Refuse the writes in the backlog that need this cluster version or a higher one.
     cdef int refuse_version(self, uint8_t version, int status) except -1
@@ -103,7 +106,8 @@ cdef class Requests:
     cdef Waiter take_next(self)
     cdef int propose(self, Waiter waiter) except -1
     cdef int forward_some(self, int slot) except -1
-    cdef int register(self, uint64_t now_us) except -1
+    cdef bint may_count(self, uint64_t now_us) noexcept
+    cdef uint64_t next_deadline_ms(self) noexcept
     cdef bint has_renewals_due(self, uint64_t now_us) noexcept
     cdef bint may_skip_tick(self, uint64_t now_us) noexcept
     cdef int append_tick(self, uint64_t now_us) except -1

@@ -22,11 +22,12 @@ from dengine._core.raft.quorum cimport slot_of
 from dengine._core.raft.wire cimport (FRAME_ENTRIES, FRAME_FORWARD, FRAME_GRANTED, FRAME_READ,
                                       FRAME_RENEW, LEASE_READ, Outbox)
 from dengine._core.store.clock cimport Clock
-from dengine._core.store.command cimport (GET, IN_SESSION, KEYED, LOCK, MACHINE_COMMAND,
-                                          MAX_VERSION, TOKEN, UPGRADE, Command, carries_time,
-                                          command_decode, encode_register, encode_tick, min_version,
-                                          only_deletes, stamp_time)
-from dengine._core.store.idempotency cimport V4_MAX_RESULTS
+from dengine._core.store.command cimport (GET, LOCK, MACHINE_COMMAND, MAX_VERSION, TOKEN, UPGRADE,
+                                          Command, carries_time, command_decode, encode_register,
+                                          encode_tick, has_key, min_version, only_deletes,
+                                          stamp_time)
+from dengine._core.store.idempotency cimport V4_MAX_RESULTS, Idempotency
+from dengine._core.store.leases cimport next_deadline_ms
 
 cdef enum:
     UNCOMMITTED_BYTES = 64 << 20    # twice what the writes in flight can take
@@ -123,10 +124,6 @@ cdef class Requests:
             return self.core.results.add_status(waiter, OVERLOADED)
         push(&self.backlog, waiter)
         self.backlog_bytes += n
-        if keyed and unlikely(self.core.state.clock.continuous):
-            # An idle node appends no ticks. With the time of the last one, the result that is kept
-            # for retries would expire at once.
-            self.advance_clock(now_us)
         return 0
 
     cdef bint replay_result(self, Waiter waiter) except -1:
@@ -311,18 +308,40 @@ cdef class Requests:
         core.state.overdue = False
         if not core.single_node:
             clock.continuous, clock.wall_offset_ms = False, 0
-        can_expire = can_expire or (clock.continuous and has_keyed_write(self))     # see take_write
-        if not can_expire and core.state.applied >= self.stamped:
-            clock.stop()
-            return 0
-        if (core.state.applied < core.raft.noop or not core.raft.has_valid_lease(now_us)
-                or core.raft.transfer_target):
+        clock.observe(now_us)
+        if (not can_expire and core.state.applied >= self.stamped) or not self.may_count(now_us):
             clock.stop()
             return 0
         if not can_expire or self.may_skip_tick(now_us) or not (
-                clock.is_due(now_us) or overdue or self.has_renewals_due(now_us)):
+                clock.is_due(now_us, self.next_deadline_ms()) or overdue
+                or self.has_renewals_due(now_us)):
             return 0
         return self.append_tick(now_us)
+
+    cdef bint may_count(self, uint64_t now_us) noexcept:
+        """Time counts only while this node leads, so that holders can renew their leases."""
+        cdef Core core = self.core
+        return (core.state.applied >= core.raft.noop and core.raft.has_valid_lease(now_us)
+                and not core.raft.transfer_target)
+
+    cdef uint64_t next_deadline_ms(self) noexcept:
+        """Return the replicated time at which a tick next has something to do."""
+        cdef Idempotency results = self.core.state.idempotency
+        cdef uint64_t lease_ms = next_deadline_ms(self.core.state.leases)
+        if self.renewals.count or not results.has_room(self.results_limit()):
+            return 0
+        if results.count() == 0:
+            return lease_ms
+        return min(lease_ms, results.oldest_ms() + self.retention_ms + 1)
+
+    cdef int tick_before_key(self, uint64_t now_us) except -1:
+        """The result is kept from the time of the last tick, so an old one would end it early."""
+        cdef Clock clock = self.core.state.clock
+        if clock.is_stale(now_us) and (clock.continuous or self.may_count(now_us)):
+            self.append_tick(now_us)
+        if clock.is_stale(now_us):              # no tick, so the time since the last must not count
+            clock.stop()
+        return 0
 
     cdef bint has_renewals_due(self, uint64_t now_us) noexcept:
         """Return whether to append renewals before the next tick, which a full disk rules out."""
@@ -409,6 +428,7 @@ cdef class Requests:
         cdef int status
         while unlikely(core.writes.unsent != core.writes.next) and core.writes.has_unsent():
             waiter = core.writes.waiting(core.writes.unsent)
+            prepare_clock(self, waiter, now_us)
             if self.fits((<Waiter>waiter).command):
                 self.propose(core.writes.next_unsent())
                 proposed += 1
@@ -418,6 +438,7 @@ cdef class Requests:
             else:
                 break                           # cannot refuse: an earlier leader may have it
         while self.has_next():
+            prepare_clock(self, front(&self.backlog), now_us)
             status = OK if likely(self.is_fast_path()) else self.check_space()
             if status == OK and unlikely((status := admit_next_key(self)) == KEYS_FULL):
                 self.report_refused_key(now_us)
@@ -664,13 +685,16 @@ cdef void end_deadline(PyObject *waiter) noexcept:
         (<Waiter>waiter).deadline_us = 0
 
 
-cdef inline bint has_key(const char *command) noexcept:
-    """Return whether a command has an Idempotency-Key, and not a client session."""
-    return command[0] & (KEYED | IN_SESSION) == KEYED
-
-
 cdef inline bint is_keyed(Waiter write) noexcept:
     return has_key(PyBytes_AS_STRING(write.command))
+
+
+cdef inline int prepare_clock(Requests self, PyObject *write, uint64_t now_us) except -1:
+    """Append the tick that a write needs. Call before looking for space for the write itself."""
+    if is_keyed(<Waiter>write) and self.has_space_for(
+            PyBytes_AS_STRING((<Waiter>write).command), PyBytes_GET_SIZE((<Waiter>write).command)):
+        self.tick_before_key(now_us)
+    return 0
 
 
 cdef inline int admit_next_key(Requests self) noexcept:
@@ -679,14 +703,6 @@ cdef inline int admit_next_key(Requests self) noexcept:
         return OK
     return self.admit_key(PyBytes_AS_STRING((<Waiter>next).command),
                           PyBytes_GET_SIZE((<Waiter>next).command))
-
-
-cdef bint has_keyed_write(Requests self) noexcept:
-    cdef size_t i
-    for i in range(self.backlog.count):
-        if is_keyed(<Waiter>self.backlog.waiters[self.backlog.first + i]):
-            return True
-    return False
 
 
 cdef bint has_piled_up(Core core) noexcept:

@@ -38,7 +38,7 @@ def pin(Driver driver, dict pins, uint64_t id):
 
 
 def item(Driver driver, dict pins, bytes key not None):
-    return item_of(driver.core.state, key)
+    return item_of(driver.core, key)
 
 
 def get_many(Driver driver, dict pins, list keys not None):

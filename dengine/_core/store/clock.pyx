@@ -10,17 +10,47 @@ cdef class Clock:
     cdef uint64_t stamp(self, uint64_t now_us) noexcept:
         cdef uint64_t ms = self.since_ms + (now_us - self.since_us) // 1000
         if self.since_us == 0:
-            self.ticked_us = now_us
+            self.ticked_us = self.busy_us = now_us
         if self.since_us == 0 or ms < self.now_ms:      # an earlier leader stamped a later time
             self.since_us = now_us
             self.since_ms = ms = self.now_ms
         return ms
 
-    cdef bint is_due(self, uint64_t now_us) noexcept:
-        if self.since_us == 0:
-            self.stamp(now_us)
-        return now_us - self.ticked_us >= TICK_US
+    cdef bint is_due(self, uint64_t now_us, uint64_t deadline_ms) noexcept:
+        cdef uint64_t ms = self.stamp(now_us)
+        if not self.is_stale(now_us):
+            return False
+        if self.continuous:                     # it loses no time when it stops
+            return ms >= deadline_ms or self.ticked_us == 0
+        if ms >= deadline_ms:
+            self.busy_us = now_us
+        # The intervals double after that. So followers soon learn that an expiry is committed, and
+        # short spells of leadership advance the time too.
+        return now_us - self.ticked_us >= min(interval_us(ms, deadline_ms),
+                                              max(self.ticked_us, self.busy_us) - self.busy_us)
+
+    cdef bint is_stale(self, uint64_t now_us) noexcept:
+        return self.since_us != 0 and now_us >= self.ticked_us + TICK_US
+
+    cdef void observe(self, uint64_t now_us) noexcept:
+        if self.seen_ms != self.now_ms or self.seen_us == 0:
+            self.seen_ms = self.now_ms
+            self.seen_us = now_us
+
+    cdef uint64_t estimate_ms(self, uint64_t now_us, uint64_t deadline_ms) noexcept:
+        if self.since_us:
+            return max(self.now_ms, self.since_ms + (now_us - self.since_us) // 1000)
+        if self.seen_ms != self.now_ms or self.seen_us == 0:
+            return self.now_ms
+        # If a tick is overdue, there is no leader, and the time stands still.
+        return self.now_ms + min(now_us - self.seen_us,
+                                 interval_us(self.now_ms, deadline_ms)) // 1000
 
     cdef void stop(self) noexcept:
         if not self.continuous:
             self.since_us = 0
+
+
+cdef uint64_t interval_us(uint64_t now_ms, uint64_t deadline_ms) noexcept:
+    cdef uint64_t share_ms = (max(deadline_ms, now_ms) - now_ms) // TICKS_PER_DEADLINE
+    return max(1000 * min(share_ms, <uint64_t>MAX_TICK_US // 1000), <uint64_t>TICK_US)

@@ -196,7 +196,11 @@ cdef inline bint carries_time(const char *command) noexcept nogil:
         return command[COMMAND_HEADER + (KEYED_BYTES if command[0] & KEYED else 0)] & TIMED
     return op == GRANT or op == LOCK
 
-# Return a copy of such a command with its time filled in.
+# Return whether a command has an Idempotency-Key, and not a client session.
+cdef inline bint has_key(const char *command) noexcept nogil:
+    return command[0] & (KEYED | IN_SESSION) == KEYED
+
+# Return a copy of a command that carries a time, with that time filled in.
 cdef bytes stamp_time(const char *command, size_t n, uint64_t time_ms)
 cdef bytes encode_upgrade()
 cdef bytes encode_jump(uint64_t jump)

@@ -65,6 +65,7 @@ cdef class Idempotency:
     cdef const CachedResult *find(self, const Command *c) noexcept
     # Return whether there are fewer than `limit` results that cannot be evicted yet.
     cdef bint has_room(self, uint64_t limit) noexcept
+    cdef uint64_t oldest_ms(self) noexcept  # when the oldest result was added; requires one
     # Requires that `find` returned NULL.
     cdef int add(self, const CachedResult *k) except -1
     # Evict up to `limit` results that are older than the horizon.

@@ -85,6 +85,9 @@ cdef class Idempotency:
         return (self.next - self.first < limit
                 or self.result_at(self.next - limit).clock_ms < self.horizon_ms)
 
+    cdef uint64_t oldest_ms(self) noexcept:
+        return self.result_at(self.first).clock_ms
+
     cdef int add(self, const CachedResult *k) except -1:
         cdef uint64_t h = self.hash(k.key)
         cdef Table *t = &self.tables[h % TABLES]

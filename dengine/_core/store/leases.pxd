@@ -17,7 +17,7 @@
 # - the queue is a min-heap of all leases by (deadline, id);
 # - `keys` holds exactly the keys of shared leases, each prefixed with its lease ID. It is derived
 #   from the store's items, and rebuilt from them when a snapshot is loaded.
-from libc.stdint cimport uint32_t, uint64_t
+from libc.stdint cimport UINT64_MAX, uint32_t, uint64_t
 from libc.string cimport memcmp
 
 from dengine._core.base.interfaces cimport Item
@@ -128,6 +128,10 @@ cdef class Leases:
     cdef int put(self, size_t index, const HeapEntry *due) noexcept
     cdef int sift_up(self, size_t index, const HeapEntry *due) noexcept
     cdef int sift_down(self, size_t index, const HeapEntry *due) noexcept
+
+
+cdef inline uint64_t next_deadline_ms(Leases leases) noexcept:
+    return leases.queue[0].deadline_ms if leases.count else UINT64_MAX
 
 
 cdef class PinnedLeases:
