@@ -417,6 +417,10 @@ cdef class Cluster(AdminCluster):
         """Return the node's replicated time in ms."""
         return (<SimNode>self.nodes[node]).driver.core.state.clock.now_ms
 
+    def remaining_ms(self, int node, uint64_t lease):
+        """Return the time that the node reports as left of a lease."""
+        return self.leases(node)[lease][1] - (<SimNode>self.nodes[node]).driver.core.time_ms()
+
     def rise(self, int node, uint64_t timeout_us=5_000_000):
         """Submit a request that only upgrades the cluster to the newest version."""
         cdef Client c = self.new_client(node, b"", UPGRADE, 0, timeout_us)

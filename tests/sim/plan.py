@@ -103,6 +103,7 @@ class Plan:
     watchers: int = 0
     locks: int = 0
     orders: int = 0  # clients that send state machine commands
+    idle_ms: int = 0  # after the load, with leases and leader changes; see idle.py
     faults: list[Fault] = field(default_factory=list)
 
     def dumps(self) -> str:
@@ -212,4 +213,8 @@ def plan(seed: int, **fixed: Any) -> Plan:
     p.old_version = r.choice((1, 2))
     p.session_percent, p.touches = r.choice(((0, False), (0, False), (0, True), (60, True)))
     p.options["idempotency_bytes"] = r.choice((1 << 30, 1 << 30, 40 * IDEMPOTENCY_RESULT_BYTES))
+    p.idle_ms = r.choice((0, 0, 0, 0, 0, 10_000, 40_000))
+    p.options["shrink_bytes"] = r.choice((50, 50, 32 << 20))
+    p.options["shrink_us"] = r.choice((1, 300)) * MS
+    p.options["snapshot_entries_wait"] = r.random() < 0.2
     return p

@@ -1,8 +1,8 @@
 """Execute a plan and check that the cluster makes progress.
 
-A run has three phases: load with faults, a lasting fault under which the cluster must still serve,
-and convergence with the final checks. checks.pyx has the invariants of each step, and history.py
-checks the responses.
+A run has up to four phases: load with faults, an idle period, a lasting fault under which the
+cluster must still serve, and convergence with the final checks. checks.pyx has the invariants of
+each step, and history.py checks the responses.
 
     run(plan)           raises on failure, with the Run in the exception's `run` attribute
     replay(plan)        prints the plan and the last events, and returns the failure
@@ -21,6 +21,7 @@ from dengine.errors import StorageError
 from tests.sim import history
 from tests.sim.checks import Violation
 from tests.sim.cluster import Cluster
+from tests.sim.idle import IdlePeriod
 from tests.sim.locking import Lock
 from tests.sim.machines import Machines
 from tests.sim.plan import MS, Fault, Plan, plan
@@ -94,6 +95,9 @@ class Run:
             c.at(fault.at_ms * MS, lambda fault=fault: self._inject(fault))
         c.run_for(p.load_ms * MS)
         self._heal()
+        if p.idle_ms:
+            self._settle()
+            IdlePeriod(c, p, self._members).run()
         if p.standing != "none":
             self._lasting_fault(p.standing)
         self._converge()
