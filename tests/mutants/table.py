@@ -1565,6 +1565,41 @@ MUTANTS = {
         "Python values",
         ("tests/values/test_results.py::test_the_caller_gets_its_own_result_with_one_warning",),
     ),
+    1430: Mutant(
+        "a leader's own keyed write gets the time of an old tick",
+        "Time, leases and locks",
+        ("tests/core/test_idle.py::test_a_result_after_an_idle_time_is_kept_for_its_retention",),
+    ),
+    1431: Mutant(
+        "a forwarded keyed write gets the time of an old tick",
+        "Time, leases and locks",
+        ("tests/core/test_idle.py::test_a_result_after_an_idle_time_is_kept_for_its_retention",),
+    ),
+    1432: Mutant(
+        "a follower without a leader reports that leases run out",
+        "Time, leases and locks",
+        ("tests/core/test_idle.py::test_a_follower_without_a_leader_stops_counting",),
+    ),
+    1433: Mutant(
+        "ticks stay rare although a deadline is near",
+        "Time, leases and locks",
+        ("tests/core/test_idle.py::test_a_leader_ticks_once_a_second_until_a_deadline_is_near",),
+    ),
+    1434: Mutant(
+        "direct reads go by the time of an old tick",
+        "Time, leases and locks",
+        ("tests/shared/test_direct.py::test_a_read_stops_at_a_deadline_without_a_tick",),
+    ),
+    1435: Mutant(
+        "the previous snapshot keeps the deleted data",
+        "Snapshots",
+        ("tests/core/test_shrinking.py::test_an_idle_node_drops_the_files_of_deleted_data",),
+    ),
+    1436: Mutant(
+        "the loader trusts the header's number of keys",
+        "Snapshots",
+        ("tests/core/test_snapshot.py::test_the_number_of_keys_in_a_header_reserves_little",),
+    ),
     602: Mutant(
         "the connection of an interrupted request returns to the pool",
         "Clients",
