@@ -57,6 +57,7 @@ DIAGNOSTICS = {
     "startup": ("--rounds 1", "--rounds 5"),
     "durability": ("--rounds 1 --seconds 0.3", "--rounds 2 --seconds 1"),
     "install": ("--gib 0.02 --slices 1", "--gib 0.1 --slices 3"),
+    "size": ("--rounds 1 --seconds 0.1 --keys 2000", "--rounds 3 --keys 1000000"),
     "snapshots": ("--keys 100000 --seconds 1", "--keys 1000000"),
     "sustained": ("--gib 0.05 --recover-gib 0.02", "--gib 1 --recover-gib 0.25"),
 }
