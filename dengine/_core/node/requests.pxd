@@ -107,7 +107,7 @@ cdef class Requests:
     cdef int propose(self, Waiter waiter) except -1
     cdef int forward_some(self, int slot) except -1
     cdef bint may_count(self, uint64_t now_us) noexcept
-    cdef uint64_t next_deadline_ms(self) noexcept
+    cdef uint64_t next_due_ms(self) noexcept
     cdef bint has_renewals_due(self, uint64_t now_us) noexcept
     cdef bint may_skip_tick(self, uint64_t now_us) noexcept
     cdef int append_tick(self, uint64_t now_us) except -1

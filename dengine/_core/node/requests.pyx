@@ -313,7 +313,7 @@ cdef class Requests:
             clock.stop()
             return 0
         if not can_expire or self.may_skip_tick(now_us) or not (
-                clock.is_due(now_us, self.next_deadline_ms()) or overdue
+                clock.is_due(now_us, self.next_due_ms()) or overdue
                 or self.has_renewals_due(now_us)):
             return 0
         return self.append_tick(now_us)
@@ -324,7 +324,7 @@ cdef class Requests:
         return (core.state.applied >= core.raft.noop and core.raft.has_valid_lease(now_us)
                 and not core.raft.transfer_target)
 
-    cdef uint64_t next_deadline_ms(self) noexcept:
+    cdef uint64_t next_due_ms(self) noexcept:
         """Return the replicated time at which a tick next has something to do."""
         cdef Idempotency results = self.core.state.idempotency
         cdef uint64_t lease_ms = next_deadline_ms(self.core.state.leases)
