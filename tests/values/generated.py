@@ -487,7 +487,7 @@ class Case:
 
     @property
     def cannot_be_validated(self) -> bool:
-        """Whether a validator changes its own result, where dengine cannot tell that from a loss."""
+        """Whether a validator changes its own result, which dengine takes for a loss."""
         rejects = any(each in self.source for each in ("Json[", "BeforeValidator", "Base64"))
         is_stamped = self.way == "result" and "deque[Annotated[int, AfterV" in self.source
         return is_stamped or (rejects and "'h' + v" in self.source)
