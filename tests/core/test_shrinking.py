@@ -93,6 +93,14 @@ def test_a_start_takes_them_at_once(stage, nodes):
     assert is_small(c, node)
 
 
+def test_a_snapshot_that_does_not_fit_is_retried_rarely(stage):
+    c = fill(stage(1, **OPTIONS))
+    delete(c, first=KEYS // 3)
+    c.fill(0, 100 * KIB)
+    c.run_for(30 * SECOND)
+    assert 1 <= c.states()[0]["counters"]["snapshots_failed"] <= 3
+
+
 def test_a_start_takes_the_second_if_that_is_missing(stage):
     delete(c := fill(stage(1, **OPTIONS)))
     assert c.run_until(lambda: taken(c) == 2, 10 * SECOND)

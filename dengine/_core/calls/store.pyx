@@ -58,7 +58,7 @@ cdef enum:
     WRITE_TIMEOUT_US = 60000000         # default wait of a write for an unresponsive disk
     DISK_FULL_TIMEOUT_US = 5000000  # longest wait while the disk is full
     CALLS_PER_POLL = 16         # without semaphores, this many waiting calls check every POLL_US
-    DELETED_BYTES = 16 << 20    # deleted from this store, from which it returns unused memory
+    DELETED_BYTES = 16 << 20    # after deleting this much, a store checks for unused memory
     MAX_IDLE_STEPS = 4          # steps without progress before the thread sleeps
 
 cdef double TICK_S = 0.02       # interval between steps while a caller waits for a tick
@@ -240,9 +240,10 @@ cdef class LocalStore(WriteCalls):
         cdef Core core = self.core
         cdef bint has_deleted = core.checkpoint.peak > live_bytes(core) + DELETED_BYTES
         return ((core.state.leases.count != 0 or core.prealloc.full
-                 or core.checkpoint.shrunk_due_us != 0 or core.checkpoint.repeats
+                 or core.checkpoint.shrunk_due_us != 0 or core.checkpoint.needs_second
                  or core.checkpoint.writer is not None
-                 or ((has_deleted or self._ticking) and is_trim_due())      # of the process
+                 # Unused memory is counted per process, and may be another store's.
+                 or ((has_deleted or self._ticking) and is_trim_due())
                  or (self._ticking and not core.background.is_drained()))
                 and self.usable and core.failed is None)
 

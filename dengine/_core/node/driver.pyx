@@ -27,7 +27,7 @@ from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.progress cimport SNAPSHOT
 from dengine._core.raft.raft cimport Raft
 from dengine._core.raft.wire cimport FRAME_ENTRIES, Outbox
-from dengine._core.snapshot.checkpoint cimport observe
+from dengine._core.snapshot.checkpoint cimport track_size
 from dengine._core.snapshot.transfer cimport TRANSFER
 from dengine._core.store.command cimport BATCH, encode_jump
 from dengine._core.store.machine_log cimport MAX_BACKLOG_BYTES
@@ -180,7 +180,7 @@ cdef class Driver:
         if unlikely(self.core.state.cluster_version != self.seen_version):
             self.seen_version = self.core.state.cluster_version
             self.membership.disconnect_outdated()
-        observe(self.core.checkpoint, live_bytes(self.core), self.core.state.applied, now_us)
+        track_size(self.core.checkpoint, live_bytes(self.core), self.core.state.applied, now_us)
         if unlikely(self.core.checkpoint.due(self.core.state.applied, self.core.log.last, written,
                                              now_us)
                     or (is_due(self.core.prealloc.budget, written, now_us)
@@ -212,7 +212,7 @@ cdef class Driver:
         if unlikely(core.transfer.requesting):
             self.snapshots.serve_pieces(now_us)
         if unlikely(core.log.last == core.checkpoint.base.index) and (
-                core.checkpoint.repeats or core.log.segments.dead_count):
+                core.checkpoint.needs_second or core.log.segments.dead_count):
             self.request_entry(now_us)
         if unlikely(core.transfer.unusable.index):
             self.snapshots.retake(now_us)
@@ -227,8 +227,8 @@ cdef class Driver:
     cdef int request_entry(self, uint64_t now_us) except -1:
         """Get an entry that changes nothing into the log.
 
-        Old files need one to go: a second snapshot has another index, and the log that an installed
-        snapshot replaces stays until a new segment is synced.
+        Without one, old files would stay: a second snapshot needs another index, and the log that
+        an installed snapshot replaces is removed only once a new segment is synced.
         """
         if self.core.raft.role == LEADER:
             return self.snapshots.append_noop()

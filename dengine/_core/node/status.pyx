@@ -161,8 +161,8 @@ def is_starting(Driver driver not None) -> bool:
     if clock.continuous and core.state.leases.count and (
             clock.now_ms < clock.since_ms or core.state.leases.due(clock.since_ms) != NULL):
         return True
-    if core.checkpoint.writer is None:          # after a deletion, the second needs an entry
-        return core.checkpoint.repeats and core.state.applied < core.log.last
+    if core.checkpoint.writer is None:          # a second snapshot waits for the next entry
+        return core.checkpoint.needs_second and core.state.applied < core.log.last
     return core.checkpoint.taken < SNAPSHOTS_KEPT
 
 

@@ -39,12 +39,12 @@ cdef class Checkpoint:
     cdef uint64_t shrink_bytes              # less deleted data is not worth it
     cdef uint64_t shrink_us                 # the delay, which `stagger` may nearly double
     cdef uint64_t peak                      # most live bytes since the newest snapshot
-    cdef uint64_t observed                  # the applied index at the last `observe`
+    cdef uint64_t tracked                   # the applied index at the last `track_size`
     cdef uint64_t shrunk_due_us             # when that snapshot is due; 0: the data has not shrunk
     cdef uint64_t begun_live                # live bytes in the snapshot in progress
     cdef bint begun_shrunk                  # the data had shrunk when it was started
     # The previous snapshot and its log hold that data, so another is due at the next entry.
-    cdef bint repeats
+    cdef bint needs_second
     cdef list indexes                       # of the complete files, newest first
     cdef list stale                         # names of obsolete files found at startup
     cdef list damaged
@@ -81,18 +81,18 @@ cdef class Checkpoint:
     cdef uint64_t file_size(self, uint64_t index) except? 0     # 0 if it cannot be read
 
 
-cdef inline bint has_shrunk(Checkpoint checkpoint, uint64_t before, uint64_t now) noexcept:
-    return before > 2 * now and before - now > checkpoint.shrink_bytes
+cdef inline bint has_shrunk(Checkpoint checkpoint, uint64_t before, uint64_t after) noexcept:
+    return before > 2 * after and before - after > checkpoint.shrink_bytes
 
 
-cdef inline void observe(Checkpoint checkpoint, uint64_t live, uint64_t applied,
-                         uint64_t now_us) noexcept:
+cdef inline void track_size(Checkpoint checkpoint, uint64_t live, uint64_t applied,
+                            uint64_t now_us) noexcept:
     """Note the size of the live data. Call after applying entries, and before `due`."""
     if not has_shrunk(checkpoint, checkpoint.peak, live):
         checkpoint.peak = max(checkpoint.peak, live)
         checkpoint.shrunk_due_us = 0
-    elif checkpoint.observed < checkpoint.replayed:     # it was deleted before this start
+    elif checkpoint.tracked < checkpoint.replayed:      # it was deleted before this start
         checkpoint.shrunk_due_us = now_us
     elif checkpoint.shrunk_due_us == 0:
         checkpoint.shrunk_due_us = now_us + checkpoint.shrink_us * (256 + checkpoint.stagger) // 256
-    checkpoint.observed = applied
+    checkpoint.tracked = applied

@@ -87,14 +87,15 @@ cdef class Checkpoint:
         self.indexes = [i for i in self.indexes if i not in useless]
         self.keep = self.indexes[1] if len(self.indexes) > 1 else 0
         # The node may have stopped between the two snapshots that follow a deletion.
-        self.repeats = self.keep != 0 and has_shrunk(self, self.file_size(self.keep), self.size)
+        self.needs_second = (self.keep != 0
+                             and has_shrunk(self, self.file_size(self.keep), self.size))
         return 0
 
     cdef bint due(self, uint64_t applied, uint64_t last, uint64_t written,
                   uint64_t now_us) noexcept:
         cdef uint64_t grown = written - self.written
         if not (self.requested or applied - self.base.index >= self.entries or grown >= self.bytes
-                or self.shrunk_due_us or self.repeats):
+                or self.shrunk_due_us or self.needs_second):
             return False                        # the usual case, since `wait` only lengthens these
         if self.writer is not None or applied == self.base.index or now_us < self.retry_us:
             return False
@@ -102,7 +103,7 @@ cdef class Checkpoint:
             return True
         if applied < min(self.replayed, last):
             return False
-        if self.repeats or 0 < self.shrunk_due_us <= now_us:
+        if self.needs_second or 0 < self.shrunk_due_us <= now_us:
             return True
         if grown >= max(self.bytes, self.size) * self.wait // 256:
             return True
@@ -129,13 +130,15 @@ cdef class Checkpoint:
         if not writer.complete:
             self.failed += 1
             self.retry_us = now_us + SNAPSHOT_RETRY_US
+            if self.shrunk_due_us:              # not urgent, even if a full disk shortens that wait
+                self.shrunk_due_us = self.retry_us
             return 0
         self.taken += 1
         self.written = self.begun
         self.wait = 256
         self.peak = self.begun_live
         self.shrunk_due_us = 0
-        self.repeats = self.begun_shrunk
+        self.needs_second = self.begun_shrunk
         self.indexes = [writer.index, *self.indexes[:SNAPSHOTS_KEPT - 1]]
         self.keep = self.base.index
         self.base.index = self.base.newest = writer.index
@@ -153,7 +156,7 @@ cdef class Checkpoint:
         for index in self.indexes[1:]:
             self.remove(index)
         self.indexes = self.indexes[:1]
-        self.repeats = False
+        self.needs_second = False
         self.keep = self.base.index
         return 0
 
@@ -172,7 +175,7 @@ cdef class Checkpoint:
         self.header_crc = offer.header_crc
         self.written = written
         self.peak = self.shrunk_due_us = 0
-        self.repeats = False
+        self.needs_second = False
         return 0
 
     cdef int discard(self, uint64_t index) except -1:
