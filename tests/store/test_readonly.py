@@ -242,6 +242,13 @@ def test_commands_write_nothing(tmp_path):
             assert store.machine("ledger").total() == 5
 
 
+def test_remaining_ttls_stand_still(tmp_path):
+    with dengine.open(tmp_path) as store:
+        store.put("k", "v", ttl=1000)
+    with dengine.open(tmp_path, readonly=True) as store:
+        assert len({store.item("k").remaining for _ in range(20_000)}) == 1
+
+
 def data_or_error(path, **options):
     try:
         with dengine.open(path, **options) as store:

@@ -84,6 +84,7 @@ def expire(Driver driver not None, uint64_t now_ms) -> None:
     driver.core.state.expire(now_ms, 0)
     while driver.core.state.overdue:
         driver.core.state.expire(now_ms, 0)
+    driver.core.state.clock.since_us = 0        # no more keys expire, so their TTLs stand still
 
 
 def is_formed(Driver driver not None) -> bool:
