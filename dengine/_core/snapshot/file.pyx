@@ -35,7 +35,7 @@ cdef enum:
     FRAME_CRC_FROM = 4
     MODE = 0o600
     BUFFER = 2 * SNAPSHOT_FRAME     # initial size of a frame buffer, in bytes
-    BYTES_PER_KEY = 16              # of the file, at least, for each key that is reserved
+    BYTES_PER_KEY = 16              # the table is sized for at most one key per this many bytes
     UNNUMBERED = 48                 # size of a stored result in format 1, which lacks `number`
 
 cdef enum Stage:                # of a writer, in this order

@@ -255,7 +255,8 @@ cdef class KV:
     cdef int reserve(self, uint64_t keys) except -1:
         cdef uint32_t depth = 0
         cdef Bucket **directory
-        while depth < DIRECTORY_BITS and keys >> depth > BUCKET_KEYS:
+        # Leave some room, since buckets fill unevenly.
+        while depth < DIRECTORY_BITS and keys >> depth > BUCKET_KEYS * 7 // 8:
             depth += 1
         if depth == 0:
             return 0

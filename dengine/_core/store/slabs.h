@@ -28,7 +28,7 @@
 #define SLAB_BYTES (64ul << 10)
 #define ARENA_BYTES CHUNK_BYTES /* 32 slabs */
 #define ARENA_SPARE (8ul << 20) /* unused bytes allowed, in addition to half of the used bytes */
-#define TRIM_BYTES (16ul << 20) /* a trim is due once this much and an eighth are unused */
+#define TRIM_BYTES (16ul << 20) /* unused, plus an eighth of what is held, make a trim due */
 #define TRIM_ARENAS 4           /* that one step of a trim returns */
 _Static_assert(sizeof(void *) == 8, "dengine needs a 64-bit system");
 #define ADDRESS_BITS 48         /* width of the addresses that mmap returns by default */

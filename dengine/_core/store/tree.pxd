@@ -86,8 +86,9 @@ cdef uint64_t blocks_in_use() noexcept nogil            # across all stores; see
 cdef uint64_t bytes_unused() noexcept nogil             # free slab bytes, reusable for small items
 cdef uint64_t bytes_reusable() noexcept nogil           # those of them that `trim` cannot return
 cdef void trim() noexcept nogil                         # return freed memory to the kernel
-cdef bint trim_step() noexcept nogil                    # only a few MiB; False after the last
-cdef bint is_trim_due() noexcept nogil                  # much has been freed since then
+# Return a few MiB of it. The last step returns False, and all that malloc has in one piece.
+cdef bint trim_step() noexcept nogil
+cdef bint is_trim_due() noexcept nogil                  # much has been freed since the last trim
 # Allocate from an empty memory file, unless it is too late. Return 0 or -1. See heap.h.
 cdef int open_heap(int fd, size_t size, bint huge_pages) noexcept nogil
 cdef void close_heap() noexcept nogil                   # free all that is in it
