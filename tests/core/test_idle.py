@@ -43,6 +43,16 @@ def test_a_node_that_counts_downtime_ticks_only_when_something_is_due(stage):
     assert (entries_in(c, 5 * SECOND), c.leases(0)) == (1, {})
 
 
+@pytest.mark.parametrize(("end", "open_s", "lost_s"), [("stop", 40, 0), ("kill", 320, 20)])
+def test_the_time_while_open_counts_although_the_downtime_does_not(stage, end, open_s, lost_s):
+    count_downtime(c := stage(1))
+    lease = granted(c, DAY_MS)
+    c.run_for(open_s * SECOND)
+    getattr(c, end)(0), c.boot(0)
+    c.run_for(100 * MS)
+    assert (DAY_MS - c.remaining_ms(0, lease)) / 1000 == pytest.approx(open_s - lost_s, abs=1)
+
+
 @pytest.mark.parametrize(("nodes", "is_continuous"), [(1, False), (1, True), (3, False)])
 def test_expiry_after_a_long_idle_time_is_punctual_on_every_node(stage, nodes, is_continuous):
     """A follower learns that a tick is committed from the next tick or heartbeat."""

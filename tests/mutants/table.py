@@ -1392,7 +1392,7 @@ MUTANTS = {
     562: Mutant(
         "an idempotency result gets the time of an idle store's last tick",
         "Stores that are open for a moment",
-        ("tests/values/test_downtime.py::test_an_idle_node_writes_nothing_and_knows_a_retry",),
+        ("tests/core/test_idle.py::test_a_result_after_an_idle_time_is_kept_for_its_retention",),
     ),
     590: Mutant(
         "an etcd watch resumes across a deletion that the history has lost",
@@ -1588,7 +1588,7 @@ MUTANTS = {
     1434: Mutant(
         "direct reads go by the time of an old tick",
         "Time, leases and locks",
-        ("tests/shared/test_direct.py::test_a_read_stops_at_a_deadline_without_a_tick",),
+        ("tests/shared/test_direct.py::test_overdue_key_is_not_read",),
     ),
     1435: Mutant(
         "the previous snapshot keeps the deleted data",

@@ -180,22 +180,6 @@ def test_expiry_is_seen(path):
 
 
 @pytest.mark.long
-def test_a_read_stops_at_a_deadline_without_a_tick(path):
-    """An idle node appends no tick before a deadline, so the reader counts the time itself."""
-    with dengine.open(path, shared=True) as store:
-        store.put("day", "v", ttl=86_400)
-        store.put("k", "v", ttl=2)
-        deadline = time.monotonic() + 2
-        assert store["k"] == b"v"
-        with paused(node_pid(path)):
-            assert store.get("k", timeout=MISS_S) == b"v"
-            time.sleep(max(deadline - time.monotonic(), 0))
-            assert store.get("day", timeout=MISS_S) == b"v"
-            with pytest.raises(UnavailableError):
-                store.get("k", timeout=MISS_S)
-
-
-@pytest.mark.long
 def test_dead_node_is_not_read(path):
     with dengine.open(path, shared=True) as store:
         store["k"] = "old"

@@ -165,7 +165,8 @@ def test_an_idle_node_writes_nothing_and_knows_a_retry(tmp_path, wait):
             next(events)
         assert cluster.health(1)["applied"] == applied
         first = put()
-        eventually("ticks follow", lambda: cluster.health(1)["applied"] > applied + 4, 10)
+        client.put("brief", "v", ttl=0.2)
+        eventually("a tick follows", lambda: client.get("brief") is None, 10)
         assert put() == first == {"revision": 1}
 
 

@@ -80,6 +80,7 @@ def close(Driver driver not None):
     driver.stop(ClosedError("the node was closed; open it again to continue"))
     try:
         if not broken:
+            driver.requests.tick_before_closing(core.io.now_us(core.io.ctx))
             flush_log(driver)
             core.flusher.stop()
             if core.log.synced == core.log.last and not core.log.sync_state.failed:

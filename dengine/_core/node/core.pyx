@@ -116,6 +116,6 @@ cdef inline void update(uint64_t *word, uint64_t value) noexcept:
 cdef int64_t clock_offset_us(Clock clock, Leases leases, uint64_t now_us) noexcept:
     """Return how far the replicated time may be ahead of the local clock."""
     cdef int64_t offset = clock.estimate_ms(now_us, next_deadline_ms(leases)) * 1000 - now_us
-    if clock.since_us:                          # the same without rounding, so that it is constant
+    if clock.since_us:                          # a leader's exact offset, which stays constant
         offset = max(offset, <int64_t>(clock.since_ms * 1000 - clock.since_us))
     return offset + TICK_US                     # a follower learns of a tick late

@@ -430,7 +430,7 @@ cdef object on_forward(Driver driver, int slot, const Frame *f, uint64_t now):
         return "malformed FORWARD frame"
     cdef bint registers = n == 1 and c.op == REGISTER
     if accepts and is_keyed:
-        driver.requests.tick_before_key(now)
+        driver.requests.tick_before_keyed_write(now)
     if accepts and driver.requests.fits_budget(total) and core.log.can_append(
             SMALL if registers else space_for(total), False):
         status = OK

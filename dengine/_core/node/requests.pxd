@@ -59,7 +59,8 @@ cdef class Requests:
     cdef int after_pause(self, uint64_t now_us) except -1
     cdef int advance_clock(self, uint64_t now_us) except -1
     # Call before appending a write with an Idempotency-Key, and before checking that it fits.
-    cdef int tick_before_key(self, uint64_t now_us) except -1
+    cdef int tick_before_keyed_write(self, uint64_t now_us) except -1
+    cdef int tick_before_closing(self, uint64_t now_us) except -1
     # Append a command to the leader's log, with a timestamp if the command needs one.
     cdef int append(self, const char *command, size_t n) except -1
     # Queue renewals forwarded by a follower. Return False if too many are pending.
@@ -110,6 +111,6 @@ cdef class Requests:
     cdef uint64_t next_due_ms(self) noexcept
     cdef bint has_renewals_due(self, uint64_t now_us) noexcept
     cdef bint may_skip_tick(self, uint64_t now_us) noexcept
-    cdef int append_tick(self, uint64_t now_us) except -1
+    cdef int append_tick(self, uint64_t now_us, bint is_urgent) except -1
     cdef int request_read_indexes(self, uint64_t now_us) except -1
     cdef int request_renewals(self, const Group *g, int slot) except -1

@@ -21,7 +21,7 @@ from dengine._core.raft.messages cimport LEADER
 from dengine._core.raft.quorum cimport slot_of
 from dengine._core.raft.wire cimport (FRAME_ENTRIES, FRAME_FORWARD, FRAME_GRANTED, FRAME_READ,
                                       FRAME_RENEW, LEASE_READ, Outbox)
-from dengine._core.store.clock cimport Clock
+from dengine._core.store.clock cimport MAX_TICK_US, Clock
 from dengine._core.store.command cimport (GET, LOCK, MACHINE_COMMAND, MAX_VERSION, TOKEN, UPGRADE,
                                           Command, carries_time, command_decode, encode_register,
                                           encode_tick, has_key, min_version, only_deletes,
@@ -316,7 +316,7 @@ cdef class Requests:
                 clock.is_due(now_us, self.next_due_ms()) or overdue
                 or self.has_renewals_due(now_us)):
             return 0
-        return self.append_tick(now_us)
+        return self.append_tick(now_us, False)
 
     cdef bint may_count(self, uint64_t now_us) noexcept:
         """Time counts only while this node leads, so that holders can renew their leases."""
@@ -334,13 +334,22 @@ cdef class Requests:
             return lease_ms
         return min(lease_ms, results.oldest_ms() + self.retention_ms + 1)
 
-    cdef int tick_before_key(self, uint64_t now_us) except -1:
-        """The result is kept from the time of the last tick, so an old one would end it early."""
+    cdef int tick_before_keyed_write(self, uint64_t now_us) except -1:
+        """An idempotency result counts from the last tick, so an old tick would end it early."""
         cdef Clock clock = self.core.state.clock
         if clock.is_stale(now_us) and (clock.continuous or self.may_count(now_us)):
-            self.append_tick(now_us)
+            # A continuous clock cannot stop, so its tick may use the space that deletes may use.
+            self.append_tick(now_us, clock.continuous and self.core.prealloc.full)
         if clock.is_stale(now_us):              # no tick, so the time since the last must not count
             clock.stop()
+        return 0
+
+    cdef int tick_before_closing(self, uint64_t now_us) except -1:
+        """Record the time of a continuous clock, since the next start may not count downtime."""
+        cdef Clock clock = self.core.state.clock
+        if (clock.continuous and self.core.state.leases.count and self.may_count(now_us)
+                and now_us - clock.ticked_us > MAX_TICK_US):
+            self.append_tick(now_us, False)
         return 0
 
     cdef bint has_renewals_due(self, uint64_t now_us) noexcept:
@@ -356,7 +365,7 @@ cdef class Requests:
                 and now_us < core.state.clock.ticked_us + FULL_TICK_US
                 and core.state.leases.due(core.state.clock.stamp(now_us)) == NULL)
 
-    cdef int append_tick(self, uint64_t now_us) except -1:
+    cdef int append_tick(self, uint64_t now_us, bint is_urgent) except -1:
         """Append a tick entry with all pending renewals.
 
         If they do not fit on the disk, the clock is held back so that renewed leases do not expire.
@@ -365,9 +374,12 @@ cdef class Requests:
         cdef uint64_t now_ms = core.state.clock.stamp(now_us)
         cdef bytes tick = encode_tick(now_ms, max(now_ms, self.retention_ms) - self.retention_ms)
         cdef int entries = 1
+        cdef size_t size
         if self.renewals.term != core.raft.term:
             self.renewals.clear()
-        if not core.log.can_append(SMALL + self.renewals.count * sizeof(uint64_t), False):
+        size = SMALL + self.renewals.count * sizeof(uint64_t)
+        if not (core.log.can_append(size, False)
+                or (is_urgent and core.log.can_append_urgent(size, False))):
             return 0
         core.state.clock.ticked_us = now_us
         if self.renewals.count:
@@ -693,7 +705,7 @@ cdef inline int prepare_clock(Requests self, PyObject *write, uint64_t now_us) e
     """Append the tick that a write needs. Call before looking for space for the write itself."""
     if is_keyed(<Waiter>write) and self.has_space_for(
             PyBytes_AS_STRING((<Waiter>write).command), PyBytes_GET_SIZE((<Waiter>write).command)):
-        self.tick_before_key(now_us)
+        self.tick_before_keyed_write(now_us)
     return 0
 
 

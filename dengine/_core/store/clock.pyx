@@ -10,7 +10,7 @@ cdef class Clock:
     cdef uint64_t stamp(self, uint64_t now_us) noexcept:
         cdef uint64_t ms = self.since_ms + (now_us - self.since_us) // 1000
         if self.since_us == 0:
-            self.ticked_us = self.busy_us = now_us
+            self.ticked_us = self.event_us = now_us
         if self.since_us == 0 or ms < self.now_ms:      # an earlier leader stamped a later time
             self.since_us = now_us
             self.since_ms = ms = self.now_ms
@@ -20,14 +20,15 @@ cdef class Clock:
         cdef uint64_t ms = self.stamp(now_us)
         if not self.is_stale(now_us):
             return False
-        if self.continuous:                     # it loses no time when it stops
-            return ms >= deadline_ms or self.ticked_us == 0
+        if self.continuous:
+            return (ms >= deadline_ms or self.ticked_us == 0
+                    or now_us - self.ticked_us >= CONTINUOUS_TICK_US)
         if ms >= deadline_ms:
-            self.busy_us = now_us
-        # The intervals double after that. So followers soon learn that an expiry is committed, and
-        # short spells of leadership advance the time too.
+            self.event_us = now_us
+        # An interval is no longer than the time from `event_us` to its start, so they double. Thus
+        # followers soon learn that an expiry is committed, and a short term advances the time too.
         return now_us - self.ticked_us >= min(interval_us(ms, deadline_ms),
-                                              max(self.ticked_us, self.busy_us) - self.busy_us)
+                                              max(self.ticked_us, self.event_us) - self.event_us)
 
     cdef bint is_stale(self, uint64_t now_us) noexcept:
         return self.since_us != 0 and now_us >= self.ticked_us + TICK_US
