@@ -10,7 +10,6 @@ from dengine._core.base.interfaces cimport (CONFLICT, DISK_FIRST, OK, STOPPED, I
                                             unlikely)
 from dengine._core.calls.arguments cimport check_read, microseconds
 from dengine._core.calls.writes cimport check_fork
-from dengine._core.node.snapshots cimport live_bytes
 from dengine._core.store.command cimport (DELETE, DELETE_IF, PUT, TXN, UPGRADE, encode_put,
                                           encode_upgrade, only_deletes, text)
 from dengine._core.store.kv cimport value_of
@@ -238,12 +237,11 @@ cdef class LocalStore(WriteCalls):
         They do while keys can expire, the disk is full, or files or memory are yet to be freed.
         """
         cdef Core core = self.core
-        cdef bint has_deleted = core.checkpoint.peak > live_bytes(core) + DELETED_BYTES
         return ((core.state.leases.count != 0 or core.prealloc.full
                  or core.checkpoint.shrunk_due_us != 0 or core.checkpoint.needs_second
                  or core.checkpoint.writer is not None
                  # Unused memory is counted per process, and may be another store's.
-                 or ((has_deleted or self._ticking) and is_trim_due())
+                 or ((core.checkpoint.deleted > DELETED_BYTES or self._ticking) and is_trim_due())
                  or (self._ticking and not core.background.is_drained()))
                 and self.usable and core.failed is None)
 

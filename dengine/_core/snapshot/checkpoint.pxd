@@ -39,6 +39,7 @@ cdef class Checkpoint:
     cdef uint64_t shrink_bytes              # less deleted data is not worth it
     cdef uint64_t shrink_us                 # the delay, which `stagger` may nearly double
     cdef uint64_t peak                      # most live bytes since the newest snapshot
+    cdef uint64_t deleted                   # `peak` minus the live bytes
     cdef uint64_t tracked                   # the applied index at the last `track_size`
     cdef uint64_t shrunk_due_us             # when that snapshot is due; 0: the data has not shrunk
     cdef uint64_t begun_live                # live bytes in the snapshot in progress
@@ -95,4 +96,5 @@ cdef inline void track_size(Checkpoint checkpoint, uint64_t live, uint64_t appli
         checkpoint.shrunk_due_us = now_us
     elif checkpoint.shrunk_due_us == 0:
         checkpoint.shrunk_due_us = now_us + checkpoint.shrink_us * (256 + checkpoint.stagger) // 256
+    checkpoint.deleted = checkpoint.peak - live
     checkpoint.tracked = applied
