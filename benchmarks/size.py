@@ -2,7 +2,9 @@
 
 Values have 256 bytes, which lz4 shrinks to about half, and are written in random order. Opening is
 timed in a new process after its imports, with a warm page cache, in turns with a Redis that loads
-the same data from its snapshot. Every other figure comes from a process of its own too.
+the same data from its snapshot. Each round counts the fastest of three starts: a virtual machine
+may give free memory to its host, and the program that next touches it then takes seconds longer.
+Every other figure comes from a process of its own too.
 """
 
 import json
@@ -132,6 +134,10 @@ def prepare_redis(directory: Path, keys: int) -> Callable[[], tuple[float]]:
     return load
 
 
+def fastest(start: Callable[[], Any]) -> float:
+    return min(start()[0] for _ in range(3))
+
+
 def disk_bytes(directory: Path) -> int:
     return sum(file.stat().st_blocks * 512 for file in directory.rglob("*") if file.is_file())
 
@@ -157,8 +163,9 @@ def main() -> None:
 
         program.in_turns("filling", 1, each(fill, "", keys))
         peers = {name: prepare_redis(scratch / "redis", keys) for name in versions}
-        opened = program.in_turns("opening", options.rounds, each(opening, "", keys) | peers)
-        results["opening"] = {name: [cost[0] for cost in costs] for name, costs in opened.items()}
+        starts = each(opening, "", keys) | peers
+        steps = {name: partial(fastest, start) for name, start in starts.items()}
+        results["opening"] = program.in_turns("opening", options.rounds, steps)
         for name, suffix in (("small put, large store", ""), ("small put, empty store", "-empty")):
             steps = each(small_puts, suffix, keys * 3 // 2, seconds / 6)
             results[name] = program.in_turns(name, options.rounds, steps)
