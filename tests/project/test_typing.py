@@ -19,6 +19,7 @@ PUBLIC_DUNDERS = {"__init__", "__iter__", "__next__", "__len__", "__getitem__", 
                   "__delitem__", "__contains__", "__call__"}  # fmt: skip
 # Internal names that the stubs may omit.
 INTERNAL = {
+    "BulkLoad",
     "Call",
     "Mailbox",
     "Mailboxes",
