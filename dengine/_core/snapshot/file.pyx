@@ -473,15 +473,17 @@ cdef class SnapshotReader:
         if keys < 0:
             self.corrupt("a frame contains invalid items")
         self.counted.keys += keys
-        return self.load(raw, n) if self.into is not None else 0
+        if self.into is None:
+            return 0
+        if self.bulk_load is None:              # the header may claim any number of keys
+            self.bulk_load = BulkLoad(self.into, min(self.header.keys, self.size // BYTES_PER_KEY))
+        return self.load(raw, n)
 
     cdef int load(self, const char *raw, size_t n) except -1:
         """Append already validated items to the store."""
         cdef Reader r
         cdef ItemFields x
         cdef Item *item
-        if self.bulk_load is None:              # the header may claim any number of keys
-            self.bulk_load = BulkLoad(self.into, min(self.header.keys, self.size // BYTES_PER_KEY))
         read_from(&r, raw, n)
         while r.at != r.end:
             item_take(&r, &x)
