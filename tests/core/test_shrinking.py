@@ -1,5 +1,7 @@
 """Two snapshots follow the deletion of most data, so that its files go and no start loads it."""
 
+import gc
+from contextlib import closing
 from itertools import count
 from random import Random
 
@@ -7,6 +9,7 @@ import pytest
 
 from dengine._core.node import control
 from tests.core.clusters import SECOND, converge, followers, wait_for
+from tests.sim.cluster import Cluster
 
 KIB, MS = 1 << 10, 1000
 OPTIONS = {"shrink_bytes": 100 * KIB, "segment_bytes": 32 * KIB, "snapshot_keep_bytes": 0}
@@ -134,24 +137,29 @@ def test_the_threshold_of_entries_can_wait_for_the_log_to_grow(stage, wait):
 @pytest.mark.parametrize("free_bytes", [None, 120 * KIB, 50 * KIB], ids=["ample", "low", "full"])
 @pytest.mark.parametrize("strategy", [0, 1], ids=["DiskFirst", "MemFirst"])
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_a_crash_at_any_step_loses_nothing(make, nodes, strategy, free_bytes, power):
+def test_a_crash_at_any_step_loses_nothing(nodes, strategy, free_bytes, power):
     """A step is an event of the simulator, such as a job of a worker or a frame of a snapshot."""
     expected = {b"k%02d" % n: value_of(n) for n in range(KEPT)}
+    options = {"nodes": nodes, "strategy": strategy, "shrink_us": 300 * MS, **OPTIONS}
     for steps in count(0, nodes * nodes):
-        c = fill(make(nodes, strategy=strategy, shrink_us=300 * MS, **OPTIONS))
-        if free_bytes is not None:
-            c.fill(0, free_bytes)
-        delete(c)
-        c.run_for(250 * MS)  # now it is synced, also with MemFirst
-        for _ in range(steps):
-            c.step()
-        was_complete = is_small(c, 0)
-        c.kill(0, power)
-        c.boot(0)
-        c.run_for(4 * SECOND)
-        assert c.items(0) == expected, steps
-        assert max(sizes(c, 0, "/snapshot/")) < 60 * KIB, steps
-        c.close()
+        if steps % 10 == 0:
+            gc.collect()  # each cluster reserves much address space
+        with closing(Cluster(1, **options)) as c:
+            c.start()
+            assert c.run_until(c.settled, 5 * SECOND)
+            fill(c)
+            if free_bytes is not None:
+                c.fill(0, free_bytes)
+            delete(c)
+            c.run_for(250 * MS)  # now it is synced, also with MemFirst
+            for _ in range(steps):
+                c.step()
+            was_complete = is_small(c, 0)
+            c.kill(0, power)
+            c.boot(0)
+            c.run_for(4 * SECOND)
+            assert c.items(0) == expected, steps
+            assert max(sizes(c, 0, "/snapshot/")) < 60 * KIB, steps
         if was_complete:
             break
         assert steps < 3000
