@@ -33,6 +33,7 @@ CORE_LAYERS = [
 LAYERS = """
     _pyinstaller errors version
     _model _system
+    _values
     _core config
     _digest
     _fsck _machines _recipes _security

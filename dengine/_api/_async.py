@@ -25,7 +25,6 @@ from dengine._model.arguments import (
     pairs_of,
     seconds,
 )
-from dengine._model.codecs import CodecName, checked_codec
 from dengine._model.outcomes import Operations, Outcome
 from dengine._model.types import (
     MAX_PAGE_ITEMS,
@@ -46,6 +45,7 @@ from dengine._recipes.mirrors import IDLE_CHECK_S, AsyncMirror
 from dengine._recipes.once import once_async
 from dengine._recipes.transact import Retries
 from dengine._recipes.transact._async import AsyncReader, AsyncTransaction, run_async
+from dengine._values.codecs import CodecName, checked_codec
 from dengine.errors import ConflictError, TooLargeError
 from dengine.typed._async import AsyncTyped
 from dengine.typed._base import NO_DEFAULT

@@ -21,7 +21,6 @@ from dengine._model.arguments import (
     pairs_of,
     seconds,
 )
-from dengine._model.codecs import CodecName, checked_codec
 from dengine._model.outcomes import Operations, Outcome
 from dengine._model.types import (
     MAX_PAGE_ITEMS,
@@ -41,6 +40,7 @@ from dengine._recipes.mirrors import IDLE_CHECK_S, Mirror
 from dengine._recipes.once import once
 from dengine._recipes.transact import Retries
 from dengine._recipes.transact._sync import Reader, Transaction, run
+from dengine._values.codecs import CodecName, checked_codec
 from dengine.errors import ConflictError, TooLargeError
 from dengine.typed._base import NO_DEFAULT
 from dengine.typed._sync import Typed

@@ -42,12 +42,12 @@ from typing import (
 import msgspec
 
 from dengine._machines import serialization
-from dengine._model import losses
-from dengine._model.decoders import decodable, decode_model, decoder_of, with_defaults
-from dengine._model.differences import Part, are_same, differences
 from dengine._model.interrupts import ignoring, pass_interrupt
-from dengine._model.models import decode_logged_model, encode_given
-from dengine._model.records import (
+from dengine._values import losses
+from dengine._values.decoders import decodable, decode_model, decoder_of, with_defaults
+from dengine._values.differences import Part, are_same, differences
+from dengine._values.models import decode_logged_model, encode_given
+from dengine._values.records import (
     by_field,
     encode_model,
     field_names,

@@ -30,7 +30,7 @@ from uuid import UUID
 import msgspec
 
 from dengine._digest import blake2b
-from dengine._model.records import is_model, is_table
+from dengine._values.records import is_model, is_table
 
 log = logging.getLogger("dengine.machines")
 

@@ -10,6 +10,7 @@ hiddenimports = [
         for pattern in ("_core/*/*.so", "_model/[!_]*.py", "_system/[!_]*.py")
         for path in PACKAGE.glob(pattern)
     ),
+    "dengine._values.records",
     "asyncio",
     "binascii",
     "codecs",

@@ -13,9 +13,9 @@ from contextvars import ContextVar
 from inspect import iscoroutine
 from typing import Any
 
-from dengine._model.codecs import Codec
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.latest import latest
+from dengine._values.codecs import Codec
 from dengine.errors import ConflictError, Error, LeaseLostError, RequestError
 
 _held: ContextVar[tuple[list[object], ...]] = ContextVar("held", default=())

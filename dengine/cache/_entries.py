@@ -20,13 +20,13 @@ from weakref import WeakKeyDictionary
 
 from dengine._digest import blake2b
 from dengine._model.arguments import Duration, seconds
-from dengine._model.codecs import Codec
 from dengine._model.interrupts import pass_interrupt
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.latest import latest
 from dengine._recipes.locks import WAITERS, is_lock_key
 from dengine._recipes.once import is_async
 from dengine._recipes.transact import backoff
+from dengine._values.codecs import Codec
 from dengine.cache._index import SAMPLE, SPARE_SHARE, Index
 from dengine.cache._layout import (
     HEADER,

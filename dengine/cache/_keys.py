@@ -261,7 +261,7 @@ class Describer:
             self.is_captured = before
 
     def _parts(self, value: Any) -> list[str]:
-        from dengine._model.records import fields_of, is_model  # lazy, as it imports msgspec
+        from dengine._values.records import fields_of, is_model  # lazy, as it imports msgspec
 
         kind: Any = type(value)
         if kind in (datetime, time):
@@ -427,7 +427,7 @@ def class_name(kind: type) -> str:
 @lru_cache(FUNCTIONS)
 def shape_of(kind: Any) -> str:
     """Hash the fields or members of a class. Generated classes, as for rows, share their names."""
-    from dengine._model.records import field_names, field_types, types_in
+    from dengine._values.records import field_names, field_types, types_in
 
     parts: list[object] = []
     with suppress(AttributeError, NameError, SyntaxError):  # from evaluating an annotation
@@ -452,7 +452,7 @@ def body_of(kind: type) -> dict[str, Any]:
 
 def notebook_body_of(kind: type) -> list[Any]:
     """Return what a notebook's cell has defined for a class: bases, defaults, values and code."""
-    from dengine._model.records import default_factories, field_names
+    from dengine._values.records import default_factories, field_names
 
     defaults = []
     if field_names(kind) or issubclass(kind, tuple):  # with slots, only the signature has them

@@ -25,10 +25,10 @@ from typing import Any, NoReturn, ParamSpec, TypeVar, get_type_hints
 from zlib import crc32
 
 from dengine._model.arguments import Duration
-from dengine._model.codecs import Codec, codec_of
 from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.once import Turn, exclusively, is_async, is_held, not_async
+from dengine._values.codecs import Codec, codec_of
 from dengine.cache._entries import LONG_KEY, Entries, deadline_after
 from dengine.cache._keys import Keys, examine_code, name_of
 from dengine.cache._layout import HEADER_BYTES, ID_BYTES
@@ -345,7 +345,11 @@ def result_type(function: Callable[..., Any]) -> Any:
 
 def check_annotation(kind: Any) -> None:
     """Raise TypeError if an annotation does not say which classes a result must be read as."""
-    from dengine._model.records import is_bounded, is_iterable, types_in  # lazy: it imports msgspec
+    from dengine._values.records import (  # lazy: it imports msgspec
+        is_bounded,
+        is_iterable,
+        types_in,
+    )
 
     for each in filter(is_iterable, types_in(kind)):
         raise TypeError(f"{each} does not say how to read it back, as a list or tuple would")

@@ -15,8 +15,8 @@ from cachelib import BaseCache
 from cachelib.serializers import BaseSerializer
 
 from dengine._connect import Url
-from dengine._model.codecs import Codec
 from dengine._model.interrupts import pass_interrupt
+from dengine._values.codecs import Codec
 from dengine.cache import MAX_BYTES
 from dengine.contrib._backend import warn_once
 from dengine.contrib._cache import CacheBackend, FrameworkCache

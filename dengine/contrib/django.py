@@ -21,7 +21,7 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LE
 from django.core.exceptions import ImproperlyConfigured
 
 from dengine._connect import Url, parse
-from dengine._model.codecs import Codec
+from dengine._values.codecs import Codec
 from dengine.cache import MAX_BYTES
 from dengine.contrib._backend import connection_to, segment, warn_once
 from dengine.contrib._cache import CacheBackend, FrameworkCache

@@ -9,11 +9,11 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
 
 from dengine._model.arguments import MAX_KEYS, Duration, Fence, LeaseOrId, pairs_of
-from dengine._model.codecs import decode_error
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.types import public
 from dengine._recipes.interfaces import AsyncRangeIterator, AsyncWatch
 from dengine._recipes.transact._async import AsyncTransaction
+from dengine._values.codecs import decode_error
 from dengine.errors import ArgumentError, ConflictError, RequestError
 from dengine.typed._base import (
     BATCHED,

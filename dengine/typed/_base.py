@@ -13,11 +13,11 @@ from types import NoneType
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, get_args
 
 from dengine._model.arguments import check_key_list
-from dengine._model.codecs import CodecName, checked_codec
 from dengine._model.types import PAGE_ITEMS, Event, public
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.interfaces import AsyncRangeIterator, RangeIterator
 from dengine._recipes.locks import WAITERS
+from dengine._values.codecs import CodecName, checked_codec
 
 T = TypeVar("T")
 R = TypeVar("R")

@@ -8,11 +8,11 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
 
 from dengine._model.arguments import MAX_KEYS, Duration, Fence, LeaseOrId, pairs_of
-from dengine._model.codecs import decode_error
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.types import public
 from dengine._recipes.interfaces import RangeIterator, Watch
 from dengine._recipes.transact._sync import Transaction
+from dengine._values.codecs import decode_error
 from dengine.errors import ArgumentError, ConflictError, RequestError
 from dengine.typed._base import (
     BATCHED,

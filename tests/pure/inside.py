@@ -60,7 +60,7 @@ def test_every_module_can_be_imported():
     """The npy codec needs numpy. The backends need their frameworks; backends.py has those."""
     names = [each.name for each in pkgutil.walk_packages(dengine.__path__, "dengine.")]
     assert {"dengine.cli.status", "dengine.contrib.huey"} <= {*names}
-    skipped = ("dengine.contrib.", "dengine._model.npy")
+    skipped = ("dengine.contrib.", "dengine._values.npy")
     if not hasattr(socket, "AF_UNIX"):  # clients need it only for Unix sockets
         skipped += ("dengine._system.backend",)
     for name in names:

@@ -493,7 +493,7 @@ class Case:
         return is_stamped or (rejects and "'h' + v" in self.source)
 
     def prepare(self) -> None:
-        from dengine._model.codecs import checked_codec
+        from dengine._values.codecs import checked_codec
 
         with contextlib.suppress(TypeError, RuntimeError):
             checked_codec(self.codec, self.kind)

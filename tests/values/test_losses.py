@@ -17,8 +17,8 @@ from typing_extensions import TypedDict
 import dengine
 from dengine import errors
 from dengine._machines.base import methods_of
-from dengine._model.losses import warn_once
-from dengine._model.records import CLASSES
+from dengine._values.losses import warn_once
+from dengine._values.records import CLASSES
 
 codecs = pytest.mark.parametrize("codec", ["json", "msgpack"])
 Money = Annotated[Decimal, PlainSerializer(lambda amount: f"{amount:.2f}", when_used="json")]

@@ -18,7 +18,7 @@ from sqlmodel import Field, SQLModel
 
 import dengine
 from dengine import errors
-from dengine._model import npy
+from dengine._values import npy
 from tests.fuzz import mutated
 
 GRID = np.arange(24, dtype="float32").reshape(2, 3, 4)
@@ -216,7 +216,7 @@ def test_the_codec_is_only_for_arrays(store):
 def test_the_codec_names_its_extra(store, monkeypatch):
     monkeypatch.setitem(sys.modules, "numpy", None)
     monkeypatch.delitem(sys.modules, npy.__name__)
-    monkeypatch.delattr("dengine._model.npy")
+    monkeypatch.delattr("dengine._values.npy")
     with pytest.raises(ImportError, match="extra"):
         store.typed("v/", codec="npy")
 

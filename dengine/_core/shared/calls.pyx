@@ -27,7 +27,7 @@ import time
 from msgspec import msgpack
 
 from dengine._model.arguments import MAX_KEYS, check_keys
-from dengine._model.models import encode_argument
+from dengine._values.models import encode_argument
 from dengine._model.outcomes import failure
 from dengine._model.types import Entry
 

@@ -28,8 +28,8 @@ from msgspec import msgpack
 
 from dengine._core.shared import reads
 from dengine._core.store.txn import estimate_results
-from dengine._model.records import encode_model
 from dengine._model.remote_errors import pack_error
+from dengine._values.records import encode_model
 from dengine.errors import Error
 
 cdef extern from "<sys/socket.h>" nogil:

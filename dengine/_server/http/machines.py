@@ -15,7 +15,6 @@ from dengine._core.base.digest import hashed
 from dengine._core.http.body import without_bom
 from dengine._model.names import MSGPACK
 from dengine._model.outcomes import failure
-from dengine._model.records import encode_model
 from dengine._security.permissions import authorize
 from dengine._server.http.handler import (
     Request,
@@ -27,6 +26,7 @@ from dengine._server.http.handler import (
 from dengine._server.http.leases import revision
 from dengine._server.http.ranges import consistency
 from dengine._server.response_memory import current_hold, require_room
+from dengine._values.records import encode_model
 from dengine.errors import Error, Refused, RequestError
 
 if TYPE_CHECKING:

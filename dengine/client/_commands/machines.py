@@ -73,7 +73,7 @@ def call(
 def encode_msgpack(arguments: Any) -> bytes:
     import msgspec
 
-    from dengine._model.models import encode_argument
+    from dengine._values.models import encode_argument
 
     try:
         return msgspec.msgpack.encode(arguments, enc_hook=encode_argument)

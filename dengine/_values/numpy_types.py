@@ -7,9 +7,9 @@ from collections.abc import Mapping
 from copy import deepcopy
 from typing import Annotated, Any, get_args, get_origin
 
-from dengine._model.differences import MISSING, Part, alternatives, hints_of, paired
-from dengine._model.records import within
 from dengine._model.types import RoundTrip
+from dengine._values.differences import MISSING, Part, alternatives, hints_of, paired
+from dengine._values.records import within
 
 
 def is_array(kind: Any) -> bool:

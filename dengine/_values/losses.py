@@ -29,9 +29,11 @@ from typing import Any, Union, get_args, get_origin
 
 import msgspec
 
-from dengine._model import records
-from dengine._model.decoders import validator_of, with_typed_rows
-from dengine._model.differences import (
+from dengine._model.interrupts import ignoring, pass_interrupt
+from dengine._model.types import Decode
+from dengine._values import records
+from dengine._values.decoders import validator_of, with_typed_rows
+from dengine._values.differences import (
     MISSING,
     Part,
     alternatives,
@@ -42,9 +44,7 @@ from dengine._model.differences import (
     is_reliable,
     is_resized,
 )
-from dengine._model.interrupts import ignoring, pass_interrupt
-from dengine._model.records import field_types, is_model, is_record, is_table, members, types_in
-from dengine._model.types import Decode
+from dengine._values.records import field_types, is_model, is_record, is_table, members, types_in
 
 log = logging.getLogger("dengine.values")
 BINARY = (bytes, bytearray, memoryview)

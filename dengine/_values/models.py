@@ -8,11 +8,18 @@ from typing import Any
 
 import msgspec
 
-from dengine._model.decoders import decode_model, typing_rows, validator_of
-from dengine._model.differences import are_same
 from dengine._model.interrupts import ignoring
-from dengine._model.records import CLASSES, SCALARS, encode_model, fields_of, is_model, refresh_rows
 from dengine._model.types import Decode, Encode
+from dengine._values.decoders import decode_model, typing_rows, validator_of
+from dengine._values.differences import are_same
+from dengine._values.records import (
+    CLASSES,
+    SCALARS,
+    encode_model,
+    fields_of,
+    is_model,
+    refresh_rows,
+)
 
 Check = Callable[[Any], None]
 MayOmit = Callable[[Any, Any], bool]  # takes an unset field and its value

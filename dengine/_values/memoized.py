@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from dengine._model import records
-from dengine._model.decoders import validator_of
-from dengine._model.differences import Part, are_equal, differences
 from dengine._model.interrupts import ignoring, pass_interrupt
-from dengine._model.losses import changed_places
-from dengine._model.records import is_model, related_rows, rows_in, state_of, types_in, within
 from dengine._model.types import RoundTrip
+from dengine._values import records
+from dengine._values.decoders import validator_of
+from dengine._values.differences import Part, are_equal, differences
+from dengine._values.losses import changed_places
+from dengine._values.records import is_model, related_rows, rows_in, state_of, types_in, within
 
 
 def encode_model(declared: tuple[type, ...], is_shown: bool, value: Any) -> Any:

@@ -52,7 +52,7 @@ def codec_of(
     """Return the named codec for values of the type `kind`, which pickle does not check.
 
     JSON and msgpack refuse a value that does not decode, and report what it loses; see losses.py.
-    With `for_result`, they are for a memoized function, and refuse more; see results.py.
+    With `for_result`, they are for a memoized function, and refuse more; see memoized.py.
     """
     if name == "pickle":
         import pickle
@@ -60,7 +60,7 @@ def codec_of(
         return Codec(partial(pickle.dumps, protocol=5), pickle.loads)
     if name not in ("json", "msgpack", "npy"):
         raise ArgumentError(f"codec must be 'json', 'msgpack', 'pickle' or 'npy', not {name!r}")
-    from dengine._model.numpy_types import is_array, numbers_in, round_trip_numbers
+    from dengine._values.numpy_types import is_array, numbers_in, round_trip_numbers
 
     if name == "npy" or (for_result and is_array(kind)):
         if kind is not Any and not is_array(kind):
@@ -103,7 +103,7 @@ def checked_codec(name: CodecName, kind: Any) -> Codec:
 
 def npy_codec() -> Codec:
     try:
-        from dengine._model import npy
+        from dengine._values import npy
     except ImportError as error:
         raise ImportError("codec='npy' needs numpy, which is an extra; install it") from error
     return Codec(npy.dumps, npy.reader())
@@ -119,25 +119,25 @@ def msgspec_codec(name: str, kind: Any, for_result: bool) -> tuple[RoundTrip, De
 def new_codec(name: str, kind: Any, for_result: bool) -> tuple[RoundTrip, Decode]:
     import msgspec  # lazy, so that importing a client stays fast
 
-    from dengine._model import decoders, losses, records, results
-    from dengine._model.differences import are_same
-    from dengine._model.models import keeping_unset, model_codec
+    from dengine._values import decoders, losses, memoized, records
+    from dengine._values.differences import are_same
+    from dengine._values.models import keeping_unset, model_codec
 
     module, types = getattr(msgspec, name), records.types_in(kind)
     models, decodable = tuple(filter(records.is_model, types)), decoders.decodable(kind)
     is_shown = for_result and records.is_untyped(kind)
-    hook = partial(results.encode_model, models, is_shown) if for_result else records.encode_model
+    hook = partial(memoized.encode_model, models, is_shown) if for_result else records.encode_model
     encode = module.Encoder(enc_hook=hook).encode
     decoder_of = partial(decoders.decoder_of, module, decodable)
     loads = decode = decoder_of().decode
     if name == "json" and records.is_model(kind) and not records.is_table(kind):
-        check = partial(results.check_model, models, is_shown) if for_result else None
+        check = partial(memoized.check_model, models, is_shown) if for_result else None
         encode, decode = model_codec(kind, encode, check)
         loads = decode
     elif any(map(records.is_iterable, types)):  # writes are checked as in 0.6, which stored more
         loads = decoder_of(partial(decoders.decode_items, module)).decode
     if for_result and models:
-        encode = partial(keeping_unset(module, encode, results.is_constant), decode=decode)
+        encode = partial(keeping_unset(module, encode, memoized.is_constant), decode=decode)
     find_losses = losses.finder(decodable, decode, is_json=name == "json", is_strict=for_result)
     has_factories = any(map(records.default_factories, types))
 
@@ -157,13 +157,13 @@ def new_codec(name: str, kind: Any, for_result: bool) -> tuple[RoundTrip, Decode
 
     if not models:
         return round_trip, loads
-    convert = results.converting(kind, round_trip)
-    return convert if for_result else results.converting_rows(models, convert, round_trip), loads
+    convert = memoized.converting(kind, round_trip)
+    return convert if for_result else memoized.converting_rows(models, convert, round_trip), loads
 
 
 def advice(failed: str, kind: Any, value: Any, for_result: bool) -> str:
     """Name a codec that can store the value, after trying it."""
-    from dengine._model.records import rows_in
+    from dengine._values.records import rows_in
 
     if for_result and rows_in(value):  # a pickled row could not load its related rows
         return "annotate the function with a model that holds no table class"

@@ -11,9 +11,9 @@ from typing import Annotated, Any, ForwardRef, TypeVar, get_args
 
 import msgspec
 
-from dengine._model import records
 from dengine._model.interrupts import ignoring, pass_interrupt
-from dengine._model.records import CLASSES, PydanticType, encode_model, is_model, types_in
+from dengine._values import records
+from dengine._values.records import CLASSES, PydanticType, encode_model, is_model, types_in
 
 CONTAINERS = (dict, *records.SEQUENCES)
 Repair = Callable[[Any], None]

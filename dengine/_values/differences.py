@@ -14,9 +14,9 @@ from typing import Any, ForwardRef, Literal, TypeVar, Union, get_args, get_origi
 
 import msgspec
 
-from dengine._model import records
 from dengine._model.interrupts import pass_interrupt
-from dengine._model.records import CLASSES, SEQUENCES, field_names, is_record, is_table, members
+from dengine._values import records
+from dengine._values.records import CLASSES, SEQUENCES, field_names, is_record, is_table, members
 
 MISSING: Any = object()  # what a part is read as if it is gone
 GENERATED = ("__eq__", "__create_fn__.<locals>.__eq__")  # by attrs, and by dataclasses
