@@ -27,8 +27,8 @@ from dengine._core.calls.machines import (
 from dengine._core.node.status import has_writes
 from dengine._machines.agreement import POLL_S, SILENT_S, STUCK_S, Agreement
 from dengine._machines.base import Machine, Method
+from dengine._machines.command_results import outcome_unknown, run_query
 from dengine._machines.divergence import DivergenceDetector, run_in_child
-from dengine._machines.results import outcome_unknown, run_query
 from dengine._machines.runner import Runner
 from dengine._machines.versions import ANNOUNCE, key_of
 from dengine._model.outcomes import failure

@@ -29,7 +29,7 @@ from dengine._core.calls.machine_loop import (
 )
 from dengine._core.calls.machines import build_command
 from dengine._machines.base import DECODER, ENCODER, Machine
-from dengine._machines.results import describe, for_caller
+from dengine._machines.command_results import describe, for_caller
 from dengine._machines.state import KEEP_OLD_CODE, MachineSet, ignore, label
 from dengine._machines.verdicts import CONFIRM, OUTCOMES, VOTE, Verdicts
 from dengine._model.interrupts import pass_interrupt

@@ -17,7 +17,7 @@ from typing import Any
 from dengine._core.calls.machine_loop import CommandContext
 from dengine._machines import serialization
 from dengine._machines.base import DECODER, ENCODER, Machine, Method, attachment, methods
-from dengine._machines.results import MAX_ERROR_CHARS, ResultCache, Typed, describe
+from dengine._machines.command_results import MAX_ERROR_CHARS, ResultCache, Typed, describe
 from dengine._machines.verdicts import CONFIRM, OUTCOMES, PIECE, REQUEST, VOTE
 from dengine._machines.versions import ANNOUNCE, Versions, key_of
 from dengine._model.interrupts import pass_interrupt

@@ -17,7 +17,7 @@ from dengine._core.calls.machines import (
 )
 from dengine._core.node.status import cluster_version
 from dengine._machines.base import Machine
-from dengine._machines.results import outcome_unknown, run_query
+from dengine._machines.command_results import outcome_unknown, run_query
 from dengine._machines.runner import Runner
 from dengine._machines.versions import key_of
 from dengine._model.arguments import check_consistency

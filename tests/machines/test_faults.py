@@ -14,7 +14,7 @@ import pytest
 
 import dengine
 from dengine import Engine, errors
-from dengine._machines.results import outcome_unknown
+from dengine._machines.command_results import outcome_unknown
 from dengine._machines.runner import Runner
 from dengine._server.http.handler import error_response
 from tests.machines.ledger import Ledger

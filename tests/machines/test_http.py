@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from dengine import Client, Machine, Refused, command, errors
-from dengine._machines.results import MAX_RESULT_BYTES
+from dengine._machines.command_results import MAX_RESULT_BYTES
 from tests.security.harness import create_token
 from tests.support.cluster import Answer, Cluster, eventually, request
 

@@ -526,7 +526,7 @@ class Case:
         return dengine.Cache(store, codec=self.codec).memoize(key=lambda: str(self.seed))(compute)
 
     def through_machine(self) -> list[Any]:
-        from dengine._machines.results import run_query
+        from dengine._machines.command_results import run_query
 
         def take(machine: Any, value: Any) -> None: ...
 
