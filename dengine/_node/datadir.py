@@ -4,9 +4,9 @@
     DIR/meta        identity and hard state, see _core/disk/hard_state.pxd
     DIR/log/        segments, see _core/disk/segments.pxd
     DIR/snapshot/   see _core/snapshot/file.pxd
-    DIR/socket      while the node is shared with other processes, see _server/shared.py
+    DIR/socket      while the node is shared with other processes, see _server/shared/server.py
     DIR/start       locked while a process starts a shared node, see _shared/launch.py
-    DIR/node.log    the log messages of that node, see _server/helper.py
+    DIR/node.log    the log messages of that node, see _server/shared/helper.py
     DIR/clock       if TTLs keep running while it is closed, see downtime.py
 
 This module creates, locks and opens the directory, and runs the threads that write and load

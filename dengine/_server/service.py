@@ -31,8 +31,8 @@ from dengine._server.executor import Executor
 from dengine._server.health_port import BACKLOG, HealthPort, create_engine
 from dengine._server.http.idempotency import HANDSHAKES
 from dengine._server.response_memory import response_memory
-from dengine._server.shared import SharedServer
-from dengine._server.shared_memory import free_memory, share_memory
+from dengine._server.shared.memory import free_memory, share_memory
+from dengine._server.shared.server import SharedServer
 from dengine._shared.launch import reserve
 from dengine._shared.options import options_of
 from dengine._system import logs

@@ -67,7 +67,7 @@ NOT_FOR_NODES = {"rich", "cryptography", "opentelemetry", "dengine.client", "den
             {*NOT_FOR_STORES, "dengine._fsck"},
         ),
         ("dengine.open(path).typed('n/', float).put('k', 1.5)", NOT_FOR_STORES),
-        ("import dengine._server.helper", {*NOT_FOR_NODES, "prometheus_client", "click"}),
+        ("import dengine._server.shared.helper", {*NOT_FOR_NODES, "prometheus_client", "click"}),
         ("import dengine.cli.serve, dengine._server.service", NOT_FOR_NODES),
     ],
     ids=["open", "connect", "get --dir", "typed", "helper", "serve"],

@@ -47,7 +47,7 @@ class SharedCalls:
         retry: Literal["always", "in_session", "never"] = "always",
         blocking: bool = False,
     ) -> Any:
-        """Make a call of dengine/_server/shared_calls.py, and pass its result to `convert`.
+        """Make a call of dengine/_server/shared/calls.py, and pass its result to `convert`.
 
         Returns a future for an Engine, unless `blocking`. `retry` applies if the node is restarted.
         """

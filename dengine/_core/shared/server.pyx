@@ -1,7 +1,7 @@
 """The node's side of a connection from an attached process. See wire.pxd for the protocol.
 
 Reads, writes and the calls of reads.pyx are served here. Other calls are passed to
-_server/shared_calls.py. A process that stops reading its responses stops being served, and holds
+_server/shared/calls.py. A process that stops reading its responses stops being served, and holds
 up no other.
 """
 cimport cython

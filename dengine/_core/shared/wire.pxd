@@ -4,7 +4,7 @@
 #   kind    request body                response body
 #   READ    the key                     the value
 #   WRITE   a command (store/command)   a transaction's results as MessagePack, or nothing
-#   CALL    MessagePack [name, args]    MessagePack; see dengine/_server/shared_calls.py
+#   CALL    MessagePack [name, args]    MessagePack; see dengine/_server/shared/calls.py
 #
 # The body of a response with a status above CONFLICT is an exception (_model/remote_errors.py).
 # Responses may arrive in any order. A CALL with ID 0 gets none, and a stream gets many.

@@ -22,8 +22,8 @@ from dengine._core.node.status import cluster_version
 from dengine._core.shared.server import Connection
 from dengine._core.shared.table import NodeTable
 from dengine._node.datadir import SOCKET_BACKLOG
-from dengine._server.shared_calls import Calls, Handle, ServerState
-from dengine._server.shared_memory import read_only_copy
+from dengine._server.shared.calls import Calls, Handle, ServerState
+from dengine._server.shared.memory import read_only_copy
 from dengine._shared.handshake import GREETING, MAGIC, PROTOCOL, WELCOME, layout
 from dengine._system.backend import peer_user
 from dengine.version import VERSION

@@ -1,0 +1,338 @@
+"""The process that runs the node of a shared store while no `dengine serve` does.
+
+dengine/_shared/launch.py starts it. It detaches itself from its parent, logs to DIR/node.log, and
+exits when its last handle is closed, or soon after all its users have died. It may outlive
+its starter's working directory and installation, so it loads all it needs before it serves.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import json
+import logging
+import os
+import pwd
+import signal
+import socket
+import sys
+from contextlib import ExitStack, suppress
+from functools import cached_property
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
+
+import uvloop
+
+from dengine import config as configuration
+from dengine._core.calls.engine import EngineBase
+from dengine._model.names import LOG_FILE
+from dengine._model.remote_errors import explainers, pack_error
+from dengine._node import ports
+from dengine._node.datadir import raise_file_limit
+from dengine._node.join import cluster_to_join
+from dengine._node.node import Node
+from dengine._server.application import application_server, create_admission
+from dengine._server.executor import Executor
+from dengine._server.shared.memory import free_memory, share_memory
+from dengine._server.shared.server import SharedServer
+from dengine._shared.launch import PID, REPORT, helper_user, is_reserved
+from dengine._shared.options import Options
+from dengine._system import logs
+from dengine._system.backend import PORTABLE
+from dengine._system.dirlock import printable
+from dengine._system.files import Files
+from dengine._system.fork import close_other_descriptors
+from dengine._system.limits import inherited_limits
+from dengine.errors import ClosedError, Error, LockedError, StorageError
+
+if TYPE_CHECKING:
+    from dengine._core.http.server import HttpServer
+    from dengine._machines.async_runner import AsyncRunner
+    from dengine._server.http.admission import Admission
+
+log = logging.getLogger("dengine.shared")
+
+LOG_BYTES = 1 << 20  # then it replaces node.log.1
+LOG_TITLE = b"dengine helper log\n"
+OWN_LOG = LOG_TITLE + rb"|(?s:.*?) node=\d+ term=\d+ "  # the logs of 0.3 have no title
+CHECK_S = 0.5
+IDLE_CHECKS = 4  # in a row without a user, after which the helper exits
+GC_THRESHOLD = 100_000
+
+
+class Helper:
+    """Runs the node until it has no users, fails, gets SIGTERM, or `dengine serve` starts."""
+
+    node: Node
+    runner: AsyncRunner | None = None
+    admission: Admission | None = None
+
+    def __init__(self, files: Files, options: Options, starter: socket.socket) -> None:
+        self.files, self.options, self.starter = files, options, starter
+        self.config = configuration.from_table(
+            options.settings, {**options.absolute_paths(), "cluster.db_root_dir": files.path}
+        )
+        self.loop = asyncio.get_running_loop()
+        self.loop.set_default_executor(Executor())
+        self.stop = asyncio.Event()
+        self.server: SharedServer | None = None
+        self.engine = EngineBase()
+
+    async def run(self) -> None:
+        self.loop.set_exception_handler(logs.log_loop_error)
+        for number in (signal.SIGTERM, signal.SIGINT):
+            self.loop.add_signal_handler(number, self.shut_down, f"on {number.name}")
+        with ExitStack() as stack:
+            await self.open(stack)
+            try:
+                await self.start(stack)
+                report(self.starter, None)
+                self.loop.call_later(CHECK_S, self.check, 0)
+                await self.stop.wait()
+                await self.node.resign()
+            finally:
+                stack.close()
+                await self.node.close()
+
+    async def open(self, stack: ExitStack) -> None:
+        if self.config.machines:
+            from dengine._machines.worker import Worker, load_machines  # see `preload`
+
+            worker = Worker(load_machines(self.config.machines))
+            stack.callback(worker.close)
+            self.runner = worker.runner
+        sys.path[:] = [os.path.join(self.options.cwd, each) for each in sys.path]
+        if not self.config.machines:  # they may use relative paths
+            os.chdir("/")
+        joining = self.loop.create_task(cluster_to_join(self.config))
+        self.loop.add_reader(self.starter, joining.cancel)  # it has given up
+        try:
+            to_join = await joining
+        except asyncio.CancelledError:
+            raise ClosedError("the process that opened the store has stopped waiting") from None
+        finally:
+            self.loop.remove_reader(self.starter)
+        share_memory()
+        self.node = Node(
+            self.config,
+            self.loop,
+            from_directory=self.options.from_directory,
+            to_join=to_join,
+            machines=self.runner,
+            shared=True,
+            files=self.files,
+        )
+
+    async def start(self, stack: ExitStack) -> None:
+        node, config = self.node, self.config
+        if node.directory.socket is None:
+            raise StorageError(
+                f"{printable(self.files.path)} cannot be shared: "
+                f"{node.directory.socket_error}; correct that, or use another "
+                "directory on a local disk"
+            )
+        await node.start()
+        if node.failed.done():  # replaying its log failed
+            node.failed.result()
+        node.failed.add_done_callback(lambda _: self.shut_down("after an error"))
+        self.engine._attach(
+            node.driver,
+            self.loop,
+            config.http.request_timeout_ms / 1000,
+            config.raft.read_consistency.default_consistency,
+        )
+        if self.runner is not None:
+            await asyncio.wrap_future(
+                asyncio.run_coroutine_threadsafe(self.runner.replay(self.engine), self.runner.loop)
+            )
+            self.runner.start(self.engine, node.id)
+        host = "localhost" if self.options.health is None else self.options.health[0]
+        if config.access.required or self.options.health is not None:
+            self.admission = create_admission(self.engine, node, config, host)
+        if self.options.health is not None:
+            from dengine._server.health_port import HealthPort  # see `preload`
+
+            [port] = await ports.hold(ports.engine_port(config, *self.options.health), one=True)
+            ports.ready(stack.enter_context(port))
+            health = HealthPort(node, config, None, self.engine, self.admission, host=host)
+            stack.callback(health.close)
+            await health.listen(port)
+        self.server = SharedServer(
+            node,
+            self.engine,
+            self.runner,
+            self.options,
+            lambda: self.http(),
+            lambda: self.shut_down("on the last close"),
+        )
+        stack.callback(self.server.close)
+        await self.server.listen()
+        log.info("serving %s in process %d", printable(self.files.path), os.getpid())
+
+    @cached_property
+    def http(self) -> HttpServer:
+        """The HTTP API, which is set up when a client first uses it."""
+        return application_server(
+            self.config,
+            self.engine,
+            self.runner,
+            self.admission,
+            self.config.http.max_connections,
+            self.config.watch.max_connections,
+        )
+
+    def check(self, idle: int) -> None:
+        assert self.server is not None
+        if self.stop.is_set():
+            return
+        idle = 0 if self.server.handles else idle + 1
+        if idle == IDLE_CHECKS:
+            self.shut_down("without users")
+        elif not self.node.directory.has_socket():
+            self.shut_down("because its socket was removed")
+        elif is_reserved(self.files):
+            self.shut_down("to make way for `dengine serve`")
+        else:
+            rotate_log(self.files)
+        self.loop.call_later(CHECK_S, self.check, idle)
+
+    def shut_down(self, why: str) -> None:
+        if not self.stop.is_set():
+            log.info("stopping %s", why)
+            self.stop.set()
+
+
+def report(starter: socket.socket, error: BaseException | None) -> None:
+    with suppress(OSError), starter:  # it may have gone, or have had its report
+        starter.sendall(REPORT + (b"" if error is None else pack_error(error)))
+        starter.shutdown(socket.SHUT_WR)  # a fork of the starter may have a copy of this end
+
+
+def open_log(files: Files) -> None:
+    """Send standard output and standard error to the log, or discard them if that fails."""
+    try:
+        if files.is_foreign(LOG_FILE, OWN_LOG):
+            raise files.foreign_error(LOG_FILE)
+        fd = files.open(LOG_FILE, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+    except OSError:
+        fd = os.open(os.devnull, os.O_WRONLY)
+    with suppress(OSError):  # the disk may be full
+        if os.fstat(fd).st_size == 0:
+            os.write(fd, LOG_TITLE)
+    for standard in (1, 2):
+        os.dup2(fd, standard)
+    os.close(fd)
+
+
+def rotate_log(files: Files) -> None:
+    """Begin a new log if this one is full, unless another helper has just done so."""
+    if (own := os.fstat(2)).st_size <= LOG_BYTES:
+        return
+    with suppress(OSError):
+        if any(files.is_foreign(name, OWN_LOG) for name in (LOG_FILE, f"{LOG_FILE}.1")):
+            os.ftruncate(2, 0)
+        elif (current := files.stat(LOG_FILE)) and os.path.samestat(own, current):
+            files.rename(LOG_FILE, f"{LOG_FILE}.1")
+    open_log(files)
+
+
+def detach() -> tuple[Options, socket.socket]:
+    """Leave the parent's session and descriptors. Return the parent's request."""
+    close_other_descriptors()
+    options = Options(*json.loads(sys.stdin.buffer.readline()))
+    if os.fork():
+        os._exit(0)
+    os.setsid()
+    with suppress(OSError):
+        os.write(1, PID % str(os.getpid()).encode())
+    starter = socket.socket(fileno=os.dup(0))
+    with open(os.devnull) as nothing:
+        os.dup2(nothing.fileno(), 0)
+    return options, starter
+
+
+def preload(options: Options) -> None:
+    """Load what would otherwise be loaded on first use, perhaps as a user who cannot read it."""
+    import_module("concurrent.futures.thread")
+    import_module("encodings.idna")
+    if PORTABLE:
+        import_module("tempfile")
+    if options.settings["machines"]:
+        import_module("dengine._machines.worker")
+    if options.health is not None:
+        import_module("dengine._server.health_port")
+        page = import_module("dengine._server.http.page")
+        for name in ("page.html", *page.FILES):
+            page.read(name)
+
+
+def drop_root(files: Files, options: Options) -> None:
+    """Root must neither import what another user's node named, nor leave files that lock it out."""
+    if os.geteuid() == 0 and options.user is not None and options.user[0] != 0:
+        become(*options.user)
+    elif owner := helper_user(files):
+        other_files = options.absolute_paths().keys() - {"cluster.db_root_dir"}
+        if (options.settings["machines"] or other_files) and not files.stat("meta"):
+            return  # that user may be unable to read root's modules or keys
+        try:
+            become(*owner)
+        except OSError:  # a container may forbid it; a new store then belongs to root
+            if files.stat("meta"):
+                raise
+
+
+def become(uid: int, gid: int) -> None:
+    """Switch to a user and its groups. `gid` is for a user without an account."""
+    try:
+        account = pwd.getpwuid(uid)
+    except KeyError:
+        os.setgroups([])
+    else:
+        gid = account.pw_gid
+        os.initgroups(account.pw_name, gid)
+    os.setgid(gid)
+    os.setuid(uid)
+
+
+async def serve(files: Files, options: Options, starter: socket.socket) -> int:
+    try:
+        logs.setup(None, options.settings["cluster"]["node_id"])
+        await Helper(files, options, starter).run()
+    except Exception as error:
+        if not isinstance(error, LockedError):
+            log.error("%s", error, exc_info=not isinstance(error, Error))
+        report(
+            starter,
+            error
+            if isinstance(error, Error)
+            else StorageError(
+                f"{printable(files.path)} could not be opened: {error}; see {LOG_FILE} there"
+            ),
+        )
+        return 1
+    finally:
+        await logs.delivered()
+    return 0
+
+
+def main(directory: str) -> Any:
+    options, starter = detach()
+    preload(options)
+    files = Files(directory)
+    drop_root(files, options)
+    os.umask(0o077)
+    open_log(files)
+    rotate_log(files)  # it may exit before its first check
+    sys.path += [each for each in options.path if each not in sys.path]
+    with suppress(OSError):
+        os.chdir(options.cwd)
+    explainers.append(inherited_limits)
+    raise_file_limit()
+    gc.freeze()
+    gc.set_threshold(GC_THRESHOLD, 10, 10)
+    gc.enable()
+    status = uvloop.run(serve(files, options, starter))
+    with suppress(OSError):
+        sys.stdout.flush()
+    free_memory()
+    os._exit(status)  # freeing a large store would keep the last user waiting
