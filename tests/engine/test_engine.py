@@ -17,7 +17,7 @@ import pytest
 from dengine import Engine, Leadership
 from dengine._core.calls import engine as task
 from dengine._model.types import Entry
-from dengine.engine import CHANGES
+from dengine.engine._engine import CHANGES
 from dengine.errors import (
     ClosedError,
     ConfigError,

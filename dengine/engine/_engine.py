@@ -1,0 +1,443 @@
+"""Engine: opens and closes a node in this process, and follows its leadership."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+from collections import deque
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Collection,
+    Coroutine,
+    Mapping,
+)
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, cast
+
+from dengine import config as configuration
+from dengine._api._async import AsyncDatabase
+from dengine._api.backend import WatchedKeys, copy_docstrings
+from dengine._core.calls import leases
+from dengine._core.calls.engine import EngineBase
+from dengine._core.node import status
+from dengine._local.watches import EngineWatch
+from dengine._model.types import (
+    Item,
+    awaited_item,
+    public,
+)
+from dengine._node import ports
+from dengine._recipes.interfaces import AsyncWatch, MachineProxy
+from dengine._recipes.locks import RECHECK_S, QueuePosition
+from dengine._shared.attachment import attachment_for
+from dengine._system.dirlock import LockTimeout, printable
+from dengine._system.paths import user_path
+from dengine.config._schema import STRATEGY
+from dengine.engine._base import BaseEngine, Leadership
+from dengine.engine._shared import SharedEngine
+from dengine.engine._thread import EngineThread
+from dengine.errors import (
+    CLOSED,
+    ClosedError,
+    ConfigError,
+    Error,
+    OutcomeUnknownError,
+    RequestError,
+    forked,
+)
+
+if TYPE_CHECKING:
+    from dengine._core.store.batch import _Bytes as Bytes
+    from dengine._machines.async_runner import AsyncRunner
+    from dengine._machines.base import Machine
+    from dengine._model.types import Consistency
+    from dengine._node.node import Node
+
+log = logging.getLogger("dengine.engine")
+
+CHANGES = 64  # leadership changes buffered for a slow listener; older ones are dropped
+
+T = TypeVar("T")
+
+
+def _settings(
+    where: str | bytes | os.PathLike[str] | os.PathLike[bytes] | configuration.Config,
+    overrides: dict[str, object],
+) -> tuple[configuration.Config, bool]:
+    """Return the configuration, and whether `where` is the directory of a single-node cluster."""
+    if isinstance(where, configuration.Config):
+        if overrides:
+            raise ConfigError(
+                "overrides cannot be combined with a Config; set the values in the Config instead"
+            )
+        return configuration.checked(where), False
+    path = Path(user_path(where, "configuration or directory"))
+    if path.is_file() or (
+        not path.is_dir() and (path.suffix == ".toml" or Path(f"{path}.toml").is_file())
+    ):
+        return configuration.load(path, overrides), False
+    if not path.is_dir() and (path.name[-1:].isdigit() or not path.parent.is_dir()):  # like n1
+        log.warning(
+            "%s is neither a configuration nor a directory yet, so a new single-node "
+            "cluster is created there; for a cluster member, pass its .toml file",
+            printable(str(path)),
+        )
+    return configuration.single(path, overrides=overrides), True
+
+
+@public
+class Engine(EngineBase, BaseEngine):  # type: ignore[misc]  # `_commit` takes only its own writes
+    """A cluster node embedded in an asyncio application. Create one with `Engine.open`.
+
+    Its methods may be called from any event loop. Reads accept a `consistency` of "linearizable",
+    "lease" or "eventual", which defaults to the configured policy. A request's `timeout` is in
+    seconds and defaults to http.request_timeout_ms. `get`, `entry`, `put`, `delete`, `add` and
+    `txn` start at once and return futures. Cancelling one only discards its result.
+    """
+
+    def __init__(
+        self,
+        settings: configuration.Config,
+        loop: Literal["own", "current"] = "own",
+        from_directory: bool = False,
+        lock_timeout: float | None = None,
+        machines: Mapping[str, Machine] | None = None,
+        health_port: ports.Port | None = None,
+    ) -> None:
+        if not isinstance(settings, configuration.Config):
+            raise TypeError("use Engine.open(directory or configuration) to create an Engine")
+        if loop not in ("own", "current"):
+            raise ValueError(f"loop must be 'own' or 'current', not {loop!r}")
+        self.config: configuration.Config = settings
+        """The node's configuration."""
+        self._own_thread = loop == "own"
+        self._listeners: list[_Listener] = []
+        self._started = False
+        self._renewers = {}
+        self._machines = machines
+        self._runner: AsyncRunner | None = None
+        self._engine_thread = EngineThread(
+            settings,
+            from_directory=from_directory,
+            health_port=health_port,
+            opened=self._opened,
+            changed=self._role_changed,
+            ended=self._ended,
+            lock_timeout=LockTimeout(
+                settings.cluster.lock_timeout_ms / 1000 if lock_timeout is None else lock_timeout
+            ),
+        )
+
+    @classmethod
+    def open(
+        cls,
+        where: str | bytes | os.PathLike[str] | os.PathLike[bytes] | configuration.Config,
+        *,
+        loop: Literal["own", "current"] = "own",
+        strategy: configuration.Strategy | None = None,
+        overrides: dict[str, object] | None = None,
+        lock_timeout: float | None = None,
+        machines: Mapping[str, Machine | type[Machine] | str] | None = None,
+        health_port: int | None = None,
+        health_host: str = "127.0.0.1",
+        shared: bool = False,
+        cache_bytes: int | None = None,
+    ) -> Self:
+        """Return an engine, to be started with `async with`.
+
+        `where` is a .toml file, a Config, or the data directory of a single-node cluster.
+        `overrides` maps setting names to values, and applies to a file or directory. So does
+        `strategy`, which is as in `dengine.open`.
+
+        The node runs in its own thread. With `loop="current"` it runs in the caller's event loop,
+        which lowers latency, but a handler that blocks for longer than the leader lease then costs
+        the node its leadership.
+
+        `lock_timeout` is how many seconds to wait if another process has the directory open
+        (default: cluster.lock_timeout_ms, 10 s). `machines` maps names to replicated state
+        machines; see `machine`.
+
+        `health_port` serves health checks, metrics, the status page and the `dengine` command, like
+        the health port of `dengine serve`. Anyone who can reach it can read all data, so choose
+        `health_host` with care.
+
+        With `shared=True`, any number of processes on this machine share one node, as described for
+        `dengine.open`, and `loop` has no effect. The properties and `status` then block for a round
+        trip to the node's process, as does a `get_eventual` that cannot read its memory.
+
+        Raises ConfigError. Starting the engine may raise LockedError, FormatError or StorageError.
+        """
+        if strategy is not None:
+            overrides = {**(overrides or {}), STRATEGY: strategy}
+        settings, from_directory = _settings(where, overrides or {})
+        health = None if health_port is None else (health_host, health_port)
+        if not shared:
+            port = None if health is None else ports.engine_port(settings, *health)
+            instances = cast("Mapping[str, Machine] | None", machines)
+            return cls(settings, loop, from_directory, lock_timeout, instances, port)
+        chosen = tuple(overrides or ())
+        attachment = attachment_for(
+            settings, from_directory, chosen, machines, health, lock_timeout, cache_bytes
+        )
+        return cast(Self, SharedEngine(attachment))
+
+    # ------------------------------------------------------------------------------- life cycle
+    async def start(self) -> None:
+        """Open the data directory and start the node. `async with` calls this."""
+        if self._started or self._engine_thread.closed:
+            raise ClosedError(
+                "an engine can be started only once; create a new one with Engine.open"
+            )
+        self._started = True
+        try:
+            if self._machines is not None:
+                from dengine._machines.async_runner import AsyncRunner  # lazy: rarely needed
+
+                self._runner = self._engine_thread.machines = AsyncRunner(self._machines)
+            await self._engine_thread.start(self._own_thread)
+            if self._runner is not None:
+                assert self._node is not None
+                await self._runner.replay(self)
+                self._runner.start(self, self._node.id)
+        except BaseException:  # failed or cancelled
+            await self.close()
+            raise
+
+    def _opened(self, node: Node) -> None:
+        policy = self.config.raft.read_consistency.default_consistency
+        self._attach(node.driver, node.loop, self.config.http.request_timeout_ms / 1000, policy)
+
+    def _ended(self) -> None:
+        self._disable()
+        if self._runner is not None:
+            self._runner.runner.context.stopped = True
+        if not self._engine_thread.forked:  # a child must not wake the parent's waiters
+            if self._runner is not None:
+                self._runner.node_ended()
+            for listener in list(self._listeners):
+                listener.push(None)
+
+    async def close(self) -> None:
+        """Finish and sync the writes that were started, and stop the node.
+
+        Each write keeps its timeout. Idempotent, and implied by garbage collection.
+        """
+        try:
+            if self._runner is not None and self.is_open:
+                await self._runner.finish_calls(self.config.http.request_timeout_ms / 1000)
+        finally:
+            self._disable()
+            if self._runner is not None:
+                self._runner.close()
+            await self._engine_thread.close()
+
+    def __repr__(self) -> str:
+        if not hasattr(self, "config"):  # __init__ rejected its arguments
+            return super().__repr__()
+        cluster = self.config.cluster
+        state = "open" if self.is_open else "closed" if self._started else "not started"
+        return f"<dengine.Engine {cluster.db_root_dir!r}: node {cluster.node_id}, {state}>"
+
+    def __del__(self) -> None:
+        if (thread := getattr(self, "_engine_thread", None)) is not None:  # __init__ may fail
+            thread.forget()
+            if self._runner is not None:
+                self._runner.runner.close()
+
+    @property
+    def _node(self) -> Node | None:
+        return self._engine_thread.node
+
+    def _closed_error(self) -> Exception:
+        """Return the error that calls raise while the engine is not running."""
+        if self._engine_thread.forked:
+            return forked("engine")
+        failed = self._node.driver.core.failed if self._node is not None else None
+        if isinstance(failed, Error) and not isinstance(failed, ClosedError):
+            return failed.again()
+        if not self._started and not self._engine_thread.closed:
+            return ClosedError("the engine is not started; use `async with`")
+        return ClosedError(CLOSED)
+
+    # ---------------------------------------------------------------------------------- backend
+    def _machine(self, name: str, kind: Any) -> Any:
+        if self._runner is None:
+            if self._machines is not None:
+                raise self._closed_error()
+            raise RequestError("this engine has no machines; open it with machines={name: object}")
+        from dengine._machines.async_runner import AsyncCalls
+
+        return MachineProxy.register(AsyncCalls)(self._runner, name)
+
+    def _item(
+        self, key: Bytes, consistency: Consistency | None, timeout: float | None
+    ) -> Awaitable[Item | None]:
+        return awaited_item(leases.item(self, key, consistency=consistency, timeout=timeout))
+
+    def _grant(self, ttl: float, timeout: float | None) -> Awaitable[int]:
+        return leases.grant(self, round(ttl * 1000), timeout=timeout)
+
+    def _renew(self, ids: Collection[int], timeout: float) -> Awaitable[Collection[int]]:
+        return leases.renew(self, ids, timeout=min(timeout, RECHECK_S))
+
+    def _revoke(self, id: int, timeout: float | None) -> Awaitable[bool]:
+        return leases.revoke(self, id, timeout=timeout)
+
+    def _keys_of(self, id: int, timeout: float | None) -> Awaitable[list[bytes]]:
+        return leases.keys(self, id, timeout=timeout)
+
+    def _watch(
+        self, keys: WatchedKeys, since: int | None, previous: bool, timeout: float | None
+    ) -> AsyncWatch:
+        return EngineWatch(self, *keys, since, previous, timeout)
+
+    async def _lock_position(
+        self,
+        prefix: bytes,
+        key: bytes,
+        token: int,
+        timeout: float,  # noqa: ASYNC109
+    ) -> QueuePosition:
+        pin = await self._pin(consistency="linearizable", timeout=min(timeout, RECHECK_S))
+        return QueuePosition(*leases.predecessor(self._driver, pin, prefix, key, token))
+
+    # ------------------------------------------------------------------------------- leadership
+    @property
+    def leader(self) -> int | None:
+        """The node id of the Raft leader, or None while no leader is known."""
+        if self._node is None or not self.is_open:
+            return None
+        return self._node.driver.core.raft.leader or None
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this node is the Raft leader and holds a valid leader lease."""
+        return self._node is not None and self.is_open and self._node.is_primary()
+
+    async def transfer(self, to: int | None = None) -> int:
+        """Transfer Raft leadership and return the id of the new leader.
+
+        `to` is a voter, by default the most up-to-date one. Raises RequestError if it cannot lead.
+        Raises UnavailableError if this node is not the leader, or if the target did not take over,
+        in which case this node remains the leader.
+        """
+        if self._node is None:
+            raise self._closed_error()
+        return await self._in_node(self._node.transfer(to or 0))
+
+    async def _in_node(self, work: Coroutine[None, None, T]) -> T:
+        """Run a coroutine in the node's event loop and return its result."""
+        if self._node is None or not self.is_open:
+            work.close()
+            raise self._closed_error()
+        done = asyncio.run_coroutine_threadsafe(work, self._node.loop)
+        try:
+            return await asyncio.wrap_future(done)
+        except asyncio.CancelledError:
+            task = asyncio.current_task()
+            if not done.cancelled() or (task is not None and task.cancelling()):
+                raise  # the caller was cancelled
+            raise OutcomeUnknownError(
+                "the engine was closed while the request was in flight, so "
+                "it may still be applied; check on another node"
+            ) from None
+
+    async def _overview(self, what: str) -> Any:
+        return self._node.overview()[what] if self._node is not None else None
+
+    async def members(self) -> list[dict[str, object]]:
+        """Return the members in id order, each with its address, role and connection state.
+
+        On the leader, each also shows its replication progress.
+        """
+        members: list[dict[str, object]] = await self._in_node(self._overview("members"))
+        return members
+
+    async def change_members(
+        self,
+        what: Literal["add", "promote", "remove", "replace"],
+        node: int,
+        address: str = "",
+        *,
+        promote: bool = False,
+    ) -> None:
+        """Add, promote, remove or replace the member `node`, and wait until that is committed.
+
+        `address` is the HOST:PORT of a new member. With `promote`, a new member becomes a voter
+        once it has caught up.
+
+        Raises RequestError if the change is invalid now, and UnavailableError if this node is not
+        the leader; nothing was changed in either case. Raises OutcomeUnknownError if this node
+        lost leadership during the change.
+        """
+        if self._node is None:
+            raise self._closed_error()
+        await self._in_node(self._node.change_members(what, node, address, promote=promote))
+
+    async def leadership(self) -> AsyncIterator[Leadership]:
+        """Yield the current Raft leadership and then every change, until the engine is closed.
+
+        A slow consumer misses the oldest changes. If an error stopped the node, it is raised.
+        """
+        listener = _Listener()
+        self._listeners.append(listener)  # before the check below, so that a close cannot be missed
+        try:
+            if self._node is None or not self.is_open:
+                raise self._closed_error()
+            yield self._leadership(self._node)
+            while (change := await listener.next()) is not None:
+                yield change
+        finally:
+            self._listeners.remove(listener)
+        if not isinstance(error := self._closed_error(), ClosedError):
+            raise error
+
+    def _leadership(self, node: Node) -> Leadership:
+        raft = node.driver.core.raft
+        return Leadership(raft.term, raft.leader or None, raft.leader == node.id)
+
+    def _role_changed(self) -> None:
+        assert self._node is not None
+        change = self._leadership(self._node)
+        for listener in list(self._listeners):
+            listener.push(change)
+
+    def status(self) -> dict[str, Any]:
+        """Return this node's role, term, commit index, applied index and counters."""
+        if self._node is None or not self.is_open:
+            raise self._closed_error()
+        return status.report(self._node.driver)
+
+
+Engine.register(SharedEngine)
+copy_docstrings(AsyncDatabase, Engine)
+copy_docstrings(Engine, SharedEngine)
+
+
+class _Listener:
+    """The pending changes of one `leadership()` iterator. The node's thread pushes them."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._changes: deque[Leadership | None] = deque(maxlen=CHANGES)
+        self._wakeup = asyncio.Event()
+        self._wakeup_pending = False  # a wake-up is already scheduled; one is enough
+
+    def push(self, change: Leadership | None) -> None:
+        """Queue a change, or None to end the iteration."""
+        self._changes.append(change)
+        if not self._wakeup_pending:
+            self._wakeup_pending = True
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(self._wakeup.set)
+
+    async def next(self) -> Leadership | None:
+        while not self._changes:
+            self._wakeup_pending = False
+            self._wakeup.clear()
+            if not self._changes:  # any later push schedules a new wake-up
+                await self._wakeup.wait()
+        return self._changes.popleft()
