@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 from dengine._node.resolver import addresses_of, reason
 from dengine._system.backend import PORTABLE
-from dengine.config import variable
+from dengine.config._load import variable
 from dengine.config._schema import split_address
 from dengine.errors import ConfigError
 

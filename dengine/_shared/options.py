@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from dengine import config as configuration
 from dengine._system.dirlock import printable
+from dengine.config._load import as_table
 from dengine.config._schema import FIELDS, STRATEGY, show
 from dengine.errors import ConfigError
 
@@ -60,7 +61,7 @@ def options_of(
     machines: Mapping[str, object] | None,
     health: list[Any] | None = None,
 ) -> Options:
-    settings = configuration.as_table(config)
+    settings = as_table(config)
     for section, name in NEWER:
         if settings[section][name] == getattr(type(getattr(config, section))(), name):
             del settings[section][name]
@@ -98,7 +99,7 @@ def required(options: Options, given: tuple[str, ...] = ()) -> dict[str, Any]:
     values = options.values()
     defaults: dict[str, Any] = {"health_port": None, "machines": {}}
     if options.from_directory:
-        defaults |= flattened(configuration.as_table(configuration.single(".")))
+        defaults |= flattened(as_table(configuration.single(".")))
     return {
         name: value
         for name, value in values.items()

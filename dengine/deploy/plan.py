@@ -11,7 +11,7 @@ from ipaddress import ip_address
 from itertools import count
 
 from dengine._node import ports
-from dengine.config import explain_address, explain_text
+from dengine.config._messages import explain_address, explain_text
 from dengine.config._schema import ADDRESS, FIELDS, Strategy, split_address
 from dengine.deploy.program import INSTALLED, PLAIN_PATH, for_service, is_hidden
 from dengine.errors import ConfigError

@@ -35,6 +35,7 @@ from dengine._recipes.locks import RECHECK_S, QueuePosition
 from dengine._shared.attachment import attachment_for
 from dengine._system.dirlock import LockTimeout, printable
 from dengine._system.paths import user_path
+from dengine.config._load import checked
 from dengine.config._schema import STRATEGY
 from dengine.engine._base import BaseEngine, Leadership
 from dengine.engine._shared import SharedEngine
@@ -73,7 +74,7 @@ def _settings(
             raise ConfigError(
                 "overrides cannot be combined with a Config; set the values in the Config instead"
             )
-        return configuration.checked(where), False
+        return checked(where), False
     path = Path(user_path(where, "configuration or directory"))
     if path.is_file() or (
         not path.is_dir() and (path.suffix == ".toml" or Path(f"{path}.toml").is_file())

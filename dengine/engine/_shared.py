@@ -7,7 +7,6 @@ from collections.abc import AsyncIterator, Iterable
 from copy import copy
 from typing import Any
 
-from dengine import config as configuration
 from dengine._api.backend import RangePart, WatchedKeys
 from dengine._core.shared import calls
 from dengine._local.iterators import EngineRangeIterator
@@ -20,6 +19,7 @@ from dengine._shared.attachment import TIMEOUT_S, Attachment
 from dengine._shared.calls import NodeCalls
 from dengine._shared.pins import RemotePin
 from dengine._shared.readers._async import AsyncSharedReader
+from dengine.config._load import from_table
 from dengine.engine._base import PARTS, BaseEngine, Leadership
 from dengine.errors import CLOSED, ClosedError, Error
 
@@ -37,7 +37,7 @@ class SharedEngine(NodeCalls, calls.EngineCalls, BaseEngine):
         self._bind(attachment)
 
     def _bind(self, attachment: Attachment) -> None:
-        self.config = configuration.from_table(attachment.options.settings)
+        self.config = from_table(attachment.options.settings)
         self._set_defaults(attachment)
         self._renewers = {}
 

@@ -9,6 +9,8 @@ import pytest
 
 from dengine import config
 from dengine.config import _schema
+from dengine.config._load import checked
+from dengine.config._schema import show
 from dengine.errors import ConfigError
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -80,7 +82,7 @@ def test_environment_values_are_parsed_as_toml():
 
 
 def as_toml(value: object) -> str:
-    text = config.show(value)
+    text = show(value)
     assert tomllib.loads(f"v = {text}")["v"] == value
     return text
 
@@ -188,7 +190,7 @@ def test_configuration_built_in_code_is_validated():
     built = config.Config(
         cluster=config.Cluster(node_id=1, initial_cluster=members, db_root_dir=Path("db/n1"))
     )
-    assert config.checked(built) == config.loads(FILE.replace("./db", "db"), "")
+    assert checked(built) == config.loads(FILE.replace("./db", "db"), "")
     for wrong, why in (
         ({"http": config.Http(port=10001)}, "http.port = 10001"),
         ({"http": config.Http(port="x")}, 'Config: http.port = "x": expected an integer'),
@@ -198,7 +200,7 @@ def test_configuration_built_in_code_is_validated():
         ),
     ):
         with pytest.raises(ConfigError, match=why):
-            config.checked(msgspec.structs.replace(built, **wrong))
+            checked(msgspec.structs.replace(built, **wrong))
 
 
 @pytest.mark.parametrize(
@@ -399,5 +401,5 @@ def test_control_characters_are_escaped(text):
 def test_join_gives_each_node_of_a_shared_file_role_4():
     for node, roles in ((1, [4, 1]), (2, [1, 4])):
         c = config.loads(FILE + "join = true", "node.toml", {"cluster.node_id": node})
-        assert [m.role for m in config.checked(c).cluster.initial_cluster] == roles
+        assert [m.role for m in checked(c).cluster.initial_cluster] == roles
     assert config.single("db", overrides={"cluster.join": True}).cluster.me.role == 4

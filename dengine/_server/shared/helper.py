@@ -23,7 +23,6 @@ from typing import TYPE_CHECKING, Any
 
 import uvloop
 
-from dengine import config as configuration
 from dengine._core.calls.engine import EngineBase
 from dengine._model.names import LOG_FILE
 from dengine._model.remote_errors import explainers, pack_error
@@ -43,6 +42,7 @@ from dengine._system.dirlock import printable
 from dengine._system.files import Files
 from dengine._system.fork import close_other_descriptors
 from dengine._system.limits import inherited_limits
+from dengine.config._load import from_table
 from dengine.errors import ClosedError, Error, LockedError, StorageError
 
 if TYPE_CHECKING:
@@ -69,7 +69,7 @@ class Helper:
 
     def __init__(self, files: Files, options: Options, starter: socket.socket) -> None:
         self.files, self.options, self.starter = files, options, starter
-        self.config = configuration.from_table(
+        self.config = from_table(
             options.settings, {**options.absolute_paths(), "cluster.db_root_dir": files.path}
         )
         self.loop = asyncio.get_running_loop()
