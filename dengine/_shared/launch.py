@@ -1,4 +1,4 @@
-"""Starts the helper process that runs the node of a shared store (dengine/_server/shared/helper.py).
+"""Starts the helper process that runs the node of a shared store (_server/shared/helper.py).
 
 The helper's standard streams are one socket. It reads its options from there as a line of JSON, and
 writes back PID and REPORT, followed by an exception if it could not start. Any number of helpers
