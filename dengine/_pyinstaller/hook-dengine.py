@@ -7,10 +7,9 @@ PACKAGE = Path(__file__).parents[1]
 hiddenimports = [
     *(
         ".".join([*path.parent.relative_to(PACKAGE.parent).parts, path.name.partition(".")[0]])
-        for pattern in ("_core/*/*.so", "_model/[!_]*.py", "_system/[!_]*.py")
+        for pattern in ("_core/*/*.so", "_model/[!_]*.py", "_system/[!_]*.py", "_values/[!_]*.py")
         for path in PACKAGE.glob(pattern)
     ),
-    "dengine._values.records",
     "asyncio",
     "binascii",
     "codecs",
