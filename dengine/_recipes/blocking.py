@@ -5,16 +5,16 @@ one twin. In the blocking twin those calls block instead of suspending, so `run_
 the coroutine in a single step, without an event loop.
 """
 
-from collections.abc import Coroutine
+from collections.abc import Awaitable, Coroutine
 from inspect import isawaitable
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from dengine.errors import InvariantError
 
 T = TypeVar("T")
 
 
-def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
+def run_blocking(coroutine: Coroutine[object, None, T]) -> T:
     """Run a coroutine that never suspends, and return its result."""
     try:
         coroutine.send(None)
@@ -25,6 +25,6 @@ def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
     raise InvariantError("a blocking call tried to suspend; please report this as a bug in dengine")
 
 
-async def resolve(result: Any) -> Any:
+async def resolve(result: Awaitable[T] | T) -> T:
     """Return the result of a call, awaiting it first if the call was async."""
     return await result if isawaitable(result) else result
