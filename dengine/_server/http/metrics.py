@@ -44,7 +44,8 @@ GAUGES = {
     "disk_full": "1 while there is no disk space for the next log segment.",
     "diverged": "1 if this node's log has diverged from the leader's.",
     "lease_ms": "Remaining leader lease, in milliseconds.",
-    "level": "Cluster version: N is readable by dengine 0.N and later.",
+    "level": "Cluster version. Versions 1 to 4 need at least dengine 0.1 to 0.4, and version 5 "
+    "needs 0.6.",
 }
 
 # The core's counters, in its order: first the totals since process start, then the current values.
