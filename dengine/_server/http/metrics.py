@@ -48,7 +48,8 @@ GAUGES = {
     "needs 0.6.",
 }
 
-# The core's counters, in its order: first the totals since process start, then the current values.
+# The `counters` of node/status: COUNTERS are totals since the process started, and CURRENT are
+# gauges. One without a row is not exported, which tests/http/test_metric_tables.py reports.
 COUNTERS = {
     "turns": "Steps of the node's loop.",
     "turns_blocked": "Steps of the node's loop that waited more than 10 ms for the disk.",
@@ -186,7 +187,7 @@ class Metrics(Collector):
         for name, value in counters.items():
             if name in CURRENT:
                 yield GaugeMetricFamily(f"dengine_{name}", CURRENT[name], value=value)
-            else:
+            elif name in COUNTERS:
                 yield CounterMetricFamily(f"dengine_{name}", COUNTERS[name], value=value)
         yield from in_base_units({**status, **counters})
         yield from histograms(status["latency"])
