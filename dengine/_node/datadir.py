@@ -56,7 +56,7 @@ from dengine._system.fork_hooks import register, registered
 from dengine._system.logs import LogRateLimiter, with_count
 from dengine._system.ownership import SUBDIRECTORIES, chown_tree, owner_of
 from dengine._system.threads import start_thread
-from dengine.config._schema import FOLLOWER, Snapshot
+from dengine.config._schema import FOLLOWER, Limits, Log, Snapshot
 from dengine.errors import ConfigError, Error, FormatError, LockedError, StorageError, out_of_memory
 
 if TYPE_CHECKING:
@@ -89,7 +89,10 @@ def random_id() -> int:
 
 
 class Setup(Struct, kw_only=True):
-    """The parameters with which the core opens a directory."""
+    """The parameters with which the core opens a directory.
+
+    `setup_of` passes every setting. Defaults are for the simulator, and for what is not a setting.
+    """
 
     node: int
     members: list[tuple[int, bytes]]
@@ -114,8 +117,8 @@ class Setup(Struct, kw_only=True):
     waiting_reads: int
     waiting_bytes: int
     idempotency_retention_ms: int
-    idempotency_bytes: int = 1 << 30
-    mmap: int = 1  # an index into MMAP
+    idempotency_bytes: int = Limits().idempotency_bytes
+    mmap: int = MMAP.index(Log().mmap)  # an index into MMAP
     first_version: int = HIGHEST_VERSION  # version of a new cluster, if all members support it
     history_bytes: int = 0  # 0 disables the history, and therefore watches
     memory_bytes: int = 0  # the setting limits.memory_bytes

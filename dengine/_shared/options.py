@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from dengine import config as configuration
 from dengine._system.dirlock import printable
-from dengine.config._load import as_table
+from dengine.config._load import as_table, value_of
 from dengine.config._schema import FIELDS, STRATEGY, show
 from dengine.errors import ConfigError
 
@@ -20,8 +20,38 @@ log = logging.getLogger("dengine.shared")
 ESSENTIAL = ("cluster.node_id", "cluster.name", "access.required", "tls.", "machines")
 IGNORED = ("cluster.db_root_dir", "cluster.lock_timeout_ms")
 TO_CHANGE = "the options take effect once all processes have closed the store"
-# Processes of 0.3 cannot read options with these settings, so their defaults are left out.
-NEWER = ("limits", "memory_bytes"), ("limits", "idempotency_bytes"), ("etcd", "max_txn_ops")
+# The settings of release 0.3, by section. Its processes reject options that have any other, so a
+# later setting is sent only if it differs from its default. Never add to this table.
+SETTINGS_OF_0_3 = {
+    "": "machines",
+    "cluster": "name node_id listen_address initial_cluster join db_root_dir lock_timeout_ms "
+    "count_downtime",
+    "raft.read_consistency": "default_policy lease_duration_ms",
+    "raft.persistence": "strategy flush_policy max_unflushed_ms",
+    "raft.election": "election_timeout_min_ms election_timeout_max_ms",
+    "raft.replication": "heartbeat_ms reconnect_min_ms reconnect_max_ms",
+    "raft.snapshot": "entries bytes keep_bytes",
+    "http": "host names port health_port request_timeout_ms idempotency_retention_ms "
+    "idle_timeout_ms header_timeout_ms max_connections max_pipeline max_line_bytes "
+    "max_header_bytes max_headers max_body_bytes",
+    "limits": "key_bytes value_bytes waiting_writes waiting_reads waiting_bytes",
+    "log": "segment_bytes mmap",
+    "watch": "history_bytes max_connections",
+    "etcd": "port client_urls history_ms max_streams",
+    "tls": "certificate key peer_certificate peer_key authority client_authority "
+    "client_certificates mixed",
+    "access": "required audit_file",
+    "tracing": "enabled",
+}
+
+
+def is_newer(name: str) -> bool:
+    """Return whether a setting was added after release 0.3."""
+    section, _, key = name.rpartition(".")
+    return key not in SETTINGS_OF_0_3.get(section, "").split()
+
+
+NEWER = tuple(filter(is_newer, FIELDS))
 
 
 class Options(NamedTuple):
@@ -62,9 +92,9 @@ def options_of(
     health: list[Any] | None = None,
 ) -> Options:
     settings = as_table(config)
-    for section, name in NEWER:
-        if settings[section][name] == getattr(type(getattr(config, section))(), name):
-            del settings[section][name]
+    for name in NEWER:
+        if value_of(config, name) == FIELDS[name].default:
+            leave_out(settings, name)
     settings["machines"] = {
         **settings["machines"],
         **{name: import_path(name, machine) for name, machine in (machines or {}).items()},
@@ -75,6 +105,16 @@ def options_of(
         cwd = "/"
     path = [os.path.join(cwd, each) for each in sys.path if isinstance(each, str)]
     return Options(settings, from_directory, health, path, cwd)
+
+
+def leave_out(table: dict[str, object], name: str) -> None:
+    """Remove a setting by its dotted name, and its section if nothing else is in it."""
+    first, _, rest = name.partition(".")
+    if rest and isinstance(section := table.get(first), dict):
+        leave_out(section, rest)
+        if section:
+            return
+    table.pop(first, None)
 
 
 def import_path(name: str, machine: object) -> str:

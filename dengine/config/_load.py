@@ -106,9 +106,18 @@ def as_table(config: Config) -> dict[str, Any]:
     table: dict[str, Any] = json.loads(json.dumps(msgspec.to_builtins(config, enc_hook=str)))
     if not config.cluster.listen_address:  # node_id is not in initial_cluster; a rule reports that
         del table["cluster"]["listen_address"]
-    if config.cluster.count_downtime is None:  # TOML has no null
-        del table["cluster"]["count_downtime"]
+    _remove_nulls(table)
     return table
+
+
+def _remove_nulls(table: dict[str, object], prefix: str = "") -> None:
+    """Remove the settings that are None by default and have not been set, as TOML has no null."""
+    for key, value in list(table.items()):
+        path = prefix + key
+        if path in SECTIONS and isinstance(value, dict):
+            _remove_nulls(value, f"{path}.")
+        elif value is None and path in FIELDS and FIELDS[path].default is None:
+            del table[key]
 
 
 def from_table(table: Mapping[str, object], overrides: Mapping[str, object] = {}) -> Config:
@@ -155,7 +164,7 @@ def _check(
             raise ConfigError(f"{name}: {path} is missing; expected {field.range}")
     config = msgspec.convert(nested, Config)
     for rule in RULES:
-        value, other = _value(config, rule.key), _value(config, rule.other)
+        value, other = value_of(config, rule.key), value_of(config, rule.other)
         if not rule.holds(value, other):
             origins = [settings[k].origin for k in (rule.key, rule.other) if k in settings]
             origin = next((o for o in origins if o != name), name)
@@ -166,8 +175,9 @@ def _check(
     return config
 
 
-def _value(config: Config, path: str) -> Any:
-    value: Any = config
+def value_of(config: Config, path: str) -> object:
+    """Return the attribute with this dotted name, or `config` itself for ""."""
+    value: object = config
     for name in path.split(".") if path else ():
         value = getattr(value, name)
     return value

@@ -6,7 +6,7 @@ The settings reference is generated from these definitions.
 
 import re
 from collections.abc import Callable, Iterator
-from typing import Annotated, Any, Literal, NamedTuple, get_args
+from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin
 
 import msgspec
 from msgspec.structs import force_setattr, replace
@@ -99,7 +99,6 @@ class Cluster(Section, frozen=True, kw_only=True):
             "Never bootstrap a new cluster: if the data directory is empty, wait for `dengine "
             "member` or `dengine restore`. Equivalent to role 4 in this node's own entry, but "
             "usable in a file shared by all nodes",
-            range="`true`, `false`",
         ),
     ] = False
     db_root_dir: Annotated[
@@ -127,7 +126,6 @@ class Cluster(Section, frozen=True, kw_only=True):
             "Let TTLs and leases keep running while a single-node cluster is stopped. Without this "
             "key, the data directory keeps its last choice. A new one counts downtime only if a "
             "program opens it by its path",
-            range="`true`, `false`",
             default="unchanged",
         ),
     ] = None
@@ -683,7 +681,6 @@ class Tls(Section, frozen=True, kw_only=True):
         _text(
             "Also accept plaintext connections, and connect in plaintext to peers without TLS. Use "
             "this while enabling TLS one node at a time",
-            range="`true`, `false`",
         ),
     ] = False
 
@@ -696,7 +693,6 @@ class Access(Section, frozen=True, kw_only=True):
         _text(
             "Require a token, or a client certificate registered with `dengine token`, for "
             "requests",
-            range="`true`, `false`",
         ),
     ] = False
     audit_file: Annotated[
@@ -720,7 +716,6 @@ class Tracing(Section, frozen=True, kw_only=True):
             "Emit a span for each HTTP request. Requires the package's `tracing` extra. "
             "Configure export and sampling with the standard variables, such as "
             "`OTEL_EXPORTER_OTLP_ENDPOINT`",
-            range="`true`, `false`",
         ),
     ] = False
 
@@ -1068,8 +1063,22 @@ class Field(NamedTuple):
     def range(self) -> str:
         if self.meta.ge is not None:
             return f"{self.meta.ge} to {self.meta.le}"
-        choices = get_args(get_args(self.type)[0])
-        return self.extra("range") or ", ".join(f'`"{c}"`' for c in choices) or "text"
+        if self.value_type in (bool, bool | None):
+            return "`true`, `false`"
+        return self.extra("range") or ", ".join(f'`"{c}"`' for c in self.choices) or "text"
+
+    @property
+    def value_type(self) -> object:
+        """The type without its annotation."""
+        return get_args(self.type)[0]
+
+    @property
+    def choices(self) -> list[str]:
+        """The words that a Literal allows, also as one alternative of a union."""
+        alternatives = (self.value_type, *get_args(self.value_type))
+        return [
+            word for each in alternatives if get_origin(each) is Literal for word in get_args(each)
+        ]
 
 
 def show(value: object) -> str:

@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from dengine import config
+from dengine._node import datadir
 from dengine.config import _schema
 from dengine.config._load import checked
 from dengine.config._schema import show
@@ -351,6 +352,16 @@ def test_every_key_has_a_description_and_a_valid_default():
         assert field.meta.description, path
         if field.default is not msgspec.NODEFAULT and not field.extra("default"):
             msgspec.convert(field.default, field.type)
+
+
+def test_setup_of_passes_every_setting_to_the_core(monkeypatch):
+    """A field with a default would otherwise ignore its setting without any error."""
+    not_settings = {"shrink_bytes", "shrink_us", "first_version", "progress", "repair"}
+    not_settings |= {"seed", "nonce"}
+    fields = {*datadir.Setup.__struct_fields__}
+    monkeypatch.setattr(datadir, "Setup", dict)
+    missing = fields - not_settings - datadir.setup_of(config.single("data")).keys()
+    assert not missing, f"pass {missing} in setup_of, in dengine/_node/datadir.py"
 
 
 def test_split_address():

@@ -9,7 +9,7 @@ import dengine
 from dengine import errors
 from dengine._model.remote_errors import pack_error, unpack_error
 from dengine._shared.launch import claim
-from dengine._shared.options import flattened, options_of
+from dengine._shared.options import flattened, leave_out, options_of
 from dengine.config import single
 from tests.shared.ledger import Ledger
 from tests.shared.processes import helpers
@@ -33,6 +33,21 @@ def test_default_options_have_only_settings_that_the_last_release_knows(path):
     known = json.loads((ROOT / "tests/released/surface-0.3.json").read_text())["settings"]
     sent = dict(flattened(options_of(single(path), True, None).settings))
     assert sent.keys() <= {*known, "machines"}
+    assert {*known} - sent.keys() == {"cluster.count_downtime"}  # which is None
+
+
+def test_newer_setting_is_sent_unless_it_has_its_default(path):
+    config = single(path, overrides={"etcd.max_txn_ops": 5})
+    assert options_of(config, True, None).settings["etcd"]["max_txn_ops"] == 5
+
+
+def test_newer_section_is_left_out_with_its_last_setting():
+    table = {"raft": {"new": {"a": 1, "b": 2}, "old": {"c": 3}}}
+    leave_out(table, "raft.new.a")
+    assert table == {"raft": {"new": {"b": 2}, "old": {"c": 3}}}
+    leave_out(table, "raft.new.b")
+    leave_out(table, "raft.new.unset")
+    assert table == {"raft": {"old": {"c": 3}}}
 
 
 def test_every_error_arrives_as_itself():
