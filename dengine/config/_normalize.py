@@ -8,19 +8,15 @@ from __future__ import annotations
 import contextlib
 import json
 from collections.abc import Iterator
-from typing import get_args
 
 import msgspec
 
-from dengine.config._schema import FIELDS, KEYS, Batch, BatchPolicy, Member, Mmap, Policy, Strategy
+from dengine.config._schema import FIELDS, KEYS, Batch, BatchPolicy, Member
 
 WORDS = {
     word.lower(): word
     for word in (
-        *get_args(Strategy),
-        *get_args(Policy),
-        *get_args(Mmap),
-        "Immediate",
+        *(choice for field in FIELDS.values() for choice in field.choices),
         *(name for s in (Member, BatchPolicy, Batch) for name in s.__struct_encode_fields__),
     )
 }

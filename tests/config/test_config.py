@@ -147,6 +147,12 @@ def test_values_are_case_insensitive():
         assert "PORT: did you mean http.port? That key is already set" in error_of(twice)
 
 
+def test_every_choice_is_case_insensitive():
+    tls = "[tls]\ncertificate = 'c'\nauthority = 'a'\nclient_certificates = 'required'"
+    assert config.loads(FILE + tls, "n1.toml").tls.client_certificates == "Required"
+    assert config.loads(FILE + "[log]\nmmap = 'NEVER'", "n1.toml").log.mmap == "Never"
+
+
 def test_variations_in_environment_values_are_accepted(caplog):
     members = '[{"id": 1, "address": "127.0.0.1:9081"}, {"id": 2, "address": "127.0.0.1:9082"}]'
     environ = {
