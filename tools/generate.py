@@ -30,10 +30,10 @@ SOURCES = {  # with further replacements, which are applied first
     "_api/_async.py": {
         r"`Engine`": "`Store`",
         r"-> type\[M\]": "-> M",
-        r"backend\._async import AsyncBackend": "mapping import DictOperations",
+        r"_recipes\.backend\._async import AsyncBackend": "_api.mapping import DictOperations",
         r"AsyncBackend": "DictOperations",
     },
-    "_api/backend/_async.py": {
+    "_recipes/backend/_async.py": {
         r"return coroutine": "return run_blocking(coroutine)",
         r"(?=from dengine\._recipes\.int)": "from dengine._recipes.blocking import run_blocking\n",
     },

@@ -3,5 +3,7 @@
 _async.py     AsyncDatabase: the signatures, docstrings and argument checks
 _sync.py      Database, which `make generate` derives from it
 mapping.py    the dict operations that only Database has
-backend/      what an in-process node, a shared node and HTTP each implement for them
+docstrings.py documents the compiled methods that override theirs
+
+They are written on the primitives in dengine/_recipes/backend/.
 """

@@ -12,7 +12,6 @@ from contextlib import suppress
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast, overload
 
-from dengine._api.backend._async import AsyncBackend
 from dengine._model.arguments import (
     MAX_KEYS,
     Duration,
@@ -38,6 +37,7 @@ from dengine._model.types import (
 )
 from dengine._recipes.async_leases import AsyncLease
 from dengine._recipes.async_locks import AsyncLock, lead
+from dengine._recipes.backend._async import AsyncBackend
 from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch, MachineProxy
 from dengine._recipes.locks import fenced
 from dengine._recipes.many import fill_batch

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from itertools import chain, filterfalse
 from typing import TYPE_CHECKING, Any
 
-from dengine._api.backend._sync import Backend
 from dengine._model.arguments import MAX_KEYS
 from dengine._model.types import Bytes
+from dengine._recipes.backend._sync import Backend
 from dengine._recipes.locks import WAITERS, is_lock_key
 from dengine._recipes.transact import after, backoff
 from dengine.errors import NoSpaceError

@@ -5,9 +5,9 @@ from __future__ import annotations
 from abc import abstractmethod
 from typing import Any
 
-from dengine._api.backend import TwinBackend
 from dengine._core.calls import writes
 from dengine._model.types import Bytes, Consistency
+from dengine._recipes.backend import TwinBackend
 from dengine._recipes.deletions import delete_in_chunks
 from dengine._recipes.interfaces import AsyncBatch, Batch
 

@@ -33,13 +33,14 @@ from inspect import (
     signature,
 )
 from types import TracebackType
-from typing import Any, NamedTuple, Protocol, Self, TypeVar, cast
+from typing import Any, Protocol, Self, TypeVar, cast
 
 from dengine._model.arguments import Duration, as_bytes, check_fence
 from dengine._model.interrupts import ignoring_watch_timeout
 from dengine._model.names import WAITERS as WAITERS
 from dengine._model.outcomes import Operations, Outcome, fence_error
 from dengine._model.types import Bytes, public
+from dengine._recipes.backend import QueuePosition as QueuePosition
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.interfaces import Watch
 from dengine._recipes.leases import (
@@ -78,14 +79,6 @@ MAX_WAIT_S = 1.0  # on Windows, Ctrl-C does not interrupt a thread's wait, and a
 IN_USE = "this lock object is already in use; call lock(name) in each thread, task and process"
 INTERRUPTIONS = LeaseLostError, UnavailableError  # errors after which `lead` may campaign again
 LEADERSHIP_LOST = "lost leadership, campaigning again: %s"
-
-
-class QueuePosition(NamedTuple):
-    """A waiter's position in the queue of a lock."""
-
-    ahead: bytes | None  # the key just ahead; empty if the waiter is first; None if its key is gone
-    revision: int  # the revision at which this was read
-    orphan: bool = False  # `ahead` has no lease, so it has no holder and would never expire
 
 
 class Backend(Protocol):

@@ -13,7 +13,6 @@ from types import SimpleNamespace
 from typing import Any, TypeVar
 
 from dengine import errors
-from dengine._api.backend import RangePart, TwinBackend, WatchedKeys
 from dengine._model.arguments import (
     RangeArguments,
     check_consistency,
@@ -24,6 +23,7 @@ from dengine._model.interrupts import watch_timeout
 from dengine._model.outcomes import failure
 from dengine._model.types import Bytes, Consistency, Event
 from dengine._recipes import many
+from dengine._recipes.backend import RangePart, TwinBackend, WatchedKeys
 from dengine._recipes.blocking import resolve
 from dengine._recipes.deletions import delete_in_chunks
 from dengine._recipes.locks import RETRY_DELAY_S, QueuePosition, key_ahead

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from dengine._api._sync import Database
-from dengine._api.backend import copy_docstrings
+from dengine._api.docstrings import copy_docstrings
 from dengine._model import compat
 from dengine._model.arguments import Duration, Fence, LeaseOrId, as_bytes
 from dengine._model.types import (

@@ -14,7 +14,6 @@ from collections.abc import (
 from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 from dengine._api._async import AsyncDatabase
-from dengine._api.backend import RangePart
 from dengine._core.calls.store import as_bytes
 from dengine._core.store.scan import Part
 from dengine._local.backend import CoreBackend
@@ -30,6 +29,7 @@ from dengine._model.types import (
 )
 from dengine._recipes import many
 from dengine._recipes.async_leases import AsyncRenewer
+from dengine._recipes.backend import RangePart
 from dengine._recipes.blocking import resolve
 from dengine._recipes.interfaces import AsyncRangeIterator
 from dengine._recipes.mirrors import State

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, cast
 
 from dengine import config as configuration
 from dengine._api._async import AsyncDatabase
-from dengine._api.backend import WatchedKeys, copy_docstrings
+from dengine._api.docstrings import copy_docstrings
 from dengine._core.calls import leases
 from dengine._core.calls.engine import EngineBase
 from dengine._core.node import status
@@ -30,6 +30,7 @@ from dengine._model.types import (
     public,
 )
 from dengine._node import ports
+from dengine._recipes.backend import WatchedKeys
 from dengine._recipes.interfaces import AsyncWatch, MachineProxy
 from dengine._recipes.locks import RECHECK_S, QueuePosition
 from dengine._shared.attachment import attachment_for

@@ -7,12 +7,12 @@ from collections.abc import AsyncIterator, Iterable
 from copy import copy
 from typing import Any
 
-from dengine._api.backend import RangePart, WatchedKeys
 from dengine._core.shared import calls
 from dengine._local.iterators import EngineRangeIterator
 from dengine._local.ranges import Range
 from dengine._model.arguments import RangeArguments
 from dengine._model.types import Bytes, Consistency
+from dengine._recipes.backend import RangePart, WatchedKeys
 from dengine._recipes.interfaces import AsyncRangeIterator, AsyncWatch
 from dengine._shared.async_streams import AsyncSharedWatch, AsyncStream, to_thread
 from dengine._shared.attachment import TIMEOUT_S, Attachment

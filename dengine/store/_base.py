@@ -12,7 +12,6 @@ from collections.abc import (
 from typing import TYPE_CHECKING, Any, Self
 
 from dengine._api._sync import Database
-from dengine._api.backend import RangePart
 from dengine._core.calls.store import as_bytes
 from dengine._core.store.scan import Part
 from dengine._local.backend import CoreBackend
@@ -20,6 +19,7 @@ from dengine._local.ranges import Range
 from dengine._local.read_view import PinReader
 from dengine._model.arguments import RangeArguments
 from dengine._model.types import PAGE_BYTES, PAGE_ITEMS, Consistency, Page
+from dengine._recipes.backend import RangePart
 from dengine._recipes.blocking import run_blocking
 from dengine._recipes.leases import Renewer
 from dengine._recipes.mirrors import State

@@ -5,11 +5,12 @@ from __future__ import annotations
 import os
 from typing import Any
 
-from dengine._api.backend import RangePart, WatchedKeys, copy_docstrings
+from dengine._api.docstrings import copy_docstrings
 from dengine._core.shared import calls
 from dengine._local.ranges import Range
 from dengine._model.arguments import RangeArguments
 from dengine._model.types import Consistency
+from dengine._recipes.backend import RangePart, WatchedKeys
 from dengine._recipes.interfaces import Watch
 from dengine._recipes.leases import Renewer
 from dengine._shared.attachment import TIMEOUT_S, Attachment

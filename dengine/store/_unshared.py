@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from dengine import config as configuration
 from dengine._api._sync import Database
-from dengine._api.backend import WatchedKeys, copy_docstrings
+from dengine._api.docstrings import copy_docstrings
 from dengine._core.calls import leases
 from dengine._core.calls.machines import get_machine_log
 from dengine._core.calls.store import LocalStore
@@ -22,6 +22,7 @@ from dengine._core.calls.watch import ThreadWatcher
 from dengine._core.node import control, status
 from dengine._model.types import Consistency, Item, item_of, public
 from dengine._node.datadir import Directory, SnapshotRequest, setup_of, upgrade_warning
+from dengine._recipes.backend import WatchedKeys
 from dengine._recipes.interfaces import MachineProxy, Watch
 from dengine._recipes.leases import Renewer
 from dengine._recipes.locks import QueuePosition

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from inspect import isfunction
-from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, Protocol, TypeVar
 
 from dengine._model.arguments import Duration, Fence, LeaseOrId
 from dengine._model.outcomes import Operations, Outcome
@@ -12,6 +11,14 @@ from dengine._model.types import Bytes
 T = TypeVar("T")
 RangePart = Literal["items", "keys", "values"]
 WatchedKeys = tuple[Bytes | None, Bytes | None, Bytes | None, Bytes | None]  # key, prefix, bounds
+
+
+class QueuePosition(NamedTuple):
+    """A waiter's position in the queue of a lock."""
+
+    ahead: bytes | None  # the key just ahead; empty if the waiter is first; None if its key is gone
+    revision: int  # the revision at which this was read
+    orphan: bool = False  # `ahead` has no lease, so it has no holder and would never expire
 
 
 class Write(Generic[T]):
@@ -48,12 +55,3 @@ class TwinBackend:
         _commit: Any
         _item: Any
         _watch: Any
-
-
-def copy_docstrings(source: type, target: type) -> None:
-    """Document the compiled and the undocumented public members of `target`, for `help()`."""
-    for name in dir(source):
-        if not name.startswith("_") and (member := getattr(target, name, None)) is not None:
-            is_compiled = callable(member) and not isfunction(member)
-            if is_compiled or not member.__doc__:
-                member.__doc__ = getattr(source, name).__doc__
