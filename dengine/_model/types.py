@@ -1,7 +1,7 @@
 """Value types shared by the embedded store and the clients. Imports nothing from the core."""
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Literal, NamedTuple, TypeVar
+from typing import Any, Literal, NamedTuple, Never, Protocol, TypeVar
 
 Bytes = bytes | bytearray | memoryview | str  # a key or a value; str is encoded as UTF-8
 Consistency = Literal["linearizable", "lease", "eventual"]
@@ -13,6 +13,7 @@ MAX_PAGE_ITEMS = 10_000
 PAGE_BYTES = 1 << 20  # a page ends with the item that brings its keys and values to this size
 
 C = TypeVar("C", bound=type)
+T_co = TypeVar("T_co", covariant=True)
 
 
 def public(cls: C) -> C:
@@ -80,6 +81,17 @@ class Item(NamedTuple):
     version: int
     lease: int | None
     remaining: float | None
+
+
+class Write(Protocol[T_co]):
+    """A write in a backend's own form: a command of the core, or an HTTP request.
+
+    Only the backend that built it can commit it.
+    """
+
+    @property
+    def result(self) -> Callable[[Never], T_co]:
+        """Converts the response, whose type only that backend knows, to the write's result."""
 
 
 RawItem = tuple[bytes, int, int, int, int | None, int | None]

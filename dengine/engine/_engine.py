@@ -91,7 +91,7 @@ def _settings(
 
 
 @public
-class Engine(EngineBase, BaseEngine):  # type: ignore[misc]  # `_commit` takes only its own writes
+class Engine(EngineBase, BaseEngine):
     """A cluster node embedded in an asyncio application. Create one with `Engine.open`.
 
     Its methods may be called from any event loop. Reads accept a `consistency` of "linearizable",

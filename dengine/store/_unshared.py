@@ -52,7 +52,7 @@ _open: weakref.WeakSet[Store] = weakref.WeakSet()
 
 
 @public
-class Store(LocalStore, BaseStore):  # type: ignore[misc]  # `_commit` takes only its own writes
+class Store(LocalStore, BaseStore):
     """A persistent dict of bytes, embedded in this process. Create one with `dengine.open`.
 
     Keys and values may be bytes or str (encoded as UTF-8), and are returned as bytes. The store is

@@ -1,11 +1,10 @@
 import asyncio
 from typing import Literal, TypeVar, overload
 
-from dengine._core.calls.writes import Write
 from dengine._core.node.driver import Driver
 from dengine._core.store.kv import Pin
 from dengine._model.arguments import Duration, Fence, LeaseOrId
-from dengine._model.types import Bytes, Entry
+from dengine._model.types import Bytes, Entry, Write
 
 T = TypeVar("T")
 Consistency = Literal["linearizable", "lease", "eventual"]

@@ -1,10 +1,9 @@
 from typing import Any, TypeVar
 
-from dengine._core.calls.writes import Write
 from dengine._core.node.driver import Driver
 from dengine._core.store.batch import _Bytes
 from dengine._core.store.kv import Pin
-from dengine._model.types import Consistency
+from dengine._model.types import Consistency, Write
 
 T = TypeVar("T")
 

@@ -1,14 +1,13 @@
-"""The interface on which Database and AsyncDatabase are written. See _async.py."""
+"""The types in the signatures of Backend and AsyncBackend, which are defined in _async.py."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol
 
 from dengine._model.arguments import Duration, Fence, LeaseOrId
 from dengine._model.outcomes import Operations, Outcome
-from dengine._model.types import Bytes
+from dengine._model.types import Bytes, Write
 
-T = TypeVar("T")
 RangePart = Literal["items", "keys", "values"]
 WatchedKeys = tuple[Bytes | None, Bytes | None, Bytes | None, Bytes | None]  # key, prefix, bounds
 
@@ -19,10 +18,6 @@ class QueuePosition(NamedTuple):
     ahead: bytes | None  # the key just ahead; empty if the waiter is first; None if its key is gone
     revision: int  # the revision at which this was read
     orphan: bool = False  # `ahead` has no lease, so it has no holder and would never expire
-
-
-class Write(Generic[T]):
-    """Stands for a backend's own form of a write, whose result is a T."""
 
 
 class Writes(Protocol):

@@ -6,9 +6,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Collection, Coroutine, Iterable, Mapping
 from typing import Any, TypeVar
 
-from dengine._model.arguments import Fence, RangeArguments
-from dengine._model.types import Bytes, Consistency, Entry, Item, Page
-from dengine._recipes.backend import QueuePosition, RangePart, WatchedKeys, Write, Writes
+from dengine._model.arguments import Fence, LeaseOrId, RangeArguments
+from dengine._model.types import Bytes, Consistency, Entry, Item, Page, Write
+from dengine._recipes.backend import QueuePosition, RangePart, WatchedKeys, Writes
 from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch, MachineProxy
 from dengine._recipes.mirrors import State
 from dengine._recipes.transact._async import AsyncReader
@@ -17,9 +17,13 @@ T = TypeVar("T")
 
 
 class AsyncBackend(ABC):
-    """The primitives of one way to reach a node. A `timeout` of None means the default."""
+    """The primitives of one way to reach a node. A `timeout` of None means the default.
+
+    The methods of AsyncDatabase, leases and locks are written on them.
+    """
 
     _writes: Writes
+    _waits_for_nodes = True  # if not, a lock's timeout need not limit its requests
 
     @staticmethod
     def _run(coroutine: Coroutine[Any, Any, T]) -> Awaitable[T]:
@@ -28,7 +32,9 @@ class AsyncBackend(ABC):
 
     # ------------------------------------------------------------------------------------- writes
     @abstractmethod
-    def _commit(self, write: Write[T], timeout: float | None, /) -> Awaitable[T]: ...
+    def _commit(self, write: Write[T], timeout: float | None, /) -> Awaitable[T]:
+        """Send a write that `_writes` has built, and return its result."""
+
     @abstractmethod
     def _delete_range(
         self,
@@ -59,7 +65,9 @@ class AsyncBackend(ABC):
         of: RangeArguments,
         consistency: Consistency | None,
         timeout: float | None,
-    ) -> AsyncRangeIterator[Any]: ...
+    ) -> AsyncRangeIterator[Any]:
+        """Return an iterator over a range. `part` decides the type of its rows."""
+
     @abstractmethod
     def _count(
         self, of: RangeArguments, consistency: Consistency | None, timeout: float | None
@@ -82,32 +90,64 @@ class AsyncBackend(ABC):
         self, keys: WatchedKeys, since: int | None, previous: bool, timeout: float | None
     ) -> AsyncWatch: ...
     @abstractmethod
-    def _read_mirror(self, prefix: Bytes) -> Awaitable[State]: ...
+    def _read_mirror(self, prefix: Bytes) -> Awaitable[State]:
+        """Read all keys under `prefix` linearizably, at one revision."""
 
     # ------------------------------------------------------------------ leases, locks and machines
-    # See the protocols in _recipes/leases.py and _recipes/locks.py.
     @abstractmethod
-    def _grant(self, ttl: float, timeout: float | None) -> Awaitable[int]: ...
+    def _grant(self, ttl: float, timeout: float | None) -> Awaitable[int]:
+        """Create a lease, and return its id."""
+
     @abstractmethod
-    def _renew(self, ids: Collection[int], timeout: float) -> Awaitable[Collection[int]]: ...
+    def _renew(self, ids: Collection[int], timeout: float) -> Awaitable[Collection[int]]:
+        """Renew the leases, and return the ids of those that no longer exist."""
+
     @abstractmethod
-    def _revoke(self, id: int, timeout: float | None) -> Awaitable[bool]: ...
+    def _revoke(self, id: int, timeout: float | None) -> Awaitable[bool]:
+        """End a lease and delete its keys. Return whether it existed."""
+
     @abstractmethod
-    def _keys_of(self, id: int, timeout: float | None) -> Awaitable[list[bytes]]: ...
+    def _keys_of(self, id: int, timeout: float | None) -> Awaitable[list[bytes]]:
+        """Return the keys of a lease, or none if it does not exist."""
+
     @abstractmethod
     def _join_lock(
         self, key: bytes, value: str, lease: int, ttl: float, timeout: float | None
-    ) -> Awaitable[tuple[int, bool]]: ...
+    ) -> Awaitable[tuple[int, bool]]:
+        """Create the lease and its key. Return the token, and whether the key is surely the oldest.
+
+        Raise RequestError if the node or the cluster version is too old for that.
+        """
+
     @abstractmethod
-    def _lock_entry(self, key: bytes, timeout: float) -> Awaitable[Entry | Item | None]: ...
+    def _lock_entry(self, key: bytes, timeout: float) -> Awaitable[Entry | Item | None]:
+        """Read a lock's key linearizably, without waiting behind the application's calls."""
+
     @abstractmethod
     def _lock_position(
         self, prefix: bytes, key: bytes, token: int, timeout: float
-    ) -> Awaitable[QueuePosition]: ...
+    ) -> Awaitable[QueuePosition]:
+        """Return the position of `key` in the queue of the waiters under `prefix`."""
+
     @abstractmethod
-    def _watch_key(self, key: bytes, since: int, timeout: float) -> AsyncWatch: ...
+    def _watch_key(self, key: bytes, since: int, timeout: float) -> AsyncWatch:
+        """Watch the key of the waiter ahead in the queue of a lock."""
+
     @abstractmethod
     def _machine(self, name: str, kind: Any) -> MachineProxy: ...
+
+    # ------------------------------------- the public methods that a lock calls, with its arguments
+    @abstractmethod
+    def put(
+        self,
+        key: Bytes,
+        value: Bytes,
+        *,
+        if_revision: int | None = None,
+        lease: LeaseOrId | None = None,
+    ) -> Awaitable[int]: ...
+    @abstractmethod
+    def delete(self, key: Bytes) -> Awaitable[bool]: ...
 
     # ------------------------------------ only for classes without a compiled get, entry and batch
     def _get(
