@@ -3,7 +3,7 @@
     make bench-peers
     python -m benchmarks.page
 
-The measurements are kept in tests/evidence.
+The measurements are kept in benchmarks/published.json.
 
 With several files, later ones replace the measurements of earlier ones. Use this to repeat a single
 benchmark. Nothing is written unless every figure was measured, all on the same machine.
@@ -74,7 +74,7 @@ def main() -> None:
         ("markdown", "docs/benchmarks.md"),
         ("chart", "docs/benchmarks.svg"),
         ("readme", "README.md"),
-        ("evidence", "tests/evidence/benchmarks.json"),
+        ("measurements", "benchmarks/published.json"),
     ):
         parser.add_argument(
             f"--{name}", type=Path, default=ROOT / default, help=f"default: {default}"
@@ -85,7 +85,7 @@ def main() -> None:
         texts = {
             options.markdown: replaced(options.markdown, TABLE, tables.markdown(run)),
             options.readme: replaced(options.readme, HEADLINES, tables.headlines(run)),
-            options.evidence: json.dumps(asdict(run), indent=1) + "\n",
+            options.measurements: json.dumps(asdict(run), indent=1) + "\n",
         }
     except (OSError, ValueError) as error:
         sys.exit(f"error: {error}")
@@ -95,7 +95,7 @@ def main() -> None:
     for path, text in texts.items():
         path.write_text(text)
     print(
-        f"wrote {options.markdown}, {options.chart}, {options.readme} and {options.evidence}",
+        f"wrote {options.markdown}, {options.chart}, {options.readme} and {options.measurements}",
         *tables.noise_warning(run),
         sep="\n",
     )

@@ -394,7 +394,7 @@ def test_only_the_text_between_the_markers_is_replaced(tmp_path: Path) -> None:
 
 
 def test_the_published_figures_are_those_of_the_recorded_run() -> None:
-    run = page.read([ROOT / "tests/evidence/benchmarks.json"])
+    run = page.read([ROOT / "benchmarks/published.json"])
     assert tables.markdown(run) in (ROOT / "docs/benchmarks.md").read_text()
     assert tables.headlines(run) in (ROOT / "README.md").read_text()
 
