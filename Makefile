@@ -7,7 +7,6 @@
 PYTHON ?= python3
 DENGINE_BUILD ?= release
 TESTS ?=
-EVIDENCE ?= tests/evidence
 RUN := .venv/bin/python
 PIP = $(RUN) -m pip install --quiet --disable-pip-version-check --no-compile
 CORE := $(wildcard dengine/_core/*/*.pyx dengine/_core/*/*.pxd dengine/_core/*/*.h)
@@ -116,59 +115,56 @@ test-portable: $(BUILT_TESTS) $(INSTALLED) ## run the contract and crash tests o
 	DENGINE_PORTABLE=any-host $(PYTEST) $(if $(SHORT),$(PORTABLE) -k "not nginx and not secure",tests/contract $(CRASHES))
 
 ##@ Campaigns
-# Campaigns write to tests/evidence. FROM= sets the first seed; SEED= repeats a single run.
+# FROM= sets the first seed; SEED= repeats a single run.
 chaos: $(BUILT_TESTS) $(INSTALLED) ## inject faults into real nodes, as root: MINUTES= RUNS= FROM= SEED=
 	$(RUN) -m tests.chaos $(if $(MINUTES),--minutes $(MINUTES)) $(if $(RUNS),--runs $(RUNS)) \
-		$(if $(FROM),--from $(FROM)) $(if $(SEED),--seed $(SEED),--evidence $(EVIDENCE)/chaos.json)
+		$(if $(FROM),--from $(FROM)) $(if $(SEED),--seed $(SEED))
 
 torture: $(BUILT_TESTS) $(INSTALLED) ## simulate power cuts, kill -9, damaged files: MINUTES= FROM= RUNS= ONLY=
 	$(RUN) -m tests.torture $(if $(MINUTES),--minutes $(MINUTES)) $(if $(RUNS),--runs $(RUNS)) \
-		$(if $(FROM),--from $(FROM)) $(if $(ONLY),--only "$(ONLY)") \
-		--evidence $(EVIDENCE)/torture.json
+		$(if $(FROM),--from $(FROM)) $(if $(ONLY),--only "$(ONLY)")
 
 life: $(BUILT_TESTS) $(INSTALLED) ## test failover, sick nodes and membership changes under load
-	$(RUN) -m tests.life.once --evidence $(EVIDENCE)/life.json
-	$(RUN) -m tests.life.once --nginx --evidence $(EVIDENCE)/life.json
-	$(RUN) -m tests.shared.campaign --evidence $(EVIDENCE)/life.json
-	$(RUN) -m tests.shared.readers --evidence $(EVIDENCE)/life.json
-	$(RUN) -m tests.shared.readers --cluster --faults 60 --evidence $(EVIDENCE)/life.json
-	$(RUN) -m tests.shared.fuzzer --evidence $(EVIDENCE)/life.json
-	$(RUN) -m tests.life.handover --evidence $(EVIDENCE)/life.json
-	$(RUN) -m tests.life.isolate --evidence $(EVIDENCE)/life.json
-	$(RUN) -m tests.life.members --evidence $(EVIDENCE)/life.json
-	$(RUN) -m tests.life.members --strategy DiskFirst --evidence $(EVIDENCE)/life.json
-	$(RUN) -m tests.life.locks --evidence $(EVIDENCE)/life.json
-	$(RUN) -m tests.life.follow --evidence $(EVIDENCE)/life.json
-	$(RUN) -m tests.life.transfers --evidence $(EVIDENCE)/life.json
-	$(RUN) -m tests.life.outcomes --evidence $(EVIDENCE)/life.json
-	$(RUN) -m tests.life.memory --evidence $(EVIDENCE)/life.json
-	$(RUN) -m tests.life.scripts --evidence $(EVIDENCE)/life.json
-	$(RUN) -m tests.life.closing --evidence $(EVIDENCE)/life.json
-	$(RUN) -m tests.life.sick --evidence $(EVIDENCE)/life.json
+	$(RUN) -m tests.life.once
+	$(RUN) -m tests.life.once --nginx
+	$(RUN) -m tests.shared.campaign
+	$(RUN) -m tests.shared.readers
+	$(RUN) -m tests.shared.readers --cluster --faults 60
+	$(RUN) -m tests.shared.fuzzer
+	$(RUN) -m tests.life.handover
+	$(RUN) -m tests.life.isolate
+	$(RUN) -m tests.life.members
+	$(RUN) -m tests.life.members --strategy DiskFirst
+	$(RUN) -m tests.life.locks
+	$(RUN) -m tests.life.follow
+	$(RUN) -m tests.life.transfers
+	$(RUN) -m tests.life.outcomes
+	$(RUN) -m tests.life.memory
+	$(RUN) -m tests.life.scripts
+	$(RUN) -m tests.life.closing
+	$(RUN) -m tests.life.sick
 
 soak: $(BUILT_TESTS) $(INSTALLED) ## check that memory, disk and descriptors level off, in two hours: MINUTES=
-	$(RUN) -m tests.life.soak $(if $(MINUTES),--minutes $(MINUTES),--evidence $(EVIDENCE)/soak.json)
+	$(RUN) -m tests.life.soak $(if $(MINUTES),--minutes $(MINUTES))
 
 sim: $(BUILT_TESTS) $(INSTALLED) ## run the cluster simulator: SEEDS= FROM= WORKERS= MINUTES= SEED= TRACE=1
 	$(RUN) -m tests.sim $(if $(SEEDS),--seeds $(SEEDS)) $(if $(FROM),--from $(FROM)) \
 		$(if $(WORKERS),--workers $(WORKERS)) $(if $(MINUTES),--minutes $(MINUTES)) \
-		$(if $(TRACE),--trace) $(if $(SEED),--seed $(SEED),--evidence $(EVIDENCE)/sim.json)
+		$(if $(TRACE),--trace) $(if $(SEED),--seed $(SEED))
 
 mutants: $(BUILT_TESTS) $(INSTALLED) ## check that the tests detect known bugs: ONLY= SOME= SEEDS= RESUME=1
 	$(RUN) -m tests.mutants $(if $(ONLY),--only $(ONLY)) $(if $(SOME),--some $(SOME)) \
-		$(if $(SEEDS),--seeds $(SEEDS)) $(if $(RESUME),--resume) \
-		$(if $(ONLY)$(SOME),,--evidence $(EVIDENCE)/mutants.json)
+		$(if $(SEEDS),--seeds $(SEEDS)) $(if $(RESUME),--resume)
 
 spec: $(BUILT_TESTS) .venv/spec ## model-check the TLA+ specification (needs java): ONLY=
-	$(RUN) -m tests.spec $(if $(ONLY),--only "$(ONLY)",--evidence $(EVIDENCE)/spec.json)
-	$(if $(ONLY),,$(RUN) -m tests.spec.traces --evidence $(EVIDENCE)/traces.json)
+	$(RUN) -m tests.spec $(if $(ONLY),--only "$(ONLY)")
+	$(if $(ONLY),,$(RUN) -m tests.spec.traces)
 
 N ?= 10
 OPERATIONS ?= 1000000
 histories: $(BUILT_TESTS) $(INSTALLED) ## check long histories for linearizability: N= OPERATIONS= SEED= FROM=
 	$(RUN) -m tests.check.campaign --histories $(N) --operations $(OPERATIONS) \
-		$(if $(SEED),--seed $(SEED)) $(if $(FROM),--from $(FROM)) \
-		--evidence $(EVIDENCE)/histories.json
+		$(if $(SEED),--seed $(SEED)) $(if $(FROM),--from $(FROM))
 
 sanitize: $(BUILT_TESTS) $(INSTALLED) ## run ASan, UBSan and TSan: SECONDS= SHORT=1
 	$(RUN) -m tests.sanitize $(if $(SHORT),--short) $(if $(SECONDS),--seconds $(SECONDS))

@@ -17,14 +17,13 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import dengine
 from dengine._model.outcomes import OUTCOMES, Data, Outcome
 from dengine.errors import ConflictError, Error, RequestError, TooLargeError
-from tests.support.evidence import note
 from tests.support.range_model import select
+from tests.support.results import print_result
 
 MAX_CHANGED, MAX_SCANNED, MAX_RETURNED = 10_000, 100_000, 33 << 20  # per transaction
 DIGITS = 24  # bytes budgeted for the result of an add
@@ -648,7 +647,6 @@ def main() -> None:
     parser = argparse.ArgumentParser("python -m tests.model", description=main.__doc__)
     parser.add_argument("--commands", type=int, default=1_000_000)
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--evidence", type=Path, help="add the results to this file")
     a = parser.parse_args()
     model, counted, began = Model(), Counter[str](), time.monotonic()
     generator = Generator(random.Random(a.seed), model)
@@ -669,8 +667,7 @@ def main() -> None:
                     sys.exit("the store's contents differ from the model")
                 if generator.rng.random() < 0.5:
                     store.snapshot()
-    note(
-        a.evidence,
+    print_result(
         {
             "seed": a.seed,
             "commands": done,

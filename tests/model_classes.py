@@ -22,7 +22,7 @@ from typing import Any
 from dengine import AsyncClient, Client, Engine
 from tests.model import Command, Generator, Model, perform, perform_async
 from tests.support.cluster import Cluster
-from tests.support.evidence import note
+from tests.support.results import print_result
 
 CLASSES = ("Engine", "Client", "AsyncClient")
 TMPFS = Path("/dev/shm")  # makes fsync free, since durability is not tested here
@@ -52,7 +52,6 @@ def main() -> None:
     parser = argparse.ArgumentParser("python -m tests.model_classes", description=main.__doc__)
     parser.add_argument("--commands", type=int, default=20_000, help="commands per class")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--evidence", type=Path, help="add the results to this file")
     a = parser.parse_args()
     for kind in CLASSES:
         model, began = Model(), time.monotonic()
@@ -66,8 +65,7 @@ def main() -> None:
                 expected, found = perform(model, command), give(command)
                 if found != expected:
                     sys.exit(f"{kind}: {command}\nreturned {found}\nexpected {expected}")
-        note(
-            a.evidence,
+        print_result(
             {
                 "class": kind,
                 "seed": a.seed,

@@ -17,7 +17,6 @@ import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.support import evidence
 from tools import pure_wheel as pure
 
 ROOT = Path(__file__).parent.parent
@@ -56,7 +55,6 @@ def faults_of_sources(root: Path) -> Iterator[str]:
     for tag in git(root, "tag", "--list", version, f"v{version}"):
         if tag not in git(root, "tag", "--points-at", "HEAD"):
             yield f"the tag {tag} names another commit: raise the version in dengine/version.py"
-    yield from evidence.lacking(root)
 
 
 def faults_of_packages(root: Path) -> Iterator[str]:

@@ -50,7 +50,6 @@ def arguments() -> argparse.Namespace:
         default=MIN_OPERATIONS,
         help="a run with fewer completed operations is void",
     )
-    parser.add_argument("--evidence", type=Path, help="add the totals to this file")
     parser.add_argument("--results", type=Path, help="write the verdicts to this JSON file")
     parser.add_argument("--loopback", action="store_true", help="use only faults that need no root")
     parser.add_argument("--keep", action="store_true", help="also keep runs that passed")
@@ -115,9 +114,6 @@ def campaign(options: argparse.Namespace, directory: Path, verdicts: list[Verdic
             print(f"    {text}", flush=True)
         if verdict.violations or verdict.void or options.keep:
             print(f"    kept: {keep(root, verdict)}", flush=True)
-        if options.evidence:
-            means = "loopback" if options.loopback else "namespaces"
-            report.add_evidence(options.evidence, verdict, means, options.seconds)
         shutil.rmtree(root, ignore_errors=True)
         seed += 1
 

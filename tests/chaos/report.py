@@ -1,15 +1,12 @@
-"""Reports a campaign: a progress line per run, a summary table and an evidence file.
+"""Reports a campaign: a progress line per run, and a summary table.
 
-The evidence holds the runs on these sources, grouped by environment ("namespaces" or
-"loopback"). Void runs count as neither passed nor failed.
+Void runs count as neither passed nor failed.
 """
 
 from collections import Counter
-from pathlib import Path
 from typing import Any
 
 from tests.chaos.run import Verdict
-from tests.support.evidence import add
 
 
 def line(verdict: Verdict) -> str:
@@ -79,8 +76,3 @@ def table(verdicts: list[Verdict]) -> str:
         ("VIOLATIONS", f"{sums['violations']}"),
     ]
     return "\n".join(f"  {name:26s} {value}" for name, value in rows)
-
-
-def add_evidence(file: Path, verdict: Verdict, means: str, seconds: float) -> None:
-    """Add a run to the evidence file's campaign for these sources."""
-    add(file, {"means": means, "seconds": seconds}, verdict.seed, total([verdict]))

@@ -24,7 +24,6 @@ from tests.chaos.run import SILENCE_S, STALL_S, START_S, Run, Verdict, settle, s
 from tests.chaos.watch import Watch, pulse
 from tests.check.history import Operation
 from tests.check.witness import check
-from tests.support import evidence
 
 pytestmark = pytest.mark.long
 
@@ -309,14 +308,10 @@ def test_command_timeout_voids_the_run(kept, tmp_path, monkeypatch):
 
 
 # ----------------------------------------------------------------------------------- report
-def test_void_runs_are_counted_separately_and_seeds_form_ranges():
+def test_void_runs_are_counted_separately():
     passed = Verdict(1, 3, "MemFirst", "", operations=2000, faults={"kill": 2})
     void = Verdict(2, 3, "MemFirst", "", void=["why"], operations=10)
     failed = Verdict(3, 5, "DiskFirst", "", violations=["what"], operations=2000)
     sums = report.total([passed, void, failed])
     assert (sums["runs"], sums["void"], sums["failed"]) == (2, 1, [3])
     assert sums["operations"] == 4000
-    again = evidence.merged(report.total([passed]), report.total([failed]))
-    assert again == report.total([passed, failed])
-    assert evidence.ranges([1, 2, 3, 7, 9, 8]) == "1-3 7-9"
-    assert evidence.numbers("1-3 7-9") == [1, 2, 3, 7, 8, 9]

@@ -10,7 +10,6 @@ status is 1 for violations, and 2 if no run passed.
 
 import argparse
 import asyncio
-import json
 import random
 import shutil
 import signal
@@ -18,10 +17,9 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from pathlib import Path
 from threading import Event
-from typing import Any
 
 import uvloop
 
@@ -30,7 +28,7 @@ from tests.check.history_client import Totals, record
 from tests.check.search import by_key, search
 from tests.check.witness import check_file
 from tests.support.cluster import ROOT, Cluster
-from tests.support.evidence import SOURCES, commit, current, save
+from tests.support.results import print_result
 
 NODES = 3
 CLIENTS, KEYS = 20, 8
@@ -39,7 +37,6 @@ CALM_S, DOWN_S = (1.0, 5.0), (0.1, 1.5)
 VICTIMS, WEIGHTS = ("any", "leader", "two", "all"), (45, 35, 10, 10)
 ENOUGH = 0.9  # fraction of the requested operations that a run needs
 ENDINGS = (signal.SIGINT, signal.SIGTERM)
-EVIDENCE = ROOT / "tests" / "evidence" / "histories.json"
 KEPT = ROOT / "logs" / "histories"
 
 
@@ -180,36 +177,20 @@ def sampled(path: Path, seed: int) -> dict[str, list[Operation]]:
     return by_key(op for _, op in read_with_offsets(path) if op.key in chosen)
 
 
-# ---------------------------------------------------------------- evidence
-def summed(runs: list[dict[str, Any]]) -> dict[str, Any]:
+# ---------------------------------------------------------------- the campaign
+def summed(runs: list[Run]) -> dict[str, float]:
     """Return the totals of the runs. Operations of void runs are not counted."""
-    counted = [r for r in runs if not r["void"]]
-    operations = sum(r["operations"] for r in counted)
+    counted = [r for r in runs if not r.void]
+    operations = sum(r.operations for r in counted)
     return {
         "histories": len(counted),
         "void": len(runs) - len(counted),
         "operations": operations,
-        "unknown_fraction": round(sum(r["unknown"] for r in counted) / max(1, operations), 5),
-        "kills": sum(sum(r["kills"].values()) for r in counted),
-        "keys_searched": sum(r["searched"] for r in counted),
-        "violations": sum(len(r["violations"]) for r in counted),
+        "unknown_fraction": round(sum(r.unknown for r in counted) / max(1, operations), 5),
+        "kills": sum(sum(r.kills.values()) for r in counted),
+        "keys_searched": sum(r.searched for r in counted),
+        "violations": sum(len(r.violations) for r in counted),
     }
-
-
-class Evidence:
-    """The evidence file, with the runs and totals of these sources."""
-
-    def __init__(self, file: Path) -> None:
-        self.file = file
-        found = current(file)["campaigns"]
-        self.campaign = found[0] if found else {"sources": SOURCES, "runs": []}
-
-    def add(self, verdict: Run) -> None:
-        self.campaign["runs"].append(
-            {**asdict(verdict), "void": verdict.void, "commit": commit(".")}
-        )
-        self.campaign["totals"] = summed(self.campaign["runs"])
-        save(self.file, {"campaigns": [self.campaign]})
 
 
 def keep(directory: Path, seed: int) -> Path:
@@ -230,9 +211,8 @@ def main() -> None:
     add("--seed", type=int, default=1, help="seed of history 0, incremented for each further one")
     add("--from", type=int, default=0, dest="first", help="number of the first history to run")
     add("--dir", type=Path, help="parent of the temporary directories")
-    add("--evidence", type=Path, default=EVIDENCE)
     options = parser.parse_args()
-    evidence = Evidence(options.evidence)
+    runs = []
     failed = passed = 0
     for number in range(options.first, options.histories):
         seed = options.seed + number
@@ -242,13 +222,13 @@ def main() -> None:
             directory = Path(parent) / "run"
             directory.mkdir()
             verdict = run(seed, options.operations, directory)
-            evidence.add(verdict)
+            runs.append(verdict)
             print(verdict, flush=True)
             passed += not (verdict.violations or verdict.void)
             if verdict.violations:
                 failed += 1
                 print(*verdict.violations, f"kept: {keep(directory, seed)}", sep="\n", flush=True)
-    print("recorded for these sources:", json.dumps(evidence.campaign.get("totals", {})))
+    print_result(summed(runs))
     if failed:
         sys.exit(f"{failed} of the histories have violations")
     sys.exit(0 if passed else 2)
@@ -258,4 +238,4 @@ if __name__ == "__main__":
     try:
         main()
     except KeyboardInterrupt:
-        sys.exit("interrupted; completed runs are saved in the evidence")
+        sys.exit("interrupted; --from continues with a later history")

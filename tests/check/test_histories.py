@@ -381,29 +381,22 @@ def test_real_history_across_a_leader_crash(tmp_path: Path) -> None:
 
 
 # ---------------------------------------------------------------- campaigns
-def test_recorded_run_does_not_replace_a_new_one(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_campaign_of_void_runs_does_not_pass(monkeypatch: pytest.MonkeyPatch) -> None:
     runs = [campaign.Run(1, 10, operations=10, kills={"any": 1}), campaign.Run(1, 10)]
     monkeypatch.setattr(campaign, "run", lambda *_: runs.pop(0))
     monkeypatch.setattr(campaign, "interrupt_on_signals", lambda: None)
-    monkeypatch.setattr("sys.argv", ["campaign", "--operations=10", f"--evidence={tmp_path}/file"])
+    monkeypatch.setattr("sys.argv", ["campaign", "--operations=10"])
     for status in (0, 2):  # the second run is void
         with pytest.raises(SystemExit, match=f"^{status}$"):
             campaign.main()
     assert runs == []
 
 
-def test_void_runs_are_counted_separately(tmp_path: Path) -> None:
-    file = tmp_path / "histories.json"
-    evidence = campaign.Evidence(file)
+def test_void_runs_are_counted_separately() -> None:
     good = campaign.Run(1, 1000, operations=1000, unknown=20, kills={"any": 2}, searched=3)
     few = campaign.Run(2, 1000, operations=800, kills={"any": 2})
     quiet = campaign.Run(3, 1000, operations=1000)
-    for verdict in (good, few, quiet):
-        evidence.add(verdict)
-    again = campaign.Evidence(file)
-    assert again.campaign["totals"] == {
+    assert campaign.summed([good, few, quiet]) == {
         "histories": 1,
         "void": 2,
         "operations": 1000,

@@ -1,6 +1,6 @@
 """Compare the gateway with a real etcd on any number of random requests.
 
-    python -m tests.etcd.campaign --operations 100000 --evidence tests/evidence/etcd.json
+    python -m tests.etcd.campaign --operations 100000
     python -m tests.etcd.campaign --from 17 --operations 1 --shrink     minimize one seed
     python -m tests.etcd.campaign --grpc                                gRPC instead of JSON
     python -m tests.etcd.campaign --itself                              etcd against etcd
@@ -17,7 +17,6 @@ import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from pathlib import Path
 
 from tests.chaos.ground import obey_signals
 from tests.etcd import watches
@@ -26,8 +25,6 @@ from tests.etcd.grpc_side import GrpcSide
 from tests.etcd.oracle import etcd, missing
 from tests.etcd.requests import Generator, Request
 from tests.etcd.tested import gateway
-from tests.support.cluster import request
-from tests.support.evidence import add, commit
 
 RUN_LENGTH = 2000
 Start = Callable[[], AbstractContextManager[int]]
@@ -64,7 +61,6 @@ def arguments() -> argparse.Namespace:
         help=f"total requests, rounded up to runs of {RUN_LENGTH:,}",
     )
     parser.add_argument("--from", type=int, default=1, dest="first", help="the first seed")
-    parser.add_argument("--evidence", type=Path, help="add the totals to this file")
     parser.add_argument("--shrink", action="store_true", help="minimize a failing sequence")
     parser.add_argument("--grpc", action="store_true", help="use gRPC instead of JSON")
     parser.add_argument("--itself", action="store_true", help="compare etcd with another etcd")
@@ -74,8 +70,6 @@ def arguments() -> argparse.Namespace:
     args = parser.parse_args()
     if args.port and (args.shrink or args.itself or args.operations > RUN_LENGTH):
         parser.error("--port allows only one run, since each run needs an empty store")
-    if args.itself and args.evidence:
-        parser.error("--itself does not test the gateway, so it cannot record --evidence")
     if why := missing():
         parser.error(why)
     return args
@@ -96,7 +90,6 @@ def main() -> int:
     while done < args.operations:
         started = time.monotonic()
         with tested() as one, etcd() as other, comparing(one, other, seed, side) as comparison:
-            version = request(other, "GET", "/version").json["etcdserver"]
             difference = run(seed, RUN_LENGTH, comparison)
         if difference:
             print(difference)
@@ -112,14 +105,6 @@ def main() -> int:
             f"{time.monotonic() - started:.1f} s",
             flush=True,
         )
-        if args.evidence:
-            head = {"gateway": commit("dengine/_server/etcd"), "oracle": f"etcd {version}"}
-            add(
-                args.evidence,
-                head,
-                seed,
-                {"operations": operations, "differences": 0, "by": dict(comparison.counts)},
-            )
         seed += 1
     print(f"{done:,} requests: " + ", ".join(f"{n:,} {name}" for name, n in counts.most_common()))
     return 0

@@ -20,8 +20,8 @@ from typing import Any
 
 from dengine import Client, errors
 from dengine._security.ca import CertSpec, write_certificates
-from tests.support import evidence
 from tests.support.cluster import CONTEXTS, Cluster, request
+from tests.support.results import print_result
 
 REST_S = 1.0  # duration of steady load between steps
 SOON_S = 1.0  # a revoked token must be rejected within this time
@@ -167,11 +167,10 @@ def main() -> int:
     )
     parser.add_argument("--writers", type=int, default=8)
     parser.add_argument("--revoked", type=int, default=20, help="number of tokens to revoke")
-    parser.add_argument("--evidence", type=Path, help="add the results to this file")
     a = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-closing-") as root:
         result = campaign(Path(root), a.writers, a.revoked)
-    evidence.note(a.evidence, result)
+    print_result(result)
     return 1 if result["violations"] else 0
 
 

@@ -22,8 +22,8 @@ import numpy as np
 
 from dengine import Client, errors
 from tests.chaos.changes import Changes, WatchLog
-from tests.support import evidence
 from tests.support.cluster import Cluster, eventually, request
+from tests.support.results import print_result
 
 PREFIX = b"followed/"
 MARK, END = PREFIX + b"mark", PREFIX + b"the end"
@@ -160,11 +160,10 @@ def main() -> int:
         "python -m tests.life.follow", description=__doc__.split("\n")[0]
     )
     parser.add_argument("--kills", type=int, default=100, help="number of leaders to kill -9")
-    parser.add_argument("--evidence", type=Path, help="add the result to this file")
     a = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-follow-") as root:
         result = campaign(Path(root), a.kills)
-    evidence.note(a.evidence, result)
+    print_result(result)
     return 1 if result["violations"] else 0
 
 

@@ -21,8 +21,8 @@ from typing import Any
 import numpy as np
 
 from tests.life.load import Clients, Results
-from tests.support import evidence
 from tests.support.cluster import Cluster
+from tests.support.results import print_result
 
 CLIENTS = 16
 KEYS = 1000  # per client, so that restarts do not load an ever larger store
@@ -91,7 +91,6 @@ def main() -> int:
     parser.add_argument("--stops", type=int, default=200, help="number of leaders to SIGTERM")
     parser.add_argument("--kills", type=int, default=100, help="number of leaders to kill -9")
     parser.add_argument("--strategy", choices=["MemFirst", "DiskFirst"], default="MemFirst")
-    parser.add_argument("--evidence", type=Path, help="add the results to this file")
     a = parser.parse_args()
     wrong = False
     for how, count in (("SIGTERM", a.stops), ("kill -9", a.kills)):
@@ -100,7 +99,7 @@ def main() -> int:
         with tempfile.TemporaryDirectory(prefix="dengine-handover-") as root:
             result = asyncio.run(campaign(Path(root), a.strategy, how, count))
         wrong |= bool(result["violations"])
-        evidence.note(a.evidence, result)
+        print_result(result)
     return 1 if wrong else 0
 
 

@@ -24,7 +24,7 @@ from tests.chaos.net import Network
 from tests.chaos.nodes import Node, build
 from tests.chaos.plan import Plan
 from tests.chaos.watch import Watch, follow, request
-from tests.support import evidence
+from tests.support.results import print_result
 
 FORM_S = 20.0
 NEXT_S = 10.0
@@ -115,7 +115,6 @@ def main() -> int:
         "python -m tests.life.isolate", description=__doc__.split("\n")[0]
     )
     parser.add_argument("--times", type=int, default=50)
-    parser.add_argument("--evidence", type=Path, help="add the result to this file")
     a = parser.parse_args()
     if why := missing():
         print(f"{why}: this needs namespaces")
@@ -124,7 +123,7 @@ def main() -> int:
     obey_signals()
     with scratch("dengine-isolate-") as root:
         result = asyncio.run(campaign(root, a.times))
-    evidence.note(a.evidence, result)
+    print_result(result)
     return 1 if result["violations"] else 0
 
 

@@ -28,8 +28,8 @@ import numpy as np
 
 from dengine import Client, errors
 from tests.chaos.changes import decreasing_tokens, overlaps
-from tests.support import evidence
 from tests.support.cluster import ROOT, Cluster, eventually
+from tests.support.results import print_result
 
 CONTENDERS = 6
 RATES = ("1.0", "1.045", "1.09")
@@ -249,11 +249,10 @@ def main() -> int:
     )
     parser.add_argument("--times", type=int, default=100, help="number of holder changes")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--evidence", type=Path, help="add the result to this file")
     a = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-locks-") as root:
         result = campaign(Path(root), a.times, a.seed)
-    evidence.note(a.evidence, result)
+    print_result(result)
     return 1 if result["violations"] else 0
 
 

@@ -21,8 +21,8 @@ from typing import Any
 from dengine.cli.member import change, members, wait_for_voter
 from tests.life.load import Clients
 from tests.life.once import violations
-from tests.support import evidence
 from tests.support.cluster import Cluster
+from tests.support.results import print_result
 
 CLIENTS = 16
 WITHIN_S = 60.0  # timeout of one change
@@ -121,11 +121,10 @@ def main() -> int:
     )
     parser.add_argument("--strategy", choices=["MemFirst", "DiskFirst"], default="MemFirst")
     parser.add_argument("--pause", type=float, default=PAUSE_S, help="seconds between two changes")
-    parser.add_argument("--evidence", type=Path, help="add the result to this file")
     a = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-members-") as root:
         result = asyncio.run(campaign(Path(root), a.strategy, a.pause))
-    evidence.note(a.evidence, result)
+    print_result(result)
     return 1 if result["violations"] else 0
 
 

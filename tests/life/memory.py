@@ -28,8 +28,8 @@ from pathlib import Path
 from typing import Any
 
 from dengine import Client
-from tests.support import evidence
 from tests.support.cluster import Answer, Cluster, eventually, request
+from tests.support.results import print_result
 
 WRITERS = 24  # threads, spread over the running nodes
 GROUP_BYTES, GROUP_KEYS = 1_000_000, 1000  # the most that one transaction writes
@@ -303,14 +303,13 @@ def main() -> int:
         default="1000000,200,1000000",
         help="value sizes of the successive fills, in bytes; at most 1000000",
     )
-    parser.add_argument("--evidence", type=Path)
     options = parser.parse_args()
     root = Path(tempfile.mkdtemp(prefix="dengine-memory-"))
     try:
         found = campaign(root, options.limit_mib << 20, [*map(int, options.sizes.split(","))])
     finally:
         shutil.rmtree(root)
-    evidence.note(options.evidence, {"what": "nodes at their memory limit", **found})
+    print_result({"what": "nodes at their memory limit", **found})
     return 1 if found["violations"] else 0
 
 

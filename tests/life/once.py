@@ -20,9 +20,9 @@ from pathlib import Path
 from typing import Any
 
 from tests.life.load import Clients, Results
-from tests.support import evidence
 from tests.support.cluster import Cluster
 from tests.support.proxies import proxy
+from tests.support.results import print_result
 
 CLIENTS = 32
 BETWEEN_S = 0.3  # from restarting one leader to killing the next
@@ -116,11 +116,10 @@ def main() -> int:
     parser.add_argument("--kills", type=int, default=100, help="minimum number of leaders to kill")
     parser.add_argument("--strategy", choices=["MemFirst", "DiskFirst"], default="MemFirst")
     parser.add_argument("--nginx", action="store_true", help="use Nginx and its idempotency keys")
-    parser.add_argument("--evidence", type=Path, help="add the result to this file")
     a = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-once-") as root:
         result = asyncio.run(campaign(Path(root), a.strategy, a.writes, a.kills, a.nginx))
-    evidence.note(a.evidence, result)
+    print_result(result)
     return 1 if result["violations"] else 0
 
 

@@ -25,8 +25,8 @@ from typing import Any, Self
 from dengine import Client
 from tests.machines import journal
 from tests.released.versions import Mixed
-from tests.support import evidence
 from tests.support.cluster import Cluster, eventually, request
+from tests.support.results import print_result
 
 WAIT_S = 60.0
 PAUSE_S = 1.5  # long enough for another node to record the outcomes
@@ -195,11 +195,10 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n")[0])
     parser.add_argument("--faults", type=int, default=200)
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--evidence", type=Path)
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-outcomes-") as root:
         found = campaign(Path(root), options.faults, options.seed)
-    evidence.note(options.evidence, {"what": "outcomes of state machine commands", **found})
+    print_result({"what": "outcomes of state machine commands", **found})
     return 1 if found["violations"] else 0
 
 

@@ -18,7 +18,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.support import evidence
+from tests.support.results import print_result
 
 TTL_S = 3
 SLACK_S = 0.25  # keys expire at ticks
@@ -92,11 +92,10 @@ def main() -> int:
     )
     parser.add_argument("--runs", type=int, default=300)
     parser.add_argument("--kib", type=int, default=4096, help="what each run overwrites")
-    parser.add_argument("--evidence", type=Path, help="add the result to this file")
     a = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-scripts-") as directory:
         result = campaign(Path(directory), a.runs, a.kib)
-    evidence.note(a.evidence, result)
+    print_result(result)
     return bool(result["violations"])
 
 

@@ -22,9 +22,9 @@ from pathlib import Path
 import dengine
 from tests.life.memory import memory_bytes
 from tests.shared.processes import node_pid
-from tests.support import evidence
 from tests.support.cluster import Cluster
 from tests.support.proxies import proxy_process
+from tests.support.results import print_result
 
 KEYS = 2000
 SIZES = (100, 3000, 40_000, 500, 12_000)  # the largest value of successive passes over the keys
@@ -142,11 +142,10 @@ def campaign(root, seconds):
 def main():
     parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
     parser.add_argument("--minutes", type=float, default=120)
-    parser.add_argument("--evidence", type=Path)
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-soak-") as root:
         found = campaign(Path(root), 60 * options.minutes)
-    evidence.note(options.evidence, {"what": "peaks in each third of a soak test", **found})
+    print_result({"what": "peaks in each third of a soak test", **found})
     return 1 if found["violations"] else 0
 
 

@@ -22,8 +22,8 @@ import numpy as np
 import uvloop
 
 from dengine import AsyncClient, errors
-from tests.support import evidence
 from tests.support.cluster import Cluster
+from tests.support.results import print_result
 
 TASKS = 30  # per node
 RISEN_S = 1.0  # minimum time from a restart to the next kill
@@ -109,7 +109,6 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n")[0])
     parser.add_argument("--transfers", type=int, default=100_000)
     parser.add_argument("--kills", type=int, default=20)
-    parser.add_argument("--evidence", type=Path)
     options = parser.parse_args()
     root = Path(tempfile.mkdtemp(prefix="dengine-transfers-"))
     try:
@@ -117,7 +116,7 @@ def main() -> int:
             found = uvloop.run(Run(cluster, options.transfers, options.kills).go())
     finally:
         shutil.rmtree(root)
-    evidence.note(options.evidence, {"what": "transfers on a state machine", **found})
+    print_result({"what": "transfers on a state machine", **found})
     return 1 if found["wrong"] else 0
 
 

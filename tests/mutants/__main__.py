@@ -1,17 +1,17 @@
 """Mutation testing: checks that the tests detect deliberate bugs, one at a time.
 
-    python -m tests.mutants [--only N,N] [--some 5] [--seeds 300] [--evidence FILE [--resume]]
+    python -m tests.mutants [--only N,N] [--some 5] [--seeds 300] [--resume]
 
 All mutants are patched into a copy of the source tree (plant.py), which is built outside the
 checkout. DENGINE_MUTANT activates one per process. For each mutant, the tests listed in table.py
 run first, then simulator seeds until a check fails. Both must pass without a mutant. `--resume`
-skips the mutants that the evidence file records as killed on these sources.
+skips the mutants that the last run of all mutants has killed, if the sources are the same.
 
 If all chosen mutants are in Python modules, the copy gets the checkout's compiled modules, and the
 simulator does not run.
 
 `--some K` is the short form. It picks K mutants at random, seeded by the commit, and skips those
-that were slow in the last campaign.
+that are slow according to timings.json, which a run of all mutants updates.
 
 The exit status is 1 if fewer than 95% are killed, a survivor has no explanation, or a run hangs.
 """
@@ -19,6 +19,7 @@ The exit status is 1 if fewer than 95% are killed, a survivor has no explanation
 from __future__ import annotations
 
 import argparse
+import hashlib
 import json
 import os
 import random
@@ -35,13 +36,13 @@ from typing import Any
 from tests.conftest import DEBUGGED
 from tests.mutants.plant import python_mutants
 from tests.mutants.table import MUTANTS
-from tests.support.builds import PLANTED, PLANTED_PYTHON, ROOT, build_apart
-from tests.support.evidence import SOURCES, commit, current, load, save
+from tests.support.builds import PLANTED, PLANTED_PYTHON, ROOT, build_apart, source_files
 
 MIN_KILL_RATE = 0.95
 TIMEOUT_S = 900.0
 QUICK_S = 10.0  # Some mutants take minutes, which is too slow for CI.
-EVIDENCE = ROOT / "tests" / "evidence" / "mutants.json"
+TIMINGS = ROOT / "tests" / "mutants" / "timings.json"  # seconds, by the mutant's number
+PROGRESS = ROOT / "build" / "mutants.json"  # for --resume
 
 
 def python(tree: Path, mutant: int, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -124,48 +125,48 @@ def format_row(number: int, result: dict[str, Any]) -> str:
     return f"{number:3}  {MUTANTS[number].name:76}  {seeds:>5}  {result.get('hang', by)}"
 
 
-def load_results(file: Path | None) -> dict[int, dict[str, Any]]:
-    """Return the mutants that the evidence file records as killed for these sources."""
-    campaigns = current(file)["campaigns"] if file else []
-    return {int(n): row for c in campaigns for n, row in c["mutants"].items() if row["check"]}
-
-
-def pick(count: int, file: Path = EVIDENCE) -> list[int]:
+def pick(count: int) -> list[int]:
     """Pick `count` mutants that can be tested in a debug build and are not known to be slow."""
-    slow = {
-        int(n)
-        for c in load(file)["campaigns"]
-        for n, row in c["mutants"].items()
-        if row["seconds"] > QUICK_S
-    }
+    slow = {int(n) for n, seconds in json.loads(TIMINGS.read_text()).items() if seconds > QUICK_S}
     eligible = [
         n
         for n, mutant in sorted(MUTANTS.items())
         if n not in slow
         and (not mutant.tests or any(test.startswith(DEBUGGED) for test in mutant.tests))
     ]
-    return sorted(random.Random(commit(".")).sample(eligible, min(count, len(eligible))))
+    # Outside a repository the output is empty, which is a seed too.
+    commit = subprocess.run(["git", "rev-parse", "HEAD"], cwd=ROOT, capture_output=True).stdout
+    return sorted(random.Random(commit).sample(eligible, min(count, len(eligible))))
 
 
-def save_results(file: Path, rows: dict[int, dict[str, Any]]) -> None:
-    named = {
-        str(n): {"name": MUTANTS[n].name, "rule": MUTANTS[n].rule, **r} for n, r in rows.items()
-    }
-    killed = sum(bool(r["check"]) for r in rows.values())
-    save(
-        file,
-        {
-            "campaigns": [
-                {
-                    "sources": SOURCES,
-                    "commit": commit("."),
-                    "planted": len(MUTANTS),
-                    "noticed": killed,
-                    "mutants": named,
-                },
-            ]
-        },
-    )
+def digest_of_sources() -> str:
+    """Return a hash of the package and of its compiler options."""
+    files = [
+        (file.relative_to(ROOT).as_posix(), hashlib.sha256(file.read_bytes()).hexdigest())
+        for file in (*source_files(ROOT), ROOT / "setup.py")
+    ]
+    return hashlib.sha256(repr(files).encode()).hexdigest()
+
+
+def load_kills(sources: str) -> dict[int, dict[str, Any]]:
+    """Return the mutants that the last run has killed, if it had these sources."""
+    saved = json.loads(PROGRESS.read_text()) if PROGRESS.exists() else {}
+    if saved.get("sources") != sources:
+        return {}
+    return {int(n): row for n, row in saved["mutants"].items() if row["check"]}
+
+
+def save_progress(sources: str, rows: dict[int, dict[str, Any]]) -> None:
+    """Replace the file atomically, because the run may be interrupted."""
+    PROGRESS.parent.mkdir(exist_ok=True)
+    new = PROGRESS.with_suffix(".new")
+    new.write_text(json.dumps({"sources": sources, "mutants": rows}, indent=1))
+    new.replace(PROGRESS)
+
+
+def save_timings(rows: dict[int, dict[str, Any]]) -> None:
+    seconds = {n: rows[n]["seconds"] for n in sorted(rows)}
+    TIMINGS.write_text(json.dumps(seconds, indent=1) + "\n")
 
 
 def main() -> int:
@@ -173,15 +174,16 @@ def main() -> int:
     parser.add_argument("--only", help="comma-separated mutant numbers")
     parser.add_argument("--some", type=int, help="number of mutants to pick, seeded by the commit")
     parser.add_argument("--seeds", type=int, default=300, help="simulator seeds to try per mutant")
-    parser.add_argument("--evidence", type=Path, help="JSON file to save the results in")
-    parser.add_argument("--resume", action="store_true", help="reuse the kills in that file")
+    parser.add_argument("--resume", action="store_true", help="reuse the kills of the last run")
     a = parser.parse_args()
     chosen = sorted(MUTANTS)
     if a.only:
         chosen = [int(n) for n in a.only.split(",")]
     elif a.some:
         chosen = pick(a.some)
-    recorded = load_results(a.evidence) if a.resume else {}
+    runs_all = not (a.only or a.some)
+    sources = digest_of_sources()  # now, so that a later edit does not get this run's results
+    recorded = load_kills(sources) if a.resume else {}
     rows = {n: row for n, row in recorded.items() if n in chosen}
     left = [n for n in chosen if n not in rows]
     tree, seeds = (PLANTED_PYTHON, 0) if {*left} <= python_mutants() else (PLANTED, a.seeds)
@@ -194,9 +196,11 @@ def main() -> int:
         results = pool.map(lambda n: run_mutant(tree, n, seeds, MUTANTS[n].tests), left)
         for number, row in zip(left, results, strict=True):
             rows[number] = row
-            if a.evidence:
-                save_results(a.evidence, rows)
+            if runs_all:
+                save_progress(sources, rows)
             print(format_row(number, row), flush=True)
+    if runs_all:
+        save_timings(rows)
     seeds_used = max([5, *(r["seeds"] or 0 for r in rows.values())])
     if a.some and not baseline_passes(tree, seeds_used, killing_tests(rows)):
         return 1
@@ -204,7 +208,7 @@ def main() -> int:
     unexplained = [n for n, r in rows.items() if not r["check"] and not MUTANTS[n].why]
     print(f"\n{killed} of {len(rows)} killed")
     if a.resume:
-        print(f"{len(rows) - len(left)} of these did not run: their results are from {a.evidence}")
+        print(f"{len(rows) - len(left)} of these did not run: their results are from {PROGRESS}")
     hangs = any("hang" in row for row in rows.values())
     return 1 if killed < MIN_KILL_RATE * len(rows) or unexplained or hangs else 0
 

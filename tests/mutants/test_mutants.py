@@ -76,14 +76,9 @@ def test_outdated_patch_is_rejected(tmp_path: Path) -> None:
             plant.planted(other, patch)
 
 
-def test_short_form_skips_slow_mutants(tmp_path: Path) -> None:
-    evidence = tmp_path / "mutants.json"
-    every = pick(len(MUTANTS), evidence)
-    assert {1, 2} < set(every)
-    evidence.write_text(
-        json.dumps({"campaigns": [{"mutants": {"1": {"seconds": 0.5}, "2": {"seconds": 60.0}}}]})
-    )
-    assert pick(len(MUTANTS), evidence) == [n for n in every if n != 2]
+def test_short_form_skips_slow_mutants() -> None:
+    timings = json.loads(runner.TIMINGS.read_text())
+    assert max(timings.get(str(n), 0) for n in pick(len(MUTANTS))) <= runner.QUICK_S
 
 
 def test_short_form_uses_the_killing_tests_as_its_baseline() -> None:
@@ -100,10 +95,14 @@ def test_short_form_uses_the_killing_tests_as_its_baseline() -> None:
 
 def test_recorded_kills_are_reused_only_on_request(tmp_path, monkeypatch, capsys) -> None:
     def campaign(check: str, *options: str) -> int:
-        monkeypatch.setattr(runner, "run_mutant", lambda *_: {"seeds": None, "check": check})
-        monkeypatch.setattr(sys, "argv", ["mutants", f"--evidence={tmp_path}/file", *options])
+        monkeypatch.setattr(
+            runner, "run_mutant", lambda *_: {"seeds": None, "check": check, "seconds": 1}
+        )
+        monkeypatch.setattr(sys, "argv", ["mutants", *options])
         return runner.main()
 
+    monkeypatch.setattr(runner, "PROGRESS", tmp_path / "progress.json")
+    monkeypatch.setattr(runner, "TIMINGS", tmp_path / "timings.json")
     monkeypatch.setattr(runner, "MUTANTS", {1: MUTANTS[1]})
     monkeypatch.setattr(runner, "build_apart", lambda _: None)
     monkeypatch.setattr(runner, "baseline_passes", lambda *_: True)
@@ -134,7 +133,7 @@ def test_campaign_continues_after_a_hang(tmp_path, monkeypatch, capsys) -> None:
     monkeypatch.setattr(runner, "MUTANTS", dict.fromkeys((2, 3), MUTANTS[321]))
     monkeypatch.setattr(runner, "build_apart", lambda _: None)
     monkeypatch.setattr(runner, "baseline_passes", lambda *_: True)
-    monkeypatch.setattr(sys, "argv", ["mutants"])
+    monkeypatch.setattr(sys, "argv", ["mutants", "--only=2,3"])
     with open(os.open(tmp_path / "fifo", os.O_RDONLY | os.O_NONBLOCK), "rb", 0) as fifo:
         assert runner.main() == 1
         assert fifo.read(100) == b"started"

@@ -2,8 +2,7 @@
 
 Three nodes run under load, then two are killed, and then the third. In each state this saves light
 and dark screenshots from Chromium and runs the accessibility checker axe-core, installed from npm.
-It fails on axe violations, console messages or horizontal overflow. `--evidence FILE` saves the
-findings.
+It fails on axe violations, console messages or horizontal overflow.
 """
 
 import json
@@ -46,7 +45,6 @@ GONE = "net::ERR_"  # Chromium's error for an unreachable node
 def main() -> int:
     parser = ArgumentParser(description=__doc__)
     parser.add_argument("folder", type=Path)
-    parser.add_argument("--evidence", type=Path)
     parser.add_argument("--seconds", type=int, default=SECONDS)
     options = parser.parse_args()
     options.folder.mkdir(parents=True, exist_ok=True)
@@ -54,15 +52,13 @@ def main() -> int:
         audit = Audit(options.folder, axe_in(Path(scratch)))
         with Cluster(Path(scratch, "nodes")) as cluster, chromium() as browser:
             audit.all(cluster, browser, options.seconds)
-    if options.evidence:
-        options.evidence.write_text(json.dumps(audit.found, indent=1) + "\n")
-    return (
-        1
-        if any(
-            look["faults"] or look["console"] or look["too wide"] for look in audit.found.values()
-        )
-        else 0
-    )
+    failed = {
+        name: look
+        for name, look in audit.found.items()
+        if look["faults"] or look["console"] or look["too wide"]
+    }
+    print(json.dumps(failed, indent=1) if failed else f"{len(audit.found)} views passed")
+    return 1 if failed else 0
 
 
 class Audit:

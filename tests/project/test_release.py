@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import evidence
 from tools import release
 from tools.pure_wheel import TAG
 
@@ -59,9 +58,6 @@ def root(tmp_path: Path) -> Path:
     for name, text in (PACKED | OTHERS).items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
-    for name in evidence.CAMPAIGNS:
-        results = {"campaigns": [{"sources": evidence.digest(tmp_path)}]}
-        evidence.save(tmp_path / "tests/evidence" / name, results)
     release.git(tmp_path, "init")
     commit(tmp_path)
     return tmp_path
@@ -88,19 +84,8 @@ def test_changelog_must_start_with_the_version(root: Path, text: str) -> None:
 @pytest.mark.parametrize("name", ["dengine/core.pyx", "new.py"])
 def test_uncommitted_changes_are_rejected(root: Path, name: str) -> None:
     (root / name).write_text("pass")
-    [fault] = {*release.faults_of_sources(root)} - {*evidence.lacking(root)}
-    assert fault.startswith(f"{name} is not committed")
-
-
-def test_every_campaign_must_have_run_on_the_sources(root: Path) -> None:
-    (root / "tests/evidence/histories.json").unlink()
-    commit(root)
     [fault] = release.faults_of_sources(root)
-    assert fault.endswith("histories.json is absent")
-    (root / "dengine/version.py").write_text("VERSION = '1.2.3'  # edited")
-    commit(root)
-    outdated = [fault for fault in release.faults_of_sources(root) if "is outdated" in fault]
-    assert len(outdated) == len(evidence.CAMPAIGNS) - 1
+    assert fault.startswith(f"{name} is not committed")
 
 
 def test_version_tag_must_point_to_head(root: Path) -> None:

@@ -38,7 +38,7 @@ SUPPORT = [
     "tests/pure/inside.py",
     "tests/pure/backends.py",
     *(f"tests/contract/{name}.py" for name in ("__init__", "bank", "blocking")),
-    *(f"tests/support/{name}.py" for name in ("cluster", "evidence", "range_model")),
+    *(f"tests/support/{name}.py" for name in ("cluster", "range_model", "results")),
 ]
 
 

@@ -34,8 +34,8 @@ from dengine.errors import ConflictError
 from tests.check import witness
 from tests.check.history import Operation
 from tests.shared.processes import WAIT_S, engine_on, helpers, kill, node_pid, paused
-from tests.support import evidence
 from tests.support.cluster import eventually
+from tests.support.results import print_result
 
 WORKERS, TASKS, KEYS = 8, 3, 4
 FAULTS = ["kill node"] * 4 + ["kill worker", "pause node", "pause worker", "pause watch"]
@@ -272,11 +272,10 @@ def main() -> int:
     parser.add_argument("--faults", type=int, default=200)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--strategy", choices=("DiskFirst", "MemFirst"), default="DiskFirst")
-    parser.add_argument("--evidence", type=Path, help="JSON file to add the result to")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-shared-") as root:
         result = campaign(Path(root), options.faults, options.seed, options.strategy)
-    evidence.note(options.evidence, result)
+    print_result(result)
     return bool(result["violations"])
 
 

@@ -27,7 +27,7 @@ from dengine._core.shared.calls import StoreCalls
 from dengine._core.shared.direct import NodeMemory
 from dengine._core.shared.pool import Pool
 from dengine._shared.handshake import greet
-from tests.support import evidence
+from tests.support.results import print_result
 
 SIZE = 64 << 20  # so that a length above the largest value's can be within the file
 MAX_ALLOCATION = 17 << 20
@@ -187,9 +187,8 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
     parser.add_argument("--rounds", type=int, default=20_000)
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--evidence", type=Path, help="JSON file to add the result to")
     options = parser.parse_args()
-    evidence.note(options.evidence, fuzz(options.rounds, options.seed))
+    print_result(fuzz(options.rounds, options.seed))
 
 
 if __name__ == "__main__":

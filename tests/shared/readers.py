@@ -27,8 +27,8 @@ from pathlib import Path
 import dengine
 from dengine.errors import NoMemoryError
 from tests.shared.processes import WAIT_S, engine_on, helpers, kill, node_pid, paused
-from tests.support import evidence
 from tests.support.cluster import Cluster, eventually
+from tests.support.results import print_result
 
 READERS = 8
 KEYS = [b"k/%02d" % i for i in range(40)]
@@ -207,11 +207,10 @@ def main():
     parser.add_argument("--faults", type=int, default=200)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--cluster", action="store_true", help="read a follower")
-    parser.add_argument("--evidence", type=Path, help="JSON file to add the result to")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="dengine-readers-") as root:
         result = campaign(Path(root), options.faults, options.seed, options.cluster)
-    evidence.note(options.evidence, result)
+    print_result(result)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """Simulate one cluster per seed: the production core on a simulated clock, network and disks.
 
-    python -m tests.sim --seeds 1000 [--from 1] [--workers 2] [--minutes 10] [--evidence FILE]
+    python -m tests.sim --seeds 1000 [--from 1] [--workers 2] [--minutes 10]
     python -m tests.sim --seed 42 [--trace]
     python -m tests.sim --plan FILE [--trace]
 
@@ -26,7 +26,6 @@ from typing import Any
 from tests.sim.plan import Plan, plan
 from tests.sim.run import replay, run, totals
 from tests.sim.shrink import shrink
-from tests.support import evidence
 
 REPEAT_EVERY = 100  # every nth seed runs twice
 MAX_FAILURES = 10  # a campaign stops after more failures than this
@@ -137,22 +136,6 @@ def never_met(done: dict[str, Any]) -> list[str]:
     return [name for name in EXPECTED if not done["counts"].get(name)]
 
 
-def keep(file: Path, done: dict[str, Any]) -> None:
-    """Save a campaign, in place of those of other sources and those whose seeds it repeats."""
-    same = [
-        c
-        for c in evidence.current(file)["campaigns"]
-        if c["first"] < done["first"] or c["first"] + c["seeds"] > done["first"] + done["seeds"]
-    ]
-    same.append({"sources": evidence.SOURCES, "commit": evidence.commit("."), **done})
-    evidence.save(file, {"campaigns": same})
-    print(
-        f"\nrecorded for these sources: {sum(c['steps'] for c in same):,} steps, "
-        f"{sum(c['seeds'] for c in same):,} seeds, "
-        f"{sum(len(c['violations']) for c in same)} violations; in {file}"
-    )
-
-
 def failed(p: Plan, trace: bool) -> int:
     """Run one plan. If it fails, shrink and save it, and return 1."""
     try:
@@ -179,7 +162,6 @@ def main() -> int:
     parser.add_argument("--from", type=int, default=1, dest="first", help="first seed")
     parser.add_argument("--workers", type=int, default=len(os.sched_getaffinity(0)))
     parser.add_argument("--minutes", type=float, help="start no new seed after this time")
-    parser.add_argument("--evidence", type=Path, help="add the totals to this file")
     parser.add_argument("--seed", type=int, help="run only this seed")
     parser.add_argument("--plan", type=Path, help="run only this saved plan")
     parser.add_argument("--trace", action="store_true", help="print the last 200 events")
@@ -190,8 +172,6 @@ def main() -> int:
         return failed(plan(a.seed), a.trace)
     done = campaign(a.first, a.seeds, a.workers, a.minutes)
     report(done)
-    if a.evidence:
-        keep(a.evidence, done)
     if done["violations"]:
         seed = done["violations"][0]["seed"]
         print(f"\nto shrink and trace it: python -m tests.sim --seed {seed} --trace")

@@ -1,6 +1,6 @@
 """Model-check the specification with TLC, both complete and with single rules removed.
 
-    python -m tests.spec [--only NAME,NAME] [--evidence FILE]
+    python -m tests.spec [--only NAME,NAME]
 
 The complete specification must hold, and each variant without a rule ("Variant" in the modules)
 must produce a violation. The exit status is 1 otherwise, and 2 if Java is missing.
@@ -19,7 +19,6 @@ from pathlib import Path
 from typing import Any
 
 from tests.spec.tlc import HERE, tlc
-from tests.support import evidence
 
 
 @dataclass(frozen=True)
@@ -106,15 +105,14 @@ def main() -> int:
     parser = argparse.ArgumentParser("python -m tests.spec", description=__doc__.split("\n")[0])
     parser.add_argument("--only", help="comma-separated names of checks")
     parser.add_argument("--workers", type=int, default=2)
-    parser.add_argument("--evidence", type=Path, help="write the results to this file")
     a = parser.parse_args()
     if shutil.which("java") is None:
         print("java is not installed (apt install default-jre-headless)")
         return 2
     chosen = a.only.split(",") if a.only else list(CHECKS)
-    results, wrong = {}, 0
+    wrong = 0
     for name in chosen:
-        result = results[name] = run(CHECKS[name], a.workers)
+        result = run(CHECKS[name], a.workers)
         good = bool(result["violated"]) == (CHECKS[name].variant != "ok")
         wrong += not good
         verdict = f"violates {result['violated']}" if result["violated"] else "holds"
@@ -124,8 +122,6 @@ def main() -> int:
             f"{verdict}{'' if good else '   WRONG'}",
             flush=True,
         )
-    if a.evidence:
-        evidence.save(a.evidence, {"commit": evidence.commit("tests/spec"), "checks": results})
     return 1 if wrong else 0
 
 

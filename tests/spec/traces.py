@@ -1,6 +1,6 @@
 """Validate the simulator's traces against the specification.
 
-    python -m tests.spec.traces [--traces N] [--from SEED] [--evidence FILE]
+    python -m tests.spec.traces [--traces N] [--from SEED]
 
 TLC must accept each recorded trace, using trace.tla. It must also reject each kind of falsified
 trace, such as a commit without acknowledgements, at exactly the falsified event. The exit status is
@@ -25,7 +25,7 @@ from typing import Any
 
 from tests.spec.tlc import HERE, tlc
 from tests.spec.trace import Event, Trace, record
-from tests.support import evidence
+from tests.support.results import print_result
 
 
 # ------------------------------------------------------------------------------ as TLA+ literals
@@ -185,7 +185,6 @@ def main() -> int:
     )
     parser.add_argument("--traces", type=int, default=60)
     parser.add_argument("--from", dest="first", type=int, default=1, metavar="SEED")
-    parser.add_argument("--evidence", type=Path)
     a = parser.parse_args()
     begun = time.monotonic()
     traces: list[Trace] = []
@@ -218,7 +217,7 @@ def main() -> int:
         "falsified ones rejected": [name for name, *_ in false],
         "seconds": round(time.monotonic() - begun),
     }
-    evidence.note(a.evidence, result)
+    print_result(result)
     return 1 if wrong or len(false) < len(FALSIFIED) else 0
 
 

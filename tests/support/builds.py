@@ -11,7 +11,6 @@ from pathlib import Path
 
 from tests.mutants import plant
 from tests.sim.live import COUNTED
-from tests.support.evidence import source_files
 
 ROOT = Path(__file__).resolve().parents[2]
 APART = ROOT / "build" / "faults" / "tree"
@@ -19,9 +18,16 @@ FAILING = ROOT if COUNTED else APART  # the tree that has failpoints
 PLANTED = ROOT if plant.is_planted(ROOT) else APART  # the tree that has mutants
 # The same for the mutants of Python modules, which need no compiler.
 PLANTED_PYTHON = ROOT if PLANTED == ROOT else APART.with_name("python")
+BUILT = (".so", ".c", ".pyc")
 LEFT_OUT = shutil.ignore_patterns(
-    ".*", "build", "dist", "*.so", "__pycache__", "*.egg-info", "db", "logs", "evidence"
+    ".*", "build", "dist", "*.so", "__pycache__", "*.egg-info", "db", "logs"
 )
+
+
+def source_files(root: Path) -> list[Path]:
+    """Return all files of dengine/, committed or not, except those that a build creates."""
+    files = (root / "dengine").rglob("*")
+    return sorted(file for file in files if file.suffix not in BUILT and file.is_file())
 
 
 def copy_sources(tree: Path, bugs: bool = False) -> None:

@@ -14,20 +14,19 @@ import argparse
 import asyncio
 import itertools
 import json
-import os
 import shutil
 import subprocess
 import sys
 import time
 import traceback
+from collections import Counter
 from collections.abc import Iterator
-from dataclasses import asdict
+from dataclasses import asdict, fields
 from pathlib import Path
 
 from tests.chaos.ground import enter_namespaces, missing, obey_signals, scratch
 from tests.chaos.net import Network
 from tests.support.builds import FAILING, ROOT, build_apart
-from tests.support.evidence import add, merged
 from tests.torture import cuts, disks, kills, repairs
 from tests.torture.run import Run, Verdict
 
@@ -57,7 +56,6 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--runs", type=int, help="maximum number of runs")
     parser.add_argument("--from", type=int, default=1, dest="first", help="the first seed")
     parser.add_argument("--blows", type=int, help="number of faults per run")
-    parser.add_argument("--evidence", type=Path, help="add the totals to this file")
     parser.add_argument("--results", type=Path, help="write the verdicts to this JSON file")
     options = parser.parse_args()
     if unknown := set(options.what) - set(KINDS):
@@ -121,13 +119,15 @@ def run_seed(kind: str, seed: int, root: Path, blows: int | None) -> Verdict:
     return verdict
 
 
-def total(verdicts: list[Verdict]) -> dict[str, object]:
-    sums: dict[str, object] = {}
-    for v in verdicts:
-        fields = {k: n for k, n in asdict(v).items() if k not in ("kind", "seed", "directory")}
-        fields["violations"] = len(v.violations)
-        sums = merged(sums, {"runs": 1, **fields})
-    return sums
+def total(verdicts: list[Verdict]) -> dict[str, float]:
+    """Return the maximum of each `longest*` field, and the sum of every other number."""
+    totals: dict[str, float] = {"runs": len(verdicts)}
+    for field in fields(Verdict):
+        if field.name not in ("kind", "seed", "directory", "by", "violations"):
+            combine = max if field.name.startswith("longest") else sum
+            totals[field.name] = combine(getattr(v, field.name) for v in verdicts)
+    totals["violations"] = sum(len(v.violations) for v in verdicts)
+    return totals
 
 
 def line(v: Verdict) -> str:
@@ -142,11 +142,11 @@ def line(v: Verdict) -> str:
 def table(verdicts: list[Verdict]) -> str:
     rows = []
     for kind in dict.fromkeys(v.kind for v in verdicts):
-        sums = total([v for v in verdicts if v.kind == kind])
-        by = sums.pop("by")
+        of_kind = [v for v in verdicts if v.kind == kind]
+        by = sum((Counter(v.by) for v in of_kind), Counter[str]())
         rows.append(f"  {kind}")
-        rows += [f"    {name.replace('_', ' '):26s} {value}" for name, value in sums.items()]
-        rows += [f"    {name:26s} {n}" for name, n in by.items()]  # type: ignore[attr-defined]
+        rows += [f"    {name.replace('_', ' '):26s} {n}" for name, n in total(of_kind).items()]
+        rows += [f"    {name:26s} {n}" for name, n in sorted(by.items())]
     return "\n".join(rows)
 
 
@@ -173,9 +173,6 @@ def campaign(options: argparse.Namespace, directory: Path, verdicts: list[Verdic
                 ["cp", "-r", "--sparse=always", str(root), str(target)], check=True, timeout=120.0
             )
             print(f"    kept: {target}", flush=True)
-        if options.evidence:
-            mmap = os.environ.get("DENGINE__LOG__MMAP", "Auto")
-            add(options.evidence, {"kind": kind, "mmap": mmap}, seed, total([verdict]))
         shutil.rmtree(root, ignore_errors=True)
 
 

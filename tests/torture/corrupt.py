@@ -1,6 +1,6 @@
 """Exhaustively damages small data directories and checks startup and `dengine check` on each.
 
-    python -m tests.torture.corrupt [--short] [--only NAME,…] [--workers N] [--evidence FILE]
+    python -m tests.torture.corrupt [--short] [--only NAME,…] [--workers N]
 
 In each directory, every bit is flipped, every 512-byte block is zeroed, and every file is truncated
 to every length, extended, removed and emptied. Each case runs `check` and then starts a single node
@@ -26,7 +26,6 @@ from dengine._fsck.verify import Verification
 from dengine.config import Strategy
 from dengine.errors import CorruptionError, FormatError, StorageError
 from tests.sim.disk import Disk
-from tests.support.evidence import SOURCES, current, save
 from tests.torture.directories import CAPACITY, Victim, loaded, victim
 from tests.torture.start import PATH, Started, names_of, reader_of, start
 
@@ -90,19 +89,11 @@ class Table:
 
     cases: Counter[tuple[str, str, str]] = field(default_factory=Counter)
     trouble: dict[str, list[str]] = field(default_factory=dict)
-    severities: Counter[tuple[str, str]] = field(default_factory=Counter)
 
     def add(
-        self,
-        victim: Victim,
-        damage: Damage,
-        outcome: str,
-        check: Severity,
-        disagreement: str,
-        why: str,
+        self, victim: Victim, damage: Damage, outcome: str, disagreement: str, why: str
     ) -> None:
         self.cases[victim.kinds[damage.path], damage.kind, outcome] += 1
-        self.severities[outcome, check.name.lower()] += 1
         case = f"{victim.name}: {damage}"
         if outcome in ("silent", "crash"):
             self.note(f"{outcome}: {victim.kinds[damage.path]} {damage.kind}", f"{case}: {why}")
@@ -116,7 +107,6 @@ class Table:
 
     def join(self, other: Table) -> None:
         self.cases += other.cases
-        self.severities += other.severities
         for kind, cases in other.trouble.items():
             for case in cases:
                 self.note(kind, case)
@@ -206,8 +196,8 @@ def victims(where: Path, puts: int = PUTS) -> list[Victim]:
 def torture(victim: Victim, table: Table, step: int = 1) -> None:
     bench = Bench(victim)
     for damage in damages(victim.files, step):
-        outcome, checked, disagrees, why = bench.run(damage)
-        table.add(victim, damage, outcome, checked, disagrees, why)
+        outcome, _, disagrees, why = bench.run(damage)
+        table.add(victim, damage, outcome, disagrees, why)
 
 
 def format_table(table: Table) -> str:
@@ -234,7 +224,6 @@ def main() -> int:
     parser.add_argument("--short", action="store_true", help=f"flip one bit in {SHORT_STEP}")
     parser.add_argument("--only", help="directories to test, such as DiskFirst-closed")
     parser.add_argument("--workers", type=int, default=2)
-    parser.add_argument("--evidence", type=Path)
     options = parser.parse_args()
     names = [f"{strategy}, {how}" for strategy, how in VICTIMS]
     if options.only:
@@ -250,35 +239,10 @@ def main() -> int:
                 flush=True,
             )
             whole.join(table)
-            if options.evidence and not options.short:
-                keep(options.evidence, jobs[job], table)
     print(format_table(whole))
     for kind, cases in whole.trouble.items():
         print(f"\n{kind}", *cases, sep="\n    ")
     return 1 if whole.trouble else 0
-
-
-def keep(file: Path, directory: str, table: Table) -> None:
-    """Replace the directory's previous campaign, since each campaign is exhaustive."""
-    data = current(file)
-    data["campaigns"] = [c for c in data["campaigns"] if c.get("directory") != directory]
-    data["campaigns"].append(
-        {
-            "sources": SOURCES,
-            "directory": directory,
-            "cases": sum(table.cases.values()),
-            "outcomes": table.totals(),
-            "table": [
-                dict(zip(("file", "damage", *OUTCOMES), row, strict=True)) for row in table.rows()
-            ],
-            "check": [
-                {"outcome": o, "check": c, "cases": n}
-                for (o, c), n in sorted(table.severities.items())
-            ],
-            "trouble": table.trouble,
-        }
-    )
-    save(file, data)
 
 
 if __name__ == "__main__":

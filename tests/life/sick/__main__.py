@@ -24,7 +24,6 @@ import time
 import traceback
 from collections.abc import Callable
 from functools import partial
-from pathlib import Path
 from typing import Any, NamedTuple
 
 from tests.chaos.ground import enter_namespaces, missing, obey_signals, scratch
@@ -34,8 +33,8 @@ from tests.life.sick.deployment import Deployment, deploy
 from tests.life.sick.etcd_client import on_frozen_etcd
 from tests.life.sick.faults import FAULTS
 from tests.life.sick.slow import SLOW, slow_cluster, slow_election
-from tests.support import evidence
 from tests.support.cluster import ROOT
+from tests.support.results import print_result
 
 KEPT = ROOT / "logs" / "sick"
 ROLES = ("leader", "follower")
@@ -130,7 +129,6 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=15.0, help="how long a fault lasts")
     parser.add_argument("--short", action="store_true", help="three cells, and speed is not judged")
     parser.add_argument("--etcd", action="store_true", help="freeze a node of etcd instead")
-    parser.add_argument("--evidence", type=Path, help="add the result to this file")
     a = parser.parse_args()
     cells = all_cells(a.strategy, a.seconds)
     parts = [part.strip() for part in (a.only or (SHORT if a.short else "")).split(",")]
@@ -138,7 +136,7 @@ def main() -> int:
         parser.error(f"no cell matches {unknown[0]!r}; the cells are: {', '.join(cells)}")
     obey_signals()
     if a.etcd:
-        return compare_with_etcd(a.seconds, a.evidence)
+        return compare_with_etcd(a.seconds)
     if not (why_not := missing()):
         enter_namespaces("tests.life.sick")
     _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -159,23 +157,17 @@ def main() -> int:
         [name for name, row in rows.items() if row["verdict"] == verdict]
         for verdict in ("MISS", "VOID")
     )
-    evidence.note(
-        a.evidence,
-        {
-            "sick nodes with": a.strategy,
-            "seconds": round(time.monotonic() - begun),
-            **({"cells": rows} if a.evidence else {}),
-            "void": void,
-            "violations": missed,
-        },
+    seconds = round(time.monotonic() - begun)
+    print_result(
+        {"sick nodes with": a.strategy, "seconds": seconds, "void": void, "violations": missed}
     )
     return 1 if missed else 2 if void or not rows else 0
 
 
-def compare_with_etcd(seconds: float, file: Path | None) -> int:
+def compare_with_etcd(seconds: float) -> int:
     for role in ROLES:
         with scratch("dengine-sick-") as root:
-            evidence.note(file, on_frozen_etcd(root, role, seconds))
+            print_result(on_frozen_etcd(root, role, seconds))
     return 0
 
 
