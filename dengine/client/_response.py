@@ -20,7 +20,8 @@ ERRORS = [row for row in OUTCOMES.values() if row.error is not None]
 BY_STATUS = {row.http: row for row in reversed(ERRORS) if row.http < 500} | {
     429: OUTCOMES["TOO_BUSY"]
 }
-HEALTH = "/primary"  # both ports use the code not_found; only the health port's advice has this
+# Nodes send the code not_found on both ports, so only this text identifies the health port.
+HEALTH = "/primary"
 NOT_FROM_NODE = "NOT_FROM_NODE"  # Error.outcome for a proxy's response; see Request.explain
 HTTP_PORT = "nothing was changed; use its HTTP port (http.port in its configuration)"
 
@@ -31,6 +32,7 @@ class ErrorResponse(NamedTuple):
     spec: OutcomeSpec
     reason: str  # short description, for the list of failed attempts
     error: errors.Error  # raised if this response is final
+    code: str  # of the problem, or "" if it is not from a node
 
 
 def parse_error(response: Response, write: bool, url: str) -> ErrorResponse:
@@ -42,12 +44,13 @@ def parse_error(response: Response, write: bool, url: str) -> ErrorResponse:
         problem = {}
     explanation = problem.get("detail") or problem.get("title")
     detail = str(explanation or describe(response))
-    if problem.get("code") == "no_json":  # from a state machine; every node would agree
-        return ErrorResponse(OUTCOMES["REFUSED"], detail, errors.RequestError(detail))
-    known = row_of(str(problem.get("code")), detail)
+    code = str(problem.get("code", ""))
+    if code == "no_json":  # from a state machine; every node would agree
+        return ErrorResponse(OUTCOMES["REFUSED"], detail, errors.RequestError(detail), code)
+    known = row_of(code, detail)
     row = known or by_status(response.status)
     reason = "" if known is None else what_happened(known, detail)
-    if problem.get("code") == "not_found" and HEALTH in detail:
+    if code == "not_found" and HEALTH in detail:
         detail = f"{url} is the health port of a node: {HTTP_PORT}"
     elif known is not None and known.python_advice:  # replace the advice for HTTP users
         detail = known.message(reason)
@@ -59,13 +62,13 @@ def parse_error(response: Response, write: bool, url: str) -> ErrorResponse:
     error = error_of(row, detail, revision if isinstance(revision, int) else 0)
     if not explanation and response.status < 500 and response.status not in (413, 414):
         error.outcome = NOT_FROM_NODE
-    return ErrorResponse(row, reason or detail, error)
+    return ErrorResponse(row, reason or detail, error, code)
 
 
 def row_of(code: str, detail: str) -> OutcomeSpec | None:
     """Return the row for a problem code.
 
-    Rows that share a code differ only in their wording, so the detail selects among those.
+    Nodes send no name for a row, so the text of the detail selects among rows that share a code.
     """
     rows = [row for row in ERRORS if row.code == code]
     return max(rows, key=lambda row: detail.startswith(f"{sentence(row.what)}."), default=None)
@@ -100,9 +103,10 @@ def describe(response: Response) -> str:
         return "status 413 from a proxy; raise its limit on the size of request bodies"
     if response.status == 414:
         return "status 414 from a proxy; raise its limit on the size of URLs, or use shorter bounds"
-    to = response.header(b"Location")
+    location = response.header(b"Location")
+    redirect = f", to {location}" if location else ""
     return (
-        f"status {response.status}{to and f', to {to}'}, but not from a node; use the HTTP "
+        f"status {response.status}{redirect}, but not from a node; use the HTTP "
         "port of a dengine node"
     )
 

@@ -22,7 +22,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Generator, Sequence
 from math import inf
 from socket import socket
-from typing import Generic, TypeVar
+from typing import Generic, NamedTuple, TypeVar
 
 from dengine import errors
 from dengine._model.interrupts import pass_interrupt
@@ -31,7 +31,7 @@ from dengine.client._commands.kv import LEADER, Request
 from dengine.client._connection import MALFORMED, Connection, Response, TransportError, WrongPort
 from dengine.client._endpoint import CURRENT_S, Address, Endpoint
 from dengine.client._network import Lookup, Network, reason
-from dengine.client._response import HTTP_PORT, error_of, parse_error, retry_after
+from dengine.client._response import HTTP_PORT, ErrorResponse, error_of, parse_error, retry_after
 
 RETRY_WINDOW_S = 10.0
 FIRST_WAIT_S = 0.1  # see `send`; less than HEDGE_DELAY_S
@@ -39,6 +39,7 @@ FIRST_WAIT_S = 0.1  # see `send`; less than HEDGE_DELAY_S
 # every node to report a missing leader, which takes 5 s, within the default timeout.
 HEDGE_DELAY_S = 0.4
 HEDGE_LATENCY_FACTOR = 4.0  # wait at least this many average latencies, to spare a busy cluster
+LATENCY_SAMPLES = 8  # roughly how many responses the average latency covers
 SILENCE_S = 2.0  # an attempt that is silent for this long no longer holds back others ...
 MAX_SILENT = 3  # ... unless this many are in flight
 BURST_S = 0.1  # requests that begin within this time after a lookup share its result
@@ -77,7 +78,9 @@ def send(
     to a healthy node has FIRST_WAIT_S to succeed, before the loop continues with its connection.
     Closing the generator aborts the request.
     """
-    started, first, error = network.now(), None, None
+    started = network.now()
+    first = None  # the first attempt, while this function must abort it
+    error = None
     try:
         # With a short timeout, the attempt on the next node is due before FIRST_WAIT_S has passed.
         for endpoint in endpoints if timeout >= FIRST_WAIT_S * (len(endpoints) + 1) else ():
@@ -99,17 +102,19 @@ def send(
                     and is_result(response, request)
                     and not (request.needs_results and lacks_results(first.body))
                 ):
-                    connection, first = first, None
+                    connection = first
+                    first = None
                     connection.last_activity = address.responded = now = network.now()
                     connection.finish(response)
-                    latency.seconds += (now - started - latency.seconds) / 8
+                    latency.seconds += (now - started - latency.seconds) / LATENCY_SAMPLES
                     results.append(decode(request, response))
                     return
             except TransportError as lost:
                 error = lost
         loop = RetryLoop(network, endpoints, timeout, latency, request, started)
         if first is not None:
-            loop.in_flight[first.fd], first = first, None
+            loop.in_flight[first.fd] = first
+            first = None
     finally:
         if first is not None:
             first.abort()
@@ -117,7 +122,10 @@ def send(
 
 
 class RetryLoop(Generic[T]):
-    """Sends one request to the nodes until it gets a final response or times out."""
+    """Sends one request to the nodes until it gets a final response or times out.
+
+    It has the attempts and makes the decisions. The classes below it keep the rest of its state.
+    """
 
     def __init__(
         self,
@@ -128,34 +136,16 @@ class RetryLoop(Generic[T]):
         request: Request[T],
         started: float,
     ) -> None:
-        self.now, self.endpoints, self.timeout = network.now, endpoints, timeout
-        self.latency, self.request = latency, request
-        self.next_at = started  # when the next attempt may start
-        self.deadline = started + min(timeout, MAX_TIMEOUT_S)
-        self.last_attempt_at = (
-            self.deadline if timeout < MAX_TIMEOUT_S else started + UNLIMITED_RETRY_S
-        )
-        # How long to wait for a silent node before trying another in parallel.
-        self.hedge_s = max(
-            min(HEDGE_DELAY_S, timeout / (len(endpoints) + 1)),
-            min(HEDGE_LATENCY_FACTOR * latency.seconds, timeout / 3),
-        )
-        self.backoff, self.silence = FIRST_BACKOFF_S, min(SILENCE_S, timeout / MAX_SILENT)
-        self.attempts = 0  # that have sent something
-        self.window_end = inf  # a node that receives a later retry might treat it as a new write
-        self.in_flight: dict[int, Connection] = {}
-        self.probes: dict[int, Connection] = {}
-        self.probed: Connection | None = None  # the last attempt whose node got a probe
-        self.lookups: dict[int, tuple[Endpoint, socket, Lookup]] = {}
-        self.current_until: dict[Address, float] = {}  # after a lookup, for one attempt
-        self.tried: list[Target] = []  # in this round
-        self.not_before: dict[Target, float] = {}  # for a Retry-After or a lookup
-        self.reasons: dict[Target, str] = {}
-        self.rejection: errors.Error | None = None
-        self.rejection_s = 0.0  # the longest that a node took to reject the request
-        self.unknown = False  # an attempt may have been applied
-        # Reported if no node accepts the request. A response may replace it with a specific one.
-        self.outcome = OUTCOMES["PROPOSED_NOTHING" if request.write else "NO_LEADER"]
+        self.now = network.now
+        self.request = request
+        self.latency = latency
+        self.schedule = Schedule(started, timeout, latency.seconds, len(endpoints))
+        self.targets = Targets(endpoints)
+        self.window = RetryWindow(request.write)
+        self.failures = Failures(request.write)
+        self.lookups = Lookups()
+        self.probes = Probes()
+        self.in_flight: dict[int, Connection] = {}  # the attempts, by descriptor
         self.responded: tuple[Endpoint, int] | None = None  # last endpoint and its status
         self.fallback: Response | None = None  # it has the outcome, but not the results
 
@@ -164,18 +154,18 @@ class RetryLoop(Generic[T]):
         try:
             response = None
             for first in [*self.in_flight.values()]:
-                self.tried.append(first.address)
+                self.targets.mark_tried(first.address)
                 self.on_sent(first, 0, first.started)
                 response = self.on_error(first, error) if error else self.advance(first)
-            while response is None and (now := self.now()) < self.deadline:
+            while response is None and (now := self.now()) < (deadline := self.schedule.deadline):
                 more = self.can_attempt(now)
-                until = min(self.next_attempt_at(), self.deadline) if more else self.deadline
+                until = min(self.next_attempt_at(), deadline) if more else deadline
                 if now >= until:
                     response = self.start_attempt(now)
-                elif more or self.in_flight or (self.lookups and not self.fallback):
-                    active = self.in_flight | self.probes
+                elif more or self.in_flight or (self.lookups.pending and not self.fallback):
+                    active = self.in_flight | self.probes.in_flight
                     writers = [fd for fd, each in active.items() if each.waits_to_send]
-                    yield [*active, *self.lookups], writers, until - now
+                    yield [*active, *self.lookups.pending], writers, until - now
                     response = self.advance_all()
                 else:
                     break
@@ -184,21 +174,22 @@ class RetryLoop(Generic[T]):
         except errors.RequestError as error:
             raise self.request.explain(error) from None
         finally:
-            for connection in (self.in_flight | self.probes).values():
+            for connection in (self.in_flight | self.probes.in_flight).values():
                 connection.abort()
-            for _, subscription, _ in self.lookups.values():
-                subscription.close()
+            self.lookups.close()
         return decode(self.request, response)
 
     # ----------------------------------------------------------------------------------- schedule
     def can_attempt(self, now: float) -> bool:
         """Return whether another attempt may start, now or later."""
-        if self.rejection or self.fallback or now > self.last_attempt_at:
+        failures = self.failures
+        if failures.rejection or self.fallback or now > self.schedule.last_attempt_at:
             return False
-        if not self.request.write or self.attempts == 0:
+        if self.window.attempts == 0 or not self.request.write:
             return True
         # While the write is known to have failed, avoid an attempt that would time out as unknown.
-        return now < self.window_end and (self.unknown or self.deadline - now > self.rejection_s)
+        has_time = self.schedule.deadline - now > failures.rejection_s
+        return now < self.window.end and (failures.unknown or has_time)
 
     def next_attempt_at(self) -> float:
         """Return when the next attempt may start.
@@ -207,73 +198,63 @@ class RetryLoop(Generic[T]):
         cluster may have other members, so the rest follow once an attempt is silent. One or two
         addresses may be proxies, so they get further attempts once all in flight are silent.
         """
-        count = self.address_count()
-        busy = len(self.in_flight) + sum(not each.addresses for each, *_ in self.lookups.values())
-        if busy <= count // 2:
-            return self.next_at
+        schedule = self.schedule
+        busy = len(self.in_flight)
+        if self.lookups.pending:
+            busy += self.lookups.count_unresolved()
+        if busy == 0 or busy <= (count := self.targets.count()) // 2:
+            return schedule.next_at
         if busy < count and not self.in_flight:  # only lookups
-            return self.next_at + self.silence
+            return schedule.next_at + schedule.silence_s
         if busy < max(count, MAX_SILENT):
-            return max(self.next_at, self.silent_at(max if count <= 2 else min))
-        return self.deadline
-
-    def address_count(self) -> int:
-        return sum(max(1, len(endpoint.addresses)) for endpoint in self.endpoints)
+            return max(schedule.next_at, self.silent_at(max if count <= 2 else min))
+        return schedule.deadline
 
     def has_majority(self) -> bool:
         """Return whether most addresses, but not all, have an attempt in flight."""
-        return len(self.in_flight) < self.address_count() < 2 * len(self.in_flight)
+        return len(self.in_flight) < self.targets.count() < 2 * len(self.in_flight)
 
     def silent_at(self, which: Callable[..., float] = max) -> float:
         """Return when the last, or the first, of the attempts in flight will count as silent."""
-        return self.silence + which(
+        return self.schedule.silence_s + which(
             (connection.last_activity for connection in self.in_flight.values()),
-            default=self.deadline,
+            default=self.schedule.deadline,
         )
-
-    def next_target(self, now: float) -> Target | None:
-        """Return the first healthy target of this round, or else the one that failed first."""
-        targets = [
-            target
-            for endpoint in self.endpoints
-            for target in endpoint.addresses or (endpoint,)
-            if target not in self.tried
-            and max(self.not_before.get(target, 0), self.not_before.get(endpoint, 0)) <= now
-        ]
-        return min(targets, key=lambda target: target.failed, default=None)
 
     def start_round(self, now: float) -> Target | None:
         """Addresses with an attempt in flight take part only if all those attempts are silent."""
-        self.tried = [connection.address for connection in self.in_flight.values()]
-        while self.tried and now >= self.silent_at():
-            self.tried.pop().mark_failed()
-        return self.next_target(now)
+        busy = [connection.address for connection in self.in_flight.values()]
+        while busy and now >= self.silent_at():
+            busy.pop().mark_failed()
+        self.targets.start_round(without=busy)
+        return self.targets.choose(now)
 
     def schedule_next(self) -> None:
         """Schedule the next attempt: at once, or after a backoff if the round is over."""
-        self.next_at = self.now()
-        if self.next_target(self.next_at) is None:
-            self.next_at += self.backoff
-            self.backoff = min(2 * self.backoff, MAX_BACKOFF_S)
+        now = self.now()
+        if self.targets.choose(now) is None:
+            self.schedule.back_off(now)
+        else:
+            self.schedule.resume_at(now)
 
     # ----------------------------------------------------------------------------------- attempts
     def start_attempt(self, now: float) -> Response | None:
         """Start an attempt on the next address, or the lookup of its host name."""
         if self.in_flight and self.probe(now):
             return None
-        if (target := self.next_target(now) or self.start_round(now)) is None:
-            times = *self.not_before.values(), self.silent_at(), self.deadline
-            self.next_at = min(at for at in times if at > now)
+        if (target := self.targets.choose(now) or self.start_round(now)) is None:
+            times = *self.targets.not_before.values(), self.silent_at(), self.schedule.deadline
+            self.schedule.resume_at(min(at for at in times if at > now))
             return None
-        self.next_at = now + self.hedge_s
+        self.schedule.hedge(now)
         try:
             if (connection := self.connection_to(target, now)) is None:
                 return None
         except TransportError as error:
-            self.record_failure(target, str(error))
+            self.record_failure(target, Reason(str(error)))
             return None
         self.in_flight[connection.fd] = connection
-        self.tried.append(target)
+        self.targets.mark_tried(target)
         connection.start(self.request, now)
         return self.advance(connection)
 
@@ -285,94 +266,88 @@ class RetryLoop(Generic[T]):
                     return connection
                 if now < target.endpoint.resolved + BURST_S:
                     return target.connect()
-            until = max(target.responded + CURRENT_S, self.current_until.pop(target, -inf))
+            until = max(target.responded + CURRENT_S, self.lookups.take_confirmation(target))
             if now < until or not target.endpoint.is_name:
                 return target.reuse(now) or target.connect()
         endpoint = target.endpoint if isinstance(target, Address) else target
-        if all(each is not endpoint for each, *_ in self.lookups.values()):
-            try:
-                subscription = (lookup := endpoint.look_up()).subscribe()
-            except (OSError, RuntimeError) as error:  # no descriptor or thread is available
-                why = reason(error)
-                if isinstance(target, Address) and endpoint.exists:  # as if the resolver were down
-                    return target.reuse(now) or target.connect()
-                raise TransportError(f"cannot resolve {endpoint.host}: {why}") from None
-            self.lookups[subscription.fileno()] = endpoint, subscription, lookup
+        try:
+            self.lookups.start(endpoint)
+        except (OSError, RuntimeError) as error:  # no descriptor or thread is available
+            why = reason(error)
+            if isinstance(target, Address) and endpoint.exists:  # as if the resolver were down
+                return target.reuse(now) or target.connect()
+            raise TransportError(f"cannot resolve {endpoint.host}: {why}") from None
         # If the resolver stays silent, the last addresses are used.
-        self.not_before[endpoint] = (
-            endpoint.lookup_started + self.silence if endpoint.exists else inf
-        )
-        self.current_until |= dict.fromkeys(endpoint.addresses, inf)
-        if self.not_before[endpoint] <= now:
-            self.next_at = now
+        usable_at = endpoint.lookup_started + self.schedule.silence_s if endpoint.exists else inf
+        self.targets.postpone(endpoint, usable_at)
+        self.lookups.confirm(endpoint, inf)
+        if usable_at <= now:
+            self.schedule.resume_at(now)
         return None
 
-    def on_resolved(self, fd: int) -> None:
-        endpoint, subscription, _ = self.lookups.pop(fd)
-        subscription.close()
-        self.not_before.pop(endpoint, None)
+    def on_resolved(self, endpoint: Endpoint) -> None:
+        self.targets.allow(endpoint)
         until = self.now() + CURRENT_S if endpoint.exists else -inf
-        self.current_until |= dict.fromkeys(endpoint.addresses, until)
+        self.lookups.confirm(endpoint, until)
         if endpoint.exists:
-            self.reasons.pop(endpoint, None)
+            self.failures.forget(endpoint)
             self.schedule_next()
             return
         for target in endpoint.addresses or (endpoint,):
-            self.record_failure(target, endpoint.error)
+            self.record_failure(target, Reason(endpoint.error))
 
     def probe(self, now: float) -> bool:
         """Ask whether the node of a write's last attempt is alive, if a second one would be costly.
 
         Return False if there is no need to, or if that has been done.
         """
-        connection = next(reversed(self.in_flight.values()))
+        attempt = next(reversed(self.in_flight.values()))
         is_costly = len(self.request.body) >= LARGE_BYTES or self.has_majority()
-        if not (self.request.write and is_costly) or connection is self.probed:
+        if not (self.request.write and is_costly and self.probes.start(attempt, now)):
             return False
-        self.probed = connection
-        try:
-            probe = connection.address.connect()
-        except TransportError:
-            return False
-        self.probes[probe.fd] = probe
-        probe.start(LEADER, now)
-        self.next_at = now + self.hedge_s
+        self.schedule.hedge(now)
         return True
 
-    def advance_probe(self, probe: Connection) -> None:
-        try:
-            if probe.advance() is None:
-                return
-            # Behind a proxy, another node may have responded, so leave time for a second attempt.
-            # One beyond a majority could only turn a slow refusal into an unknown outcome.
-            patience = PATIENCE_S if self.has_majority() else min(PATIENCE_S, 2 / 3 * self.timeout)
-            if self.probed and self.probed in self.in_flight.values():
-                self.next_at = max(self.next_at, self.probed.last_activity + patience)
-        except TransportError:
-            pass
-        self.probes.pop(probe.fd).abort()  # opened without a lookup, it must not join the pool
+    def on_probe_response(self) -> None:
+        """Give the probed attempt more time, as its node is alive."""
+        # Behind a proxy, another node may have responded, so leave time for a second attempt.
+        # One beyond a majority could only turn a slow refusal into an unknown outcome.
+        patience = PATIENCE_S
+        if not self.has_majority():
+            patience = min(patience, 2 / 3 * self.schedule.timeout)
+        attempt = self.probes.last_attempt
+        if attempt and attempt in self.in_flight.values():
+            self.schedule.postpone(attempt.last_activity + patience)
 
-    def record_failure(self, target: Target, why: str, after: float = 0.0) -> None:
+    def record_failure(self, target: Target, why: Reason, after: float = 0.0) -> None:
         """Record a failed attempt and schedule the next. `after` is the node's Retry-After."""
         target.mark_failed()
-        self.tried.append(target)
-        self.reasons[target] = why
-        self.not_before[target] = target.failed + after
-        self.backoff = max(self.backoff, min(after, MAX_BACKOFF_S))
+        self.targets.mark_tried(target)
+        self.failures.record(target, why)
+        self.targets.postpone(target, target.failed + after)
+        self.schedule.raise_backoff(after)
         self.schedule_next()
 
     # ---------------------------------------------------------------------------------- responses
     def advance_all(self) -> Response | None:
-        for fd in [fd for fd, (*_, lookup) in self.lookups.items() if lookup.has_ended]:
-            self.on_resolved(fd)
-        for probe in [*self.probes.values()]:
-            self.advance_probe(probe)
-        return next(filter(None, map(self.advance, [*self.in_flight.values()])), None)
+        """Make progress on everything, and return the first final response."""
+        if self.lookups.pending:
+            for fd in self.lookups.ended():
+                self.on_resolved(self.lookups.remove(fd))
+        for probe in [*self.probes.in_flight.values()]:
+            if self.probes.advance(probe):
+                self.on_probe_response()
+        for connection in [*self.in_flight.values()]:
+            if response := self.advance(connection):
+                return response
+        return None
 
     def advance(self, connection: Connection) -> Response | None:
         """Make progress on one connection, and return its response if that is final."""
-        sent, started, now = connection.sent, connection.started, self.now()
-        if now > self.window_end and not connection.fully_sent and (not sent or self.attempts > 1):
+        sent = connection.sent
+        started = connection.started  # after `finish`, another thread may have the connection
+        now = self.now()
+        if not connection.fully_sent and self.window.is_too_late(connection, now):
             return self.on_error(connection, TransportError("the retry could not be sent in time"))
         try:
             response = connection.advance()
@@ -386,20 +361,20 @@ class RetryLoop(Generic[T]):
         self.in_flight.pop(connection.fd).finish(response)
         return self.on_response(connection.address, response, started, now)
 
-    def on_sent(self, connection: Connection, before: int, now: float) -> None:
-        if connection.sent > before:
-            self.next_at = max(self.next_at, now + self.hedge_s)
-            self.attempts += not before
-            if self.request.write:
-                self.window_end = min(self.window_end, now + RETRY_WINDOW_S)
+    def on_sent(self, connection: Connection, bytes_before: int, now: float) -> None:
+        if connection.sent > bytes_before:
+            self.schedule.postpone(now + self.schedule.hedge_s)
+            if bytes_before == 0:
+                self.window.count_attempt(now)
 
     def on_error(self, connection: Connection, error: TransportError) -> Response | None:
         self.in_flight.pop(connection.fd).abort()
         if isinstance(error, WrongPort):
             self.reject(errors.RequestError(f"{connection.address.url} is {error}: {HTTP_PORT}"))
-        else:
-            self.unknown |= self.request.write and error.sent
-            self.record_failure(connection.address, str(error))
+            return None
+        if error.sent:
+            self.failures.record_lost_response()
+        self.record_failure(connection.address, Reason(str(error)))
         return None
 
     def on_response(
@@ -409,69 +384,297 @@ class RetryLoop(Generic[T]):
         request = self.request
         self.responded = address.endpoint, response.status
         if not is_result(response, request):
-            rejection = parse_error(response, request.write, address.url)
-            if self.fallback is not None:  # the outcome is known
-                return None
-            if rejection.spec.action is Action.RAISE:
-                address.failed = 0.0
-                raise rejection.error
-            if rejection.spec.action is Action.GIVE_UP:
-                self.reject(rejection.error)
-                return None
-            self.record_outcome(rejection.spec, now - started)
-            self.record_failure(address, rejection.reason, retry_after(response))
+            problem = parse_error(response, request.write, address.url)
+            if self.fallback is None:  # otherwise the outcome is known
+                self.on_problem(address, problem, response, now - started)
             return None
         is_partial = request.needs_results and lacks_results([response.body])
         if is_partial and not request.write:  # from a node before 0.5
-            self.record_failure(address, "the response has no results")
+            self.record_failure(address, Reason("the response has no results"))
             return None
-        self.latency.seconds += (now - started - self.latency.seconds) / 8
-        address.failed, address.responded = 0.0, now
+        self.latency.seconds += (now - started - self.latency.seconds) / LATENCY_SAMPLES
+        address.failed = 0.0
+        address.responded = now
         for slower in self.in_flight.values():
             if slower.started < started and slower.address is not address:
                 slower.address.mark_failed()
         if is_partial:
-            self.fallback, self.deadline = response, min(self.deadline, now + PATIENCE_S)
+            self.fallback = response
+            self.schedule.end_by(now + PATIENCE_S)
             return None
         return response
 
+    def on_problem(
+        self, address: Address, problem: ErrorResponse, response: Response, seconds: float
+    ) -> None:
+        """Raise the error that a node reported after `seconds`, keep it, or schedule a retry."""
+        if problem.spec.action is Action.RAISE:
+            address.failed = 0.0
+            raise problem.error
+        if problem.spec.action is Action.GIVE_UP:
+            self.reject(problem.error)
+            return
+        self.failures.record_outcome(problem.spec, seconds)
+        self.record_failure(address, Reason(problem.reason, problem.code), retry_after(response))
+
+    def reject(self, error: errors.Error) -> None:
+        """Raise a node's rejection, or keep it for later if another attempt may still succeed."""
+        if not (self.failures.unknown or self.in_flight):
+            raise error
+        self.failures.record_rejection(error)
+
+    def failure(self) -> errors.Error:
+        """Return the error to raise when no node gave a final response."""
+        failures = self.failures
+        for connection in self.in_flight.values():
+            address = connection.address
+            address.mark_failed()
+            if connection.sent or address not in failures.reasons:  # a refusal takes 2 s on Windows
+                failures.record(address, Reason("no response"))
+            if connection.fully_sent:
+                failures.record_lost_response()
+        for each in self.lookups.pending.values():
+            failures.record(each.endpoint, Reason(f"timed out resolving {each.endpoint.host}"))
+        return failures.error(self.schedule.timeout, self.window.attempts)
+
+
+class Schedule:
+    """When a request's next attempt may start, and when the request ends."""
+
+    def __init__(self, started: float, timeout: float, latency_s: float, endpoints: int) -> None:
+        self.timeout = timeout
+        self.deadline = started + min(timeout, MAX_TIMEOUT_S)
+        self.next_at = started
+        self.last_attempt_at = (
+            self.deadline if timeout < MAX_TIMEOUT_S else started + UNLIMITED_RETRY_S
+        )
+        # How long to wait for a silent node before trying another in parallel.
+        self.hedge_s = max(
+            min(HEDGE_DELAY_S, timeout / (endpoints + 1)),
+            min(HEDGE_LATENCY_FACTOR * latency_s, timeout / 3),
+        )
+        self.silence_s = min(SILENCE_S, timeout / MAX_SILENT)
+        self.backoff_s = FIRST_BACKOFF_S
+
+    def resume_at(self, time: float) -> None:
+        self.next_at = time
+
+    def postpone(self, until: float) -> None:
+        """Start no attempt before this time."""
+        if until > self.next_at:
+            self.next_at = until
+
+    def hedge(self, now: float) -> None:
+        """Give what has just started a head start over the next attempt."""
+        self.next_at = now + self.hedge_s
+
+    def back_off(self, now: float) -> None:
+        """Pause before the next round, and for twice as long before the one after it."""
+        self.next_at = now + self.backoff_s
+        self.backoff_s = min(2 * self.backoff_s, MAX_BACKOFF_S)
+
+    def raise_backoff(self, seconds: float) -> None:
+        self.backoff_s = max(self.backoff_s, min(seconds, MAX_BACKOFF_S))
+
+    def end_by(self, time: float) -> None:
+        self.deadline = min(self.deadline, time)
+
+
+class Targets:
+    """Where a request's next attempt may go. A round tries each target once."""
+
+    def __init__(self, endpoints: Sequence[Endpoint]) -> None:
+        self.endpoints = endpoints
+        self.tried: list[Target] = []  # in this round
+        self.not_before: dict[Target, float] = {}  # for a Retry-After or a lookup
+
+    def count(self) -> int:
+        count = 0
+        for endpoint in self.endpoints:
+            count += len(endpoint.addresses) or 1
+        return count
+
+    def choose(self, now: float) -> Target | None:
+        """Return the first healthy target of this round, or else the one that failed first."""
+        chosen = None
+        for endpoint in self.endpoints:
+            if self.not_before.get(endpoint, 0) > now:
+                continue
+            for target in endpoint.addresses or (endpoint,):
+                if target in self.tried or self.not_before.get(target, 0) > now:
+                    continue
+                if not target.failed:
+                    return target
+                if chosen is None or target.failed < chosen.failed:
+                    chosen = target
+        return chosen
+
+    def mark_tried(self, target: Target) -> None:
+        self.tried.append(target)
+
+    def start_round(self, without: Sequence[Target]) -> None:
+        self.tried = [*without]
+
+    def postpone(self, target: Target, until: float) -> None:
+        """Skip an address, or all those of an endpoint, until this time."""
+        self.not_before[target] = until
+
+    def allow(self, target: Target) -> None:
+        self.not_before.pop(target, None)
+
+
+class RetryWindow:
+    """The time in which nodes recognize a repeated write. It opens with the first byte sent."""
+
+    def __init__(self, is_write: bool) -> None:
+        self.is_write = is_write
+        self.attempts = 0  # that have sent something
+        self.end = inf  # a node that receives a later retry might treat it as a new write
+
+    def count_attempt(self, now: float) -> None:
+        self.attempts += 1
+        if self.is_write and self.attempts == 1:
+            self.end = now + RETRY_WINDOW_S
+
+    def is_too_late(self, attempt: Connection, now: float) -> bool:
+        """Return whether an attempt must send no more. The only one that has begun may finish."""
+        return now > self.end and not (attempt.sent and self.attempts == 1)
+
+
+class Reason(NamedTuple):
+    """Why the last attempt on a target failed."""
+
+    text: str
+    code: str = ""  # of the problem, if a node reported one
+
+
+class Failures:
+    """What the failed attempts of a request have shown, and the error that sums them up."""
+
+    def __init__(self, is_write: bool) -> None:
+        self.is_write = is_write
+        self.reasons: dict[Target, Reason] = {}
+        self.unknown = False  # an attempt may have been applied
+        self.rejection: errors.Error | None = None  # final, unless another attempt succeeds
+        self.rejection_s = 0.0  # the longest that a node took to reject the request
+        # Reported if no node accepts the request. A response may replace it with a specific one.
+        self.outcome = OUTCOMES["PROPOSED_NOTHING" if is_write else "NO_LEADER"]
+
+    def record(self, target: Target, why: Reason) -> None:
+        self.reasons[target] = why
+
+    def forget(self, target: Target) -> None:
+        self.reasons.pop(target, None)
+
+    def record_lost_response(self) -> None:
+        """Record that the whole request was sent, and got no response."""
+        if self.is_write:
+            self.unknown = True
+
     def record_outcome(self, spec: OutcomeSpec, seconds: float) -> None:
         """Record a retryable outcome that a node reported after `seconds`."""
-        if spec.data is Data.UNKNOWN and self.request.write:
+        if spec.data is Data.UNKNOWN and self.is_write:
             self.unknown = True
             return
         self.rejection_s = max(self.rejection_s, seconds)
         if spec.data is Data.UNCHANGED and not is_generic(spec):
             self.outcome = spec
 
-    def reject(self, error: errors.Error) -> None:
-        """Raise a node's rejection, or keep it for later if another attempt may still succeed."""
-        if not (self.unknown or self.in_flight):
-            raise error
+    def record_rejection(self, error: errors.Error) -> None:
         self.rejection = error
 
-    def failure(self) -> errors.Error:
-        """Return the error to raise when no node gave a final response."""
-        for connection in self.in_flight.values():
-            (address := connection.address).mark_failed()
-            if connection.sent or address not in self.reasons:  # a refusal takes 2 s on Windows
-                self.reasons[address] = "no response"
-            self.unknown |= self.request.write and connection.fully_sent
-        for endpoint, *_ in self.lookups.values():
-            self.reasons[endpoint] = f"timed out resolving {endpoint.host}"
+    def error(self, timeout: float, attempts: int) -> errors.Error:
+        """Return the error for a request that has ended after sending `attempts` attempts."""
         if self.rejection and not self.unknown:
             return self.rejection
         outcome = OUTCOMES["OUTCOME_UNKNOWN"] if self.unknown else self.outcome
         advice = outcome.python_advice or outcome.advice
-        if self.reasons and self.attempts == 0:
+        if self.reasons and attempts == 0:
             advice = "check that the nodes are running and that these are their HTTP ports"
-        reasons = "; ".join(f"{target.url}: {why}" for target, why in self.reasons.items())
-        reasons = reasons or f"timeout = {self.timeout} expired before the first attempt"
+        reasons = "; ".join(f"{target.url}: {why.text}" for target, why in self.reasons.items())
+        reasons = reasons or f"timeout = {timeout} expired before the first attempt"
         effect = f"{outcome.data.value}: " if outcome.data.value else ""
         error = error_of(outcome, f"{effect}{reasons}; {advice}")
-        if OUTCOMES["NO_MORE_KEYS"].what in self.reasons.values():
+        if any(why.code == OUTCOMES["NO_MORE_KEYS"].code for why in self.reasons.values()):
             error.outcome = "NO_MORE_KEYS"
         return error
+
+
+class PendingLookup(NamedTuple):
+    endpoint: Endpoint
+    lookup: Lookup
+    subscription: socket  # readable once the lookup has ended
+
+
+class Lookups:
+    """The lookups that a request waits for, and the addresses that they have confirmed."""
+
+    def __init__(self) -> None:
+        self.pending: dict[int, PendingLookup] = {}  # by the descriptor of the subscription
+        self.confirmed_until: dict[Address, float] = {}
+
+    def start(self, endpoint: Endpoint) -> None:
+        """Wait for a lookup of `endpoint`, if not doing so yet. Raises OSError or RuntimeError."""
+        if all(each.endpoint is not endpoint for each in self.pending.values()):
+            lookup = endpoint.look_up()
+            subscription = lookup.subscribe()
+            self.pending[subscription.fileno()] = PendingLookup(endpoint, lookup, subscription)
+
+    def count_unresolved(self) -> int:
+        """Return the number of lookups for host names that have no address yet."""
+        return sum(1 for each in self.pending.values() if not each.endpoint.addresses)
+
+    def ended(self) -> list[int]:
+        return [fd for fd, each in self.pending.items() if each.lookup.has_ended]
+
+    def remove(self, fd: int) -> Endpoint:
+        removed = self.pending.pop(fd)
+        removed.subscription.close()
+        return removed.endpoint
+
+    def confirm(self, endpoint: Endpoint, until: float) -> None:
+        """Allow one attempt on each of its addresses without another lookup, until this time."""
+        self.confirmed_until |= dict.fromkeys(endpoint.addresses, until)
+
+    def take_confirmation(self, address: Address) -> float:
+        """Use up the confirmation of an address, and return until when it is valid."""
+        return self.confirmed_until.pop(address, -inf)
+
+    def close(self) -> None:
+        for each in self.pending.values():
+            each.subscription.close()
+
+
+class Probes:
+    """Small requests that show whether the node of a silent attempt is alive."""
+
+    def __init__(self) -> None:
+        self.in_flight: dict[int, Connection] = {}  # by descriptor
+        self.last_attempt: Connection | None = None  # whose node got a probe
+
+    def start(self, attempt: Connection, now: float) -> bool:
+        """Probe the node of an attempt. Return False if that has been done, or is impossible."""
+        if attempt is self.last_attempt:
+            return False
+        self.last_attempt = attempt
+        try:
+            probe = attempt.address.connect()
+        except TransportError:
+            return False
+        self.in_flight[probe.fd] = probe
+        probe.start(LEADER, now)
+        return True
+
+    def advance(self, probe: Connection) -> bool:
+        """Make progress on a probe, and return whether it has got its response."""
+        try:
+            if probe.advance() is None:
+                return False
+            has_response = True
+        except TransportError:
+            has_response = False
+        self.in_flight.pop(probe.fd).abort()  # opened without a lookup, it must not join the pool
+        return has_response
 
 
 def is_result(response: Response, request: Request[T]) -> bool:
@@ -482,7 +685,10 @@ def is_result(response: Response, request: Request[T]) -> bool:
 
 
 def lacks_results(body: list[bytes]) -> bool:
-    """Return whether this is the response to a deduplicated attempt of a transaction."""
+    """Return whether this is the response to a deduplicated attempt of a transaction.
+
+    Nodes mark it only by a null in the JSON, which this finds without decoding the results.
+    """
     return b'"results":null' in b"".join(body)[:RESULTS_WITHIN]
 
 
