@@ -434,7 +434,7 @@ class AsyncCalls:
             timeout: float | None = None,  # noqa: ASYNC109
             **named: Any,
         ) -> Any:
-            decoded = method.decoder.decode(method.encode(args, named))
+            decoded = method.decode_arguments(method.encode(args, named))
             return await runner.read(method, machine, decoded, consistency, timeout)
 
         return call

@@ -236,12 +236,12 @@ class Method(Generic[P, T]):
         kinds = tuple(hints.get(name, Any) for name in self.names)
         self.prepare_arguments(kinds)
         self.returns = hints.get("return", Any)
-        self.result_decoder = None
+        self.decode_result = None
         if not any(self.returns is kind for kind in (Any, *ATOMS)):
             with suppress(TypeError):  # msgspec does not support the annotation
-                self.result_decoder = decoder_of(msgspec.msgpack, kind := decodable(self.returns))
+                self.decode_result = decoder_of(msgspec.msgpack, kind := decodable(self.returns))
                 self.find_result_losses = losses.finder(kind)
-        self.reinitializes = self.result_decoder and any(
+        self.reinitializes = self.decode_result and any(
             map(has_initializer, types_in(self.returns))
         )
         self.takes = ", ".join(
@@ -263,11 +263,11 @@ class Method(Generic[P, T]):
         self.is_untyped = any(map(is_untyped, declared))
         self.calls_to_watch = WATCHED_CALLS if self.changes and self.is_untyped else 0
         logged = self.with_defaults(kinds) if self.defaults else self.kinds
-        self.decoder = decoder_of(msgspec.msgpack, logged)
-        self.find_losses = losses.finder(self.kinds, self.decoder.decode)
-        self.log_decoder = decoder_of(msgspec.msgpack, logged, decode_logged_model)
+        self.decode_arguments = decoder_of(msgspec.msgpack, logged)
+        self.find_losses = losses.finder(self.kinds, self.decode_arguments)
+        self.decode_logged = decoder_of(msgspec.msgpack, logged, decode_logged_model)
         is_mutable = not {*map(type, self.defaults.values())} <= ATOMS
-        self.decode = self.decode_unshared if is_mutable else self.log_decoder.decode
+        self.decode = self.decode_unshared if is_mutable else self.decode_logged
 
     def with_defaults(self, kinds: tuple[Any, ...]) -> Any:
         """Return a tuple type that also decodes calls logged before optional arguments existed."""
@@ -284,7 +284,7 @@ class Method(Generic[P, T]):
         """Decode a logged call, copying the defaults that it uses, as the state may keep them."""
         return tuple(
             deepcopy(value) if value is self.defaults.get(name) else value
-            for name, value in zip(self.names, self.log_decoder.decode(data), strict=True)
+            for name, value in zip(self.names, self.decode_logged(data), strict=True)
         )
 
     @property
@@ -306,7 +306,7 @@ class Method(Generic[P, T]):
             if not unknown and tuple(map(type, args)) == self.exact:
                 return ENCODER.encode(args)
             data = self.pack(args)
-            decoded = self.decoder.decode(data)
+            decoded = self.decode_arguments(data)
             lost = self.find_losses(tuple(args), data, decoded)
             self.check_fields(args, decoded)
             for loss in lost:
@@ -318,14 +318,14 @@ class Method(Generic[P, T]):
             # Log the fields that a dict omits, as a default such as uuid4 varies.
             with ignoring(TypeError, OverflowError, ValueError):
                 if self.fields and (complete := self.pack(decoded)) != data:
-                    data = complete if are_same(decoded, self.decoder.decode(complete)) else data
+                    data = complete if are_same(decoded, self.decode_arguments(complete)) else data
         except (TypeError, OverflowError, ValueError, RecursionError) as error:
             pass_interrupt(error)
             raise self.argument_error(f": {error}") from None
         return data
 
     def pack(self, args: Sequence[Any]) -> bytes:
-        return encode_given(args, self.decoder.decode) if self.models else ENCODER.encode(args)
+        return encode_given(args, self.decode_arguments) if self.models else ENCODER.encode(args)
 
     def for_node(
         self, args: Sequence[Any], named: Mapping[str, Any]
@@ -361,7 +361,7 @@ class Method(Generic[P, T]):
         known = [value for position, value in enumerate(decoded) if str(position) not in unknown]
         with suppress(msgspec.ValidationError):
             reduced = ENCODER.encode(stripped(builtins(known), unknown))
-            if tuple(self.decoder.decode(reduced)) == tuple(decoded):
+            if tuple(self.decode_arguments(reduced)) == tuple(decoded):
                 return self.pack(known)
         raise ValueError("not all nodes run a program that has the new arguments or fields yet")
 
@@ -386,11 +386,11 @@ class Method(Generic[P, T]):
 
         If `checked`, raise ValueError if the copy has lost a part, such as a secret.
         """
-        if self.result_decoder is None:
+        if self.decode_result is None:
             return plain(value, checked)
         data = ENCODER.encode(value)
         try:
-            copy = self.result_decoder.decode(data)
+            copy = self.decode_result(data)
             if self.reinitializes and ENCODER.encode(copy) != data:
                 undo_initializers(copy, builtins(value))
         except msgspec.ValidationError:

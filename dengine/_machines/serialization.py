@@ -106,7 +106,7 @@ def field_names(kind: type) -> tuple[str, ...] | None:
     if hasattr(kind, "__attrs_attrs__") and not issubclass(kind, (dict, list, set)):
         return tuple(each.name for each in kind.__attrs_attrs__)
     if is_model(kind):
-        return tuple(kind.model_fields)  # type: ignore[attr-defined]
+        return tuple(kind.model_fields)
     if issubclass(kind, msgspec.Struct):
         return kind.__struct_fields__
     return getattr(kind, "_fields", None) if issubclass(kind, tuple) else None

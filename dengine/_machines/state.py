@@ -229,7 +229,7 @@ def label(command: bytes) -> str:
 
 def handler_of(machine: Machine, method: Method[Any, Any]) -> Callable[..., Any]:
     function = method.function.__get__(machine)
-    if method.result_decoder is None:
+    if method.decode_result is None:
         return function  # type: ignore[no-any-return]
     return lambda *args: Typed(method, function(*args))
 

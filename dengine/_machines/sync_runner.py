@@ -169,7 +169,7 @@ class ThreadCalls:
             *args: Any, consistency: str | None = None, timeout: float | None = None, **named: Any
         ) -> Any:
             check_consistency(consistency)
-            decoded = method.decoder.decode(method.encode(args, named))
+            decoded = method.decode_arguments(method.encode(args, named))
             store.check()
             with runner.lock:
                 if runner.in_command:

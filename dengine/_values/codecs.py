@@ -23,7 +23,7 @@ class Codec(NamedTuple):
     loads: Decode
     round_trip: RoundTrip | None = None  # if `dumps` decodes its result anyway
 
-    def encode(self, key: str, value: Any) -> bytes:
+    def encode(self, key: str, value: object) -> bytes:
         """Return the bytes to store. Raise ArgumentError if the value cannot be encoded."""
         try:
             return self.round_trip(value)[0] if self.round_trip else self.dumps(value)
@@ -47,7 +47,7 @@ def decode_error(key: str, error: Exception) -> DecodeError:
 
 
 def codec_of(
-    name: CodecName, kind: Any = Any, *, for_cache: bool = True, for_result: bool = False
+    name: CodecName, kind: object = Any, *, for_cache: bool = True, for_result: bool = False
 ) -> Codec:
     """Return the named codec for values of the type `kind`, which pickle does not check.
 
@@ -71,7 +71,7 @@ def codec_of(
     except TypeError as error:
         raise TypeError(f"{error}; codec='pickle' accepts any type") from None
 
-    def round_trip(value: Any) -> tuple[bytes, Any]:
+    def round_trip(value: object) -> tuple[bytes, object]:
         try:
             try:
                 data, read = copy(value)
@@ -90,11 +90,11 @@ def codec_of(
     return Codec(lambda value: round_trip(value)[0], decode, round_trip)
 
 
-def checked_codec(name: CodecName, kind: Any) -> Codec:
+def checked_codec(name: CodecName, kind: object) -> Codec:
     """Return `codec_of`, but refuse a pickle that cannot be loaded. To a cache that is a miss."""
     codec = codec_of(name, kind, for_cache=False)
 
-    def dumps(value: Any) -> bytes:
+    def dumps(value: object) -> bytes:
         codec.loads(data := codec.dumps(value))
         return data
 
@@ -109,14 +109,14 @@ def npy_codec() -> Codec:
     return Codec(npy.dumps, npy.reader())
 
 
-def msgspec_codec(name: str, kind: Any, for_result: bool) -> tuple[RoundTrip, Decode]:
+def msgspec_codec(name: str, kind: object, for_result: bool) -> tuple[RoundTrip, Decode]:
     with suppress(TypeError):  # an annotation need not be hashable
         return new_codec(name, kind, for_result)
     return new_codec.__wrapped__(name, kind, for_result)
 
 
 @lru_cache(256)  # a program may make a view for each request
-def new_codec(name: str, kind: Any, for_result: bool) -> tuple[RoundTrip, Decode]:
+def new_codec(name: str, kind: object, for_result: bool) -> tuple[RoundTrip, Decode]:
     import msgspec  # lazy, so that importing a client stays fast
 
     from dengine._values import decoders, losses, memoized, records
@@ -129,19 +129,19 @@ def new_codec(name: str, kind: Any, for_result: bool) -> tuple[RoundTrip, Decode
     hook = partial(memoized.encode_model, models, is_shown) if for_result else records.encode_model
     encode = module.Encoder(enc_hook=hook).encode
     decoder_of = partial(decoders.decoder_of, module, decodable)
-    loads = decode = decoder_of().decode
+    loads = decode = decoder_of()
     if name == "json" and records.is_model(kind) and not records.is_table(kind):
         check = partial(memoized.check_model, models, is_shown) if for_result else None
         encode, decode = model_codec(kind, encode, check)
         loads = decode
     elif any(map(records.is_iterable, types)):  # writes are checked as in 0.6, which stored more
-        loads = decoder_of(partial(decoders.decode_items, module)).decode
+        loads = decoder_of(partial(decoders.decode_items, module))
     if for_result and models:
         encode = partial(keeping_unset(module, encode, memoized.is_constant), decode=decode)
     find_losses = losses.finder(decodable, decode, is_json=name == "json", is_strict=for_result)
     has_factories = any(map(records.default_factories, types))
 
-    def round_trip(value: Any) -> tuple[bytes, Any]:
+    def round_trip(value: object) -> tuple[bytes, object]:
         if type(value) is OrderedDict:  # msgspec ignores `move_to_end`
             value = dict(value)
         data: bytes = encode(value)
@@ -161,7 +161,7 @@ def new_codec(name: str, kind: Any, for_result: bool) -> tuple[RoundTrip, Decode
     return convert if for_result else memoized.converting_rows(models, convert, round_trip), loads
 
 
-def advice(failed: str, kind: Any, value: Any, for_result: bool) -> str:
+def advice(failed: str, kind: object, value: object, for_result: bool) -> str:
     """Name a codec that can store the value, after trying it."""
     from dengine._values.records import rows_in
 

@@ -6,7 +6,6 @@ import dataclasses
 import typing
 from collections.abc import Callable, Iterator, Mapping
 from enum import Enum
-from functools import lru_cache
 from itertools import zip_longest
 from numbers import Number
 from types import UnionType
@@ -16,10 +15,20 @@ import msgspec
 
 from dengine._model.interrupts import pass_interrupt
 from dengine._values import records
-from dengine._values.records import CLASSES, SEQUENCES, field_names, is_record, is_table, members
+from dengine._values.records import (
+    SEQUENCES,
+    cached_by_type,
+    field_names,
+    is_record,
+    is_table,
+    members,
+)
 
-MISSING: Any = object()  # what a part is read as if it is gone
+MISSING = object()  # what a part is read as if it is gone
 GENERATED = ("__eq__", "__create_fn__.<locals>.__eq__")  # by attrs, and by dataclasses
+AreAlike = Callable[[object, object], bool]  # takes what was written and what was read
+Members = Mapping[Any, object]  # of a container or record, by index, key or name
+Place = tuple[tuple[object, bool], ...]  # the `key` and `is_key` of each part that leads there
 
 
 @dataclasses.dataclass(slots=True, eq=False)
@@ -31,7 +40,7 @@ class Part:
     parent: Part | None = None
     key: Any = None  # its name, index or key in the parent
     is_key: bool = False  # it is that key of a dict, and not the value under it
-    hints: list[Any] | None = None  # the types that may be declared for it, once they are known
+    hints: list[object] | None = None  # the types that may be declared for it, once they are known
     is_json: bool = True  # of the outermost part: False if the codec is msgpack
 
     @property
@@ -40,7 +49,7 @@ class Part:
         return [*self.parent.lineage, self] if self.parent else [self]
 
     @property
-    def place(self) -> tuple[Any, ...]:
+    def place(self) -> Place:
         return tuple((each.key, each.is_key) for each in self.lineage[1:])
 
     @property
@@ -49,7 +58,7 @@ class Part:
         return "".join(f".{k:.50}" if type(k) is str else f"[{k!r:.50}]" for k in keys)
 
 
-def are_equal(written: Any, read: Any) -> bool:
+def are_equal(written: object, read: object) -> bool:
     try:
         result = read == written  # for an array it is another array, and ignores the dtype
         return result is True or (not hasattr(result, "__len__") and bool(result))
@@ -59,7 +68,7 @@ def are_equal(written: Any, read: Any) -> bool:
 
 
 def differences(
-    part: Part, are_alike: Callable[[Any, Any], bool] = are_equal, is_reliable: bool = False
+    part: Part, are_alike: AreAlike = are_equal, is_reliable: bool = False
 ) -> Iterator[Part]:
     """Yield the unequal scalars, and the containers and records whose class or size has changed.
 
@@ -94,7 +103,7 @@ def differences(
             yield Part(value, MISSING, part, name)
 
 
-def are_same(first: Any, second: Any) -> bool:
+def are_same(first: object, second: object) -> bool:
     """Compare two decoded values, which may hold NaN or records with an `__eq__` of their own."""
     return not any(map(is_comparable, differences(Part(first, second))))
 
@@ -109,7 +118,7 @@ def is_comparable(part: Part) -> bool:
     )
 
 
-def paired(written: Any, read: Any) -> tuple[Mapping[Any, Any] | None, Mapping[Any, Any] | None]:
+def paired(written: object, read: object) -> tuple[Members | None, Members | None]:
     """Return the members of both values, such that those that correspond have the same key."""
     if isinstance(read, (set, frozenset)) and isinstance(written, SEQUENCES):
         json_of = msgspec.json.Encoder(enc_hook=repr).encode
@@ -135,19 +144,19 @@ def is_resized(part: Part) -> bool:
 
 
 # ---------------------------------------------------------------------------- what `==` can prove
-@lru_cache(CLASSES)
-def has_reliable_eq(kind: Any) -> bool:
+@cached_by_type
+def has_reliable_eq(kind: type) -> bool:
     """Return whether `==` compares everything in a record. False for any other class."""
     return field_names(kind) is not None and is_reliable(kind)
 
 
-@lru_cache(CLASSES)
-def reliable_fields(kind: Any) -> frozenset[str]:
+@cached_by_type
+def reliable_fields(kind: type) -> frozenset[str]:
     hints = records.field_types(kind) if field_names(kind) else {}
     return frozenset(name for name, hint in hints.items() if is_reliable(hint))
 
 
-def is_reliable(hint: Any) -> bool:
+def is_reliable(hint: object) -> bool:
     """Return whether `==` compares everything in the decoded values of a type."""
     return all(
         compares_all_fields(each)
@@ -157,7 +166,7 @@ def is_reliable(hint: Any) -> bool:
     )
 
 
-def compares_all_fields(kind: Any) -> bool:
+def compares_all_fields(kind: type) -> bool:
     if issubclass(kind, msgspec.Struct):
         return kind.__eq__ is msgspec.Struct.__eq__
     if getattr(kind.__eq__, "__module__", None) in ("pydantic.main", "pydantic.root_model"):
@@ -171,7 +180,7 @@ def compares_all_fields(kind: Any) -> bool:
 
 
 # ---------------------------------------------------------------------------------- declared types
-def hints_of(part: Part) -> list[Any]:
+def hints_of(part: Part) -> list[object]:
     """Return the types that are declared for a part: several for a union, and none if unknown."""
     if part.hints is None:
         assert part.parent is not None
@@ -184,7 +193,7 @@ def hints_of(part: Part) -> list[Any]:
     return part.hints
 
 
-def member_hints(hint: Any, outer: Any, part: Part) -> list[Any]:
+def member_hints(hint: Any, outer: object, part: Part) -> list[object]:
     """Return the type of a part if the value around it, `outer`, was read as the type `hint`."""
     origin, arguments = get_origin(hint) or hint, get_args(hint)
     is_typed_dict = hasattr(origin, "__total__")
@@ -204,7 +213,7 @@ def member_hints(hint: Any, outer: Any, part: Part) -> list[Any]:
     return list(arguments[1:] if is_value else arguments[:1])
 
 
-def alternatives(hints: list[Any], root: Part) -> list[Any]:
+def alternatives(hints: list[object], root: Part) -> list[object]:
     """Return the types with what their unions, aliases and wrappers stand for."""
     found = [*hints]
     for each in found:
@@ -227,7 +236,7 @@ def alternatives(hints: list[Any], root: Part) -> list[Any]:
     return found
 
 
-def applied(hint: Any, generic: Any) -> Any:
+def applied(hint: Any, generic: object) -> object:
     """Return a type with the arguments of `generic`, such as `Box[int]`, for its variables."""
     variables = getattr(get_origin(generic), "__parameters__", ())
     known = dict(zip(variables, get_args(generic), strict=False))

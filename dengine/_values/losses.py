@@ -35,7 +35,9 @@ from dengine._values import records
 from dengine._values.decoders import validator_of, with_typed_rows
 from dengine._values.differences import (
     MISSING,
+    AreAlike,
     Part,
+    Place,
     alternatives,
     are_equal,
     differences,
@@ -54,7 +56,8 @@ MAY_BE_BYTES_OR_NAN = re.compile(rb"[\xc4-\xc6]|\xcb[\x7f\xff]")  # in msgpack
 MASK = b"*" * 10  # what pydantic writes for a secret
 UNIT_RATIO = 10  # no rounding changes a duration by this factor, and every change of unit does
 pack = msgspec.msgpack.Encoder(enc_hook=lambda _: None).encode
-Places = set[tuple[Any, ...]]
+Places = set[Place]
+FindLosses = Callable[[object, bytes, object], Sequence[str]]  # see `finder`
 
 
 @lru_cache(records.CLASSES)
@@ -63,8 +66,8 @@ def warn_once(loss: str) -> None:
 
 
 def finder(
-    kind: Any, decode: Decode | None = None, is_json: bool = False, is_strict: bool = False
-) -> Callable[[Any, bytes, Any], Sequence[str]]:
+    kind: object, decode: Decode | None = None, is_json: bool = False, is_strict: bool = False
+) -> FindLosses:
     """Return a function that takes a value, its encoding and what that was decoded to.
 
     It raises ValueError for a certain loss, or with `is_strict` for any, and describes the
@@ -82,7 +85,7 @@ def finder(
     # These are first called after decoding, which resolves forward references.
     trusts_eq, trusts_data = cache(lambda: is_reliable(kind)), cache(lambda: is_unambiguous(kind))
 
-    def find(written: Any, data: bytes, read: Any) -> Sequence[str]:
+    def find(written: object, data: bytes, read: object) -> Sequence[str]:
         is_masked = MASK[0] in data and MASK in data  # one byte is found much faster
         if not (is_compared or is_masked or (is_packed and may_differ(written, read))):
             return ()
@@ -98,7 +101,7 @@ def finder(
             raise ValueError(lost[0])
         return lost
 
-    def may_differ(written: Any, read: Any) -> bool:
+    def may_differ(written: object, read: object) -> bool:
         try:
             packed = pack(written)
             has_marker = 0xC4 in packed or 0xC5 in packed or 0xC6 in packed  # as all bytes have
@@ -112,13 +115,13 @@ def finder(
 class Comparison:
     """Judges the differences of one value. Each validation that it needs runs once."""
 
-    def __init__(self, root: Part, decode: Callable[[], Any]) -> None:
+    def __init__(self, root: Part, decode: Callable[[], object]) -> None:
         self.root, self.decode = root, decode
-        self.dumps: dict[Part, dict[str, Any] | None] = {}
+        self.dumps: dict[Part, dict[str, object] | None] = {}
         self.validated: dict[Part, Places | None] = {}
         self.varying: Places | None = None
 
-    def losses(self, are_alike: Callable[[Any, Any], bool], is_strict: bool) -> list[str]:
+    def losses(self, are_alike: AreAlike, is_strict: bool) -> list[str]:
         found: dict[str, None] = {}
         for part in differences(self.root, are_alike):
             written, lineage = part.written, part.lineage
@@ -168,7 +171,7 @@ class Comparison:
         )
         return dump is not None and name not in dump
 
-    def dump(self, part: Part) -> dict[str, Any] | None:
+    def dump(self, part: Part) -> dict[str, object] | None:
         """Return the fields of a written record as pydantic encodes them, or None."""
         if part not in self.dumps:
             value, dump = part.written, None
@@ -176,8 +179,8 @@ class Comparison:
                 if is_model(type(value)):
                     dump = None if value.__pydantic_root_model__ else records.encode_model(value)
                 elif is_record(value):
-                    options = {"mode": "json", "by_alias": False, "warnings": False}
-                    dump = validator_of(value.__class__).dump_python(value, **options)
+                    validator = validator_of(value.__class__)
+                    dump = validator.dump_python(value, mode="json", by_alias=False, warnings=False)
             self.dumps[part] = dump if isinstance(dump, dict) else None
         return self.dumps[part]
 
@@ -214,7 +217,8 @@ class Comparison:
         A field of a model is validated among the others in their encoded form, since a type such
         as `Json` does not accept its own result.
         """
-        given, outer = as_input(part.written), part.parent
+        given = as_input(part.written)
+        outer = part.parent
         with ignoring(Exception):
             if outer is None or not is_model(type(outer.read)):
                 value = validated(stand_in_of(part), given)
@@ -234,15 +238,15 @@ def is_validated(part: Part) -> bool:
     return is_field or stand_in_of(part) is not None
 
 
-def stand_in_of(part: Part) -> Any:
+def stand_in_of(part: Part) -> records.PydanticType | None:
     return next((each for each in hints_of(part) if isinstance(each, records.PydanticType)), None)
 
 
-def validated(kind: Any, given: Any) -> Any:
+def validated(kind: object, given: object) -> object:
     return with_typed_rows(validator_of(kind).validate_python(given, strict=False, by_name=True))
 
 
-def as_input(value: Any) -> Any:
+def as_input(value: Any) -> object:
     """Return a copy of a value with dicts for its records, which pydantic would not validate."""
     if getattr(value.__class__, "__pydantic_root_model__", False):
         return as_input(value.root)
@@ -271,9 +275,10 @@ def is_among(part: Part, places: Places) -> bool:
 def place_of(lineage: list[Part]) -> str:
     for part in reversed(lineage):
         if part.parent is not None and is_record(record := part.parent.read):
-            kind = type(record).__qualname__  # the names of extra fields are data, without a bound
+            owner = type(record).__qualname__
+            # The names of extra fields are data, without a bound.
             is_extra = part.key in (getattr(part.parent.written, "model_extra", None) or ())
-            return f"the field {kind}.{'model_extra' if is_extra else part.key}"
+            return f"the field {owner}.{'model_extra' if is_extra else part.key}"
     kind = next(filter(None, map(stand_in_of, lineage)), hints_of(lineage[0])[0])
     return f"a value of type {getattr(kind, 'declared', kind)}"
 
@@ -285,7 +290,7 @@ def changed(part: Part) -> ValueError:
 
 
 # ------------------------------------------------------------------- differences that lose nothing
-def is_unambiguous(kind: Any) -> bool:
+def is_unambiguous(kind: object) -> bool:
     """Return whether plain data has only one reading as this type, and keeps all its fields."""
     return not any(
         each in BINARY
@@ -295,7 +300,7 @@ def is_unambiguous(kind: Any) -> bool:
     )
 
 
-def is_plain_data(value: Any, keeps_keys: bool) -> bool:
+def is_plain_data(value: object, keeps_keys: bool) -> bool:
     """Return whether a value has no model, bytes or NaN, as is usual for a dict in a model's place.
 
     No serializer sees such data, so comparing it would only cost time.
@@ -328,15 +333,15 @@ def are_equal_when_plain(is_json: bool, written: Any, read: Any) -> bool:
         return False
 
 
-def plain_form(value: Any, is_json: bool) -> Any:
+def plain_form(value: object, is_json: bool) -> object:
     convert = sys.modules["pydantic_core"].to_jsonable_python
     if is_json:  # bytes must not equal the text that the model has made of them
         return convert(value, bytes_mode="hex")
     return msgspec.msgpack.decode(msgspec.msgpack.encode(value, enc_hook=convert))
 
 
-@lru_cache(records.CLASSES)
-def undeclared_fields(kind: Any) -> list[str]:
+@records.cached_by_type
+def undeclared_fields(kind: type) -> list[str]:
     """Return the fields that declare only JSON's own types, of a model without private ones."""
     if not is_model(kind) or is_base_model(kind) or kind.__private_attributes__:
         return []
@@ -414,18 +419,19 @@ def is_other_member(part: Part) -> bool:
     return (is_root or members(read) is not None) and is_typed(part)
 
 
-def is_recoded(written: Any, read: Any) -> bool:
+def is_recoded(written: object, read: object) -> bool:
     """Return whether bytes have become their base64 or hex, or the reverse.
 
     No validator excuses that, since `Base64Bytes` decodes its own result again.
     """
 
-    def is_text_of(text: Any, data: Any) -> bool:
+    def is_text_of(text: object, data: bytes | bytearray | memoryview) -> bool:
         forms = b64encode(data), urlsafe_b64encode(data), data.hex().encode()
         return any(text in (form, form.rstrip(b"=")) for form in forms)
 
-    are_bytes = isinstance(written, BINARY) and isinstance(read, BINARY)
-    return are_bytes and (is_text_of(read, written) or is_text_of(written, read))
+    if not (isinstance(written, BINARY) and isinstance(read, BINARY)):
+        return False
+    return is_text_of(read, written) or is_text_of(written, read)
 
 
 def is_destroyed(part: Part) -> bool:
@@ -444,16 +450,16 @@ def is_nan_as_none(part: Part) -> bool:
     return isinstance(part.written, float) and part.read is None and not isfinite(part.written)
 
 
-def is_secret(value: Any) -> bool:
+def is_secret(value: object) -> bool:
     return hasattr(type(value), "get_secret_value")
 
 
-def is_base_model(kind: Any) -> bool:
+def is_base_model(kind: type) -> bool:
     """Return whether this is pydantic's BaseModel itself, which keeps no field."""
     return is_model(kind) and not hasattr(kind, "__private_attributes__")
 
 
-def has_private_fields(kind: Any) -> bool:
+def has_private_fields(kind: object) -> bool:
     """Return whether this is an attrs class with fields that msgspec does not encode."""
     is_attrs = isinstance(kind, type) and hasattr(kind, "__attrs_attrs__")
     return is_attrs and any(n[0] == "_" for n in records.field_names(kind) or ())

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._model.types import RoundTrip
@@ -13,15 +13,18 @@ from dengine._values.differences import Part, are_equal, differences
 from dengine._values.losses import changed_places
 from dengine._values.records import is_model, related_rows, rows_in, state_of, types_in, within
 
+if TYPE_CHECKING:
+    from pydantic.fields import FieldInfo
 
-def encode_model(declared: tuple[type, ...], is_shown: bool, value: Any) -> Any:
+
+def encode_model(declared: tuple[type, ...], is_shown: bool, value: object) -> object:
     """The `enc_hook` of msgspec. With `is_shown`, an undeclared model gets its aliases."""
     check_model(declared, is_shown, value)
     is_shown = is_shown and not isinstance(value, declared)
     return records.encode_model(value, by_alias=is_shown, round_trip=not is_shown)
 
 
-def check_model(declared: tuple[type, ...], is_shown: bool, value: Any) -> None:
+def check_model(declared: tuple[type, ...], is_shown: bool, value: object) -> None:
     """Raise ValueError if a caller could miss a part of a model. This loads nothing."""
     if is_shown and declared and has_iterator(value):
         raise ValueError("encoding it would use up an iterator")
@@ -40,7 +43,7 @@ def check_model(declared: tuple[type, ...], is_shown: bool, value: Any) -> None:
                 raise ValueError(f"a dict would lack the attribute {kind.__name__}.{name}")
 
 
-def has_iterator(value: Any) -> bool:
+def has_iterator(value: object) -> bool:
     return any(isinstance(each, Iterator) for each in within(value))
 
 
@@ -57,18 +60,18 @@ def not_dumped(table: Any) -> Iterator[str]:
                 yield name
 
 
-def is_constant(field: Any, value: Any) -> bool:
+def is_constant(field: FieldInfo, value: object) -> bool:
     """Return whether every reader gives an unset field this value, so that it can stay unset."""
     if field.default_factory is None:
         return are_equal(field.default, value)
     return records.makes_empty(field.default_factory) and not value
 
 
-def converting(kind: Any, round_trip: RoundTrip) -> RoundTrip:
+def converting(kind: object, round_trip: RoundTrip) -> RoundTrip:
     """Convert an object of another class than its declared model from its attributes."""
     fields = {name for each in filter(is_model, types_in(kind)) for name in each.model_fields}
 
-    def converting_round_trip(value: Any) -> tuple[bytes, Any]:
+    def converting_round_trip(value: object) -> tuple[bytes, object]:
         try:
             data, read = round_trip(value)
         except Exception as error:
@@ -90,7 +93,7 @@ def converting(kind: Any, round_trip: RoundTrip) -> RoundTrip:
 def converting_rows(declared: tuple[type, ...], convert: RoundTrip, other: RoundTrip) -> RoundTrip:
     """Use `convert` for rows in the place of other models, which may declare their related rows."""
 
-    def round_trip(value: Any) -> tuple[bytes, Any]:
+    def round_trip(value: object) -> tuple[bytes, object]:
         if type(value) not in declared and rows_in(value, declared):
             with ignoring(Exception):
                 return convert(value)
@@ -99,13 +102,13 @@ def converting_rows(declared: tuple[type, ...], convert: RoundTrip, other: Round
     return round_trip
 
 
-def foreign_parts(value: Any, read: Any) -> list[Part]:
+def foreign_parts(value: object, read: object) -> list[Part]:
     """Return the objects that are read as a model, and are neither of its class nor a dict."""
     models = (part for part in differences(Part(value, read)) if is_model(type(part.read)))
     return [part for part in models if not isinstance(part.written, (type(part.read), dict))]
 
 
-def converted(kind: Any, fields: set[str], value: Any) -> Any:
+def converted(kind: object, fields: set[str], value: object) -> object:
     """Return the value with its foreign objects as models, or None if it has none that fit."""
     with ignoring(Exception):
         # An async session would roll back if it had to load a field, and an iterator be used up.

@@ -3,52 +3,62 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import lru_cache, partial
-from typing import Any
+from functools import partial
+from types import ModuleType
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from dengine._model.interrupts import ignoring
 from dengine._model.types import Decode, Encode
-from dengine._values.decoders import decode_model, typing_rows, validator_of
+from dengine._values.decoders import (
+    ValidateJson,
+    decode_model,
+    json_validator_of,
+    typing_rows,
+    validator_of,
+)
 from dengine._values.differences import are_same
 from dengine._values.records import (
-    CLASSES,
     SCALARS,
+    cached_by_type,
     encode_model,
     fields_of,
     is_model,
     refresh_rows,
 )
 
-Check = Callable[[Any], None]
-MayOmit = Callable[[Any, Any], bool]  # takes an unset field and its value
+if TYPE_CHECKING:
+    from pydantic import BaseModel
+    from pydantic.fields import FieldInfo
+
+Check = Callable[[object], None]
+MayOmit = Callable[["FieldInfo", object], bool]  # takes an unset field and its value
 
 
-def model_codec(kind: Any, encode: Encode, check: Check | None) -> tuple[Encode, Decode]:
+def model_codec(
+    kind: type[BaseModel], encode: Encode, check: Check | None
+) -> tuple[Encode, Decode]:
     """Let pydantic read and write the JSON of a model. `encode` is for plain data."""
 
-    def dumps(value: Any) -> bytes:
+    def dumps(value: object) -> bytes:
         if not isinstance(value, kind):
             return encode(value)
         if check:
             check(value)
         refresh_rows(value)
-        data: bytes = validator_of(kind).dump_json(
-            value, by_alias=False, round_trip=True, warnings=False
-        )
-        return data
+        return validator_of(kind).dump_json(value, by_alias=False, round_trip=True, warnings=False)
 
-    return dumps, lambda data: validator_of(kind).validate_json(data, by_name=True)
+    return dumps, lambda data: json_validator_of(kind)(data, by_name=True)
 
 
-def keeping_unset(module: Any, encode: Encode, may_omit: MayOmit) -> Callable[..., bytes]:
+def keeping_unset(module: ModuleType, encode: Encode, may_omit: MayOmit) -> Callable[..., bytes]:
     """Extend `encode` to leave out unset fields of models, if the value is still read the same."""
     encode_sparse = module.Encoder(
         enc_hook=lambda model: encode_model(model, exclude=unset_fields(model, may_omit))
     ).encode
 
-    def dumps(value: Any, decode: Decode) -> bytes:
+    def dumps(value: object, decode: Decode) -> bytes:
         whole = encode(value)
         with ignoring(ValueError):  # a union may need those fields to find its member
             sparse: bytes = encode_sparse(value)
@@ -64,19 +74,19 @@ encode_whole = msgspec.msgpack.Encoder(enc_hook=encode_model).encode
 encode_given = keeping_unset(msgspec.msgpack, encode_whole, lambda f, v: v is f.default is None)
 
 
-def encode_argument(value: Any) -> Any:
+def encode_argument(value: object) -> msgspec.Raw:
     """The `enc_hook` of a caller that does not know the declared types."""
     decoder = msgspec.msgpack.Decoder(type(value), dec_hook=decode_model)
     return msgspec.Raw(encode_given(value, decoder.decode))
 
 
-def unset_fields(value: Any, may_omit: MayOmit) -> dict[Any, Any]:
+def unset_fields(value: Any, may_omit: MayOmit) -> dict[object, object]:
     """Return pydantic's `exclude` for the unset fields that may be omitted."""
     if getattr(value, "__pydantic_root_model__", False):
         return unset_fields(value.root, may_omit)
     parts = dict(enumerate(value)) if isinstance(value, (list, tuple)) else value
     parts = parts if isinstance(parts, dict) else fields_of(value) or {}
-    found: dict[Any, Any] = {}
+    found: dict[object, object] = {}
     for name, each in parts.items():
         if type(each) not in SCALARS and (below := unset_fields(each, may_omit)):
             found[name] = below
@@ -86,8 +96,8 @@ def unset_fields(value: Any, may_omit: MayOmit) -> dict[Any, Any]:
     return found
 
 
-@lru_cache(CLASSES)
-def timeless_validator(kind: Any) -> Any:
+@cached_by_type
+def timeless_validator(kind: type) -> ValidateJson:
     """Return a validator that skips the checks for future and past times."""
     from pydantic_core import SchemaValidator
 
@@ -109,7 +119,9 @@ def timeless_validator(kind: Any) -> Any:
         return part
 
     schema = copied(validator_of(kind).core_schema)
-    return typing_rows(kind, SchemaValidator(schema)) if any(checks) else validator_of(kind)
+    if not any(checks):
+        return json_validator_of(kind)
+    return typing_rows(kind, SchemaValidator(schema).validate_json)
 
 
-decode_logged_model = partial(decode_model, validator_of=timeless_validator)
+decode_logged_model = partial(decode_model, json_validator_of=timeless_validator)

@@ -16,6 +16,8 @@ from io import BytesIO
 from math import prod
 from typing import Any
 
+from dengine._model.types import Decode
+
 numpy = import_module("numpy")  # an `import` would make PyInstaller package it with every program
 ndarray, descr_to_dtype = numpy.ndarray, import_module("numpy.lib.format").descr_to_dtype
 
@@ -45,11 +47,11 @@ def dumps(array: Any) -> bytes:
     raise TypeError(f"the npy format cannot hold the dtype {dtype!s:.200}; use codec='pickle'")
 
 
-def reader() -> Any:
+def reader() -> Decode:
     """Return a function that decodes a value. It is fastest while the header stays the same."""
     latest: tuple[Any, ...] = b"", -1, None, None, 0, "C"
 
-    def loads(data: bytes) -> Any:
+    def loads(data: bytes) -> object:
         nonlocal latest
         header, size, shape, dtype, offset, order = latest
         if len(data) != size or not data.startswith(header):
@@ -91,7 +93,7 @@ def layout_of(header: bytes) -> tuple[tuple[int, ...], Any, str]:
     raise ValueError("the npy header is invalid, or describes an array of objects")
 
 
-def is_plain(descr: Any) -> bool:
+def is_plain(descr: object) -> bool:
     """Return whether a dtype's description has only numbers, times, text and bytes."""
     if isinstance(descr, list):  # fields: a name, a type, and perhaps a shape
         return all(

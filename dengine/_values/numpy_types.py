@@ -12,7 +12,7 @@ from dengine._values.differences import MISSING, Part, alternatives, hints_of, p
 from dengine._values.records import within
 
 
-def is_array(kind: Any) -> bool:
+def is_array(kind: object) -> bool:
     """Return whether a type is `numpy.ndarray`, or an alias such as `NDArray[numpy.float32]`."""
     if get_origin(kind) is Annotated:
         return is_array(get_args(kind)[0])
@@ -28,13 +28,13 @@ def is_number(value: Any) -> bool:
     return isinstance(value, generic) and value.dtype.kind in "biuf" and value.itemsize <= 8
 
 
-def numbers_in(value: Any) -> list[Any]:
+def numbers_in(value: object) -> list[Any]:
     parts = [*within(value)] if "numpy" in sys.modules else []
     keys = [key for each in parts if isinstance(each, Mapping) for key in each]
     return [*filter(is_number, parts + keys)]
 
 
-def round_trip_numbers(kind: Any, round_trip: RoundTrip, value: Any) -> tuple[bytes, Any]:
+def round_trip_numbers(kind: object, round_trip: RoundTrip, value: object) -> tuple[bytes, object]:
     """Encode a value with Python's numbers in place of numpy's, if `kind` declares them all."""
     data, read = round_trip(deepcopy(value, {id(each): each.item() for each in numbers_in(value)}))
     root = Part(value, read, hints=[kind])

@@ -2,6 +2,9 @@
 
 The classes of attrs and pydantic are recognized by their attributes, so neither is imported unless
 the program uses it.
+
+Throughout this package, a `type` is a class. A `kind` or `hint` that is an `object` may be any
+annotation, such as `list[int]`, a union or a type variable.
 """
 
 from __future__ import annotations
@@ -9,12 +12,28 @@ from __future__ import annotations
 import dataclasses
 import sys
 from collections import abc, deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import lru_cache
 from types import NoneType
-from typing import Any, Literal, TypeVar, get_args, get_origin, get_type_hints
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Literal,
+    TypeGuard,
+    TypeVar,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
 import msgspec
+
+if TYPE_CHECKING:
+    from pydantic import BaseModel
+    from pydantic.fields import FieldInfo
+
+K = TypeVar("K")
+R = TypeVar("R")
 
 CLASSES = 1024  # bounds the caches, as programs may create classes without end
 UNTYPED = (Any, object, dict, list, tuple, set, frozenset)
@@ -28,28 +47,33 @@ EMPTY_LAMBDAS = (lambda: []).__code__.co_code, (lambda: {}).__code__.co_code
 class PydanticType(type):
     """Stands in for a type that msgspec lacks, such as a union of models."""
 
-    declared: Any
+    declared: object
 
     def __instancecheck__(cls, _: object) -> bool:
         return True
 
 
-def is_model(kind: object) -> bool:
+def cached_by_type(function: Callable[[K], R]) -> Callable[[K], R]:
+    """Cache a function of a class or annotation. Unlike `lru_cache`, this keeps its signature."""
+    return lru_cache(CLASSES)(function)
+
+
+def is_model(kind: object) -> TypeGuard[type[BaseModel]]:
     return isinstance(kind, type) and hasattr(kind, "model_validate_json")
 
 
-@lru_cache(CLASSES)
-def is_table(kind: Any) -> bool:
+@cached_by_type
+def is_table(kind: object) -> bool:
     """Return whether this is a table class of SQLModel, whose instances are rows."""
     return is_model(kind) and hasattr(kind, "__mapper__")
 
 
-def is_record(value: Any) -> bool:
+def is_record(value: object) -> bool:
     return field_names(value.__class__) is not None
 
 
-@lru_cache(CLASSES)
-def field_names(kind: Any) -> tuple[str, ...] | None:
+@cached_by_type
+def field_names(kind: object) -> tuple[str, ...] | None:
     """Return the names of a record's fields, or None for any other class."""
     if dataclasses.is_dataclass(kind):
         return tuple(each.name for each in dataclasses.fields(kind))
@@ -58,7 +82,7 @@ def field_names(kind: Any) -> tuple[str, ...] | None:
     return tuple(kind.model_fields) if is_model(kind) else getattr(kind, "__struct_fields__", None)
 
 
-def fields_of(value: Any) -> dict[str, Any] | None:
+def fields_of(value: Any) -> dict[str, object] | None:
     """Return the fields that are set in a record, or None for any other value."""
     if (names := field_names(value.__class__)) is None:
         return None
@@ -72,18 +96,17 @@ def fields_of(value: Any) -> dict[str, Any] | None:
     return fields
 
 
-def members(value: Any) -> Mapping[Any, Any] | None:
+def members(value: Any) -> Mapping[Any, object] | None:
     """Return the items of a container or the fields of a record, or None for any other value."""
     if isinstance(value, SEQUENCES):
         return dict(enumerate(value))
     if is_table(value.__class__):  # only those that are loaded
-        return {
-            name: each for name, each in vars(value).items() if name in type(value).model_fields
-        }
+        columns = type(value).model_fields
+        return {name: each for name, each in vars(value).items() if name in columns}
     return value if isinstance(value, Mapping) else fields_of(value)
 
 
-def within(value: Any, skipped: tuple[type, ...] = ()) -> Iterator[Any]:
+def within(value: object, skipped: tuple[type, ...] = ()) -> Iterator[object]:
     """Yield a value, its members, theirs and so on, each once, except scalars and some classes."""
     found, seen = [value], {id(value)}
     for each in found:
@@ -96,64 +119,65 @@ def within(value: Any, skipped: tuple[type, ...] = ()) -> Iterator[Any]:
                 found.append(member)
 
 
-def rows_in(value: Any, skipped: tuple[type, ...] = ()) -> list[Any]:
+def rows_in(value: object, skipped: tuple[type, ...] = ()) -> list[Any]:
     found = within(value, skipped) if "sqlmodel" in sys.modules else ()
     return [each for each in found if is_table(each.__class__)]
 
 
-def by_field(kind: Any, names: Iterable[str], data: Any) -> dict[str, Any]:
+def by_field(kind: type, names: Iterable[str], data: object) -> dict[str, object]:
     """Return the parts of a record's plain form by field name."""
     if getattr(kind, "__pydantic_root_model__", False):
         return {"root": data}
-    if isinstance(data, (list, tuple)) and (config := getattr(kind, "__struct_config__", None)):
-        fields = data[config.tag is not None :]
+    if isinstance(data, (list, tuple)) and issubclass(kind, msgspec.Struct):
+        fields = data if kind.__struct_config__.tag is None else data[1:]
         return dict(zip(kind.__struct_fields__, fields, strict=False))
     if not isinstance(data, Mapping):
         return {}
     return {name: data[key] for name in names for key in keys_of(kind, name) if key in data}
 
 
-def keys_of(kind: Any, name: str) -> list[Any]:
+def keys_of(kind: type, name: str) -> list[str]:
     """Return the keys that a field may have in a record's plain form. We write the last one."""
-    if name in (names := getattr(kind, "__struct_fields__", ())):
+    if issubclass(kind, msgspec.Struct) and name in (names := kind.__struct_fields__):
         return [kind.__struct_encode_fields__[names.index(name)]]
     if is_model(kind) and (field := kind.model_fields.get(name)):
         return [field.serialization_alias or name, *aliases_of(field), name]
     return [name]
 
 
-def aliases_of(field: Any) -> set[Any]:
+def aliases_of(field: FieldInfo) -> set[str]:
     """Return the keys, other than its name, under which pydantic looks for a field."""
     choices = getattr(field.validation_alias, "choices", [field.validation_alias])
     return {getattr(each, "path", [each])[0] for each in choices} - {None}
 
 
-def state_of(row: Any) -> Any:
+def state_of(row: object) -> Any:
+    """Return SQLAlchemy's `InstanceState` of a row."""
     return sys.modules["sqlalchemy"].inspect(row)
 
 
-def related_rows(row: Any) -> dict[str, Any]:
+def related_rows(row: Any) -> dict[str, object]:
     """Return a row's loaded relationships that are not empty. They are not encoded."""
     names = row.__mapper__.relationships.keys()
     return {name: related for name in names if (related := vars(row).get(name))}
 
 
-def field_types(kind: Any) -> dict[str, Any]:
+def field_types(kind: object) -> Mapping[str, object]:
     """Return the annotations of a class, as far as they can be resolved."""
     if is_model(kind):  # not cached, as pydantic resolves forward references on first use
         return {name: field.annotation for name, field in kind.model_fields.items()}
     return type_hints(kind)
 
 
-@lru_cache(CLASSES)
-def type_hints(kind: Any) -> dict[str, Any]:
+@cached_by_type
+def type_hints(kind: object) -> dict[str, object]:
     try:
         return get_type_hints(kind)
     except (NameError, TypeError):
         return {}
 
 
-def default_factories(kind: Any) -> list[Any]:
+def default_factories(kind: object) -> list[Callable[..., object]]:
     """Return the factories of a record whose results may differ, as an ID or a timestamp does."""
     if dataclasses.is_dataclass(kind):
         fields = dataclasses.fields(kind)  # a default may be pydantic's `Field`
@@ -167,12 +191,12 @@ def default_factories(kind: Any) -> list[Any]:
     return [each for each in found if callable(each) and not makes_empty(each)]
 
 
-def makes_empty(factory: Any) -> bool:
+def makes_empty(factory: object) -> bool:
     code = getattr(getattr(factory, "__code__", None), "co_code", None)
     return (get_origin(factory) or factory) in (list, dict, set) or code in EMPTY_LAMBDAS
 
 
-def types_in(kind: Any, *, in_records: bool = True) -> list[Any]:
+def types_in(kind: object, *, in_records: bool = True) -> list[object]:
     """Return a type and all those that it is made of. `list[int]` does not yield a bare `list`."""
     found, by_hash = [kind], {hash_of(kind): [kind]}  # an API's models may have a thousand
     for each in found:
@@ -194,22 +218,22 @@ def types_in(kind: Any, *, in_records: bool = True) -> list[Any]:
     return found
 
 
-def hash_of(kind: Any) -> int:
+def hash_of(kind: object) -> int:
     try:
         return hash(kind)
     except TypeError:  # an annotation need not be hashable
         return 0
 
 
-def is_iterable(kind: Any) -> bool:
+def is_iterable(kind: object) -> bool:
     return get_origin(kind) in ITERABLES
 
 
-def is_bounded(kind: Any) -> bool:
+def is_bounded(kind: object) -> bool:
     return isinstance(kind, TypeVar) and kind.__bound__ is not None
 
 
-def is_untyped(kind: Any) -> bool:
+def is_untyped(kind: object) -> bool:
     """Return whether a type leaves a part of its values undeclared."""
     return any(
         each in UNTYPED
@@ -220,7 +244,7 @@ def is_untyped(kind: Any) -> bool:
     )
 
 
-def encode_model(value: Any, **options: Any) -> Any:
+def encode_model(value: Any, **options: object) -> Any:
     """The `enc_hook` of msgspec."""
     if not is_model(type(value)):
         raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
@@ -229,7 +253,7 @@ def encode_model(value: Any, **options: Any) -> Any:
     return value.model_dump(mode="json", warnings=False, **options)
 
 
-def refresh_rows(model: Any) -> None:
+def refresh_rows(model: object) -> None:
     """Load the columns that a commit has expired, which pydantic would leave out."""
     if "sqlmodel" in sys.modules and may_hold_rows(model.__class__):
         for row in rows_in(model):
@@ -237,7 +261,7 @@ def refresh_rows(model: Any) -> None:
                 getattr(row, name)
 
 
-@lru_cache(CLASSES)
-def may_hold_rows(kind: Any) -> bool:
+@cached_by_type
+def may_hold_rows(kind: type) -> bool:
     base = getattr(sys.modules["sqlmodel"], "SQLModel", ())  # another thread may be importing it
     return is_untyped(kind) or any(is_model(t) and issubclass(t, base) for t in types_in(kind))
