@@ -198,7 +198,7 @@ def has_node(directory: str) -> bool:
     return os.path.lexists(os.path.join(directory, "meta"))
 
 
-def read_meta(directory: str | Files) -> dict[str, Any]:
+def read_meta(directory: str | Files) -> dict[str, int]:
     """Return the fields of a directory's `meta` without locking it, or {} if it is unreadable."""
     with (
         contextlib.suppress(OSError, ValueError),
@@ -213,7 +213,7 @@ def read_meta(directory: str | Files) -> dict[str, Any]:
     return {}
 
 
-def refuse_empty_member(path: str, meta: dict[str, Any]) -> None:
+def refuse_empty_member(path: str, meta: dict[str, int]) -> None:
     """Raise FormatError if a node whose log lists no members is still waiting for its cluster.
 
     It would elect itself and serve next to the real leader. Only a single node that was stopped in
@@ -557,7 +557,7 @@ class SnapshotRequest:
         self._target = control.request_snapshot(driver)
 
     def _failures(self) -> int:
-        return int(status.report(self._driver)["counters"]["snapshots_failed"])
+        return status.report(self._driver)["counters"]["snapshots_failed"]
 
     def done(self) -> bool:
         """Return whether the snapshot is complete. Raise StorageError if it failed."""

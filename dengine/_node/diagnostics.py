@@ -12,13 +12,15 @@ import time
 from collections import deque
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from dengine._model.status_text import size
 from dengine._system.logs import LogRateLimiter, with_count
 
 if TYPE_CHECKING:
     from collections.abc import Hashable, Iterator
+
+    from dengine._model.node_status import UnreachedPeer
 
 log = logging.getLogger("dengine.node")
 
@@ -156,7 +158,7 @@ class Diagnostics:
                     ("transfer", each["to"]),
                 )
 
-    def unreachable(self) -> list[dict[str, Any]]:
+    def unreachable(self) -> list[UnreachedPeer]:
         """Return the address, reason and duration for each unreachable peer."""
         now = time.monotonic()
         return [

@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from dengine._core.node.driver import Driver
+    from dengine._model.node_status import MemberStatus, NodeStatus, Overview
     from dengine._node.transport import Listener
     from dengine._security.tls import Identity
     from dengine.config import Config
@@ -129,7 +130,7 @@ class Node:
             self.directory.close()
             raise without_machines(config.cluster.db_root_dir)
         self._configured = {m.id: m.address for m in config.cluster.initial_cluster}  # settings
-        self.id: int = status.report(self.driver)["node_id"]
+        self.id = status.report(self.driver)["node_id"]
 
     # ------------------------------------------------------------------------------- life cycle
     async def start(self) -> None:
@@ -350,15 +351,14 @@ class Node:
 
     def _is_formed(self) -> bool:
         """Return whether the cluster has been bootstrapped, as far as this node knows."""
-        formed: bool = status.report(self.driver)["formed"]
-        return formed
+        return status.report(self.driver)["formed"]
 
     def _address(self, node: int, attempt: int) -> str:
         """Alternate between the address in the settings, which may be newer, and the cluster's."""
         candidates = [a for a in (self._configured.get(node), self.members.get(node)) if a]
         return candidates[attempt % len(candidates)] if candidates else ""
 
-    def _with_address_in_use(self, member: dict[str, Any]) -> dict[str, Any]:
+    def _with_address_in_use(self, member: MemberStatus) -> MemberStatus:
         """Replace the address that a member had when it was added with the one it has now."""
         known = self._configured if member["id"] == self.id else self._reached
         return member | {"address": known.get(member["id"], member["address"])}
@@ -614,18 +614,20 @@ class Node:
             return self.driver.core.failed is None and not self.driver.core.is_empty
         return self.driver.core.unavailable is None and (self.is_primary() or self.is_replica())
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> NodeStatus:
         """Return the data for /health."""
-        return status.report(self.driver) | {
+        return {
+            **status.report(self.driver),
             "version": VERSION,
             "ready": self.is_ready(),
             "unreached": self.diagnostics.unreachable(),
         }
 
-    def overview(self) -> dict[str, Any]:
+    def overview(self) -> Overview:
         """Return the data for /admin/status: the status, members, disk usage and recent events."""
         members = [self._with_address_in_use(each) for each in status.members(self.driver)]
-        return self.status() | {
+        return {
+            **self.status(),
             "members": members,
             "disk": status.disk(self.driver),
             "events": [{"at": at, "what": what} for at, what in self.diagnostics.events],

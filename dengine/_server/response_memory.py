@@ -23,6 +23,7 @@ from dengine._model.outcomes import failure
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
     from dengine._core.calls.writes import TxnResult
+    from dengine._model.node_status import CoreStatus
 
 MAX_BYTES = 256 << 20
 SMALL = 64 << 10  # bytes; about what any connection may buffer
@@ -103,13 +104,13 @@ class Pins:
     """
 
     def __init__(self) -> None:
-        self.status: Callable[[], dict[str, Any]] | None = None  # the node's, once it serves
+        self.status: Callable[[], CoreStatus] | None = None  # the node's, once it serves
         # By the function that ends the response: the bytes replaced and stored when it began.
         self.open: dict[Callable[[], object], tuple[int, int]] = {}
 
     def add(self, end: Callable[[], object]) -> None:
         """End the oldest responses if they hold more than one copy of the store and MAX_BYTES."""
-        status = self.status and self.status()
+        status = self.status() if self.status else None
         later, size = replaced_and_stored(status) if status else (0, 0)
         self.open[end] = later, size
         room = MAX_BYTES + max(stored for _, stored in self.open.values())
@@ -125,13 +126,15 @@ class Pins:
 
     def holds_up_writes(self, end: Callable[[], object]) -> bool:
         """Return whether the node's memory is full, and ending this response may free some."""
-        status = self.status and self.status()
+        status = self.status() if self.status else None
         if not status or not status["memory_full"]:
             return False
-        return replaced_and_stored(status)[0] - self.open[end][0] > FEW_OLD_BYTES
+        replaced_now, _ = replaced_and_stored(status)
+        replaced_before, _ = self.open[end]
+        return replaced_now - replaced_before > FEW_OLD_BYTES
 
 
-def replaced_and_stored(status: dict[str, Any]) -> tuple[int, int]:
+def replaced_and_stored(status: CoreStatus) -> tuple[int, int]:
     """Whatever was written to the log and is not stored counts as replaced."""
     return status["counters"]["log_bytes_written"] - status["data_bytes"], status["data_bytes"]
 

@@ -348,7 +348,7 @@ class Engine(EngineBase, BaseEngine):
             ) from None
 
     async def _overview(self, what: str) -> Any:
-        return self._node.overview()[what] if self._node is not None else None
+        return dict(self._node.overview())[what] if self._node is not None else None
 
     async def members(self) -> list[dict[str, object]]:
         """Return the members in id order, each with its address, role and connection state.
@@ -411,7 +411,7 @@ class Engine(EngineBase, BaseEngine):
         """Return this node's role, term, commit index, applied index and counters."""
         if self._node is None or not self.is_open:
             raise self._closed_error()
-        return status.report(self._node.driver)
+        return dict(status.report(self._node.driver))
 
 
 Engine.register(SharedEngine)

@@ -8,6 +8,7 @@ import pytest
 
 import dengine
 from dengine._core.node import status
+from dengine._model.node_status import CoreStatus, DiskUsage, Histogram, MemberStatus
 from dengine._server.http.metrics import BASE, COUNTERS, CURRENT, GAUGES, LATENCY, Metrics
 
 
@@ -40,3 +41,15 @@ def test_counter_without_a_row_does_not_fail_the_scrape(overview: dict) -> None:
     text = Metrics(node, None).text()
     assert b"dengine_elections_total" in text
     assert b"undescribed" not in text
+
+
+def test_types_of_the_status_have_the_fields_that_the_core_reports(tmp_path: Path) -> None:
+    with dengine.open(tmp_path / "s") as store:
+        report = status.report(store._driver)
+        for kind, found in (
+            (CoreStatus, report),
+            (Histogram, report["latency"]["put"]),
+            (DiskUsage, status.disk(store._driver)),
+            (MemberStatus, status.members(store._driver)[0]),
+        ):
+            assert kind.__annotations__.keys() == found.keys(), f"update {kind}"

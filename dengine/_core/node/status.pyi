@@ -1,13 +1,12 @@
 """Read-only status of a node and its cluster."""
 
-from typing import Any
-
 from dengine._core.node.driver import Driver
+from dengine._model.node_status import CoreStatus, DiskUsage, MemberStatus
 
 HIGHEST_VERSION: int
 IDEMPOTENCY_RESULT_BYTES: int
 
-def report(driver: Driver) -> dict[str, Any]:
+def report(driver: Driver) -> CoreStatus:
     """Return the status shown by `/health`, `/metrics` and `dengine status`."""
 
 def startup_summary(driver: Driver) -> str:
@@ -31,7 +30,7 @@ def is_replica(driver: Driver) -> bool:
 def disk_busy_us(driver: Driver) -> int:
     """Return how long a sync of the log or the hard state has been overdue."""
 
-def disk(driver: Driver) -> dict[str, Any]:
+def disk(driver: Driver) -> DiskUsage:
     """Return the disk usage of this node and the free space on its disk."""
 
 def next_snapshot(driver: Driver) -> int:
@@ -49,7 +48,7 @@ def transfer_target(driver: Driver) -> int:
 def addresses(driver: Driver) -> list[tuple[int, bytes]]:
     """Return (id, address) for every member."""
 
-def members(driver: Driver) -> list[dict[str, object]]:
+def members(driver: Driver) -> list[MemberStatus]:
     """Return the address, role, connection state and match index of each member, sorted by id."""
 
 def is_settled(driver: Driver) -> bool:

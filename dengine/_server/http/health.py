@@ -4,13 +4,15 @@ Each connection gets one small request with a short timeout, so that no client c
 Note that without access control, anyone who can reach this port can download a backup.
 """
 
+from __future__ import annotations
+
 import asyncio
 import os
 import re
 import time
-from collections.abc import AsyncGenerator, Callable, Set
+from collections.abc import AsyncGenerator, Callable, Mapping, Set
 from inspect import isawaitable
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from dengine._core.calls.engine import EngineBase, upgrade_cluster
 from dengine._core.http.response import Problem, title
@@ -28,6 +30,9 @@ from dengine._server.http.tokens import Tokens
 from dengine._server.route_table import HEALTH, protected
 from dengine._system.files import Files
 from dengine.errors import Error, OutcomeUnknownError, RequestError
+
+if TYPE_CHECKING:
+    from dengine._model.node_status import AdminStatus, TlsStatus
 
 REQUEST_BYTES = 8192  # limit for a whole request; health checks are much smaller
 CONNECTIONS = 128  # enough for a few checkers with one connection each
@@ -74,7 +79,7 @@ class Node(Status, Protocol):
     async def transfer(self, to: int = 0) -> int: ...
 
     async def change_members(
-        self, action: str, node: int, address: str = "", *, promote: bool = False
+        self, what: str, node: int, address: str = "", *, promote: bool = False
     ) -> None: ...
 
 
@@ -168,15 +173,16 @@ class Health:
 
         return run
 
-    def overview(self) -> dict[str, object]:
+    def overview(self) -> AdminStatus:
         """Return the data for /admin/status and the status page."""
-        return self.node.overview() | {
+        return {
+            **self.node.overview(),
             "cluster_name": self.cluster,
             "tls": self.tls(),
             "access_required": self.access_required,
         }
 
-    def tls(self) -> dict[str, object] | None:
+    def tls(self) -> TlsStatus | None:
         """Return the TLS status, or None if TLS is off."""
         identity = self.node.identity
         if identity is None:
@@ -199,7 +205,7 @@ class Health:
     def state(self, *without: str, public: bool = True) -> dict[str, object]:
         """Return a short status for frequent polling; /admin/status has everything. With access
         control on, `public` responses contain only what a load balancer needs."""
-        status = self.node.status()
+        status: Mapping[str, object] = self.node.status()
         if self.access_required and public:
             return {name: status[name] for name in PUBLIC if name in status}
         return {

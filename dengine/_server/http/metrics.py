@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from itertools import accumulate
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from prometheus_client.core import (
@@ -19,6 +19,7 @@ from prometheus_client.utils import floatToGoString
 from dengine.version import VERSION
 
 if TYPE_CHECKING:
+    from dengine._model.node_status import Histogram, NodeStatus, Overview
     from dengine._security.tls import Identity
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
@@ -135,9 +136,9 @@ class Status(Protocol):
     @property
     def identity(self) -> Identity | None: ...
 
-    def status(self) -> dict[str, object]: ...
+    def status(self) -> NodeStatus: ...
 
-    def overview(self) -> dict[str, Any]: ...
+    def overview(self) -> Overview: ...
 
 
 class Metrics(Collector):
@@ -159,7 +160,7 @@ class Metrics(Collector):
     def collect(self) -> Iterator[Metric]:
         status = self.node.overview()
         counters = status["counters"]
-        assert isinstance(counters, dict)
+        values: dict[str, object] = {**status, **counters}
         yield labelled("build_info", "1 for the running version.", {(VERSION,): 1}, "version")
         yield labelled(
             "role",
@@ -168,14 +169,14 @@ class Metrics(Collector):
             "role",
         )
         for name, help_text in GAUGES.items():
-            yield GaugeMetricFamily(f"dengine_{name}", help_text, value=number(status[name]))
+            yield GaugeMetricFamily(f"dengine_{name}", help_text, value=number(values[name]))
         yield GaugeMetricFamily(
             "dengine_unavailable",
             "1 while this node refuses writes and consistent reads because "
             "it has no leader or cannot keep up with it.",
             value=status["unavailable"] is not None,
         )
-        lag = number(status["commit"]) - number(status["applied"])
+        lag = status["commit"] - status["applied"]
         yield GaugeMetricFamily("dengine_lag", "Entries committed but not yet applied.", value=lag)
         if (free := status["disk"]["free_bytes"]) is not None:
             yield GaugeMetricFamily(
@@ -189,7 +190,7 @@ class Metrics(Collector):
                 yield GaugeMetricFamily(f"dengine_{name}", CURRENT[name], value=value)
             elif name in COUNTERS:
                 yield CounterMetricFamily(f"dengine_{name}", COUNTERS[name], value=value)
-        yield from in_base_units({**status, **counters})
+        yield from in_base_units(values)
         yield from histograms(status["latency"])
         if (identity := self.node.identity) is not None:
             yield labelled(
@@ -214,19 +215,17 @@ class Metrics(Collector):
         )
 
 
-def members(status: Mapping[str, object]) -> Iterator[Metric]:
+def members(status: NodeStatus) -> Iterator[Metric]:
     """Yield metrics about the other members, as seen from this node."""
     yield labelled(
         "level_kept",
         "1 for each member that holds back the cluster version.",
-        {(str(member["id"]), str(member["why"])): 1 for member in listed(status["level_kept_by"])},
+        {(str(member["id"]), member["why"]): 1 for member in status["level_kept_by"]},
         "node",
         "why",
     )
-    seen: dict[tuple[str, ...], float] = {
-        (str(member["id"]),): 0 for member in listed(status["unreached"])
-    }
-    seen |= {(str(node),): 1 for node in listed(status["connected"])}
+    seen: dict[tuple[str, ...], float] = {(str(member["id"]),): 0 for member in status["unreached"]}
+    seen |= {(str(node),): 1 for node in status["connected"]}
     yield labelled(
         "connected", "1 for each connected peer, 0 for each unreachable one.", seen, "node"
     )
@@ -238,9 +237,8 @@ def in_base_units(values: Mapping[str, object]) -> Iterator[Metric]:
         yield kind(f"dengine_{name}", help_text, value=number(values[old]) / units)
 
 
-def histograms(latency: object) -> Iterator[Metric]:
+def histograms(latency: Mapping[str, Histogram]) -> Iterator[Metric]:
     """Yield the latency histograms, with the cumulative buckets that Prometheus expects."""
-    assert isinstance(latency, dict)
     for name, help_text in LATENCY.items():
         measured = latency[name]
         bounds = [*map(floatToGoString, measured["bounds_s"]), "+Inf"]
@@ -259,11 +257,6 @@ def labelled(
     for named, value in values.items():
         metric.add_metric(named, value)
     return metric
-
-
-def listed(value: object) -> list[Any]:
-    assert isinstance(value, list)
-    return value
 
 
 def number(value: object) -> float:

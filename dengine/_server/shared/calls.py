@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from dengine._core.shared.server import Connection
     from dengine._core.store.kv import Pin
     from dengine._machines.async_runner import AsyncRunner
+    from dengine._model.node_status import CoreStatus
     from dengine._node.node import Node
 
 EVENTS_PER_STEP = 100  # that a watch sends before other work gets to run
@@ -215,11 +216,11 @@ class Calls:
     def do_role(self, _: Call) -> tuple[int, bool]:
         return self.node.driver.core.raft.leader, self.node.is_primary()
 
-    def do_status(self, _: Call) -> dict[str, Any]:
+    def do_status(self, _: Call) -> CoreStatus:
         return status.report(self.node.driver)
 
-    def do_overview(self, _: Call) -> dict[str, Any]:
-        return self.node.overview() | {"cluster_name": self.node.config.cluster.name}
+    def do_overview(self, _: Call) -> dict[str, object]:
+        return {**self.node.overview(), "cluster_name": self.node.config.cluster.name}
 
     async def do_snapshot(self, _: Call) -> str:
         await self.node.take_snapshot()

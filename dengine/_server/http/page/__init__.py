@@ -11,13 +11,17 @@ import time
 from collections.abc import AsyncGenerator, Callable
 from functools import cache
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from dengine._core.http.response import Problem
 from dengine._server.http.handler import Request, Response
-from dengine._server.http.page.template import render
-from dengine._server.http.page.view import History, State, View, build_view
+from dengine._server.http.page.template import View, render
+from dengine._server.http.page.view import History, build_view
+
+if TYPE_CHECKING:
+    from dengine._model.node_status import AdminStatus
 
 FILES = {"page.css": "text/css", "page.js": "text/javascript", "icon.svg": "image/svg+xml"}
 # The page loads nothing from other origins and runs no inline code, whatever data it displays.
@@ -36,7 +40,7 @@ POLL_S = 5  # polling interval for pages beyond MAX_STREAMS
 class Page:
     """A node's status page. `state` returns the node's overview; `stopping` reports a shutdown."""
 
-    def __init__(self, state: Callable[[], State], stopping: Callable[[], bool]) -> None:
+    def __init__(self, state: Callable[[], AdminStatus], stopping: Callable[[], bool]) -> None:
         self.state = state
         self.stopping = stopping
         self.history = History()

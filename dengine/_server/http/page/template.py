@@ -12,40 +12,50 @@ Values are always escaped as text.
 """
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from html import escape
-from typing import Any
+
+# The value of each placeholder by name: a text, an SVG path, or rows with their own placeholders.
+View = Mapping[str, str | Sequence[Mapping[str, str]]]
 
 TEMPLATE = re.compile(r'(<template data-each="(\w+)">(.*?)</template>)', re.DOTALL)
 PLACEHOLDER = re.compile(r'<[a-z][^<>]* data-(?:text|mark|show|path)="[^<>]*>')
 NAMED = re.compile(r'data-(text|mark|show|path)="(\w+)"')
 
 
-def render(page: str, view: dict[str, Any]) -> str:
+def render(page: str, view: View) -> str:
     return "".join(parts(page, view))
 
 
-def parts(page: str, view: dict[str, Any]) -> Iterator[str]:
+def parts(page: str, view: View) -> Iterator[str]:
     at = 0
     for template in TEMPLATE.finditer(page):
+        element, name, child = template.groups()
         yield fill_placeholders(page[at : template.start()], view)
-        yield template[1]
-        yield from (fill_placeholders(template[3], row) for row in view[template[2]])
+        yield element
+        for row in view[name]:
+            assert not isinstance(row, str), name
+            yield fill_placeholders(child, row)
         at = template.end()
     yield fill_placeholders(page[at:], view)
 
 
-def fill_placeholders(part: str, view: dict[str, Any]) -> str:
+def fill_placeholders(part: str, view: View) -> str:
     """Fill in a fragment that contains no <template>."""
+
+    def text(name: str) -> str:
+        value = view[name]
+        assert isinstance(value, str), name
+        return escape(value)
 
     def fill(found: re.Match[str]) -> str:
         tag, names = found[0], dict(NAMED.findall(found[0]))
         if "mark" in names:
-            tag = f'{tag[:-1]} data-is="{escape(view[names["mark"]])}">'
+            tag = f'{tag[:-1]} data-is="{text(names["mark"])}">'
         if "path" in names:
-            tag = f'{tag[:-1]} d="{escape(view[names["path"]])}">'
+            tag = f'{tag[:-1]} d="{text(names["path"])}">'
         if "show" in names and not view[names["show"]]:
             tag = f"{tag[:-1]} hidden>"
-        return tag + escape(view[names["text"]]) if "text" in names else tag
+        return tag + text(names["text"]) if "text" in names else tag
 
     return PLACEHOLDER.sub(fill, part)

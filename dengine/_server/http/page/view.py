@@ -9,14 +9,13 @@ import time
 from collections import deque
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from dengine._model.status_text import describe_memory, describe_transfer, number, size
 
-State = dict[str, Any]  # the result of Node.overview
-# The value of each placeholder by name: a text, a list of rows with their own placeholders, or an
-# SVG path.
-View = dict[str, Any]
+if TYPE_CHECKING:
+    from dengine._model.node_status import AdminStatus, Histogram, MemberStatus, NodeStatus
+    from dengine._server.http.page.template import View
 
 SAMPLE_S = 2.0  # between samples
 HISTORY_S = 300.0  # period covered by the charts and latencies
@@ -34,7 +33,7 @@ class Sample(NamedTuple):
     at: float  # monotonic
     commit: int
     counters: dict[str, int]
-    latency: dict[str, dict[str, Any]]
+    latency: dict[str, Histogram]
 
 
 class History:
@@ -43,10 +42,10 @@ class History:
     def __init__(self) -> None:
         self.samples: deque[Sample] = deque(maxlen=int(HISTORY_S / SAMPLE_S) + 1)
 
-    def add(self, state: State) -> None:
+    def add(self, state: NodeStatus) -> None:
         self.samples.append(take_sample(state))
 
-    def until(self, state: State) -> list[Sample]:
+    def until(self, state: NodeStatus) -> list[Sample]:
         """Return the samples to display, oldest first, ending with one of this state."""
         now = take_sample(state)
         samples = [sample for sample in self.samples if 0 < now.at - sample.at <= HISTORY_S]
@@ -55,11 +54,11 @@ class History:
         return [*samples, now]
 
 
-def take_sample(state: State) -> Sample:
+def take_sample(state: NodeStatus) -> Sample:
     return Sample(time.monotonic(), state["commit"], state["counters"], state.get("latency", {}))
 
 
-def build_view(state: State, history: History, *, stopping: bool = False) -> View:
+def build_view(state: AdminStatus, history: History, *, stopping: bool = False) -> View:
     """Return the values of all placeholders for this state."""
     samples = history.until(state)
     verdict, mark = headline(state, stopping)
@@ -81,7 +80,7 @@ def build_view(state: State, history: History, *, stopping: bool = False) -> Vie
         "facts": [{"name": name, "value": value} for name, value in facts_of(state)],
         "events": [
             {"time": clock(event["at"]), "what": event["what"]}
-            for event in state["events"][: -EVENTS - 1 : -1]
+            for event in reversed(state["events"][-EVENTS:])
         ],
         "at": clock(time.time()),
         "version": state["version"],
@@ -90,7 +89,7 @@ def build_view(state: State, history: History, *, stopping: bool = False) -> Vie
 
 
 # ---------------------------------------------------------------------------- headline and warnings
-def headline(state: State, stopping: bool) -> tuple[str, str]:
+def headline(state: AdminStatus, stopping: bool) -> tuple[str, str]:
     """Return the page's headline and its severity."""
     node, leader = state["node_id"], state["leader"]
     if stopping:
@@ -109,12 +108,12 @@ def headline(state: State, stopping: bool) -> tuple[str, str]:
     return f"Node {leader} is the leader", "bad" if is_full else "good"
 
 
-def is_joining(state: State) -> bool:
+def is_joining(state: AdminStatus) -> bool:
     """Return whether the node has no data yet, but a leader has begun to send it."""
     return not state["formed"] and bool(state["leader"] or state["snapshot_transfers"])
 
 
-def describe_role(state: State) -> str:
+def describe_role(state: AdminStatus) -> str:
     """Describe this node's role and connectivity."""
     node, term = f"This page is from node {state['node_id']}", state["term"]
     members = state["members"]
@@ -146,7 +145,7 @@ def describe_role(state: State) -> str:
     return f"{node}, {role} term {term}. {others}"
 
 
-def warnings_of(state: State) -> Iterator[str]:
+def warnings_of(state: AdminStatus) -> Iterator[str]:
     """Yield warnings for the operator, most severe first."""
     disk = state["disk"]
     if state["diverged"]:
@@ -183,14 +182,15 @@ def warnings_of(state: State) -> Iterator[str]:
             f"Node {other['id']} at {other['address']} has been unreachable for "
             f"{span(other['for_s'])}: {other['why']}."
         )
-    for other in state["level_kept_by"]:
-        if "version" in other["why"]:  # unreachable nodes are reported above
+    for member in state["level_kept_by"]:
+        # Unreachable nodes are reported above. The status tells the reasons apart only by text.
+        if "version" in member["why"]:
             yield (
-                f"The cluster stays at level {state['level']}: node {other['id']} {other['why']}."
+                f"The cluster stays at level {state['level']}: node {member['id']} {member['why']}."
             )
 
 
-def security_of(state: State) -> str:
+def security_of(state: AdminStatus) -> str:
     tls = state["tls"]
     tokens = "tokens required" if state["access_required"] else "no tokens required"
     if not tls:
@@ -199,31 +199,21 @@ def security_of(state: State) -> str:
     return f"TLS {'optional (tls.mixed)' if tls['mixed'] else 'on'}, {valid}, {tokens}"
 
 
-def members_of(state: State) -> View:
+def members_of(state: AdminStatus) -> View:
     """Return the table of members."""
-    unreachable = {other["id"]: other for other in state["unreached"]}
     rows = []
     for member in state["members"]:
-        node, own = member["id"], member["id"] == state["node_id"]
+        node = member["id"]
         role = "leader" if node == state["leader"] else member["role"]
-        link = (
-            "this node"
-            if own
-            else "connected"
-            if member["connected"]
-            else f"unreachable for {span(unreachable[node]['for_s'])}"
-            if node in unreachable
-            else "not connected"
-        )
-        behind = member["match"]
+        match = member["match"]
         rows.append(
             {
                 "id": str(node),
                 "address": member["address"],
                 "role": f"{role}, being promoted" if member["promoting"] else role,
-                "link": link,
+                "link": describe_link(state, member),
                 "link_mark": "good" if member["connected"] else "bad",
-                "behind": UNKNOWN if behind is None else number(max(0, state["commit"] - behind)),
+                "behind": UNKNOWN if match is None else number(max(0, state["commit"] - match)),
             }
         )
     return {
@@ -234,8 +224,19 @@ def members_of(state: State) -> View:
     }
 
 
+def describe_link(state: NodeStatus, member: MemberStatus) -> str:
+    if member["id"] == state["node_id"]:
+        return "this node"
+    if member["connected"]:
+        return "connected"
+    for other in state["unreached"]:
+        if other["id"] == member["id"]:
+            return f"unreachable for {span(other['for_s'])}"
+    return "not connected"
+
+
 # -------------------------------------------------------------------------- disk, latency and store
-def disk_of(state: State, now: Sample, before: Sample | None) -> View:
+def disk_of(state: AdminStatus, now: Sample, before: Sample | None) -> View:
     disk = state["disk"]
     syncs = 0 if before is None else now.counters["syncs"] - before.counters["syncs"]
     took = 0 if before is None else now.counters["sync_us"] - before.counters["sync_us"]
@@ -281,14 +282,20 @@ def latencies_of(samples: list[Sample]) -> View:
     """Return the median and 99th percentile of each measured operation. The chart shows writes, or
     log fsyncs on a node that receives no writes."""
     first, now = samples[0], samples[-1]
-    rows = {
-        key: {"name": name, "median": quantile(*found, 0.5), "most": quantile(*found, 0.99)}
-        for key, name in LATENCIES.items()
-        if key in now.latency and any((found := histogram_between(first, now, key))[1])
-    }
+    rows = {}
+    for key, name in LATENCIES.items():
+        if key in now.latency:
+            bounds, counts = histogram_between(first, now, key)
+            if any(counts):
+                rows[key] = {
+                    "name": name,
+                    "median": quantile(bounds, counts, 0.5),
+                    "most": quantile(bounds, counts, 0.99),
+                }
     key = "sync" if "sync" in rows and "put" not in rows else "put"
     steps = [histogram_between(*pair, key) for pair in pairwise(samples)] if key in rows else []
-    medians, most = ([seconds_of(*step, part) for step in steps] for part in (0.5, 0.99))
+    medians = [seconds_of(*step, 0.5) for step in steps]
+    most = [seconds_of(*step, 0.99) for step in steps]
     top = max(filter(None, most), default=0)
     row = rows.get(key, {})
     return {
@@ -347,7 +354,7 @@ def line(samples: list[Sample], values: Sequence[float | None], top: float) -> s
     return "".join(parts)
 
 
-def facts_of(state: State) -> Iterator[tuple[str, str]]:
+def facts_of(state: AdminStatus) -> Iterator[tuple[str, str]]:
     """Yield the rows of the Store table."""
     counters = state["counters"]
     yield "serving reads", "yes" if state["ready"] else "no"
