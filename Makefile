@@ -244,8 +244,8 @@ wheels: $(BUILT) $(INSTALLED) ## build the sdist, the pure wheel and a wheel per
 	$(RUN) -m build --no-isolation --sdist
 	$(RUN) -m tools.wheels $(PYTHONS)
 
-image: $(INSTALLED) ## test the Dockerfile without a container engine, as root: PACKAGE=
-	$(RUN) -m tools.image $(if $(PACKAGE),--package $(PACKAGE))
+image: ## test only the Dockerfile and the Compose files, under QEMU, as root: PACKAGE=
+	$(MAKE) guest ONLY=docker
 
 GUEST_WHEEL = $(or $(PACKAGE),dist/dengine-*-cp311-*_x86_64.whl)
 guest: $(if $(PACKAGE),$(INSTALLED),wheel) ## run the systemd and Compose files under QEMU, as root: ONLY=systemd|docker PACKAGE=

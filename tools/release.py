@@ -7,6 +7,7 @@ anything is built.
 import argparse
 import hashlib
 import os
+import platform
 import re
 import runpy
 import shutil
@@ -29,9 +30,9 @@ GENERATED = re.compile(
     r"PKG-INFO$|setup\.cfg$|dengine\.egg-info/|dengine-[^/]+\.dist-info/"
     r"|dengine\.libs/libnghttp2|dengine/_core/base/cython_runtime\.so$"
 )
-# The Python and glibc (2.36) versions of the Debian release that tools/image uses.
+# The Python and glibc (2.36) versions of the Debian release in tools/guest.
 IMAGE_PYTHON, IMAGE_GLIBC = "cp311", 36
-IMAGE_TOOLS = ("debootstrap", "ip", "unshare")
+IMAGE_TOOLS = ("mmdebstrap", "qemu-system-x86_64", "mkfs.ext4", "dpkg-scanpackages", "unshare")
 
 
 def git(root: Path, *arguments: str) -> list[str]:
@@ -91,25 +92,30 @@ def differences(package: Path, held: set[str], wanted: set[str]) -> Iterator[str
             yield f"{package.name} holds {path}, which does not belong in it"
 
 
-def image_skip_reason() -> str:
+def image_skip_reason(root: Path) -> str:
     """Return why the image test is skipped, or "" if it runs."""
     if os.environ.get("IMAGE") == "0":
         return "IMAGE=0 was given"
+    # The guest's dependencies are downloaded by this interpreter, for this machine.
+    if (sys.implementation.cache_tag, platform.machine()) != ("cpython-311", "x86_64"):
+        return "it needs Python 3.11 on x86-64"
+    if not wheel_for_image(root):
+        return f"dist/ has no {IMAGE_PYTHON} wheel for glibc 2.{IMAGE_GLIBC}"
     if os.geteuid() != 0:
         return "it needs root"
     if missing := [tool for tool in IMAGE_TOOLS if not shutil.which(tool)]:
         return f"it needs {', '.join(missing)}"
-    if subprocess.run(["unshare", "--mount", "--net", "true"], capture_output=True).returncode:
+    if subprocess.run(["unshare", "--mount", "true"], capture_output=True).returncode:
         return "this machine does not allow namespaces"
     return ""
 
 
-def package_for_image(root: Path) -> str:
-    """Return a wheel that the image can install without compiling, or "." for the sources."""
-    for wheel in root.glob(f"dist/*-{IMAGE_PYTHON}-*.whl"):
+def wheel_for_image(root: Path) -> str | None:
+    """Return a wheel that the guest can install. It is too slow to compile the sources."""
+    for wheel in root.glob(f"dist/*-{IMAGE_PYTHON}-*_x86_64.whl"):
         if any(int(minor) <= IMAGE_GLIBC for minor in re.findall(r"manylinux_2_(\d+)", wheel.name)):
             return f"dist/{wheel.name}"
-    return "."
+    return None
 
 
 def seal(root: Path) -> str:
@@ -133,12 +139,12 @@ def main() -> None:
     faults = [*faults_of_sources(ROOT), *(faults_of_packages(ROOT) if step != "sources" else ())]
     if faults:
         sys.exit("\n  ".join(["cannot release:", *faults]))
-    if step == "image" and not image_skip_reason():
-        sys.exit(subprocess.call(["make", "image", f"PACKAGE={package_for_image(ROOT)}"], cwd=ROOT))
+    if step == "image" and not image_skip_reason(ROOT):
+        sys.exit(subprocess.call(["make", "image", f"PACKAGE={wheel_for_image(ROOT)}"], cwd=ROOT))
     if step == "seal":
         commit = git(ROOT, "rev-parse", "--short", "HEAD")[0]
         print(f"{seal(ROOT)}dist/ has {version_of(ROOT)}, commit {commit}; nothing was published")
-        if obstacle := image_skip_reason():
+        if obstacle := image_skip_reason(ROOT):
             print(f"the image was NOT tested, because {obstacle}")
 
 

@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 from tests.support.cluster import ROOT
-from tools.image.dockerfile import context, steps
 
 pytestmark = pytest.mark.long
 
@@ -140,16 +139,32 @@ def test_wheels_cover_every_supported_python() -> None:
     assert project["project"]["requires-python"] == f">=3.{named[0]}"
 
 
+def docker_context() -> set[str]:
+    """Return the files that Docker sends to a build. The last matching rule wins."""
+    lines = (ROOT / ".dockerignore").read_text().splitlines()
+    rules = [line for line in lines if line and not line.startswith("#")]
+    sent: set[Path] = set()
+    for rule in rules:
+        pattern = rule.removeprefix("!")
+        if rule.startswith("!"):
+            for match in ROOT.glob(pattern):
+                sent |= {path for path in (match, *match.rglob("*")) if path.is_file()}
+        elif sent:
+            matches = set(ROOT.glob(pattern))
+            sent = {path for path in sent if matches.isdisjoint((path, *path.parents))}
+    assert rules[0] == "*", "this function assumes that nothing is sent by default"
+    return {str(path.relative_to(ROOT)) for path in sent}
+
+
 def test_docker_context_contains_what_the_image_needs() -> None:
     """Detect files that .dockerignore wrongly excludes, without building the image."""
-    sent = {str(path.relative_to(ROOT)) for path in context(ROOT)}
+    sent = docker_context()
     assert source_files(ROOT, "dengine") <= sent
     targets = {str((ROOT / name).resolve().relative_to(ROOT)) for name in sent}
     assert targets <= sent, "Docker sends a link without its target"
     assert {"setup.py", "pyproject.toml", "README.md", "LICENSE"} <= sent
     assert not {name for name in sent if name.startswith(("tests/", "docs/", "build/"))}
     assert not {name for name in sent if name.endswith((".so", ".c"))}
-    copied = [step for step in steps(ROOT / "Dockerfile") if step.name == "COPY" and not step.flags]
-    for step in copied:
-        source = step.words[0]
-        assert source == "." or source in sent, source
+    copied = re.findall(r"(?m)^COPY (?!--from)(\S+)", (ROOT / "Dockerfile").read_text())
+    assert copied
+    assert set(copied) <= sent | {"."}

@@ -119,6 +119,6 @@ def test_pure_wheel_is_required_and_has_no_core(root: Path) -> None:
 )
 def test_image_uses_only_a_compatible_wheel(root: Path, incompatible: str) -> None:
     pack(root, [], [])
-    assert release.package_for_image(root) == WHEEL
+    assert release.wheel_for_image(root) == WHEEL
     (root / WHEEL).rename(root / incompatible)
-    assert release.package_for_image(root) == "."
+    assert release.wheel_for_image(root) is None

@@ -18,7 +18,7 @@ from tools.guest.machine import Guest, make_disk
 GROUPS: list[tuple[str, str, bool, dict[str, Check], str]] = [
     ("systemd", "systemd", False, checks.SYSTEMD, checks.REMOVE_SERVICES),
     ("systemd", "systemd --secure", True, checks.SYSTEMD, checks.REMOVE_SERVICES),
-    ("docker", "docker", False, {"image": checks.image}, "docker rm --force single"),
+    ("docker", "docker", False, checks.DOCKER, checks.REMOVE_VOLUME),
     ("docker", "compose", False, checks.COMPOSE, checks.REMOVE_CONTAINERS),
     ("docker", "compose --secure", True, checks.COMPOSE, checks.REMOVE_CONTAINERS),
 ]

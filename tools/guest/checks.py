@@ -165,12 +165,42 @@ def image(cluster: Cluster) -> str:
         f"cd ~/dengine && DOCKER_BUILDKIT=1 docker build --tag {IMAGE} "
         "--build-arg BASE=base --build-arg PACKAGE=$(echo dist/*.whl) ."
     )
-    guest.run(f"docker run --detach --name single --publish 127.0.0.1:8081:8081 {IMAGE}")
-    guest.until("docker inspect --format '{{.State.Health.Status}}' single | grep -x healthy")
+    start_single(guest, "--publish 127.0.0.1:8081:8081")
     guest.run("curl -sS --fail-with-body http://127.0.0.1:8081/kv/key -X PUT -d value")
-    guest.run("docker exec single sh -c '[ $(id -u) = 10001 ] && ! command -v gcc'")
+    assert guest.run("docker exec single id -u") == "10001"
+    for tool in ("cc", "gcc", "pip"):
+        guest.run(f"docker exec single sh -c '! command -v {tool}'")
+    guest.run("docker exec --user 0 single sh -c '! touch /written'")
+    guest.run("docker exec single dengine put kept across-restarts")
+    stop_single(guest)
+    return "docker build succeeds; with a read-only root, a container serves, and stops cleanly"
+
+
+def restarted_image(cluster: Cluster) -> str:
+    guest = cluster.guest
+    port = 10009  # the health check passes only if the node has moved there too
+    start_single(
+        guest,
+        f"--env DENGINE__HTTP__HEALTH_PORT={port} --env DENGINE_HEALTH=http://127.0.0.1:{port}",
+    )
+    assert guest.run("docker exec single dengine get kept") == "across-restarts"
+    stop_single(guest)
+    return "a new container has the data of the volume, and the settings of its environment"
+
+
+def start_single(guest: Guest, options: str) -> None:
+    """Start a standalone node that can write only to its volume, and wait until it is healthy."""
+    guest.run(
+        "docker run --detach --name single --read-only --volume single:/var/lib/dengine "
+        f"{options} {IMAGE}"
+    )
+    guest.until("docker inspect --format '{{.State.Health.Status}}' single | grep -x healthy")
+
+
+def stop_single(guest: Guest) -> None:
+    """Stop the node with the image's stop signal, and remove its container but not its volume."""
     assert guest.run("docker stop single > /dev/null && docker wait single") == "0"
-    return "docker build succeeds; a container becomes healthy, serves, and stops with status 0"
+    guest.run("docker rm single")
 
 
 def containers(cluster: Cluster) -> str:
@@ -209,6 +239,7 @@ SYSTEMD: dict[str, Check] = {
     "MemoryMax": memory_limit,
     "reset": reset,
 }
+DOCKER: dict[str, Check] = {"image": image, "restart": restarted_image}
 COMPOSE: dict[str, Check] = {
     "init": containers,
     "kill -9": killed_container,
@@ -219,4 +250,5 @@ REMOVE_SERVICES = (
     "sudo systemctl disable --now dengine@n{1,2,3}; "
     "sudo rm -rf /etc/dengine /var/lib/dengine /run/systemd/system/dengine@.service.d"
 )
+REMOVE_VOLUME = "docker volume rm single"
 REMOVE_CONTAINERS = "docker compose down --volumes"

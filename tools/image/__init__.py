@@ -1,1 +1,0 @@
-"""Builds and runs the Dockerfile without a container engine: `make image`."""
