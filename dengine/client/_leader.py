@@ -39,7 +39,7 @@ class LeaderSearch:
         An eventual read never moves the client, as the next node might lack its last write.
         """
         self.countdown -= 1
-        if self.countdown <= 0 and "consistency=eventual" not in request.path:
+        if self.countdown <= 0 and not request.is_eventual:
             search, self.search, self.countdown = self.search, None, CALLS  # for other threads
             if search is None and self.now() >= self.due:
                 search, self.due = self.steps(), self.now() + INTERVAL_S

@@ -9,6 +9,7 @@ import pytest
 
 from dengine import Client
 from dengine.client import _leader
+from dengine.client._commands import kv, leases, ranges
 from tests.support.cluster import Cluster, eventually
 from tests.support.fake_node import serving
 
@@ -82,6 +83,19 @@ def test_eventual_reads_stay_where_they_are(peers, default):
             db.get("k", consistency=None if default == "eventual" else "eventual")
         assert calls(peers[1]) == 0
         eventually("writes move", lambda: db.put("k", "v") and calls(peers[1]), 20)
+
+
+@pytest.mark.parametrize("consistency", [None, "eventual", "lease", "linearizable"])
+def test_every_eventual_read_is_marked_as_such(consistency):
+    selected = ranges.bounds("", "", None, None, False, consistency)
+    builders = ranges.page, ranges.count, ranges.items, ranges.keys, ranges.values, ranges.entries
+    requests = [
+        kv.get("k", None, consistency),
+        kv.entry("k", consistency),
+        leases.item("k", consistency),
+        *(build(selected) for build in builders),
+    ]
+    assert {request.is_eventual for request in requests} == {consistency == "eventual"}
 
 
 def test_client_does_not_keep_switching_between_proxies(peers):

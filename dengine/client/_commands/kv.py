@@ -52,6 +52,7 @@ class Request(Generic[T]):
     streamed: bool = False  # `result` is called after the headers, and streams the body
     needs_results: bool = False  # a transaction; a deduplicated attempt has none
     reads_only: bool = False  # although it is a POST
+    is_eventual: bool = False  # its query asks for eventual consistency; see LeaderSearch.before
 
     _replace = replace
 
@@ -127,11 +128,13 @@ def entry(key: Bytes, consistency: Consistency | None) -> Request[Entry | None]:
 def _read(
     key: Bytes, consistency: Consistency | None, result: Callable[[Response], T]
 ) -> Request[T]:
+    accept = "Accept: application/octet-stream\r\n"
+    if not consistency:
+        return Request("GET", _path(key), accept, b"", result)
     path = _path(key)
-    if consistency:
-        check_consistency(consistency)
-        path += "?consistency=" + consistency
-    return Request("GET", path, "Accept: application/octet-stream\r\n", b"", result)
+    check_consistency(consistency)
+    path += "?consistency=" + consistency
+    return Request("GET", path, accept, b"", result, is_eventual=consistency == "eventual")
 
 
 # ------------------------------------------------------------------------------------- writes

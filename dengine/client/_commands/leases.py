@@ -126,7 +126,7 @@ def item(key: Bytes, consistency: Consistency | None) -> Request[Item | None]:
     check_consistency(consistency)
     name = check_key(key)
     path = f"/item/{escaped(name)}" + (f"?consistency={consistency}" if consistency else "")
-    return Request("GET", path, "", b"", found)
+    return Request("GET", path, "", b"", found, is_eventual=consistency == "eventual")
 
 
 def _post(path: str, data: dict[str, Any], result: Any, header: str) -> Request[Any]:

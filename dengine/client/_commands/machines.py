@@ -67,6 +67,7 @@ def call(
         f"Content-Length: {len(body)}\r\n{headers}",
         body,
         result,
+        is_eventual=consistency == "eventual",
     )
 
 

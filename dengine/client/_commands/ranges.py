@@ -44,6 +44,10 @@ class Bounds(NamedTuple):
         """Whether no key can satisfy the bounds."""
         return is_empty_range(self.prefix, self.start, self.end)
 
+    @property
+    def is_eventual(self) -> bool:
+        return self.consistency == "eventual"
+
     def path(self, more: str = "") -> str:
         """Return the request path. `more` adds query parameters, such as &count=1."""
         prefix, start, end, limit, reverse, consistency = self
@@ -79,7 +83,8 @@ def bounds(
 
 # -------------------------------------------------------------------------------------- requests
 def page(selected: Bounds) -> Request[Page]:
-    return Request("GET", selected.path(), "Accept: application/json\r\n", b"", _page)
+    headers = "Accept: application/json\r\n"
+    return Request("GET", selected.path(), headers, b"", _page, is_eventual=selected.is_eventual)
 
 
 def count(selected: Bounds) -> Request[int]:
@@ -89,21 +94,20 @@ def count(selected: Bounds) -> Request[int]:
         "Accept: application/json\r\n",
         b"",
         lambda response: int(json.loads(response.body)["count"]),
+        is_eventual=selected.is_eventual,
     )
 
 
 def items(selected: Bounds) -> Request[Rows[Pair]]:
-    return _rows(selected.path(), _pairs)
+    return _rows(selected, "", _pairs)
 
 
 def keys(selected: Bounds) -> Request[Rows[bytes]]:
-    return _rows(
-        selected.path("&keys=1"), lambda rows: [r.key_base64 or r.key.encode() for r in rows]
-    )
+    return _rows(selected, "&keys=1", lambda rows: [r.key_base64 or r.key.encode() for r in rows])
 
 
 def values(selected: Bounds) -> Request[Rows[bytes]]:
-    return _rows(selected.path(), lambda rows: [r.value_base64 or r.value.encode() for r in rows])
+    return _rows(selected, "", lambda rows: [r.value_base64 or r.value.encode() for r in rows])
 
 
 def entries(selected: Bounds) -> Request[Rows[KeyValue]]:
@@ -111,12 +115,20 @@ def entries(selected: Bounds) -> Request[Rows[KeyValue]]:
         pairs = zip(_pairs(rows), rows, strict=True)
         return [KeyValue(*pair, int(row.revision)) for pair, row in pairs]
 
-    return _rows(selected.path(), convert)
+    return _rows(selected, "", convert)
 
 
-def _rows(path: str, convert: Callable[[list[Row]], list[T]]) -> Request[Rows[T]]:
+def _rows(selected: Bounds, more: str, convert: Callable[[list[Row]], list[T]]) -> Request[Rows[T]]:
     headers = "Accept: application/x-ndjson\r\n"
-    return Request("GET", path, headers, b"", partial(Rows, convert), streamed=True)
+    return Request(
+        "GET",
+        selected.path(more),
+        headers,
+        b"",
+        partial(Rows, convert),
+        streamed=True,
+        is_eventual=selected.is_eventual,
+    )
 
 
 # ------------------------------------------------------------------------------------ responses
