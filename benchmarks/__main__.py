@@ -44,22 +44,14 @@ PROGRAMS = {
     "replicated": ("--rounds 1 --seconds 0.2 --keys 1000", "--rounds 3 --seconds 1"),
 }
 MAIN = ("calls", "remote", "local", "proxied")  # what "all" runs unless --only is given
-# These have no published figure, and run only if --only names them.
+# These have no row in the published table, and run only if --only names them.
 DIAGNOSTICS = {
-    "cpu": ("--rounds 1 --seconds 0.1 --keys 1000", "--rounds 3 --seconds 1"),
     "idempotency": (
         "--rounds 1 --seconds 0.1 --results 5000 --no-expiry",
         "--rounds 3 --results 3000000",
     ),
-    "polling": ("--rounds 1 --seconds 0.05", "--rounds 3"),
-    "readonly": ("--rounds 1 --seconds 0.05 --keys 10000", "--rounds 3"),
     "reopen": ("--rounds 1 --keys 10000", "--rounds 3"),
     "startup": ("--rounds 1", "--rounds 5"),
-    "durability": ("--rounds 1 --seconds 0.3", "--rounds 2 --seconds 1"),
-    "install": ("--gib 0.02 --slices 1", "--gib 0.1 --slices 3"),
-    "size": ("--rounds 1 --seconds 0.1 --keys 2000", "--rounds 3 --keys 1000000"),
-    "snapshots": ("--keys 100000 --seconds 1", "--keys 1000000"),
-    "sustained": ("--gib 0.05 --recover-gib 0.02", "--gib 1 --recover-gib 0.25"),
 }
 ALIASES = {"http": ["cluster"], "machines": ["embedded"], "peers": ["cluster", "embedded"]}
 

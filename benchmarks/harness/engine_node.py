@@ -11,7 +11,6 @@ import time
 from collections.abc import Awaitable, Callable
 from dataclasses import asdict
 from itertools import cycle
-from typing import Any
 
 import uvloop
 
@@ -65,8 +64,8 @@ async def closed_loop(call: Callable[[str], Awaitable[object]], load: Load) -> S
     return Sample.of(latencies, (clock() - started) / 1e9, sum(counts))
 
 
-async def run(engine: dengine.Engine, load: Load) -> dict[str, Any]:
-    """Run one round, and return its sample and the leader's fsyncs per committed entry."""
+async def run(engine: dengine.Engine, load: Load) -> Sample:
+    """Run one round."""
     keys, value, text = load.keys, load.value, load.value.decode()
     if engine.get_eventual(keys[-1]) is None:
         for at in range(0, len(keys), PRELOAD_BATCH):
@@ -79,14 +78,7 @@ async def run(engine: dengine.Engine, load: Load) -> dict[str, Any]:
         "get": lambda key: engine.get(key, consistency="linearizable"),
         "command": lambda key: command(key, text),
     }
-    before = engine.status()
-    sample = await closed_loop(calls[load.operation], load)
-    after = engine.status()
-    syncs = after["counters"]["syncs"] - before["counters"]["syncs"]
-    return {
-        "sample": asdict(sample),
-        "syncs_per_write": syncs / max(1, after["commit"] - before["commit"]),
-    }
+    return await closed_loop(calls[load.operation], load)
 
 
 async def main() -> None:
@@ -94,7 +86,7 @@ async def main() -> None:
         print(json.dumps({"leader": await engine.wait_leader()}), flush=True)
         while line := await asyncio.to_thread(sys.stdin.readline):
             try:
-                response = await run(engine, Load(**json.loads(line)))
+                response = {"sample": asdict(await run(engine, Load(**json.loads(line))))}
             except Error as error:
                 response = {"error": repr(error)}
             print(json.dumps({"leader": await engine.wait_leader(), **response}), flush=True)

@@ -6,7 +6,6 @@ exits at the end of its input.
 """
 
 import json
-import os
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
@@ -27,12 +26,9 @@ ATTEMPTS = 5
 
 
 class Workers:
-    """One process per node, running `python -m MODULE ARGUMENTS` with the dengine in `tree`."""
+    """One process per node, running `python -m MODULE ARGUMENTS`."""
 
-    def __init__(
-        self, module: str, arguments: Mapping[int, Sequence[str]], tree: Path = ROOT
-    ) -> None:
-        self.tree = tree
+    def __init__(self, module: str, arguments: Mapping[int, Sequence[str]]) -> None:
         self.module = module
         self.arguments = arguments
         self.processes: dict[int, subprocess.Popen[str]] = {}
@@ -42,9 +38,8 @@ class Workers:
             for node, arguments in self.arguments.items():
                 self.processes[node] = subprocess.Popen(
                     [sys.executable, "-m", self.module, *arguments],
-                    cwd=self.tree,
+                    cwd=ROOT,
                     text=True,
-                    env=os.environ | {"PYTHONPATH": str(ROOT)},
                     stdin=subprocess.PIPE,
                     stdout=subprocess.PIPE,
                 )
@@ -66,9 +61,6 @@ class Workers:
                 process.kill()
 
     def measure(self, load: Load) -> Sample:
-        return Sample(**self.request(load)["sample"])
-
-    def request(self, load: Load) -> dict[str, Any]:
         """Run one round in the leader's process. Repeat it if the leader changed meanwhile."""
         for _ in range(ATTEMPTS):
             print(json.dumps(asdict(load)), file=self.processes[self.leader].stdin, flush=True)
@@ -79,7 +71,7 @@ class Workers:
             elif "error" in response:
                 raise RuntimeError(f"{self.module}: {response['error']}")
             else:
-                return response
+                return Sample(**response["sample"])
         raise RuntimeError(f"{self.module}: the leader changed in all {ATTEMPTS} attempts")
 
     def _read(self, node: int, seconds: float) -> dict[str, Any]:
@@ -96,11 +88,10 @@ class Workers:
         return dict(json.loads(line))
 
 
-def engines(directory: Path, strategy: str, nodes: int = 3, tree: Path = ROOT) -> Workers:
-    """Return workers that each embed a dengine Engine."""
-    configured = Cluster(directory, nodes, strategy).nodes
+def engines(directory: Path, strategy: str) -> Workers:
+    """Return three workers that each embed a dengine Engine."""
+    configured = Cluster(directory, 3, strategy).nodes
     return Workers(
         "benchmarks.harness.engine_node",
         {i: [str(node.config)] for i, node in configured.items()},
-        tree,
     )

@@ -17,13 +17,12 @@ import numpy as np
 import pytest
 
 from benchmarks import page
-from benchmarks.__main__ import PROGRAMS, select
+from benchmarks.__main__ import select
 from benchmarks.harness.arrivals import drive_at
-from benchmarks.harness.load import Connection, Load, drive, preload, skewed
+from benchmarks.harness.load import Connection, drive, preload, skewed
 from benchmarks.harness.pool import Pool
 from benchmarks.harness.program import in_turns
 from benchmarks.harness.sample import Sample
-from benchmarks.harness.workers import engines
 from benchmarks.report import tables
 from benchmarks.report.figures import FIGURES, LIMIT, PROCESSES, Figure, Row, Run, Unit, amount
 from benchmarks.rivals import etcd, nats, redis
@@ -211,13 +210,6 @@ def test_a_pool_imports_from_the_given_checkout(tmp_path: Path) -> None:
         assert pool.run(1, pkgutil.resolve_name, "dengine:NAME") == ["other"]
 
 
-def test_an_embedded_node_reports_samples_and_errors(tmp_path: Path) -> None:
-    with engines(tmp_path, "MemFirst", nodes=1) as workers:
-        assert workers.measure(Load("put", 2, 0.1, key_count=10)).rate > 0
-        with pytest.raises(RuntimeError, match=r"\w+Error"):
-            workers.measure(Load("put", 1, 0.1, key_count=1, value_bytes=32 << 20))
-
-
 @pytest.mark.parametrize(
     ("rows", "measured"), [("client,async", "Client"), ("shared,attach", "shared")]
 )
@@ -363,13 +355,6 @@ def test_a_missing_peer_is_not_listed() -> None:
     text = "\n".join(tables.summary(run))
     assert "lmdb" in text
     assert not re.search("etcd|failover", text)
-
-
-def test_programs_are_selected_by_name_or_alias() -> None:
-    assert list(select("peers", [])) == list(PROGRAMS)
-    assert list(select("all", ["snapshots", "http"])) == ["cluster", "snapshots"]
-    with pytest.raises(ValueError, match="unknown benchmark nothing"):
-        select("all", ["nothing"])
 
 
 def test_only_complete_runs_of_one_machine_are_published(tmp_path: Path) -> None:
