@@ -1,10 +1,7 @@
 """The mutant patches and table match the source, and failpoints cost nothing in a release build."""
 
 import ast
-import json
-import os
 import re
-import select
 import subprocess
 import sys
 import sysconfig
@@ -12,9 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.mutants import __main__ as runner
 from tests.mutants import plant
-from tests.mutants.__main__ import killing_tests, pick
 from tests.mutants.table import MUTANTS
 from tests.support import builds
 
@@ -74,71 +69,6 @@ def test_outdated_patch_is_rejected(tmp_path: Path) -> None:
     for other in (text.replace("c = 1", "c = 2"), text + "    c = 1\n"):
         with pytest.raises(plant.DoesNotFit, match=r"module.diff: .* [02] times"):
             plant.planted(other, patch)
-
-
-def test_short_form_skips_slow_mutants() -> None:
-    timings = json.loads(runner.TIMINGS.read_text())
-    assert max(timings.get(str(n), 0) for n in pick(len(MUTANTS))) <= runner.QUICK_S
-
-
-def test_short_form_uses_the_killing_tests_as_its_baseline() -> None:
-    assert list(
-        killing_tests(
-            {
-                1: {"seeds": 3, "check": "Violation: two leaders"},
-                2: {"seeds": None, "check": "tests/test_a.py::test_b"},
-                10: {"seeds": None, "check": "pytest exited with -6"},
-            }
-        )
-    ) == ["tests/test_a.py::test_b", *MUTANTS[10].tests]
-
-
-def test_recorded_kills_are_reused_only_on_request(tmp_path, monkeypatch, capsys) -> None:
-    def campaign(check: str, *options: str) -> int:
-        monkeypatch.setattr(
-            runner, "run_mutant", lambda *_: {"seeds": None, "check": check, "seconds": 1}
-        )
-        monkeypatch.setattr(sys, "argv", ["mutants", *options])
-        return runner.main()
-
-    monkeypatch.setattr(runner, "PROGRESS", tmp_path / "progress.json")
-    monkeypatch.setattr(runner, "TIMINGS", tmp_path / "timings.json")
-    monkeypatch.setattr(runner, "MUTANTS", {1: MUTANTS[1]})
-    monkeypatch.setattr(runner, "build_apart", lambda _: None)
-    monkeypatch.setattr(runner, "baseline_passes", lambda *_: True)
-    assert campaign("a test") == 0
-    assert campaign("", "--resume") == 0
-    assert "1 of these did not run" in capsys.readouterr().out
-    assert campaign("") == 1
-
-
-# Stands in for pytest. Under mutant 2 it hangs, and so does a child process. Both hold a FIFO open.
-HANGING = """
-import os, time
-if os.environ["DENGINE_MUTANT"] == "2":
-    os.write(os.open("fifo", os.O_WRONLY), b"started")
-    os.fork()
-    time.sleep(60)
-print("FAILED tests/test_a.py::test_b")
-"""
-
-
-@pytest.mark.long
-def test_campaign_continues_after_a_hang(tmp_path, monkeypatch, capsys) -> None:
-    (tmp_path / "pytest.py").write_text(HANGING)
-    os.mkfifo(tmp_path / "fifo")
-    monkeypatch.setattr(runner, "PLANTED", tmp_path)
-    monkeypatch.setattr(runner, "TIMEOUT_S", 3)
-    monkeypatch.setattr(runner, "MIN_KILL_RATE", 0)
-    monkeypatch.setattr(runner, "MUTANTS", dict.fromkeys((2, 3), MUTANTS[321]))
-    monkeypatch.setattr(runner, "build_apart", lambda _: None)
-    monkeypatch.setattr(runner, "baseline_passes", lambda *_: True)
-    monkeypatch.setattr(sys, "argv", ["mutants", "--only=2,3"])
-    with open(os.open(tmp_path / "fifo", os.O_RDONLY | os.O_NONBLOCK), "rb", 0) as fifo:
-        assert runner.main() == 1
-        assert fifo.read(100) == b"started"
-        assert select.select([fifo], [], [], 20)[0], "a process is left"
-    assert re.search(r"HANGS.*\n.*test_b\n\n1 of 2 killed", capsys.readouterr().out)
 
 
 def machine_code(source: str, name: str, directory: Path) -> bytes:

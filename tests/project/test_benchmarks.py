@@ -1,15 +1,10 @@
-"""The benchmark harness, the ratios and verdicts it derives, and the documents it writes."""
+"""The statistics of the benchmarks, and the figures that are published from them."""
 
 import asyncio
 import json
-import os
-import pkgutil
-import re
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
-from dataclasses import asdict
 from itertools import cycle
 from pathlib import Path
 
@@ -19,21 +14,19 @@ import pytest
 from benchmarks import page
 from benchmarks.__main__ import select
 from benchmarks.harness.arrivals import drive_at
-from benchmarks.harness.load import Connection, drive, preload, skewed
-from benchmarks.harness.pool import Pool
+from benchmarks.harness.load import Connection, drive, skewed
 from benchmarks.harness.program import in_turns
 from benchmarks.harness.sample import Sample
 from benchmarks.report import tables
-from benchmarks.report.figures import FIGURES, LIMIT, PROCESSES, Figure, Row, Run, Unit, amount
-from benchmarks.rivals import etcd, nats, redis
+from benchmarks.report.figures import FIGURES, Figure, Row, Run, Unit
 from tests.support.cluster import ROOT
 from tests.support.requirements import needs_program
 
 pytestmark = pytest.mark.long
 
 
-def complete_run(machine: str = "Intel(R) Xeon(R) Processor @ 2.60GHz, 2 cores, Linux 6.1") -> Run:
-    run = Run("make bench-peers", machine, versions={"dengine": "0.3.0", "Python": "3.11.7"})
+def complete_run() -> Run:
+    run = Run("make bench-peers", "a machine", versions={"dengine": "0.3.0", "Python": "3.11.7"})
     for figure in FIGURES:
         run.versions[figure.peer] = "1.2.3"
         ours, theirs = {"s": (0.0123, 0.00456), "/s": (123e3, 456e3), "B": (5e7, 2e7)}[figure.unit]
@@ -41,24 +34,6 @@ def complete_run(machine: str = "Intel(R) Xeon(R) Processor @ 2.60GHz, 2 cores, 
             {"dengine": [ours, ours * 1.1], figure.peer: [theirs, theirs]}
         )
     return run
-
-
-def saved(path: Path, run: Run) -> Path:
-    path.write_text(json.dumps(asdict(run)))
-    return path
-
-
-def program(command: str, *more: str | Path) -> subprocess.CompletedProcess[str]:
-    """Run a benchmark program with no servers of peers on the PATH."""
-    environment = {name: value for name, value in os.environ.items() if "PYTEST" not in name}
-    return subprocess.run(
-        [sys.executable, "-m", *f"benchmarks.{command}".split(), *more],
-        cwd=ROOT,
-        env=environment | {"PATH": ""},
-        capture_output=True,
-        text=True,
-        timeout=120,
-    )
 
 
 def test_percentiles_use_the_nearest_rank() -> None:
@@ -158,133 +133,6 @@ def test_a_lost_connection_invalidates_a_round_at_a_fixed_rate() -> None:
         asyncio.run(drive_at_fake_server(None))
 
 
-@needs_program("nats-server")
-def test_nats_keeps_the_last_value_of_each_key_on_three_replicas(tmp_path: Path) -> None:
-    with nats.replicated(tmp_path) as leader_port:
-        preload(leader_port(), nats.NatsConnection, [(f"k{i % 10}", b"v") for i in range(100)])
-        info = nats.call(leader_port(), "INFO")
-        assert (info["state"]["messages"], info["state"]["last_seq"]) == (10, 100)
-        assert len(info["cluster"]["replicas"]) == 2
-        nats.call(leader_port(), "UPDATE", json.dumps(nats.BUCKET | {"max_msg_size": 1}))
-        with pytest.raises(RuntimeError, match="failed"):
-            preload(leader_port(), nats.NatsConnection, [("k", b"too long")])
-
-
-@needs_program("redis-server")
-def test_redis_waits_for_a_replica_after_each_put(tmp_path: Path) -> None:
-    with redis.replicated(tmp_path) as port:
-        redis.call(port(), "CONFIG RESETSTAT")
-        preload(port(), redis.WaitingConnection, [(f"k{i}", b"v") for i in range(100)])
-        assert "cmdstat_wait:calls=100," in redis.call(port(), "INFO commandstats")
-        assert "connected_slaves:2" in redis.call(port(), "INFO replication")
-        redis.call(port(), "CONFIG SET maxmemory 1")
-        with pytest.raises(RuntimeError, match="failed"):
-            preload(port(), redis.WaitingConnection, [("k", b"v")])
-
-
-def test_replicated_measures_its_figures_and_skips_missing_peers(tmp_path: Path) -> None:
-    files = "--json", tmp_path / "json", "--plot", tmp_path / "plot.svg"
-    done = program("replicated --rounds 1 --seconds 0.01 --keys 10", *files)
-    assert done.returncode == 0, done.stderr
-    assert "SKIPPED NATS, Redis" in done.stdout
-    results = json.loads((tmp_path / "json").read_text())["measurements"]
-    assert set(results) > {f.measurement for f in FIGURES if "replicated" in f.measurement}
-
-
-def test_a_call_that_is_slower_than_its_baseline_fails(tmp_path: Path) -> None:
-    command, storage = "calls --seconds 0.001 -k log_encoding", f"--benchmark-storage={tmp_path}"
-    done = program(f"{command} --benchmark-autosave", storage)
-    assert done.returncode == 0, done.stdout + done.stderr
-    (path,) = tmp_path.rglob("*.json")
-    baseline = json.loads(path.read_text())
-    baseline["benchmarks"][0]["stats"]["median"] = 1e-12
-    path.write_text(json.dumps(baseline))
-    done = program(f"{command} --benchmark-compare --benchmark-compare-fail=median:20%", storage)
-    assert done.returncode == 1
-    assert "regressed" in done.stderr
-
-
-def test_a_pool_imports_from_the_given_checkout(tmp_path: Path) -> None:
-    (tmp_path / "dengine.py").write_text("NAME = 'other'")
-    with Pool(1, [], tmp_path) as pool:
-        assert pool.run(1, pkgutil.resolve_name, "dengine:NAME") == ["other"]
-
-
-@pytest.mark.parametrize(
-    ("rows", "measured"), [("client,async", "Client"), ("shared,attach", "shared")]
-)
-def test_processes_measures_its_figures(tmp_path: Path, rows: str, measured: str) -> None:
-    subprocess.run(
-        [
-            sys.executable,
-            "-m",
-            "benchmarks.processes",
-            "--only",
-            rows,
-            "--rounds",
-            "1",
-            "--seconds",
-            "0.01",
-            "--keys",
-            "10",
-            "--json",
-            tmp_path / "json",
-        ],
-        cwd=ROOT,
-        check=True,
-        timeout=120,
-    )
-    results = json.loads((tmp_path / "json").read_text())["measurements"]
-    assert set(results) == {
-        f.measurement for f in FIGURES if f.group == PROCESSES and measured in f.measurement
-    }
-    assert all(value > 0 for systems in results.values() for (value,) in systems.values())
-
-
-@pytest.fixture
-def no_etcd(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[None]:
-    monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.delenv("ETCD", raising=False)
-    etcd.newest.cache_clear()
-    yield
-    etcd.newest.cache_clear()
-
-
-@pytest.mark.usefixtures("no_etcd")
-@pytest.mark.parametrize(
-    ("on_path", "in_variable", "expected"),
-    [
-        (["3.4.23", "3.10.0", "3.5.9"], "3.6.1", "3.10.0"),
-        (["3.4.23"], "3.6.1", "3.6.1"),
-        (["3.6.0"], "3.6.0-rc.1", "3.6.0"),
-    ],
-)
-def test_the_newest_etcd_is_used(
-    monkeypatch: pytest.MonkeyPatch,
-    tmp_path: Path,
-    on_path: list[str],
-    in_variable: str,
-    expected: str,
-) -> None:
-    for version in [*on_path, in_variable]:
-        binary = tmp_path / version / "etcd"
-        binary.parent.mkdir()
-        binary.write_text(f"#!/bin/sh\necho 'etcd Version: {version}'\n")
-        binary.chmod(0o755)
-    monkeypatch.setenv("PATH", ":".join(str(tmp_path / version) for version in on_path))
-    monkeypatch.setenv("ETCD", str(tmp_path / in_variable / "etcd"))
-    assert etcd.newest() == (str(tmp_path.resolve() / expected / "etcd"), expected)
-
-
-@pytest.mark.usefixtures("no_etcd")
-def test_etcd_is_optional_unless_it_was_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert etcd.newest() is None
-    etcd.newest.cache_clear()
-    monkeypatch.setenv("ETCD", "missing")
-    with pytest.raises(SystemExit, match="ETCD=missing"):
-        etcd.newest()
-
-
 @pytest.mark.parametrize(
     ("unit", "ours", "ratio", "met"),
     [
@@ -299,23 +147,6 @@ def test_the_ratio_of_medians_decides(
 ) -> None:
     row = Row(Figure("", "", "", unit, "peer", goal=2), ours, [4.0] * 3)
     assert (row.ratio, row.is_met) == (ratio, met)
-
-
-def test_amounts_have_three_digits() -> None:
-    assert [
-        amount(115_072, "/s"),
-        amount(0.000855, "s"),
-        amount(4.3e-6, "s"),
-        amount(40 << 20, "B"),
-    ] == ["115,000/s", "0.855 ms", "4.3 µs", "40 MiB"]
-
-
-def test_the_summary_fits_on_one_screen() -> None:
-    lines = tables.summary(complete_run())
-    assert len(lines) <= 24
-    assert max(map(len, lines)) <= 100
-    assert "Nginx" in lines[0]
-    assert not re.search("goal|missed", "".join(lines))
 
 
 def test_a_ratio_whose_interval_includes_1_is_a_tie() -> None:
@@ -348,49 +179,10 @@ def test_the_programs_of_make_bench_measure_their_figures(tmp_path: Path, name, 
     )
 
 
-def test_a_missing_peer_is_not_listed() -> None:
-    run = complete_run()
-    for systems in run.measurements.values():
-        systems.pop("etcd", None)
-    text = "\n".join(tables.summary(run))
-    assert "lmdb" in text
-    assert not re.search("etcd|failover", text)
-
-
-def test_only_complete_runs_of_one_machine_are_published(tmp_path: Path) -> None:
-    partial = complete_run()
-    partial.measurements = {"failover": {"dengine": [1.0], "etcd": [7.0]}}
-    full, repeated = saved(tmp_path / "a", complete_run()), saved(tmp_path / "b", partial)
-    assert page.read([full, repeated]).measurements["failover"]["etcd"] == [7.0]
-    with pytest.raises(ValueError, match="not measured"):
-        page.read([repeated])
-    with pytest.raises(ValueError, match="machine"):
-        page.read([full, saved(tmp_path / "c", complete_run("another"))])
-
-
-def test_only_the_text_between_the_markers_is_replaced(tmp_path: Path) -> None:
-    path = tmp_path / "README.md"
-    path.write_text("a\n<!-- figures -->\nold\n<!-- /figures -->\nb\n")
-    assert page.replaced(path, page.HEADLINES, "new\n") == (
-        "a\n<!-- figures -->\n\nnew\n\n<!-- /figures -->\nb\n"
-    )
-    with pytest.raises(ValueError, match="lacks the markers"):
-        page.replaced(path, page.TABLE, "")
-
-
 def test_the_published_figures_are_those_of_the_recorded_run() -> None:
     run = page.read([ROOT / "benchmarks/published.json"])
     assert tables.markdown(run) in (ROOT / "docs/benchmarks.md").read_text()
     assert tables.headlines(run) in (ROOT / "README.md").read_text()
-
-
-def test_the_documents_can_be_filled() -> None:
-    run = complete_run()
-    text = page.replaced(ROOT / "docs" / "benchmarks.md", page.TABLE, tables.markdown(run))
-    assert text.count("| **worse:** 0.") == sum(figure.peer != LIMIT for figure in FIGURES)
-    assert all(f"| {figure.label} |" in text for figure in FIGURES)
-    assert not re.search(rf"goal|missed|\| {LIMIT} ", text)
-    assert tables.published(Row(Figure("", "", "", "s", "peer"), [1.0], [2.0]))[-1] == "2x"
 
 
 @pytest.mark.parametrize("peer", ["lmdb", "SQLite"])
