@@ -1,4 +1,5 @@
-# Run `make` for a list of targets. Each one installs what it needs into .venv on first use.
+# Run `make` for the common targets, or `make help-all` for all. Each one installs what it needs into
+# .venv on first use.
 #
 #   PYTHON=python3.12 make install       use another interpreter for a new .venv
 #   make test DENGINE_BUILD=debug        build with bounds checks and assertions
@@ -46,11 +47,21 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help install runnable start-cluster start-node1 start-node2 start-node3 start-nginx test \
         test-long test-all test-portable test-lowest cross arm sim mutants chaos torture life spec \
         sanitize guard fuzz histories released lint bench bench-quick bench-peers wheel pure-wheel \
-        wheels image guest docs generate site release clean bench-baseline bench-compare test-python soak
+        wheels image guest docs generate site release clean bench-baseline bench-compare test-python \
+        soak help-all
+
+# A target's `##` comment is its help text, and `##@` starts a group.
+COMMON := start-cluster start-node1 start-nginx clean test test-all install lint bench wheel
+HELP_LINE := printf "  %-14s  %s\n", $$1, $$2
 
 help:
+	@awk -F ':.*## ' '/^[a-z0-9 -]+:.*## / { split($$1, names, " "); \
+		if (index(" $(COMMON) ", " " names[1] " ")) $(HELP_LINE) }' $(MAKEFILE_LIST)
+	@echo "make help-all also lists the campaigns, and the targets for documentation and releases."
+
+help-all:
 	@awk -F ':.*## ' '/^##@ / { print substr($$0, 5) } \
-		/^[a-z0-9 -]+:.*## / { printf "  %-14s  %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+		/^[a-z0-9 -]+:.*## / { $(HELP_LINE) }' $(MAKEFILE_LIST)
 
 ##@ Run
 start-cluster: runnable ## run three nodes until Ctrl-C
