@@ -31,6 +31,7 @@ from dengine.errors import (
 )
 
 log = logging.getLogger("dengine.leases")
+Block = Callable[[], object]  # returns a true value until a `with` block has ended
 
 # Fractions of the TTL, counted from when the last confirmed renewal was sent.
 SAFE_FRACTION = 0.8  # leaves a margin for a leader's faster clock and for the holder to react
@@ -75,7 +76,7 @@ class BlockExit:
         return bound
 
 
-def block_of(instance: Any) -> Callable[[], object]:
+def block_of(instance: Any) -> Block:
     """In `__enter__`, return a function that is true until the block has ended, if there is one."""
     block = getattr(instance, "_next_block", None)
     return block if block is not None and block() else NO_BLOCK
@@ -96,7 +97,7 @@ class BaseLease:
         self._id = 0
         self._why = ""  # why it was lost; empty while it is held
         self._process = 0
-        self._block: Callable[[], object] = NO_BLOCK  # false once its block has ended
+        self._block: Block = NO_BLOCK
         self._lock: tuple[bytes, int] | None = None  # key and token of the lock that it holds
         self._verified = 0.0  # when that key was last read
 
@@ -316,14 +317,14 @@ class Lease(BaseLease):
         self._backend, self._timeout = backend, timeout
 
     def __enter__(self) -> Self:
-        return self._enter(self._backend._grant)
+        return self._enter(self._backend._grant, block_of(self))
 
-    def _enter(self, grant: Callable[[float, float | None], int]) -> Self:
+    def _enter(self, grant: Callable[[float, float | None], int], block: Block) -> Self:
+        """Create the lease with `grant`, and renew it until `block` has ended."""
         if self._id:
             raise RuntimeError(ALREADY_USED)
         sent = now()
-        if self._block is NO_BLOCK:  # otherwise it is that of a lock
-            self._block = block_of(self)
+        self._block = block
         self._begin(grant(self.ttl, self._timeout), sent)
         self._backend._renewer.hold(self._id, self)
         return self

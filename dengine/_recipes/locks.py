@@ -481,9 +481,10 @@ class Lock(BaseLock):
 
     async def _wait_with_lease(self, end: float) -> None:
         try:
-            self._lease._block = self._user["block"][0]
             # Inside the try: KeyboardInterrupt can arrive at any point.
-            self._lease._enter(lambda ttl, seconds: run_blocking(self._grant(ttl, seconds)))
+            self._lease._enter(
+                lambda ttl, seconds: run_blocking(self._grant(ttl, seconds)), self._user["block"][0]
+            )
             await self._wait(end, threading.Event)
         except BaseException as error:
             self._lease.__exit__(type(error), error, error.__traceback__)

@@ -12,7 +12,7 @@ import pytest
 
 from dengine._recipes import leases
 from dengine._recipes.async_leases import AsyncLease
-from dengine.errors import LeaseLostError
+from dengine.errors import LeaseLostError, NotProposedError
 from tests.support.cluster import eventually
 from tests.support.engines import run, until
 from tests.support.leaks import new_threads
@@ -93,6 +93,22 @@ def test_renewal_counts_from_its_request(clock: Clock) -> None:
         clock.advance(4)
         renew(renewer)
         assert lease.remaining == pytest.approx(6)
+
+
+def test_lease_is_renewed_after_a_first_attempt_to_enter_it_failed(clock: Clock) -> None:
+    def refuse(*_: object) -> int:
+        raise NotProposedError("no leader")
+
+    lease = lease_of(clock)
+    grant, lease._backend._grant = lease._backend._grant, refuse
+    with pytest.raises(NotProposedError), lease:
+        pass
+    lease._backend._grant = grant
+    with lease:
+        renewals = leases.Renewals()
+        renewals.add(lease.id, lease)
+        clock.advance(4)
+        assert renewals.due() == {7: lease}
 
 
 def test_async_lease_counts_from_its_requests(clock: Clock) -> None:

@@ -50,7 +50,7 @@ class Lease:
         if self.lost:
             raise LeaseLostError("expired")
 
-    def _enter(self, _: object) -> None: ...
+    def _enter(self, *_: object) -> None: ...
 
     def __exit__(self, *_: object) -> None:
         self.store.keys = [each for each in self.store.keys if each[1] != self.id]
