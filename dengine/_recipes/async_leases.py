@@ -57,8 +57,8 @@ class AsyncLease(BaseLease):
     """
 
     def __init__(self, backend: AsyncBackend, ttl: Duration, timeout: float | None) -> None:
-        super().__init__(ttl)
-        self._backend, self._timeout = backend, timeout
+        super().__init__(ttl, timeout)
+        self._backend = backend
         self._cancelled = False  # this lease has cancelled the block
         self._exited = False  # the block has ended, so there is nothing to cancel
         self._timer: asyncio.Handle | None = None
@@ -234,7 +234,7 @@ class AsyncRenewer:
             self._renewals.confirm(due, gone, sent)
             with contextlib.suppress(Error):
                 for lease in to_verify(due.values()):
-                    lease._verify(await backend._lock_entry(lease._lock[0], SIDE_TIMEOUT_S))
+                    lease._verify(await backend._lock_entry(lease._lock_key, SIDE_TIMEOUT_S))
         self._renewals.end(due, sent)
         self._changed.set()
         for lease in due.values():

@@ -89,16 +89,18 @@ class BaseLease:
     counts from the time of sending, and trusts only part of the TTL. A lost lease stays lost.
     """
 
-    def __init__(self, ttl: Duration) -> None:
+    def __init__(self, ttl: Duration, timeout: float | None = None) -> None:
         self.ttl: float = check_ttl(ttl)
         """The time to live, in seconds."""
+        self._timeout = timeout  # of its requests; None means the backend's default
         self._sent = 0.0  # when the last confirmed renewal was sent
         self._late_at = float("-inf")  # when an overdue renewal was last confirmed
         self._id = 0
         self._why = ""  # why it was lost; empty while it is held
-        self._process = 0
+        self._process = 0  # the process that may revoke it; 0 if there is nothing to revoke
         self._block: Block = NO_BLOCK
-        self._lock: tuple[bytes, int] | None = None  # key and token of the lock that it holds
+        self._lock_key = b""  # the key of the lock that it holds, if any
+        self._lock_token = 0  # the revision of that key
         self._verified = 0.0  # when that key was last read
 
     @property
@@ -107,7 +109,37 @@ class BaseLease:
         return not self._block()
 
     def _begin(self, id: int, sent: float) -> None:
-        self._id, self._sent, self._why, self._process = id, sent, "", os.getpid()
+        process = os.getpid()  # first, so that no interrupt comes between the assignments
+        self._id = id
+        self._sent = sent
+        self._why = ""
+        self._process = process
+
+    def _expect_grant(self, id: int) -> None:
+        """Take the id of a grant that is yet to be sent.
+
+        Leaving the block then revokes it, even after a lost response or an interrupt.
+        """
+        self._timeout = SIDE_TIMEOUT_S  # after that, the renewer goes on trying
+        self._begin(id, now())
+
+    def _forget_grant(self) -> None:
+        """Give up that id, as the grant was refused: there is no such lease, or it is not ours."""
+        self._id = 0
+        self._process = 0
+
+    def _set_timeout(self, timeout: float | None) -> None:
+        self._timeout = timeout
+
+    def _hold_lock(self, key: bytes, token: int) -> None:
+        """Record that `key` holds a lock. Requests get the default timeout from now on."""
+        self._lock_token = token  # first, as the renewer verifies it once it sees the key
+        self._lock_key = key
+        self._timeout = None
+
+    def _end_block(self) -> None:
+        """Stop the renewals, in case the release that follows is interrupted."""
+        self._block = ENDED_BLOCK
 
     def _confirm(self, sent: float) -> None:
         if self._is_overdue():
@@ -125,9 +157,9 @@ class BaseLease:
         """Check the lock's key, which any write can remove below cluster version 3."""
         self._verified = now()
         if (
-            self._lock is not None
+            self._lock_key
             and not self._exiting
-            and (entry is None or entry.mod_revision != self._lock[1])
+            and (entry is None or entry.mod_revision != self._lock_token)
         ):
             self._lose("its key was deleted or overwritten")
 
@@ -277,7 +309,7 @@ class Renewals:
 def to_verify(leases: Iterable[Any]) -> list[Any]:
     """Return the leases whose lock keys should be checked next."""
     return sorted(
-        (each for each in leases if each._lock is not None and not each.lost),
+        (each for each in leases if each._lock_key and not each.lost),
         key=lambda each: each._verified,
     )[:MAX_VERIFIED]
 
@@ -313,8 +345,8 @@ class Lease(BaseLease):
     """
 
     def __init__(self, backend: Backend, ttl: Duration, timeout: float | None) -> None:
-        super().__init__(ttl)
-        self._backend, self._timeout = backend, timeout
+        super().__init__(ttl, timeout)
+        self._backend = backend
 
     def __enter__(self) -> Self:
         return self._enter(self._backend._grant, block_of(self))
@@ -460,7 +492,7 @@ class Renewer:
         else:
             with contextlib.suppress(Error):
                 for lease in to_verify(due.values()):
-                    lease._verify(backend._lock_entry(lease._lock[0], SIDE_TIMEOUT_S))
+                    lease._verify(backend._lock_entry(lease._lock_key, SIDE_TIMEOUT_S))
         self.renewals.end(due, sent)
         if (inbox := self._inbox) is not None:
             inbox.put(None)

@@ -45,13 +45,11 @@ from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.interfaces import Watch
 from dengine._recipes.leases import (
     ENDED,
-    ENDED_BLOCK,
     REVOKE_TIMEOUT_S,
     SIDE_TIMEOUT_S,
     BlockExit,
     Lease,
     block_of,
-    now,
 )
 from dengine._recipes.transact import KeyValue
 from dengine._system.clock import monotonic
@@ -216,7 +214,7 @@ class BaseLock(ABC):
     @property
     def lost(self) -> bool:
         """Whether the lock is no longer safely held, so that it may have another holder."""
-        return bool(self._lease.lost) or self._lease._lock is None
+        return bool(self._lease.lost) or not self._lease._lock_key
 
     @property
     def fence(self) -> tuple[bytes, int]:
@@ -252,7 +250,7 @@ class BaseLock(ABC):
             self._revision, self._is_first = 0, False
             try:
                 await self._revoke_abandoned()
-                self._lease._timeout = self._request_timeout(end)
+                self._lease._set_timeout(self._request_timeout(end))
                 return await self._wait_with_lease(end)
             except LeaseLostError as error:
                 if is_retry and monotonic() > end:
@@ -289,15 +287,15 @@ class BaseLock(ABC):
 
     async def _grant(self, ttl: float, seconds: float | None) -> int:
         """Create the lease, and if possible our key with it. Return the lease's id."""
-        lease, id = self._lease, new_lease_id()
+        lease = self._lease
+        id = new_lease_id()
         try:
-            lease._timeout = SIDE_TIMEOUT_S  # after that, the renewer goes on trying
-            lease._begin(id, now())  # so that it is revoked after a lost response or an interrupt
+            lease._expect_grant(id)
             self._revision, self._is_first = await resolve(
                 self._backend._join_lock(self._name.key(id), owner(), id, ttl, seconds)
             )
         except (RequestError, NotProposedError) as error:
-            lease._id = lease._process = 0  # there is nothing to revoke, or it is not ours
+            lease._forget_grant()
             if isinstance(error, NotProposedError):
                 raise
         return lease._id or int(await resolve(self._backend._grant(ttl, seconds)))
@@ -305,14 +303,14 @@ class BaseLock(ABC):
     async def _wait(self, end: float, new_event: Callable[[], Any], loop: object = None) -> None:
         """Return once we hold the lock. The event is a thread's or a task's."""
         key = self._name.key(self._lease.id)
-        self._lease._timeout = REVOKE_TIMEOUT_S if self._timeout else None  # in case we give up
+        self._lease._set_timeout(REVOKE_TIMEOUT_S if self._timeout else None)  # in case we give up
         if not self._revision:
             self._revision = await self._retry(partial(self._enqueue, key), end)
         if not self._is_first:
             await self._wait_in_queue(end, new_event(), loop)
         self._lease.check()  # the process may have been paused
         self.token = self._revision
-        self._lease._lock, self._lease._timeout = (key, self.token), None
+        self._lease._hold_lock(key, self.token)
 
     async def _wait_in_queue(self, end: float, event: Any, loop: object) -> None:
         name = id(self._backend), self._name.raw, loop
@@ -459,7 +457,7 @@ class Lock(BaseLock):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self._lease._block = ENDED_BLOCK
+        self._lease._end_block()
         try:
             self._lease.__exit__(kind, error, trace)
         except LeaseLostError:
@@ -478,6 +476,10 @@ class Lock(BaseLock):
         while (left := self._lease.remaining) and monotonic() < end:
             time.sleep(min(left, 0.1, max(0.0, end - monotonic())))
         return left == 0
+
+    def _release(self) -> None:
+        """Release the lock, for a caller without a block. It may be unacquired, or released."""
+        self._lease.__exit__(None, None, None)
 
     async def _wait_with_lease(self, end: float) -> None:
         try:

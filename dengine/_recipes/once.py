@@ -104,7 +104,7 @@ class Turn:
         self.held.clear()
         if self.lock is not None:
             with suppress(LeaseLostError):
-                self.lock._lease.__exit__(None, None, None)
+                self.lock._release()
             self.lock = None
 
 

@@ -219,7 +219,7 @@ def test_stuck_async_renewal_does_not_hold_back_the_next(clock: Clock) -> None:
 def test_lock_is_lost_with_its_key(clock: Clock, entry: Any) -> None:
     """Below cluster version 3, any write can delete or overwrite that key."""
     lease = lease_of(clock).__enter__()
-    lease._lock = b"key", 5
+    lease._hold_lock(b"key", 5)
     lease._backend._renew = lambda *_: []
     renewer = leases.Renewer()
     renewer.renewals.add(lease.id, lease)

@@ -51,6 +51,11 @@ class Lease:
             raise LeaseLostError("expired")
 
     def _enter(self, *_: object) -> None: ...
+    def _set_timeout(self, timeout: float | None) -> None: ...
+    def _end_block(self) -> None: ...
+
+    def _hold_lock(self, key: bytes, token: int) -> None:
+        self._lock_key = key
 
     def __exit__(self, *_: object) -> None:
         self.store.keys = [each for each in self.store.keys if each[1] != self.id]

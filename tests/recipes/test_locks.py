@@ -447,7 +447,7 @@ def test_free_lock_needs_no_other_request(holder: Any, monkeypatch: pytest.Monke
         monkeypatch.setattr(type(holder), name, None)
     with holder.lock("free") as lock:
         assert [*holder.keys("free/")] == [b"free/lock@%016x" % lock._lease.id]
-        assert holder.entry(lock._lease._lock[0]).mod_revision == lock.token
+        assert holder.entry(lock._lease._lock_key).mod_revision == lock.token
 
 
 @pytest.mark.parametrize("error", [OutcomeUnknownError, KeyboardInterrupt])
