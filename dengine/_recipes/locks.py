@@ -33,7 +33,7 @@ from inspect import (
     signature,
 )
 from types import TracebackType
-from typing import Any, Protocol, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, TypeVar, cast
 
 from dengine._model.arguments import Duration, as_bytes, check_fence
 from dengine._model.interrupts import ignoring_watch_timeout
@@ -47,6 +47,8 @@ from dengine._recipes.leases import (
     ENDED,
     REVOKE_TIMEOUT_S,
     SIDE_TIMEOUT_S,
+    BaseLease,
+    Block,
     BlockExit,
     Lease,
     block_of,
@@ -62,6 +64,9 @@ from dengine.errors import (
     RequestError,
     UnavailableError,
 )
+
+if TYPE_CHECKING:
+    import asyncio
 
 log = logging.getLogger("dengine.locks")
 T = TypeVar("T")
@@ -158,25 +163,41 @@ def key_ahead(waiting: Iterable[KeyValue], key: bytes, token: int) -> bytes | No
     return found.get(max(found, default=0), b"") if found.pop(token, None) == key else None
 
 
-Queue = list[tuple[int, int, Any, Any]]  # (token, id(event), event, lease) of each waiter, sorted
+class Waiter(NamedTuple):
+    """A thread or task in this process's queue for a lock.
+
+    Waiters compare by their first two fields, without running Python code, so that threads can
+    share a queue without a lock.
+    """
+
+    token: int
+    event_id: int  # tells apart waiters with the same token
+    event: threading.Event | asyncio.Event
+    lease: BaseLease
+
+
+Queue = list[Waiter]  # sorted
 _queues: dict[object, Queue] = {}
 call_after_fork(_queues.clear)
 
 
 @contextmanager
-def queued(name: object, token: int, event: Any, lease: Any) -> Iterator[Queue]:
+def queued(
+    name: object, token: int, event: threading.Event | asyncio.Event, lease: BaseLease
+) -> Iterator[Queue]:
     """Join this process's queue for a lock, and set `event` on reaching the front.
 
     The local queue only saves requests. The cluster alone decides who holds the lock.
     """
-    waiters, entry = _queues.setdefault(name, []), (token, id(event), event, lease)
+    waiters = _queues.setdefault(name, [])
+    waiter = Waiter(token, id(event), event, lease)
     try:
-        insort(waiters, entry)
+        insort(waiters, waiter)
         wake_first(waiters)
         yield waiters
     finally:
         with suppress(ValueError):
-            waiters.remove(entry)
+            waiters.remove(waiter)
         wake_first(waiters)
         if not waiters and _queues.get(name) is waiters:
             _queues.pop(name, None)
@@ -184,12 +205,12 @@ def queued(name: object, token: int, event: Any, lease: Any) -> Iterator[Queue]:
 
 def wake_first(waiters: Queue) -> None:
     """Set the event of the first waiter, after dropping any that Ctrl-C has left in the queue."""
-    while (first := waiters[:1]) and first[0][3]._exiting:
-        with suppress(ValueError):
-            waiters.remove(first[0])
-    for _, _, event, _ in first:
-        if not event.is_set():  # `set` takes a lock, which Ctrl-C may have left held
-            event.set()
+    while (first := next(iter(waiters), None)) is not None and first.lease._exiting:
+        with suppress(ValueError):  # another thread has removed it
+            waiters.remove(first)
+    # `set` takes a lock, which Ctrl-C may have left held.
+    if first is not None and not first.event.is_set():
+        first.event.set()
 
 
 class BaseLock(ABC):
@@ -414,6 +435,13 @@ class BaseLock(ABC):
         return seconds
 
 
+class Claim:
+    """One use of a Lock object. Claims differ by identity, even those without a `with` block."""
+
+    def __init__(self, block: Block) -> None:
+        self.block = block
+
+
 @public
 class Lock(BaseLock):
     """A fair distributed lock, held for the duration of a `with` block. Returned by `lock`.
@@ -431,14 +459,15 @@ class Lock(BaseLock):
 
     def __init__(self, backend: Backend, name: Bytes, ttl: Duration, timeout: float | None) -> None:
         super().__init__(backend, name, ttl, timeout)
-        self._user: dict[str, list[Callable[[], object]]] = {}  # empty unless it is in use
+        # Empty unless the lock is in use. It is a dict because `setdefault` is atomic.
+        self._claims: dict[str, Claim] = {}
 
     def __enter__(self) -> Self:
-        user = [block_of(self)]
-        if (other := self._user.setdefault("block", user)) is not user:  # atomic
-            if other[0]():
+        claim = Claim(block_of(self))
+        if (other := self._claims.setdefault("current", claim)) is not claim:
+            if other.block():
                 raise RuntimeError(IN_USE)
-            self._user["block"] = user  # Ctrl-C kept the last block from leaving
+            self._claims["current"] = claim  # Ctrl-C kept the last block from leaving
         try:
             run_blocking(self._acquire())
         except BaseException as error:
@@ -446,7 +475,7 @@ class Lock(BaseLock):
                 if not self._lease._exiting:  # Ctrl-C came just after it was acquired
                     self._lease.__exit__(type(error), error, None)
             finally:
-                self._user.clear()
+                self._claims.clear()
             raise
         return self
 
@@ -463,7 +492,7 @@ class Lock(BaseLock):
         except LeaseLostError:
             raise self._name.lost_error(self._lease.why) from error
         finally:
-            self._user.clear()
+            self._claims.clear()
 
     @property
     def renewed(self) -> float:
@@ -485,7 +514,8 @@ class Lock(BaseLock):
         try:
             # Inside the try: KeyboardInterrupt can arrive at any point.
             self._lease._enter(
-                lambda ttl, seconds: run_blocking(self._grant(ttl, seconds)), self._user["block"][0]
+                lambda ttl, seconds: run_blocking(self._grant(ttl, seconds)),
+                self._claims["current"].block,
             )
             await self._wait(end, threading.Event)
         except BaseException as error:
