@@ -24,7 +24,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[1]
 CORE = ROOT / "dengine" / "_core"
 GENERATED = ROOT / "build" / "c" / "dengine" / "_core"
-MACOS, MUSL = "aarch64-macos.11.0", "x86_64-linux-musl"
+MACOS = "aarch64-macos.11.0"
+MUSL = "x86_64-linux-musl"
 NGHTTP2 = Path("/usr/include/nghttp2")
 OPTIONS = [
     "-std=gnu11",

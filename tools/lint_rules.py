@@ -134,13 +134,14 @@ def used_by(path: Path) -> set[str]:
 
 @pytest.mark.parametrize("path", SOURCES, ids=name_of)
 def test_imports_go_downwards(path: Path) -> None:
-    own = module_of(path).split(".")
-    for other in (name.split(".") for name in used_by(path)):
-        message = f"{name_of(path)} imports {'.'.join(other)}"
-        if own[0] != other[0]:
-            assert HEIGHT[other[0]] < HEIGHT[own[0]], message
-        elif own[0] == "_core" and len(other) > 2:
-            assert CORE_LAYERS.index(other[1]) <= CORE_LAYERS.index(own[1]), message
+    package, *inner = module_of(path).split(".")
+    for name in used_by(path):
+        other_package, *other_inner = name.split(".")
+        message = f"{name_of(path)} imports {name}"
+        if package != other_package:
+            assert HEIGHT[other_package] < HEIGHT[package], message
+        elif package == "_core" and len(other_inner) > 1:  # a module, and not just its package
+            assert CORE_LAYERS.index(other_inner[0]) <= CORE_LAYERS.index(inner[0]), message
 
 
 def test_modules_import_each_other_without_cycles() -> None:

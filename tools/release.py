@@ -31,7 +31,8 @@ GENERATED = re.compile(
     r"|dengine\.libs/libnghttp2|dengine/_core/base/cython_runtime\.so$"
 )
 # The Python and glibc (2.36) versions of the Debian release in tools/guest.
-IMAGE_PYTHON, IMAGE_GLIBC = "cp311", 36
+IMAGE_PYTHON = "cp311"
+IMAGE_GLIBC = 36
 IMAGE_TOOLS = ("mmdebstrap", "qemu-system-x86_64", "mkfs.ext4", "dpkg-scanpackages", "unshare")
 
 
@@ -60,7 +61,8 @@ def faults_of_sources(root: Path) -> Iterator[str]:
 
 def faults_of_packages(root: Path) -> Iterator[str]:
     """Report packages with missing or extra files, compared with the commit."""
-    name, tracked = f"dengine-{version_of(root)}", git(root, "ls-files")
+    name = f"dengine-{version_of(root)}"
+    tracked = git(root, "ls-files")
     sdist = root / "dist" / f"{name}.tar.gz"
     wheels = sorted(root.glob(f"dist/{name}-*manylinux*.whl"))
     clients = root / "dist" / f"{name}-{pure.TAG}.whl"
@@ -136,7 +138,9 @@ def main() -> None:
     parser.add_argument("step", choices=["sources", "packages", "image", "seal"])
     step = parser.parse_args().step
     # Every step rechecks the sources, which may have changed during the previous step.
-    faults = [*faults_of_sources(ROOT), *(faults_of_packages(ROOT) if step != "sources" else ())]
+    faults = list(faults_of_sources(ROOT))
+    if step != "sources":
+        faults += faults_of_packages(ROOT)
     if faults:
         sys.exit("\n  ".join(["cannot release:", *faults]))
     if step == "image" and not image_skip_reason(ROOT):

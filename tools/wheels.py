@@ -53,17 +53,19 @@ def version_of(interpreter: str) -> str:
 
 def found() -> dict[str, str]:
     """Return the first working interpreter of each supported version."""
-    return {
-        version: path
-        for version in supported()
-        for path in [next((p for p in candidates(version) if version_of(p) == version), "")]
-        if path
-    }
+    interpreters = {}
+    for version in supported():
+        for path in candidates(version):
+            if version_of(path) == version:
+                interpreters[version] = path
+                break
+    return interpreters
 
 
 def build(interpreter: str, scratch: Path) -> Path:
     """Build the wheel and let auditwheel give it its manylinux tags."""
-    built, repaired = scratch / "made", scratch / "repaired"
+    built = scratch / "built"
+    repaired = scratch / "repaired"
     cache = os.environ.get("CYTHON_CACHE_DIR", str(scratch.parent / "cython"))
     run(interpreter, "-m", "venv", scratch / "builder")
     run(
@@ -126,11 +128,11 @@ def main() -> int:
     parser.add_argument("python", nargs="*", help="interpreters (default: all that are found)")
     named = parser.parse_args().python
     pythons = {version_of(python) or python: python for python in named} if named else found()
-    if not pythons or (wrong := [python for python in pythons if python not in supported()]):
-        parser.error(
-            f"expected CPython {', '.join(supported())}: "
-            f"{', '.join(wrong) if pythons else 'none is on the PATH or in pyenv'}"
-        )
+    expected = f"expected CPython {', '.join(supported())}"
+    if not pythons:
+        parser.error(f"{expected}: none is on the PATH or in pyenv")
+    if wrong := [python for python in pythons if python not in supported()]:
+        parser.error(f"{expected}: {', '.join(wrong)}")
     failed = []
     with tempfile.TemporaryDirectory(prefix="dengine-wheels-") as scratch:
         print("---- the pure wheel", flush=True)

@@ -6,6 +6,7 @@ PYTHONPATH=TREE python surface.py > surface.json     for 0.1; later surface-VERS
 import importlib
 import inspect
 import json
+from collections.abc import Callable
 
 import click
 import msgspec
@@ -85,9 +86,9 @@ def is_ours(value: object) -> bool:
     return (getattr(value, "__module__", None) or "").startswith("dengine") and callable(value)
 
 
-def parameters(function: object) -> list[list[object]]:
+def parameters(function: Callable[..., object]) -> list[list[object]]:
     """Return [name, kind, optional] for each parameter."""
-    found = inspect.signature(function).parameters.values()  # type: ignore[arg-type]
+    found = inspect.signature(function).parameters.values()
     return [[p.name, p.kind.name, p.default is not p.empty] for p in found]
 
 

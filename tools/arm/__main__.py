@@ -76,18 +76,22 @@ def main(names: list[str]) -> int:
         sys.exit(f"not installed: apt install {' '.join(missing)}")
     began = time.monotonic()
     build.make_system()
-    build.install(wheel := build.build_wheel())
-    results, failed = [f"{wheel.name}: built in {time.monotonic() - began:.0f} s"], False
+    wheel = build.build_wheel()
+    build.install(wheel)
+    results = [f"{wheel.name}: built in {time.monotonic() - began:.0f} s"]
+    failed = []
     for name in names or PARTS:
         began = time.monotonic()
-        failed |= not (passed := PARTS[name]())
-        outcome = "passed" if passed else "FAILED"
+        if not PARTS[name]():
+            failed.append(name)
+        outcome = "FAILED" if name in failed else "passed"
         results.append(f"{name}: {outcome} in {time.monotonic() - began:.0f} s")
     print(*results, sep="\n")
-    if not failed:
-        (build.ROOT / "dist").mkdir(exist_ok=True)
-        shutil.copy(wheel, build.ROOT / "dist")
-    return failed
+    if failed:
+        return 1
+    (build.ROOT / "dist").mkdir(exist_ok=True)
+    shutil.copy(wheel, build.ROOT / "dist")
+    return 0
 
 
 if __name__ == "__main__":

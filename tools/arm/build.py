@@ -9,9 +9,12 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 WORK = ROOT / "build" / "arm"
-SYSTEM, SOURCE = WORK / "root", WORK / "source"
+SYSTEM = WORK / "root"
+SOURCE = WORK / "source"
 TREE = SYSTEM / "src"  # the checkout without its package
-DEBIAN, PYTHON, GLIBC = "bookworm", "3.11", 36
+DEBIAN = "bookworm"
+PYTHON = "3.11"  # of that Debian
+GLIBC = 36  # the minor version
 PACKAGES = (
     "python3,libpython3-dev,libnghttp2-dev,libstdc++6,tzdata,base-passwd,busybox-static,"
     "dash,coreutils,findutils,grep,sed,mawk,util-linux,mount,make,curl,nginx-light,"
@@ -27,7 +30,8 @@ def run(*command: object, folder: Path = ROOT, **environment: str) -> None:
 def unpack(suite: str, packages: str, folder: Path) -> None:
     """Extract Debian's packages with their dependencies, unless that has been done."""
     if not folder.exists():
-        shutil.rmtree(new := folder.with_suffix(".new"), ignore_errors=True)
+        new = folder.with_suffix(".new")
+        shutil.rmtree(new, ignore_errors=True)
         folder.parent.mkdir(parents=True, exist_ok=True)
         options = "--quiet", "--variant=extract", "--arch=arm64", f"--include={packages}"
         run("mmdebstrap", *options, suite, new)
@@ -44,7 +48,8 @@ def make_system() -> None:
     (SYSTEM / "etc/hosts").write_text("127.0.0.1 localhost\n")
     for name in ("proc", "sys", "run", "root"):
         (SYSTEM / name).mkdir(exist_ok=True)
-    if not (awk := SYSTEM / "usr/bin/awk").is_symlink():
+    awk = SYSTEM / "usr/bin/awk"
+    if not awk.is_symlink():
         awk.symlink_to("mawk")
     (SYSTEM / "tmp").chmod(0o1777)
     library = SYSTEM / f"usr/lib/python{PYTHON}"
@@ -58,7 +63,8 @@ def build_wheel() -> Path:
         if (ROOT / name).exists():
             (SOURCE / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy2(ROOT / name, SOURCE / name)
-    (settings := WORK / "sysconfig").mkdir(exist_ok=True)
+    settings = WORK / "sysconfig"
+    settings.mkdir(exist_ok=True)
     shutil.copy(SYSTEM / f"usr/lib/python{PYTHON}/{CONFIGURATION}.py", settings)
     cross = {
         "_PYTHON_HOST_PLATFORM": "linux-aarch64",

@@ -58,7 +58,9 @@ def on_kernel(command: str) -> bool:
     unpack("trixie", "linux-image-arm64-16k", KERNEL)
     [kernel] = KERNEL.glob("boot/vmlinuz-*")
     with tempfile.TemporaryDirectory(prefix="dengine-arm-") as name:
-        disk, initrd, has_succeeded = Path(name, "disk"), Path(name, "initrd"), False
+        disk = Path(name, "disk")
+        initrd = Path(name, "initrd")
+        has_succeeded = False
         (SYSTEM / "command").write_text(command)
         run("mkfs.ext4", "-q", "-d", SYSTEM, disk, "8G")
         make_initrd(Path(name, "files"), initrd)
@@ -71,8 +73,10 @@ def on_kernel(command: str) -> bool:
         qemu += ["-kernel", str(kernel), "-append", "console=ttyAMA0 quiet panic=-1"]
         with subprocess.Popen(qemu, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as guest:
             for line in guest.stdout or ():
-                print(text := line.decode(errors="replace").rstrip(), file=sys.stderr)
-                has_succeeded |= text == "exit status 0"
+                text = line.decode(errors="replace").rstrip()
+                print(text, file=sys.stderr)
+                if text == "exit status 0":
+                    has_succeeded = True
     return has_succeeded
 
 

@@ -9,37 +9,49 @@ import sys
 import tempfile
 import time
 from pathlib import Path
+from typing import NamedTuple
 
 from tools.guest import checks
 from tools.guest.checks import Check, Cluster
 from tools.guest.machine import Guest, make_disk
 
-# The part, the name of the group, whether it is secure, its checks, and the command that ends it.
-GROUPS: list[tuple[str, str, bool, dict[str, Check], str]] = [
-    ("systemd", "systemd", False, checks.SYSTEMD, checks.REMOVE_SERVICES),
-    ("systemd", "systemd --secure", True, checks.SYSTEMD, checks.REMOVE_SERVICES),
-    ("docker", "docker", False, checks.DOCKER, checks.REMOVE_VOLUME),
-    ("docker", "compose", False, checks.COMPOSE, checks.REMOVE_CONTAINERS),
-    ("docker", "compose --secure", True, checks.COMPOSE, checks.REMOVE_CONTAINERS),
+
+class Group(NamedTuple):
+    """Checks that run in order on one cluster."""
+
+    part: str  # for --only
+    name: str
+    steps: dict[str, Check]
+    cleanup: str  # a command
+    secure: bool = False
+
+
+GROUPS = [
+    Group("systemd", "systemd", checks.SYSTEMD, checks.REMOVE_SERVICES),
+    Group("systemd", "systemd --secure", checks.SYSTEMD, checks.REMOVE_SERVICES, secure=True),
+    Group("docker", "docker", checks.DOCKER, checks.REMOVE_VOLUME),
+    Group("docker", "compose", checks.COMPOSE, checks.REMOVE_CONTAINERS),
+    Group("docker", "compose --secure", checks.COMPOSE, checks.REMOVE_CONTAINERS, secure=True),
 ]
 
 
 def run(guest: Guest, only: str | None) -> None:
     """Run the checks until one fails, since each depends on those before it."""
-    for part, group, secure, steps, remove in GROUPS:
-        if only not in (None, part):
+    for group in GROUPS:
+        if only not in (None, group.part):
             continue
-        cluster = Cluster(guest, secure)
-        for name, check in steps.items():
+        cluster = Cluster(guest, group.secure)
+        for name, check in group.steps.items():
             began = time.monotonic()
             try:
                 seen = check(cluster)
             except AssertionError:
-                print(f"FAILED {group}: {name}", flush=True)
+                print(f"FAILED {group.name}: {name}", flush=True)
                 print(guest.run("sudo journalctl --lines 60"), file=sys.stderr)
                 raise
-            print(f"ok {group}: {name}: {seen} ({time.monotonic() - began:.0f} s)", flush=True)
-        guest.run(remove)
+            seconds = time.monotonic() - began
+            print(f"ok {group.name}: {name}: {seen} ({seconds:.0f} s)", flush=True)
+        guest.run(group.cleanup)
 
 
 def main() -> None:
@@ -58,7 +70,8 @@ def main() -> None:
         finally:
             guest.power_off()
     spent = os.times()
-    print(f"all checks passed, in {sum(spent[:4]):.0f} s of CPU time")
+    cpu_s = spent.user + spent.system + spent.children_user + spent.children_system
+    print(f"all checks passed, in {cpu_s:.0f} s of CPU time")
 
 
 if __name__ == "__main__":

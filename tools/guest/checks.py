@@ -5,16 +5,26 @@ import re
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
+from typing import TypedDict
 
 from dengine.version import VERSION
 from tools.guest.machine import HANG_S, Guest
 
 NODES = (1, 2, 3)
 IMAGE = f"dengine:{VERSION}"
+HTTP_PORTS = {node: 8080 + node for node in NODES}
+HEALTH_PORTS = {node: 10000 + node for node in NODES}
 WATCHDOG_S = 6  # instead of the unit's five minutes
 LIMIT_MIB = 128
 WRITES = 300  # acknowledged before the reset
+
+
+class Status(TypedDict):
+    """The fields of /admin/status that the checks read."""
+
+    term: int
+    recovering: bool
+    memory_limit_bytes: int
 
 
 @dataclass
@@ -28,7 +38,7 @@ class Cluster:
 
     def init(self, target: str, new_token: str) -> str:
         """Run the commands that `dengine init` prints. The last one reads the greeting."""
-        options = f"--for {target}" + " --secure" * self.secure
+        options = f"--for {target} --secure" if self.secure else f"--for {target}"
         printed = self.guest.run(f"cd && dengine init {target}-{self.scheme} {options}")
         commands = re.findall(r"(?m)^    (.+)", printed)
         outputs = [self.guest.run(command) for command in commands]
@@ -43,23 +53,26 @@ class Cluster:
         return "https" if self.secure else "http"
 
     def curl(self, port: int, path: str) -> str:
-        access = f"--cacert {self.directory}/ca.crt --oauth2-bearer {self.token} " * self.secure
+        access = ""
+        if self.secure:
+            access = f"--cacert {self.directory}/ca.crt --oauth2-bearer {self.token} "
         return f"curl -sS --fail-with-body {access}'{self.scheme}://127.0.0.1:{port}{path}'"
 
-    def status(self, node: int) -> Any:
-        return json.loads(self.guest.run(self.curl(10000 + node, "/admin/status")))
+    def status(self, node: int) -> Status:
+        status: Status = json.loads(self.guest.run(self.curl(HEALTH_PORTS[node], "/admin/status")))
+        return status
 
     def leader(self) -> int:
         """Wait until all nodes are ready, and return their leader."""
-        states = [self.guest.until(self.curl(10000 + node, "/ready")) for node in NODES]
+        states = [self.guest.until(self.curl(HEALTH_PORTS[node], "/ready")) for node in NODES]
         return int(json.loads(states[-1])["leader"])
 
     def put(self, node: int, key: str) -> None:
-        self.guest.until(self.curl(8080 + node, f"/kv/{key}") + f" -X PUT -d {key}")
+        self.guest.until(self.curl(HTTP_PORTS[node], f"/kv/{key}") + f" -X PUT -d {key}")
 
     def has(self, node: int, key: str) -> None:
         """Wait until the node's own copy has the key."""
-        self.guest.until(self.curl(8080 + node, f"/kv/{key}?consistency=eventual"))
+        self.guest.until(self.curl(HTTP_PORTS[node], f"/kv/{key}?consistency=eventual"))
 
     def fail_over(self, kill: Callable[[int], str], key: str) -> int:
         """Disable the leader, write through another node, and wait until the first has the key."""
@@ -92,7 +105,9 @@ def services(cluster: Cluster) -> str:
 
 
 def readiness(cluster: Cluster) -> str:
-    cluster.guest.run(f"sudo systemctl restart dengine@n1 && {cluster.curl(10001, '/health')}")
+    cluster.guest.run(
+        f"sudo systemctl restart dengine@n1 && {cluster.curl(HEALTH_PORTS[1], '/health')}"
+    )
     leader = cluster.leader()
     roles = [cluster.unit(node, "StatusText").partition(",")[0] for node in NODES]
     assert roles == ["leader" if node == leader else "follower" for node in NODES], roles
@@ -111,7 +126,7 @@ def watchdog(cluster: Cluster) -> str:
     cluster.guest.run(f"sleep {2 * WATCHDOG_S}")
     old = cluster.fail_over(lambda n: f"sudo systemctl kill --signal STOP dengine@n{n}", "frozen")
     restarts = [int(cluster.unit(node, "NRestarts")) for node in NODES]
-    assert restarts == [node == old for node in NODES], restarts
+    assert restarts == [1 if node == old else 0 for node in NODES], restarts
     cluster.guest.run(f"sudo journalctl --unit dengine@n{old} --grep 'Watchdog timeout'")
     return f"with WatchdogSec={WATCHDOG_S}, only the frozen leader n{old} was restarted"
 
@@ -126,7 +141,7 @@ def memory_limit(cluster: Cluster) -> str:
     shared = int(guest.run(f"grep '^shmem ' {group}/memory.stat").split()[1])
     assert shared >= stored > (LIMIT_MIB << 20) // 4, (shared, stored)
     assert cluster.status(leader)["memory_limit_bytes"] == LIMIT_MIB << 20
-    guest.run(cluster.curl(8080 + leader, "/kv?prefix=fill/") + " -X DELETE")
+    guest.run(cluster.curl(HTTP_PORTS[leader], "/kv?prefix=fill/") + " -X DELETE")
     cluster.put(leader, "resumed")
     for node in NODES:
         cluster.has(node, "resumed")
@@ -141,7 +156,7 @@ def reset(cluster: Cluster) -> str:
     guest = cluster.guest
     guest.run("sync")  # the installation, which is not under test
     guest.send(
-        cluster.curl(8080 + cluster.leader(), "/kv/reset/[1-100000]") + " -X PUT -d value "
+        cluster.curl(HTTP_PORTS[cluster.leader()], "/kv/reset/[1-100000]") + " -X PUT -d value "
         "--parallel --parallel-max 8 --no-progress-meter -w '%{stderr}%{http_code} %{url}\\n' "
         "> /dev/null"
     )
@@ -152,7 +167,7 @@ def reset(cluster: Cluster) -> str:
     assert len(acknowledged) >= WRITES, output
     cluster.leader()
     for node in NODES:
-        found = guest.run(cluster.curl(8080 + node, "/kv?prefix=reset/&limit=10000"))
+        found = guest.run(cluster.curl(HTTP_PORTS[node], "/kv?prefix=reset/&limit=10000"))
         lost = acknowledged - {item["key"] for item in json.loads(found)["items"]}
         assert not lost, f"n{node} has lost {len(lost)} of {len(acknowledged)} writes"
     return f"the services started at boot, with all {len(acknowledged)} acknowledged writes"

@@ -21,7 +21,8 @@ class Guest:
     """A machine with one shell, of an ordinary user who may use sudo."""
 
     def __init__(self, root: Path, disk: Path) -> None:
-        self.root, self.disk = root, disk
+        self.root = root
+        self.disk = disk
 
     def boot(self) -> None:
         self.qemu = subprocess.Popen(
@@ -40,7 +41,8 @@ class Guest:
     def power_off(self) -> str:
         """Stop the machine without notice, and return the output that has not been read."""
         self.qemu.kill()
-        return self.qemu.communicate()[0].decode()
+        output, _ = self.qemu.communicate()
+        return output.decode()
 
     def run(self, command: str) -> str:
         """Run a command that must succeed, and return its output and its error output."""
@@ -59,10 +61,12 @@ class Guest:
         self.qemu.stdin.write(command.encode() + b"\0")
 
     def result(self, command: str) -> str:
-        output, deadline = "", time.monotonic() + HANG_S
+        output = ""
+        deadline = time.monotonic() + HANG_S
         while not (line := self.line(deadline)).startswith("\0"):
             output += line
-        assert line == "\0" + "0\n", f"status {line[1:-1]} from: {command}\n{output.strip()}"
+        status = line.strip("\0\n")
+        assert status == "0", f"status {status} from: {command}\n{output.strip()}"
         return output.strip()
 
     def line(self, deadline: float) -> str:
