@@ -11,6 +11,7 @@ benchmark. Nothing is written unless every figure was measured, all on the same 
 
 import argparse
 import json
+import re
 import sys
 from collections.abc import Sequence
 from dataclasses import asdict
@@ -59,6 +60,12 @@ def replaced(path: Path, markers: tuple[str, str], content: str) -> str:
     return f"{before}{start}\n\n{content}\n{end}{after}"
 
 
+def listing(run: Run) -> str:
+    """Return the run as JSON, with one line for the rounds of each system in a measurement."""
+    text = json.dumps(asdict(run), indent=1)
+    return re.sub(r"\[\n[^]]*\]", lambda rounds: json.dumps(json.loads(rounds[0])), text) + "\n"
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -85,7 +92,7 @@ def main() -> None:
         texts = {
             options.markdown: replaced(options.markdown, TABLE, tables.markdown(run)),
             options.readme: replaced(options.readme, HEADLINES, tables.headlines(run)),
-            options.measurements: json.dumps(asdict(run), indent=1) + "\n",
+            options.measurements: listing(run),
         }
     except (OSError, ValueError) as error:
         sys.exit(f"error: {error}")
