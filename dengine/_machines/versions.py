@@ -6,12 +6,15 @@ every member supports.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from dengine._machines.base import Method
 
 ANNOUNCE = b"@announce"  # internal command: node, result of its `Versions.announcement`
+
+# MACHINE.COMMAND -> its versions, and MACHINE.COMMAND/VERSION -> that version's `Method.shape`.
+Announcement = Mapping[str, Sequence[int | str]]
 
 
 class Versions:
@@ -19,26 +22,36 @@ class Versions:
 
     def __init__(self, methods: Mapping[str, Mapping[str, Method[Any, Any]]]) -> None:
         self.methods = methods  # by machine name, then by method name
-        self.known: dict[int, dict[str, list[Any]]] = {}  # announcements by node; replicated
+        self.known: dict[int, Announcement] = {}  # by node; replicated
         # Command name -> the newest version that all members support, or 0 if one lacks the
         # command. Empty until `agree` is called, and after each announcement.
         self.agreed: dict[str, int] = {}
         self.unknown: dict[bytes, set[str]] = {}  # command key -> shape parts that a member lacks
 
-    def announcement(self) -> dict[str, list[Any]]:
-        """Return this node's versions of each command, and the shape of each version."""
-        found: dict[str, list[Any]] = {}
+    def commands(self) -> Iterator[tuple[str, str, Method[Any, Any]]]:
+        """Yield (machine name, current or former name, method) for the commands in use."""
         for machine, methods in self.methods.items():
             for name, method in methods.items():
                 if method.changes and not method.retired:
-                    found[f"{machine}.{name}"] = sorted({method.version, *method.older})
-                    for each in (method, *method.older.values()):
-                        found[key_of(machine, name, each.version).decode()] = each.shape
+                    yield machine, name, method
+
+    def announcement(self) -> Announcement:
+        """Return this node's versions of each command, and the shape of each version."""
+        found: dict[str, Sequence[int | str]] = {}
+        for machine, name, method in self.commands():
+            found[f"{machine}.{name}"] = sorted({method.version, *method.older})
+            for each in (method, *method.older.values()):
+                found[key_of(machine, name, each.version).decode()] = each.shape
         return found
 
-    def record(self, node: int, announcement: dict[str, list[Any]]) -> None:
+    def record(self, node: int, announcement: Announcement) -> None:
         """Apply an ANNOUNCE command."""
         self.known[node] = announcement
+        self.agreed = {}
+
+    def load(self, known: dict[int, Announcement]) -> None:
+        """Replace all announcements by those of a saved state."""
+        self.known = known
         self.agreed = {}
 
     def agree(self, node: int, members: list[int]) -> dict[str, int]:
@@ -47,37 +60,31 @@ class Versions:
         A member that has not announced yet is assumed to support only the oldest version of each
         command, under its former name if it has one.
         """
-        own = self.announcement()
         others = [self.known.get(each) for each in members if each != node]
+        announced = [peer for peer in others if peer is not None]
         renamed = {
             f"{machine}.{method.name}"
             for machine, found in self.methods.items()
             for method in found.values()
             if method.formerly
         }
-        self.unknown = {
-            name.encode(): {
-                part
-                for peer in others
-                for part in shape
-                if peer is not None and part not in peer.get(name, shape)
-            }
-            for name, shape in own.items()
-            if "/" in name
-        }
-        self.agreed = agreed = {
-            name: max(
-                {*versions}.intersection(
-                    *(
-                        versions[: name not in renamed] if peer is None else peer.get(name, ())
-                        for peer in others
-                    )
-                ),
-                default=0,
-            )
-            for name, versions in own.items()
-            if "/" not in name
-        }
+        agreed: dict[str, int] = {}
+        unknown: dict[bytes, set[str]] = {}
+        for machine, name, method in self.commands():
+            command = f"{machine}.{name}"
+            common = {method.version, *method.older}
+            if None in others:
+                common = set() if command in renamed else {min(common)}
+            common = common.intersection(*(peer.get(command, ()) for peer in announced))
+            agreed[command] = max(common, default=0)
+            for each in (method, *method.older.values()):
+                key = key_of(machine, name, each.version)
+                shapes = [peer.get(key.decode(), each.shape) for peer in announced]
+                unknown[key] = {
+                    part for shape in shapes for part in each.shape if part not in shape
+                }
+        self.unknown = unknown  # first, as other threads use it for the keys in `agreed`
+        self.agreed = agreed
         return agreed
 
 

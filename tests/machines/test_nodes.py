@@ -172,3 +172,13 @@ def test_command_that_did_not_run_before_close_has_an_unknown_outcome(tmp_path: 
             assert await engine.machine("ledger").balance("a") == 2
 
     run(main())
+
+
+def test_name_of_a_machine_may_contain_a_slash(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with Engine.open(tmp_path / "e", machines={"bank/eu": Ledger()}) as engine:
+            await engine.wait_leader(timeout=WAIT_S)
+            await engine.machine("bank/eu").pay_in("a", 1)
+            assert await engine.machine("bank/eu").balance("a") == 1
+
+    run(main())
