@@ -10,7 +10,7 @@ import contextlib
 import logging
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from dengine._core.calls.machines import build_command, voters
 from dengine._core.node.status import cluster_version
@@ -136,11 +136,11 @@ class Agreement:
             self.transfer = None
             self.wake()
 
-    def send(self, key: bytes, args: Any) -> asyncio.Future[int]:
+    def send(self, key: bytes, args: tuple[object, ...]) -> asyncio.Future[int]:
         """Append an internal command to the log. The future resolves to its number. Thread-safe."""
         return self.append(build_command(key, ENCODER.encode(args)))
 
-    def report(self, key: bytes, args: Any) -> None:
+    def report(self, key: bytes, args: tuple[object, ...]) -> None:
         """Send an internal command and ignore its outcome. Thread-safe."""
 
         def send() -> None:

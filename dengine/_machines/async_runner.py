@@ -12,7 +12,7 @@ import time
 import weakref
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from dengine._core.calls.machine_loop import CommandContext, release
 from dengine._core.calls.machines import (
@@ -45,6 +45,8 @@ TICK_S = 0.25  # timer interval while an outcome is not final
 WAITING = "this node's state machines are waiting for the other nodes"
 FIRST_ATTEMPT = b"\xff" * 8  # the end of a client session's fields; see shared/wire.pxd
 
+T = TypeVar("T")
+
 
 class AsyncRunner:
     """Runs the machines of one Engine in the event loop in which it was created."""
@@ -57,14 +59,14 @@ class AsyncRunner:
         self.agreement = Agreement(
             self.runner, self.loop, lambda data: propose_once(self.engine, data), self.schedule_step
         )
-        self.results: dict[int, asyncio.Future[Any]] = {}  # callers, by command number
-        self.waiting: dict[asyncio.Future[Any], tuple[int, bool]] = {}  # see `wait_settled`
+        self.results: dict[int, asyncio.Future[object]] = {}  # callers, by command number
+        self.waiting: dict[asyncio.Future[object], tuple[int, bool]] = {}  # see `wait_settled`
         self.refusing = False  # the runner is stuck, and will be for a while
         self.scheduled = False  # a call to `step` is pending
         self.ended = False  # the engine was closed, or its node has stopped
         self._engine: Callable[[], EngineBase | None] = not_started
         # The cache of `choose_version`, the agreed versions it is based on, and its expiry time.
-        self.chosen: dict[tuple[str, Method[Any, Any]], tuple[bytes, Method[Any, Any]]] = {}
+        self.chosen: dict[tuple[str, Method], tuple[bytes, Method]] = {}
         self.agreed: dict[str, int] = {}
         self.fresh_until = 0.0
         self.announcing: asyncio.Task[None] | None = None
@@ -269,9 +271,7 @@ class AsyncRunner:
             )
         return engine
 
-    def choose_version(
-        self, machine: str, method: Method[Any, Any]
-    ) -> tuple[bytes, Method[Any, Any]]:
+    def choose_version(self, machine: str, method: Method) -> tuple[bytes, Method]:
         """Return the key and method of the newest version of a command that all members support.
 
         Raise RequestError if there is none, and NotProposedError if this node cannot run commands.
@@ -300,8 +300,8 @@ class AsyncRunner:
         self,
         machine: str,
         name: str,
-        args: Sequence[Any],
-        named: Mapping[str, Any],
+        args: Sequence[object],
+        named: Mapping[str, object],
         consistency: Consistency | None,
         idempotency: bytes,
         timeout: float | None = None,  # noqa: ASYNC109
@@ -336,12 +336,12 @@ class AsyncRunner:
 
     async def read(
         self,
-        method: Method[Any, Any],
+        method: Method,
         machine: str,
-        args: Sequence[Any],
+        args: Sequence[object],
         consistency: Consistency | None,
         timeout: float | None = None,  # noqa: ASYNC109
-    ) -> Any:
+    ) -> object:
         """Run a query. Unless it is eventual, wait until the commands that it saw are final."""
         runner = self.runner
         query = partial(run_query, runner.machines[machine], method, args)
@@ -372,17 +372,17 @@ class AsyncRunner:
             raise value
         return value
 
-    async def in_loop(self, function: Callable[[], Any]) -> Any:
+    async def in_loop(self, function: Callable[[], T]) -> T:
         """Call `function` in the machines' event loop, where no command is in progress."""
 
-        async def call() -> Any:
+        async def call() -> T:
             return function()
 
         if asyncio.get_running_loop() is self.loop:
             return function()
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(call(), self.loop))
 
-    async def wait_settled(self, number: int, own: bool = False) -> Any:
+    async def wait_settled(self, number: int, own: bool = False) -> object:
         """Wait until the outcome of command `number` is final, and return it if it is our `own`.
 
         Other callers only wait until it has run if there is no space to record the outcome.
@@ -410,7 +410,7 @@ class AsyncCalls:
         self.__dict__[name] = call
         return call
 
-    def _command(self, method: Method[Any, Any]) -> Callable[..., Awaitable[Any]]:
+    def _command(self, method: Method) -> Callable[..., Awaitable[object]]:
         runner, engine, results, machine = (
             self._runner,
             self._runner.engine,
@@ -418,22 +418,22 @@ class AsyncCalls:
             self._name,
         )
 
-        def call(*args: Any, timeout: float | None = None, **named: Any) -> Awaitable[Any]:
+        def call(*args: object, timeout: float | None = None, **named: object) -> Awaitable[object]:
             key, chosen = runner.choose_version(machine, method)
             data = chosen.encode(args, named, runner.versions.unknown[key])
             return propose(engine, results, build_command(key, data), timeout)
 
         return call
 
-    def _query(self, method: Method[Any, Any]) -> Callable[..., Awaitable[Any]]:
+    def _query(self, method: Method) -> Callable[..., Awaitable[object]]:
         runner, machine = self._runner, self._name
 
         async def call(
-            *args: Any,
+            *args: object,
             consistency: Consistency | None = None,
             timeout: float | None = None,  # noqa: ASYNC109
-            **named: Any,
-        ) -> Any:
+            **named: object,
+        ) -> object:
             decoded = method.decode_arguments(method.encode(args, named))
             return await runner.read(method, machine, decoded, consistency, timeout)
 
@@ -444,7 +444,7 @@ def not_started() -> None:
     """Stand in for the weak reference to the engine until it is started."""
 
 
-def resolve(waiter: asyncio.Future[Any], value: Any, ok: bool) -> None:
+def resolve(waiter: asyncio.Future[object], value: Any, ok: bool) -> None:
     """Set the result of a future that belongs to any loop, or its exception if not `ok`."""
     loop = waiter.get_loop()
     if loop is asyncio._get_running_loop():

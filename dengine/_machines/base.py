@@ -43,6 +43,7 @@ import msgspec
 
 from dengine._machines import serialization
 from dengine._model.interrupts import ignoring, pass_interrupt
+from dengine._model.types import Decode
 from dengine._values import losses
 from dengine._values.decoders import decodable, decode_model, decoder_of, with_defaults
 from dengine._values.differences import Part, are_same, differences
@@ -72,6 +73,12 @@ DECODER = msgspec.msgpack.Decoder()
 KINDS = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 RESERVED = ("timeout", "consistency")  # reserved: every call accepts these
 ATOMS = frozenset((int, str, bytes, float, bool, type(None)))
+RecordType = (  # what `msgspec.inspect` describes with `fields`
+    msgspec.inspect.DataclassType
+    | msgspec.inspect.NamedTupleType
+    | msgspec.inspect.StructType
+    | msgspec.inspect.TypedDictType
+)
 find_masked = losses.finder(Any)
 WATCHED_CALLS = 100  # the first calls of a method are checked for arguments that change their type
 
@@ -161,13 +168,13 @@ class Call(Protocol[P, T_co]):
     @overload
     def __call__(self, *args: P.args, **named: P.kwargs) -> T_co: ...
     @overload
-    def __call__(self, *args: Any, timeout: float | None, **named: Any) -> T_co: ...
+    def __call__(self, *args: object, timeout: float | None, **named: object) -> T_co: ...
     @overload
-    def __call__(self, *args: Any, consistency: str | None, **named: Any) -> T_co: ...
+    def __call__(self, *args: object, consistency: str | None, **named: object) -> T_co: ...
 
 
-class Method(Generic[P, T]):
-    """The descriptor that `command` and `query` put in place of a method."""
+class Method:
+    """A command or query: its function, and the conversion of its arguments and result."""
 
     changes = True  # False for a query
     outdated = False  # True for an old version registered with `was`
@@ -175,29 +182,12 @@ class Method(Generic[P, T]):
     formerly: tuple[str, ...] = ()
     is_prepared = False
 
-    if TYPE_CHECKING:
-        # An async proxy is typed as the machine's class, so its calls are checked against these.
-        @overload
-        def __call__(self, *args: P.args, **named: P.kwargs) -> Awaitable[T]: ...
-        @overload
-        def __call__(self, *args: Any, timeout: float | None, **named: Any) -> Awaitable[T]: ...
-        @overload
-        def __call__(self, *args: Any, consistency: str | None, **named: Any) -> Awaitable[T]: ...
-        def __call__(self, *args: Any, **named: Any) -> Any: ...
-
-    def __init__(self, function: Callable[Concatenate[Any, P], T], version: int = 1) -> None:
+    def __init__(self, function: Callable[..., object], version: int = 1) -> None:
         self.function = function
         self.version = version
-        self.older: dict[int, Method[Any, Any]] = {}
+        self.older: dict[int, Method] = {}
         self.name = function.__name__
         self.__doc__ = function.__doc__
-
-    @overload
-    def __get__(self, machine: None, owner: type) -> Self: ...
-    @overload
-    def __get__(self, machine: Machine, owner: type) -> Call[P, T]: ...
-    def __get__(self, machine: Machine | None, owner: type) -> Any:
-        return self if machine is None else MethodType(self.function, machine)
 
     def prepare(self) -> None:
         """Resolve the annotations and build the decoders. Raise ConfigError for a bad signature.
@@ -236,7 +226,7 @@ class Method(Generic[P, T]):
         kinds = tuple(hints.get(name, Any) for name in self.names)
         self.prepare_arguments(kinds)
         self.returns = hints.get("return", Any)
-        self.decode_result = None
+        self.decode_result: Decode | None = None
         if not any(self.returns is kind for kind in (Any, *ATOMS)):
             with suppress(TypeError):  # msgspec does not support the annotation
                 self.decode_result = decoder_of(msgspec.msgpack, kind := decodable(self.returns))
@@ -252,7 +242,7 @@ class Method(Generic[P, T]):
             older.prepare()
         self.is_prepared = True
 
-    def prepare_arguments(self, declared: tuple[Any, ...]) -> None:
+    def prepare_arguments(self, declared: tuple[object, ...]) -> None:
         kinds, whole = tuple(map(decodable, declared)), tuple.__class_getitem__(declared)
         self.kinds = tuple.__class_getitem__(kinds)
         self.exact = kinds if {*kinds} <= ATOMS else None  # these types need no trial decoding
@@ -269,18 +259,15 @@ class Method(Generic[P, T]):
         is_mutable = not {*map(type, self.defaults.values())} <= ATOMS
         self.decode = self.decode_unshared if is_mutable else self.decode_logged
 
-    def with_defaults(self, kinds: tuple[Any, ...]) -> Any:
+    def with_defaults(self, kinds: tuple[object, ...]) -> type:
         """Return a tuple type that also decodes calls logged before optional arguments existed."""
         fields = [f"a{position}" for position in range(len(kinds))]
-        kind: Any = namedtuple(  # type: ignore[misc]
-            "Arguments",
-            fields,
-            defaults=[*self.defaults.values()],
-        )
+        defaults = [*self.defaults.values()]
+        kind: type = namedtuple("Arguments", fields, defaults=defaults)  # type: ignore[misc]
         kind.__annotations__ = dict(zip(fields, kinds, strict=True))
         return kind
 
-    def decode_unshared(self, data: bytes) -> tuple[Any, ...]:
+    def decode_unshared(self, data: bytes) -> tuple[object, ...]:
         """Decode a logged call, copying the defaults that it uses, as the state may keep them."""
         return tuple(
             deepcopy(value) if value is self.defaults.get(name) else value
@@ -293,7 +280,7 @@ class Method(Generic[P, T]):
         return sorted({*map(str, range(len(self.names))), *self.fields})
 
     def encode(
-        self, args: Sequence[Any], named: Mapping[str, Any], unknown: Collection[str] = ()
+        self, args: Sequence[object], named: Mapping[str, object], unknown: Collection[str] = ()
     ) -> bytes:
         """Validate and encode a call's arguments. Raise RequestError if they are invalid.
 
@@ -324,12 +311,12 @@ class Method(Generic[P, T]):
             raise self.argument_error(f": {error}") from None
         return data
 
-    def pack(self, args: Sequence[Any]) -> bytes:
+    def pack(self, args: Sequence[object]) -> bytes:
         return encode_given(args, self.decode_arguments) if self.models else ENCODER.encode(args)
 
     def for_node(
-        self, args: Sequence[Any], named: Mapping[str, Any]
-    ) -> tuple[Sequence[Any], Mapping[str, Any]]:
+        self, args: Sequence[object], named: Mapping[str, object]
+    ) -> tuple[Sequence[object], Mapping[str, object]]:
         """Validate the arguments of a call to another process, and make its models plain data."""
         data = self.encode(args, named)
         if not self.models:
@@ -337,7 +324,7 @@ class Method(Generic[P, T]):
         plain = dict(zip(self.names, DECODER.decode(data), strict=True))
         return [*plain.values()][: len(args)], {name: plain[name] for name in named}
 
-    def warn_of_changed_type(self, args: Sequence[Any], decoded: Sequence[Any]) -> None:
+    def warn_of_changed_type(self, args: Sequence[object], decoded: Sequence[object]) -> None:
         self.calls_to_watch = max(0, self.calls_to_watch - 1)
         for name, argument, copy in zip(self.names, args, decoded, strict=True):
             for part in differences(Part(argument, copy)):
@@ -350,13 +337,13 @@ class Method(Generic[P, T]):
                     )
                     return
 
-    def check_fields(self, given: Sequence[Any], decoded: Sequence[Any]) -> None:
+    def check_fields(self, given: Sequence[object], decoded: Sequence[object]) -> None:
         """Raise ValueError if decoding dropped a field, such as one added by a subclass."""
         names = {*dropped(builtins(given), builtins(decoded))} if self.fields else None
         if names and (names := names.difference(*map(unencoded_fields, within(decoded)))):
             raise ValueError(f"the annotated type has no field {min(names)}")
 
-    def without(self, unknown: Collection[str], decoded: Sequence[Any]) -> bytes:
+    def without(self, unknown: Collection[str], decoded: Sequence[object]) -> bytes:
         """Encode the arguments for older programs. Raise ValueError if they would lose data."""
         known = [value for position, value in enumerate(decoded) if str(position) not in unknown]
         with suppress(msgspec.ValidationError):
@@ -365,7 +352,7 @@ class Method(Generic[P, T]):
                 return self.pack(known)
         raise ValueError("not all nodes run a program that has the new arguments or fields yet")
 
-    def from_json(self, args: Sequence[Any], named: Mapping[str, Any]) -> Sequence[Any]:
+    def from_json(self, args: Sequence[object], named: Mapping[str, object]) -> Sequence[object]:
         """Convert JSON arguments to the annotated types, such as bytes or dates.
 
         Raise RequestError if they are invalid.
@@ -373,7 +360,7 @@ class Method(Generic[P, T]):
         if named or len(args) != len(self.names):
             args = self.bind(args, named)
         try:
-            converted: tuple[Any, ...] = with_defaults(
+            converted = with_defaults(
                 tuple(msgspec.convert(args, self.kinds, str_keys=True, dec_hook=decode_model))
             )
             self.check_fields(args, converted)
@@ -381,7 +368,7 @@ class Method(Generic[P, T]):
             raise self.argument_error(f": {error}") from None
         return converted
 
-    def result(self, value: Any, checked: bool = True) -> Any:
+    def result(self, value: object, checked: bool = True) -> Any:
         """Copy a result, converting it to the annotated type if possible. May raise TypeError.
 
         If `checked`, raise ValueError if the copy has lost a part, such as a secret.
@@ -410,7 +397,7 @@ class Method(Generic[P, T]):
             "plain data of these types"
         )
 
-    def bind(self, args: Sequence[Any], named: Mapping[str, Any]) -> list[Any]:
+    def bind(self, args: Sequence[object], named: Mapping[str, object]) -> list[object]:
         """Return all arguments in positional order, with defaults filled in."""
         given = dict(zip(self.names, args, strict=False))
         missing = [name for name in self.names if name not in {**self.defaults, **given, **named}]
@@ -422,7 +409,38 @@ class Method(Generic[P, T]):
         return [{**self.defaults, **given, **named}[name] for name in self.names]
 
 
-class Command(Method[P, T]):
+class Descriptor(Method, Generic[P, T]):
+    """What `command` and `query` put in place of a method. It keeps the method's static type."""
+
+    if TYPE_CHECKING:
+        function: Callable[Concatenate[Any, P], T]
+
+        def __init__(
+            self, function: Callable[Concatenate[Any, P], T], version: int = 1
+        ) -> None: ...
+
+        # An async proxy is typed as the machine's class, so its calls are checked against these.
+        @overload
+        def __call__(self, *args: P.args, **named: P.kwargs) -> Awaitable[T]: ...
+        @overload
+        def __call__(
+            self, *args: object, timeout: float | None, **named: object
+        ) -> Awaitable[T]: ...
+        @overload
+        def __call__(
+            self, *args: object, consistency: str | None, **named: object
+        ) -> Awaitable[T]: ...
+        def __call__(self, *args: object, **named: object) -> Awaitable[T]: ...
+
+    @overload
+    def __get__(self, machine: None, owner: type) -> Self: ...
+    @overload
+    def __get__(self, machine: Machine, owner: type) -> Call[P, T]: ...
+    def __get__(self, machine: Machine | None, owner: type) -> Self | Call[P, T]:
+        return self if machine is None else MethodType(self.function, machine)
+
+
+class Command(Descriptor[P, T]):
     """A method that modifies the state. It runs on every node."""
 
     def was(self, version: int) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
@@ -444,7 +462,7 @@ class Command(Method[P, T]):
         return add
 
 
-class Query(Method[P, T]):
+class Query(Descriptor[P, T]):
     """A method that only reads the state. It runs on one node."""
 
     changes = False
@@ -460,12 +478,12 @@ def command(
     retired: bool = False,
 ) -> Callable[[Callable[Concatenate[Any, P], T]], Command[P, T]]: ...
 def command(
-    function: Any = None,
+    function: Callable[Concatenate[Any, P], T] | None = None,
     *,
     version: int = 1,
     formerly: str | Sequence[str] = (),
     retired: bool = False,
-) -> Any:
+) -> Command[P, T] | Callable[[Callable[Concatenate[Any, P], T]], Command[P, T]]:
     """Mark a method of a `Machine` as a command, which modifies the state on every node.
 
     To reject a call, raise `dengine.Refused` before modifying anything. Any other exception rolls
@@ -476,8 +494,8 @@ def command(
     `retired` command rejects new calls, but those that are in the log are still replayed.
     """
 
-    def mark(given: Any) -> Command[Any, Any]:
-        method: Command[Any, Any] = Command(given, version)
+    def mark(given: Callable[Concatenate[Any, P], T]) -> Command[P, T]:
+        method = Command(given, version)
         method.formerly = (formerly,) if isinstance(formerly, str) else tuple(formerly)
         method.retired = retired
         return method
@@ -490,10 +508,10 @@ def query(function: Callable[Concatenate[Any, P], T]) -> Query[P, T]:
     return Query(function)
 
 
-def methods_of(kind: type) -> dict[str, Method[Any, Any]]:
+def methods_of(kind: type) -> dict[str, Method]:
     """Return a class's commands and queries by current and former name. May raise ConfigError."""
     found = {each: value for each in dir(kind) if isinstance(value := getattr(kind, each), Method)}
-    logged: dict[str, Method[Any, Any]] = {}  # the log identifies a command by its function's name
+    logged: dict[str, Method] = {}  # the log identifies a command by its function's name
     for method in [*found.values()]:
         method.prepare()
         if (
@@ -513,7 +531,7 @@ def methods_of(kind: type) -> dict[str, Method[Any, Any]]:
     return found
 
 
-def methods(machine: Machine, name: str) -> dict[str, Method[Any, Any]]:
+def methods(machine: Machine, name: str) -> dict[str, Method]:
     """Validate a machine and return its commands and queries. Raise ConfigError if invalid."""
     kind = type(machine)
     if not isinstance(machine, Machine):
@@ -542,17 +560,17 @@ def methods(machine: Machine, name: str) -> dict[str, Method[Any, Any]]:
     return methods_of(kind)
 
 
-def records_in(kind: Any, seen: set[int]) -> Iterator[Any]:
+def records_in(kind: object, seen: set[int]) -> Iterator[RecordType]:
     """Yield the dataclasses, structs and other types with fields in a `msgspec.inspect` type."""
     if isinstance(kind, (tuple, msgspec.Struct)) and id(kind) not in seen:
         seen.add(id(kind))
-        if hasattr(kind, "fields"):
+        if isinstance(kind, RecordType):
             yield kind
         for part in kind if isinstance(kind, tuple) else msgspec.structs.astuple(kind):
             yield from records_in(part, seen)
 
 
-def builtins(value: Any) -> Any:
+def builtins(value: object) -> object:
     """Convert the value to dicts, lists and scalars, or return it as is if its keys prevent it."""
     try:
         return DECODER.decode(ENCODER.encode(value))
@@ -560,16 +578,16 @@ def builtins(value: Any) -> Any:
         return value
 
 
-def has_initializer(kind: Any) -> bool:
+def has_initializer(kind: object) -> bool:
     return hasattr(kind, "__post_init__") or hasattr(kind, "__attrs_post_init__") or is_model(kind)
 
 
-def undo_initializers(value: Any, data: Any) -> None:
+def undo_initializers(value: Any, data: object) -> None:
     """Restore the fields that initializers changed while `value` was decoded from plain `data`.
 
     Raise ValidationError for a change that cannot be undone, as in a set or a generic field.
     """
-    kind: Any = type(value)
+    kind = type(value)
     if (names := field_names(kind)) is None:
         if is_altered(value, data):
             raise msgspec.ValidationError
@@ -597,7 +615,7 @@ def undo_initializers(value: Any, data: Any) -> None:
         undo_initializers(getattr(value, name, None), part)
 
 
-def is_altered(value: Any, data: Any) -> bool:
+def is_altered(value: object, data: object) -> bool:
     """Return whether a scalar, the length of a list, or the keys of a set or dict have changed."""
     if isinstance(value, (set, frozenset, dict)):
         return any(map(changes_when_decoded, value))
@@ -606,14 +624,14 @@ def is_altered(value: Any, data: Any) -> bool:
     return type(value) is type(data) and type(data) in ATOMS and repr(value) != repr(data)
 
 
-def changes_when_decoded(key: Any) -> bool:
+def changes_when_decoded(key: object) -> bool:
     if field_names(key.__class__) is None:
         return isinstance(key, (tuple, frozenset)) and any(map(changes_when_decoded, key))
     again = msgspec.convert(builtins(key), type(key), str_keys=True, dec_hook=decode_model)
     return bool(again != key and builtins(again) != builtins(key))
 
 
-def dropped(given: Any, kept: Any) -> Iterator[str]:
+def dropped(given: object, kept: object) -> Iterator[str]:
     """Yield the names of the fields that `given` has and `kept` lacks."""
     if isinstance(given, dict) and isinstance(kept, dict):
         for name, value in given.items():
@@ -626,7 +644,7 @@ def dropped(given: Any, kept: Any) -> Iterator[str]:
             yield from dropped(*pair)
 
 
-def unencoded_fields(value: Any) -> set[str]:
+def unencoded_fields(value: object) -> set[str]:
     """Return the keys of the fields that a record has, but its encoding leaves out."""
     kind = value.__class__
     if not (names := (*(field_names(kind) or ()), *getattr(kind, "__private_attributes__", ()))):
@@ -635,14 +653,14 @@ def unencoded_fields(value: Any) -> set[str]:
     return {keys_of(kind, name)[-1] for name in names if name not in encoded}
 
 
-def stripped(value: Any, names: Collection[str]) -> Any:
+def stripped(value: object, names: Collection[str]) -> object:
     """Return the value with the named fields removed at every depth."""
     if isinstance(value, dict):
         return {name: stripped(each, names) for name, each in value.items() if name not in names}
     return [stripped(each, names) for each in value] if isinstance(value, list) else value
 
 
-def plain(value: Any, checked: bool = False) -> Any:
+def plain(value: object, checked: bool = False) -> object:
     """Copy a result so that it shares nothing with the state. Raise as `Method.result` does."""
     if type(value) in ATOMS:
         return value

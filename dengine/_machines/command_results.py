@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import cache
 from typing import Any, NamedTuple
@@ -18,12 +18,16 @@ MAX_ERROR_CHARS = 1000  # longer exception messages are truncated
 
 ENDS_COROUTINES = StopIteration, StopAsyncIteration
 
+# (result, True) or (exception, False). It is a plain tuple, as the compiled loop makes them too.
+Outcome = tuple[Any, bool]
+Entry = tuple[int, bytes]  # a command's timestamp in ms, and its encoded outcome
+
 
 class Typed(NamedTuple):
     """A command's result that still has to be converted to its annotated return type."""
 
-    method: Any  # a Method
-    value: Any
+    method: Method
+    value: object
 
 
 class ResultCache:
@@ -34,18 +38,17 @@ class ResultCache:
     """
 
     def __init__(self) -> None:
-        # Command number -> (command timestamp in ms, encoded result), oldest first.
-        self.entries: OrderedDict[int, tuple[int, bytes]] = OrderedDict()
+        self.entries: OrderedDict[int, Entry] = OrderedDict()  # by command number, oldest first
         self.size = 0  # of the encoded results, in bytes
         # Command number -> (encoded result, this node's full error message). They are not
         # replicated, so one holds only while the entry is the one that this node computed.
         self.details: dict[int, tuple[bytes, str]] = {}
         # The results that this node's callers wait for, by the command's seed and number. They
         # outlast eviction, and are not replicated. Other threads add and remove seeds.
-        self.awaited: dict[int, dict[int, tuple[int, bytes]]] = {}
+        self.awaited: dict[int, dict[int, Entry]] = {}
 
-    def load(self, entries: Iterable[tuple[int, Any]]) -> None:
-        self.entries = OrderedDict((number, tuple(rest)) for number, rest in entries)
+    def load(self, entries: Iterable[tuple[int, Entry]]) -> None:
+        self.entries = OrderedDict((number, (at_ms, result)) for number, (at_ms, result) in entries)
         self.size = sum(len(result) for _, result in self.entries.values())
 
     def add(
@@ -77,7 +80,7 @@ class ResultCache:
             self.details.pop(oldest, None)
             self.size -= len(evicted)
 
-    def get(self, number: int) -> tuple[Any, bool]:
+    def get(self, number: int) -> Outcome:
         """Return (a command's result, True) or (its error, False)."""
         entry = self.entries.get(number) or next(
             (each[number] for each in self.awaited.copy().values() if number in each), None
@@ -96,7 +99,7 @@ class ResultCache:
         return value, not kind
 
 
-def for_caller(value: Any, ok: bool, checked: bool = True) -> tuple[Any, bool]:
+def for_caller(value: object, ok: bool, checked: bool = True) -> Outcome:
     """Return (copy of the result, True), or (exception, False) if it failed or is unencodable."""
     if not ok:
         return value, False
@@ -109,7 +112,7 @@ def for_caller(value: Any, ok: bool, checked: bool = True) -> tuple[Any, bool]:
         return unencodable_result(error), False
 
 
-def run_query(machine: Machine, method: Method[Any, Any], args: Any) -> Any:
+def run_query(machine: Machine, method: Method, args: Sequence[object]) -> Any:
     """Run a query. Its exceptions are re-raised as RequestError, which is what a client sees.
 
     Where possible, the new exception is also an instance of the original class.
@@ -131,7 +134,7 @@ def run_query(machine: Machine, method: Method[Any, Any], args: Any) -> Any:
 
 
 @cache
-def also_request_error(kind: Any) -> Any:
+def also_request_error(kind: type) -> type:
     return type(kind.__name__, (kind, RequestError), {})
 
 

@@ -15,7 +15,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from dengine._digest import blake2b
 from dengine._machines.base import DECODER
@@ -54,7 +54,7 @@ class DivergenceDetector:
         self,
         runner: Runner,
         node: int,
-        send: Callable[[bytes, Any], object],
+        send: Callable[[bytes, tuple[object, ...]], object],
         in_child: Callable[[Callable[[], bytes], Callable[[bytes], object]], object],
         is_single_node: Callable[[], bool] = lambda: False,
     ) -> None:

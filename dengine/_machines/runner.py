@@ -18,7 +18,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Container, Mapping
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from dengine._core.calls.machine_loop import (
     SLOW_S,
@@ -28,9 +28,9 @@ from dengine._core.calls.machine_loop import (
     settled_number,
 )
 from dengine._core.calls.machines import build_command
-from dengine._machines.base import DECODER, ENCODER, Machine
-from dengine._machines.command_results import describe, for_caller
-from dengine._machines.state import KEEP_OLD_CODE, MachineSet, ignore, label
+from dengine._machines.base import ENCODER, Machine
+from dengine._machines.command_results import Outcome, describe, for_caller
+from dengine._machines.state import KEEP_OLD_CODE, MachineSet, SavedState, ignore, label
 from dengine._machines.verdicts import CONFIRM, OUTCOMES, VOTE, Verdicts
 from dengine._model.interrupts import pass_interrupt
 from dengine._system import fork
@@ -48,6 +48,7 @@ MAX_OUTCOMES = 50_000  # commands in one record
 BATCH = 64  # commands taken from the log at a time
 
 log = logging.getLogger("dengine.machines")
+T = TypeVar("T")
 
 
 class SaveResult(NamedTuple):
@@ -81,7 +82,7 @@ class Runner(MachineSet):
         self.errors: dict[int, str] = {}  # the exception of each undecided command
         self.missing = (0, b"")  # number and key of a command that the program lacks
         self.peers: Callable[[], list[int]] = list  # returns the other members' IDs
-        self.held: deque[tuple[int, tuple[Any, bool]]] = deque()  # number, (result, success)
+        self.held: deque[tuple[int, Outcome]] = deque()  # with their command numbers
         self.changed: set[bytes] = set()  # keys whose code no longer repeats a logged refusal
         self.unreplayable = 0  # the last command that caused a ReplayError
         self.resets = 0  # number of restarts from the saved state
@@ -283,7 +284,7 @@ class Runner(MachineSet):
         self.settled = min(self.verdicts.confirmed, next(iter(self.undecided), self.number + 1) - 1)
         if self.stuck and self.verdicts.state is not None and self.verdicts.state[0] >= self.stuck:
             number, state = self.verdicts.state
-            known, key = DECODER.decode(state)[5], self.missing[1].decode()
+            known, key = SavedState.decode(state).announcements, self.missing[1].decode()
             if any(key in known.get(node, ()) for node in self.peers()):
                 raise self.replay_error()  # peers still have it, so this program is outdated
             log.warning("%s; continuing from the state of another node", self.mismatch())
@@ -414,7 +415,7 @@ class Runner(MachineSet):
                 self.reset_checkpoint()
         context.number, self.machine_log = number, machine_log
 
-    def at_settled(self, read: Callable[[], Any]) -> Any:
+    def at_settled(self, read: Callable[[], T]) -> T:
         """Call `read` on the state after the last command whose outcome is final."""
         number = self.number
         if number == self.settled:

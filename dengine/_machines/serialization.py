@@ -24,13 +24,20 @@ from inspect import getattr_static, isdatadescriptor, ismemberdescriptor
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from pathlib import PurePath
 from types import SimpleNamespace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 import msgspec
 
 from dengine._digest import blake2b
 from dengine._values.records import is_model, is_table
+
+if TYPE_CHECKING:
+    from pydantic import BaseModel
+    from pydantic.fields import FieldInfo
+
+Values = dict[str, Any]  # the saved fields of a record, by name
+MakeDefault = Callable[[Values], object]  # makes a field's default from the other fields
 
 log = logging.getLogger("dengine.machines")
 
@@ -112,7 +119,7 @@ def field_names(kind: type) -> tuple[str, ...] | None:
     return getattr(kind, "_fields", None) if issubclass(kind, tuple) else None
 
 
-def record(kind: Any, values: dict[str, Any]) -> Any:
+def record(kind: type, values: Values) -> object:
     """Build an object from its saved fields and any new ones. Pickles refer to this name.
 
     An initializer may derive new fields, but it could also alter or reject the saved ones. So it is
@@ -138,7 +145,7 @@ def record(kind: Any, values: dict[str, Any]) -> Any:
     return instance
 
 
-def initialized(kind: Any, values: dict[str, Any]) -> Any:
+def initialized(kind: type, values: Values) -> object:
     """Run the class's initializer on the fields. If it raises, return what exists by then."""
     instance = None
     try:
@@ -156,11 +163,11 @@ def initialized(kind: Any, values: dict[str, Any]) -> Any:
 
 
 @cache
-def warn_once(kind: Any, error: str) -> None:
+def warn_once(kind: type, error: str) -> None:
     log.warning("%s raised %s for saved fields; new ones get their defaults", kind.__name__, error)
 
 
-def restore(kind: Any, values: dict[str, Any]) -> Any:
+def restore(kind: type, values: Values) -> Any:
     """Build an object without running its initializer. Missing fields get their defaults."""
     names = field_names(kind)
     if names is None:
@@ -175,24 +182,24 @@ def restore(kind: Any, values: dict[str, Any]) -> Any:
     return instance
 
 
-def is_dataclass_or_attrs(kind: Any) -> bool:
+def is_dataclass_or_attrs(kind: type) -> bool:
     return dataclasses.is_dataclass(kind) or hasattr(kind, "__attrs_attrs__")
 
 
 @cache
-def defaults_of(kind: Any) -> dict[str, Callable[[dict[str, Any]], Any]]:
+def defaults_of(kind: type) -> dict[str, MakeDefault]:
     """Return, for each field that has a default, a function that makes it from the others."""
 
-    def fixed(default: Any, _: dict[str, Any]) -> Any:
+    def fixed(default: object, _: Values) -> object:
         return default
 
-    def made(factory: Any, takes_self: bool, values: dict[str, Any]) -> Any:
+    def made(factory: Callable[..., object], takes_self: bool, values: Values) -> object:
         return factory(SimpleNamespace(**values)) if takes_self else factory()
 
-    def from_pydantic(field: Any, values: dict[str, Any]) -> Any:
+    def from_pydantic(field: FieldInfo, values: Values) -> object:
         return field.get_default(call_default_factory=True, validated_data=values)
 
-    found: dict[str, Callable[[dict[str, Any]], Any]] = {}
+    found: dict[str, MakeDefault] = {}
     for each in getattr(kind, "__attrs_attrs__", ()):
         if hasattr(each.default, "factory"):
             found[each.name] = partial(made, each.default.factory, each.default.takes_self)
@@ -208,8 +215,8 @@ def defaults_of(kind: Any) -> dict[str, Callable[[dict[str, Any]], Any]]:
     return found
 
 
-def dataclass_from(kind: Any, names: tuple[str, ...], values: dict[str, Any]) -> Any:
-    instance = object.__new__(kind)
+def dataclass_from(kind: type, names: tuple[str, ...], values: Values) -> object:
+    instance: object = object.__new__(kind)
     for name, default in defaults_of(kind).items():
         if name not in values:
             values[name] = default(values)
@@ -228,7 +235,7 @@ def dataclass_from(kind: Any, names: tuple[str, ...], values: dict[str, Any]) ->
 
 
 @cache
-def with_setters(kind: Any) -> list[str]:
+def with_setters(kind: type) -> list[str]:
     """Return the fields that are properties or similar descriptors."""
     return [
         name
@@ -238,7 +245,7 @@ def with_setters(kind: Any) -> list[str]:
     ]
 
 
-def model_from(kind: Any, values: dict[str, Any]) -> Any:
+def model_from(kind: type[BaseModel], values: Values) -> BaseModel:
     given, extra, private = values[""]
     model = kind() if is_table(kind) else kind.__new__(kind)
     fields = vars(model)
@@ -266,9 +273,9 @@ def model_from(kind: Any, values: dict[str, Any]) -> Any:
     return model
 
 
-def struct_or_tuple_from(kind: Any, names: tuple[str, ...], values: dict[str, Any]) -> Any:
+def struct_or_tuple_from(kind: Any, names: tuple[str, ...], values: Values) -> object:
     fields = {name: values.pop(name) for name in names if name in values}
-    instance: Any
+    instance: object
     if issubclass(kind, tuple):
         fields = getattr(kind, "_field_defaults", {}) | fields
         instance = tuple.__new__(kind, [fields[name] for name in names])
@@ -283,14 +290,13 @@ def struct_or_tuple_from(kind: Any, names: tuple[str, ...], values: dict[str, An
 
 
 @cache
-def without_post_init(kind: Any) -> Any:
+def without_post_init(kind: type) -> type:
     """Return a subclass of a struct, since msgspec has no other way to skip `__post_init__`."""
     return type(kind)(kind.__name__, (kind,), {"__post_init__": lambda _: None})
 
 
-def is_filled_in(value: Any, name: str) -> bool:
+def is_filled_in(kind: type, name: str) -> bool:
     """Return whether loading would give this field a value if none was saved."""
-    kind: Any = type(value)
     return not is_dataclass_or_attrs(kind) or (
         name in defaults_of(kind) and name not in with_setters(kind)
     )
@@ -302,20 +308,21 @@ class ByName(pickle.Pickler):
     build = staticmethod(record)
 
     def reducer_override(self, value: Any) -> Any:
-        names = field_names(type(value))  # type: ignore[arg-type]
+        kind: type = type(value)
+        names = field_names(kind)
         if isinstance(value, Enum):  # early releases of Python 3.11 would refer to `getattr`
-            return type(value), (value._value_,)
-        if is_offset(type(value)):
+            return kind, (value._value_,)
+        if is_offset(kind):
             return timezone, (value.utcoffset(None),)
-        if type(value) is re.Pattern:
+        if kind is re.Pattern:
             return re.compile, (value.pattern, value.flags)
-        if is_text(type(value)):  # type: ignore[arg-type]
-            return type(value), (str(value),)
+        if is_text(kind):
+            return kind, (str(value),)
         if names is None:
             return NotImplemented
         values = {name: getattr(value, name) for name in names if hasattr(value, name)}
-        unset = [name for name in names if name not in values and is_filled_in(value, name)]
-        if is_model(type(value)):
+        unset = [name for name in names if name not in values and is_filled_in(kind, name)]
+        if is_model(kind):
             values[""] = value.model_fields_set, value.model_extra, value.__pydantic_private__
             unset += [name for name in value.__private_attributes__ if not hasattr(value, name)]
         if unset:
@@ -323,7 +330,7 @@ class ByName(pickle.Pickler):
         values |= getattr(value, "__dict__", {})
         values.pop("__orig_class__", None)  # left by a call such as Box[int](1)
         values.pop("_sa_instance_state", None)  # a row's link to its session
-        return self.build, (type(value), values)
+        return self.build, (kind, values)
 
 
 class Copier(ByName):
@@ -336,8 +343,8 @@ class Canonical(ByName):
     """Produces equal bytes for equal data, and rejects anything that is not plain data."""
 
     def persistent_id(self, value: object) -> object:
-        if type(value) in (set, frozenset):  # their order differs between processes
-            return sorted(map(canonical, value))  # type: ignore[call-overload]
+        if type(value) is set or type(value) is frozenset:  # their order differs between processes
+            return sorted(map(canonical, value))
         kind = value if isinstance(value, type) else type(value)
         if not (is_plain(kind) or value is record or value is re.compile):
             raise TypeError(f"{value!r:.60} is not plain data")
@@ -347,10 +354,10 @@ class Canonical(ByName):
 class Restricted(pickle.Unpickler):
     """An unpickler that resolves only plain data classes and imports nothing."""
 
-    def find_class(self, module: str, name: str) -> Any:
+    def find_class(self, module: str, name: str) -> object:
         if module.startswith("dengine.") and name == record.__name__:
             return record
-        found: Any = sys.modules.get(module)
+        found: object = sys.modules.get(module)
         for part in name.split("."):
             found = getattr(found, part, None)
         if found is not re.compile and not (isinstance(found, type) and is_plain(found)):
@@ -366,7 +373,7 @@ def canonical(value: object) -> bytes:
     return out.getvalue()
 
 
-def dumps(attributes: dict[str, Any], initial: frozenset[str] = frozenset()) -> bytes:
+def dumps(attributes: dict[str, object], initial: frozenset[str] = frozenset()) -> bytes:
     """Serialize the attributes. Raise TypeError, naming the attribute, if one is not plain data.
 
     The `initial` names that have been deleted follow in a second pickle, which 0.3 ignores.
@@ -385,7 +392,7 @@ def dumps(attributes: dict[str, Any], initial: frozenset[str] = frozenset()) -> 
     return out.getvalue()
 
 
-def loads(data: bytes, initial: bytes = b"") -> dict[str, Any]:
+def loads(data: bytes, initial: bytes = b"") -> dict[str, object]:
     """Return the saved attributes, and those of `initial` that were neither saved nor deleted."""
     attributes = loads(initial) if initial else {}
     stream = io.BytesIO(data)

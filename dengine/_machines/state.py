@@ -9,22 +9,23 @@ import logging
 import sys
 import time
 import traceback
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from reprlib import repr as shortened
-from typing import Any
+from typing import NamedTuple
 
 from dengine._core.calls.machine_loop import CommandContext
 from dengine._machines import serialization
 from dengine._machines.base import DECODER, ENCODER, Machine, Method, attachment, methods
-from dengine._machines.command_results import MAX_ERROR_CHARS, ResultCache, Typed, describe
+from dengine._machines.command_results import MAX_ERROR_CHARS, Entry, ResultCache, Typed, describe
 from dengine._machines.verdicts import CONFIRM, OUTCOMES, PIECE, REQUEST, VOTE
-from dengine._machines.versions import ANNOUNCE, Versions, key_of
+from dengine._machines.versions import ANNOUNCE, Announcement, Versions, key_of
 from dengine._model.interrupts import pass_interrupt
 from dengine.errors import ConfigError, FormatError, Refused, RequestError
 
 QUICK_BYTES = 1 << 20  # a loaded state below this size is assumed to be quick to save
 SAVE_RETRY_S = 10.0  # delay after a failed save
+FORMAT = 1  # of `SavedState`
 
 # The keys of internal commands start with @, so they cannot collide with those of user commands.
 STATE = b"@state"  # node, command number, hash of the state after that command
@@ -36,6 +37,26 @@ KEEP_OLD_CODE = (
 )
 
 log = logging.getLogger("dengine.machines")
+
+Handler = Callable[..., object]  # runs a command
+DecodeArguments = Callable[[bytes], Sequence[object]]
+
+
+class SavedState(NamedTuple):
+    """A MachineSet as it is saved: a MessagePack array of these fields."""
+
+    format: int
+    at_ms: int  # this and the next two are those of the CommandContext
+    unchecked_bytes: int
+    next_ms: int
+    results: list[tuple[int, Entry]]  # of the ResultCache, with their command numbers
+    announcements: dict[int, Announcement]  # by node
+    machines: dict[str, bytes]  # what each machine's `save` returned
+
+    @classmethod
+    def decode(cls, data: bytes) -> SavedState:
+        """Decode the result of `MachineSet.dump`. b"" is the state before the first command."""
+        return cls(*DECODER.decode(data)) if data else cls(FORMAT, 0, 0, 0, [], {}, {})
 
 
 class MachineSet:
@@ -51,8 +72,7 @@ class MachineSet:
             raise ConfigError(
                 "the same machine object is registered under two names; create one object per name"
             )
-        # Command key -> (function, argument decoder).
-        self.handlers: dict[bytes, tuple[Callable[..., Any], Callable[[bytes], Any]]] = {}
+        self.handlers: dict[bytes, tuple[Handler, DecodeArguments]] = {}  # by command key
         for name, machine in machines.items():
             attachment(machine).context = self.context
             for method in self.methods[name].values():
@@ -78,7 +98,7 @@ class MachineSet:
         """The number of the last command that was run."""
         return self.context.number
 
-    def method(self, machine: str, name: str) -> Method[Any, Any]:
+    def method(self, machine: str, name: str) -> Method:
         """Return a command or query. Raise RequestError if it is unknown or retired."""
         found = self.methods.get(machine, {}).get(name)
         if found is not None and found.retired:
@@ -99,18 +119,16 @@ class MachineSet:
     # ------------------------------------------------------------------------------- serialization
     def dump(self) -> bytes:
         """Serialize all machines and their metadata."""
-        context = self.context
-        return ENCODER.encode(
-            (
-                1,
-                context.at_ms,
-                context.unchecked_bytes,
-                context.next_ms,
-                [*self.cache.entries.items()],
-                self.versions.known,
-                {name: each.save() for name, each in self.machines.items()},
-            )
+        saved = SavedState(
+            format=FORMAT,
+            at_ms=self.context.at_ms,
+            unchecked_bytes=self.context.unchecked_bytes,
+            next_ms=self.context.next_ms,
+            results=[*self.cache.entries.items()],
+            announcements=self.versions.known,
+            machines={name: each.save() for name, each in self.machines.items()},
         )
+        return ENCODER.encode(saved)
 
     def try_dump(self) -> bytes | None:
         """Like `dump`, but log a failure and return None."""
@@ -137,32 +155,32 @@ class MachineSet:
         ]
         if not automatic:
             return state
-        *rest, states = DECODER.decode(state)
-        return ENCODER.encode(
-            (*rest, states | {name: states[name][: serialization.DIGEST] for name in automatic})
-        )
+        saved = SavedState.decode(state)
+        digests = {name: saved.machines[name][: serialization.DIGEST] for name in automatic}
+        return ENCODER.encode(saved._replace(machines=saved.machines | digests))
 
     def load(self, state: bytes) -> None:
         """Replace the state. Raise FormatError if this program cannot load it.
 
         Machines that `state` lacks are reset to their initial state, so b"" resets all of them.
         """
-        fields: Any = DECODER.decode(state) if state else (1, 0, 0, 0, [], {}, {})
-        version, at_ms, unchecked_bytes, next_ms, results, known, states = fields
-        if version != 1 or not states.keys() <= self.machines.keys():
-            missing = sorted(states.keys() - self.machines.keys()) or "a newer version of dengine"
+        saved = SavedState.decode(state)
+        unknown = saved.machines.keys() - self.machines.keys()
+        if saved.format != FORMAT or unknown:
+            missing = sorted(unknown) or "a newer version of dengine"
             raise FormatError(
                 f"this node's data requires {missing}, which this program lacks; the "
                 "data is intact; run a program that has all of the cluster's state "
                 "machines"
             )
-        context = self.context
-        context.at_ms, context.unchecked_bytes, context.next_ms = at_ms, unchecked_bytes, next_ms
-        self.versions.known, self.versions.agreed = known, {}
-        self.cache.load(results)
+        self.context.at_ms = saved.at_ms
+        self.context.unchecked_bytes = saved.unchecked_bytes
+        self.context.next_ms = saved.next_ms
+        self.versions.load(saved.announcements)
+        self.cache.load(saved.results)
         for name, machine in self.machines.items():
             try:
-                machine.load(states.get(name, self.initial[name]))
+                machine.load(saved.machines.get(name, self.initial[name]))
             except (Exception, SystemExit) as error:
                 pass_interrupt(error)
                 raise FormatError(
@@ -173,7 +191,7 @@ class MachineSet:
         self.quick = len(state) < QUICK_BYTES
 
     # ------------------------------------------------------------------------------------ commands
-    def execute(self, command: bytes) -> Any:
+    def execute(self, command: bytes) -> object:
         """Run a command without advancing `number`. Raise its exception, or FormatError."""
         cache_result = self.context.enter(command)[1]
         handler, args = self.decode(command)
@@ -200,7 +218,7 @@ class MachineSet:
         with suppress(Refused):
             self.execute(command)
 
-    def decode(self, command: bytes) -> tuple[Callable[..., Any], Any]:
+    def decode(self, command: bytes) -> tuple[Handler, Sequence[object]]:
         """Return a command's function and arguments. Raise FormatError if they do not decode."""
         key, _, args = CommandContext().enter(command)
         handler, decode = self.handlers[key]
@@ -213,7 +231,7 @@ class MachineSet:
                 f"{describe(error)}; the data is intact; {KEEP_OLD_CODE}"
             ) from error
 
-    def remember(self, value: Any, ok: bool, detail: str = "") -> None:
+    def remember(self, value: object, ok: bool, detail: str = "") -> None:
         """Cache the current command's result for retries."""
         self.cache.add(self.number, self.context.at_ms, value, ok, self.context.seed, detail)
 
@@ -227,10 +245,10 @@ def label(command: bytes) -> str:
         return key.decode()
 
 
-def handler_of(machine: Machine, method: Method[Any, Any]) -> Callable[..., Any]:
-    function = method.function.__get__(machine)
+def handler_of(machine: Machine, method: Method) -> Handler:
+    function: Handler = method.function.__get__(machine)
     if method.decode_result is None:
-        return function  # type: ignore[no-any-return]
+        return function
     return lambda *args: Typed(method, function(*args))
 
 
@@ -258,5 +276,5 @@ def reset(machine: Machine, name: str) -> bytes:
     return known.initial
 
 
-def ignore(*_: Any) -> None:
+def ignore(*_: object) -> None:
     """Do nothing."""

@@ -17,7 +17,7 @@ from dengine._core.calls.machines import (
 )
 from dengine._core.node.status import cluster_version
 from dengine._machines.base import Machine
-from dengine._machines.command_results import outcome_unknown, run_query
+from dengine._machines.command_results import Outcome, outcome_unknown, run_query
 from dengine._machines.runner import Runner
 from dengine._machines.versions import key_of
 from dengine._model.arguments import check_consistency
@@ -37,7 +37,7 @@ class ThreadRunner:
         self.lock = RLock()  # reentrant, because a query may call others
         self.running_thread = 0  # ident of the thread that is running commands
         self.awaited = range(0)  # commands that have a caller; none during replay
-        self.results: dict[int, tuple[Any, bool]] = {}  # not yet collected by their callers
+        self.results: dict[int, Outcome] = {}  # not yet collected by their callers
 
     def attach(self, driver: Driver) -> None:
         self.driver = driver
@@ -126,7 +126,7 @@ class ThreadRunner:
         """Whether the current thread is inside a command."""
         return self.running_thread == get_ident()
 
-    def command(self, store: LocalStore, payload: bytes) -> Any:
+    def command(self, store: LocalStore, payload: bytes) -> object:
         """Append a command to the log, run it, and return its result."""
         if self.in_command:
             raise RequestError(
@@ -162,12 +162,15 @@ class ThreadCalls:
         key = key_of(self._name, method.name, method.version)
 
         # A Store has no peers to wait for, so `timeout` and `consistency` have no effect.
-        def command(*args: Any, timeout: float | None = None, **named: Any) -> Any:
+        def command(*args: object, timeout: float | None = None, **named: object) -> object:
             return runner.command(store, build_command(key, method.encode(args, named)))
 
         def query(
-            *args: Any, consistency: str | None = None, timeout: float | None = None, **named: Any
-        ) -> Any:
+            *args: object,
+            consistency: str | None = None,
+            timeout: float | None = None,
+            **named: object,
+        ) -> object:
             check_consistency(consistency)
             decoded = method.decode_arguments(method.encode(args, named))
             store.check()

@@ -7,7 +7,6 @@ every member supports.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
 
 from dengine._machines.base import Method
 
@@ -20,7 +19,7 @@ Announcement = Mapping[str, Sequence[int | str]]
 class Versions:
     """The command versions that each node supports."""
 
-    def __init__(self, methods: Mapping[str, Mapping[str, Method[Any, Any]]]) -> None:
+    def __init__(self, methods: Mapping[str, Mapping[str, Method]]) -> None:
         self.methods = methods  # by machine name, then by method name
         self.known: dict[int, Announcement] = {}  # by node; replicated
         # Command name -> the newest version that all members support, or 0 if one lacks the
@@ -28,7 +27,7 @@ class Versions:
         self.agreed: dict[str, int] = {}
         self.unknown: dict[bytes, set[str]] = {}  # command key -> shape parts that a member lacks
 
-    def commands(self) -> Iterator[tuple[str, str, Method[Any, Any]]]:
+    def commands(self) -> Iterator[tuple[str, str, Method]]:
         """Yield (machine name, current or former name, method) for the commands in use."""
         for machine, methods in self.methods.items():
             for name, method in methods.items():

@@ -136,7 +136,7 @@ class SharedMachine(MachineProxy):
         from dengine._machines.base import methods_of
 
         self._calls, self._name, self._kind = calls, name, kind
-        self._methods: dict[str, Method[Any, Any]] = {} if kind is None else methods_of(kind)
+        self._methods: dict[str, Method] = {} if kind is None else methods_of(kind)
 
     def __reduce__(self) -> tuple[Any, ...]:
         return SharedMachine, (self._calls, self._name, self._kind)

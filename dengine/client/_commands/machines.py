@@ -28,7 +28,7 @@ def call(
     args: Sequence[Any],
     named: Mapping[str, Any],
     consistency: Consistency | None,
-    method: Method[Any, Any] | None = None,
+    method: Method | None = None,
 ) -> Request[Any]:
     """Build POST /machines/MACHINE/NAME. With `method`, the arguments and result are typed."""
 
@@ -89,7 +89,7 @@ class RemoteMachine(MachineProxy):
 
     def __init__(self, send: Send, name: str, kind: type[Machine] | None = None) -> None:
         self._request, self._name = send, name
-        self._methods: dict[str, Method[Any, Any]] = {}
+        self._methods: dict[str, Method] = {}
         if kind is not None:
             from dengine._machines.base import methods_of
 
