@@ -16,7 +16,14 @@ from dengine._core.calls.machines import build_command, voters
 from dengine._core.node.status import cluster_version
 from dengine._machines.base import ENCODER
 from dengine._machines.runner import Runner
-from dengine._machines.verdicts import PIECE, PIECE_BYTES, REQUEST, Ballot
+from dengine._machines.verdicts import (
+    OUTCOMES_VERSION,
+    PIECE,
+    PIECE_BYTES,
+    REQUEST,
+    VOTES_VERSION,
+    Ballot,
+)
 from dengine.errors import Error, NoSpaceError
 
 if TYPE_CHECKING:
@@ -46,33 +53,52 @@ class Agreement:
         append: Callable[[bytes], asyncio.Future[int]],
         wake: Callable[[], None],
     ) -> None:
-        self.runner, self.loop, self.append, self.wake = runner, loop, append, wake
+        self.runner = runner
+        self.loop = loop
+        self.append = append
+        self.wake = wake
         self.caught_up = False  # the node has seen the whole log since it started
         self.transfer: asyncio.Task[None] | None = None  # sends our state to another node
         self.sent: tuple[int, int] | None = None  # (`confirmed`, `resets`) at the last record
         self.full = False  # that record was rejected for lack of space
-        self.settled, self.waited_s = 0, 0.0  # `runner.settled`, and how long it has been behind
-        self.requested = 0, -COPY_S  # for which command we last asked for a state, when
+        self.settled = 0  # `runner.settled` after the last step
+        self.waited_s = 0.0  # how long it has stayed there, while later commands have run
+        self.requested_for = 0  # the command for which we last asked for a state
+        self.requested_at = -COPY_S  # and when, in monotonic time
+
+    def note_progress(self) -> None:
+        """Start the wait for an outcome anew, as `runner.settled` has changed."""
+        self.settled = self.runner.settled
+        self.waited_s = 0.0
+        self.full = False
+
+    def note_wait(self, seconds: float) -> None:
+        """Count time that has passed while an outcome was not final."""
+        self.waited_s += seconds
+        if self.waited_s > SILENT_S:
+            self.sent = None  # the record may have been lost
 
     def participate(self, awaited: bool, is_own: Callable[[int], bool]) -> None:
         """Record outcomes if they are `awaited` here or overdue, and request or send a state.
 
         A failure may be a fault of this node, so it is left to the node that received the command.
         """
-        runner, verdicts = self.runner, self.runner.verdicts
-        overdue, view = self.waited_s > SILENT_S, (verdicts.confirmed, runner.resets)
+        runner = self.runner
+        verdicts = self.runner.verdicts
+        overdue = self.waited_s > SILENT_S
+        view = (verdicts.confirmed, runner.resets)
         current = runner.settled == verdicts.confirmed and not runner.stuck
         if runner.stuck:
             self.request_state()
         if runner.settled < runner.number and self.sent != view:
             record = None
-            if cluster_version(self.driver) < 4:
+            if cluster_version(self.driver) < OUTCOMES_VERSION:
                 ballot = verdicts.ballots.get(verdicts.confirmed + 1)
-                if (
-                    (awaited or overdue or ballot or runner.undecided)
-                    if current
-                    else (ballot and runner.stuck)
-                ):
+                if current:
+                    must_vote = awaited or overdue or ballot is not None or bool(runner.undecided)
+                else:
+                    must_vote = ballot is not None and runner.stuck != 0
+                if must_vote:
                     record = runner.vote(self.node, self.quorum(ballot if overdue else None))
             elif current and (awaited or overdue):
                 record = runner.outcomes(lambda number: overdue or is_own(number))
@@ -84,7 +110,7 @@ class Agreement:
             current
             and verdicts.requests
             and self.transfer is None
-            and (min(verdicts.requests.values()) <= runner.settled)
+            and min(verdicts.requests.values()) <= runner.settled
         ):
             self.transfer = self.loop.create_task(self.send_state())
 
@@ -95,26 +121,32 @@ class Agreement:
 
     def quorum(self, overdue: Ballot | None) -> list[int]:
         """Return the connected voters, or those of an overdue ballot, but at least a majority."""
-        up = voters(self.driver)
-        nodes = {self.node, *(overdue.voters if overdue else filter(up.get, up))}
-        return sorted(nodes if 2 * len(nodes & {*up}) > len(up) else nodes | {*up})
+        is_connected = voters(self.driver)
+        all_voters = {*is_connected}
+        connected = {node for node in all_voters if is_connected[node]}
+        nodes = {self.node, *(overdue.voters if overdue else connected)}
+        is_majority = 2 * len(nodes & all_voters) > len(all_voters)
+        return sorted(nodes if is_majority else nodes | all_voters)
 
     def must_wait(self) -> bool:
         """Return whether the runner is stuck too soon after a copy, and has the memory to wait."""
-        number, at = self.requested
         return (
-            self.runner.stuck not in (0, number)
-            and time.monotonic() < at + COPY_S
+            self.runner.stuck not in (0, self.requested_for)
+            and time.monotonic() < self.requested_at + COPY_S
             and not self.runner.has_backlog()
         )
 
     def request_state(self) -> None:
         """Ask for another node's state when that is due. Raise FormatError if none has one."""
-        runner, (number, at), now = self.runner, self.requested, time.monotonic()
-        if cluster_version(self.driver) < 3 or {*runner.peers()} <= {*runner.verdicts.requests}:
+        runner = self.runner
+        are_all_stuck = {*runner.peers()} <= {*runner.verdicts.requests}
+        if cluster_version(self.driver) < VOTES_VERSION or are_all_stuck:
             raise runner.replay_error()
-        if not self.must_wait() and (number != runner.stuck or now > at + STUCK_S):
-            self.requested = runner.stuck, now
+        now = time.monotonic()
+        is_due = self.requested_for != runner.stuck or now > self.requested_at + STUCK_S
+        if is_due and not self.must_wait():
+            self.requested_for = runner.stuck
+            self.requested_at = now
             log.error("%s; waiting for the state of another node", runner.mismatch())
             self.report(REQUEST, (self.node, runner.stuck))
 

@@ -25,7 +25,7 @@ from dengine._core.calls.machines import (
     stop_node,
 )
 from dengine._core.node.status import has_writes
-from dengine._machines.agreement import POLL_S, SILENT_S, STUCK_S, Agreement
+from dengine._machines.agreement import POLL_S, STUCK_S, Agreement
 from dengine._machines.base import Machine, Method
 from dengine._machines.command_results import outcome_unknown, run_query
 from dengine._machines.divergence import DivergenceDetector, run_in_child
@@ -43,6 +43,7 @@ VERSIONS_TTL_S = 1.0  # how long the agreed command versions are cached
 ANNOUNCE_RETRY_S = 0.5
 TICK_S = 0.25  # timer interval while an outcome is not final
 WAITING = "this node's state machines are waiting for the other nodes"
+NOT_RUN = -1  # in place of `Runner.resets`, which it never equals, so that a query is tried again
 FIRST_ATTEMPT = b"\xff" * 8  # the end of a client session's fields; see shared/wire.pxd
 
 T = TypeVar("T")
@@ -86,7 +87,7 @@ class AsyncRunner:
                 await engine._pin(consistency="linearizable")
         count = get_machine_log(self.driver).count
         while self.runner.number < count and not (
-            self.error or self.ended or self.runner.stuck or self.runner.missing[0]
+            self.error or self.ended or self.runner.stuck or self.runner.missing
         ):
             self.step()
             await asyncio.sleep(0)
@@ -136,7 +137,8 @@ class AsyncRunner:
                 self.runner.save()
             return self.runner.number
 
-        number, end = await self.in_loop(begin), time.monotonic() + STUCK_S
+        number = await self.in_loop(begin)
+        end = time.monotonic() + STUCK_S
         while get_machine_log(self.driver).state_number < number:
             if (
                 self.ended
@@ -148,7 +150,8 @@ class AsyncRunner:
 
     async def finish_calls(self, seconds: float) -> None:
         """Wait for the commands that were started. Recording their outcomes needs the engine."""
-        end, was_busy = time.monotonic() + seconds, True
+        end = time.monotonic() + seconds
+        was_busy = True
         while time.monotonic() < end and not self.ended and self.loop.is_running():
             is_busy = bool(self.results) or has_writes(self.driver)
             if not (is_busy or was_busy):  # in between, a result may be on its way to this loop
@@ -183,7 +186,7 @@ class AsyncRunner:
         for number in [*self.results]:
             resolve(self.results.pop(number), command_error.again(), ok=False)
         for waiter in [*self.waiting]:
-            own = self.waiting.pop(waiter)[1]
+            _, own = self.waiting.pop(waiter)
             resolve(waiter, command_error.again() if own else query_error, ok=False)
 
     # ---------------------------------------------------------------------------------- scheduling
@@ -202,13 +205,14 @@ class AsyncRunner:
             return
         if self.error is not None:  # the node is stopping
             return
-        runner, agreement = self.runner, self.agreement
+        runner = self.runner
+        agreement = self.agreement
         try:
             more = runner.run(
                 get_machine_log(self.driver), time.monotonic() + SLICE_S, self.results
             )
             if agreement.settled != runner.settled:
-                agreement.settled, agreement.waited_s, agreement.full = runner.settled, 0, False
+                agreement.note_progress()
             self.wake_waiters()
             if agreement.caught_up:
                 agreement.participate(bool(self.results or self.waiting), self.is_own)
@@ -244,9 +248,11 @@ class AsyncRunner:
                 ok=False,
             )
         for waiter, (number, own) in self.waiting.copy().items():  # other threads add entries
-            if number <= (runner.number if self.agreement.full and not own else runner.settled):
+            reached = runner.number if self.agreement.full and not own else runner.settled
+            if number <= reached:
                 del self.waiting[waiter]
-                resolve(waiter, *runner.cache.get(number) if own else (None, True))
+                value, ok = runner.cache.get(number) if own else (None, True)
+                resolve(waiter, value, ok)
 
     def is_own(self, number: int) -> bool:
         return number in self.results or (number, True) in self.waiting.copy().values()
@@ -254,9 +260,7 @@ class AsyncRunner:
     def tick(self) -> None:
         """Count the wait for an outcome in ticks, which leaves out the time that commands take."""
         self.timer = None
-        self.agreement.waited_s += TICK_S
-        if self.agreement.waited_s > SILENT_S:
-            self.agreement.sent = None  # the record may have been lost
+        self.agreement.note_wait(TICK_S)
         self.step()
 
     # ------------------------------------------------------------------------ commands and queries
@@ -282,7 +286,8 @@ class AsyncRunner:
             self.runner.check_backlog()
         agreed = self.versions.agreed
         if agreed is not self.agreed or not agreed or time.monotonic() > self.fresh_until:
-            self.fresh_until, self.chosen = time.monotonic() + VERSIONS_TTL_S, {}
+            self.fresh_until = time.monotonic() + VERSIONS_TTL_S
+            self.chosen = {}
             agreed = self.agreed = self.versions.agree(self.node, members(self.driver))
         if (found := self.chosen.get((machine, method))) is not None:
             return found
@@ -326,7 +331,8 @@ class AsyncRunner:
             return await propose(self.engine, self.results, payload)
         if in_session and idempotency.endswith(FIRST_ATTEMPT):  # it need not rely on the cache
             return await propose(self.engine, self.results, payload, timeout, idempotency)
-        (context := CommandContext()).enter(payload)
+        context = CommandContext()
+        context.enter(payload)
         self.runner.cache.awaited[context.seed] = {}
         try:
             number = await propose_once(self.engine, payload, idempotency, timeout, in_session)
@@ -347,16 +353,22 @@ class AsyncRunner:
         query = partial(run_query, runner.machines[machine], method, args)
 
         def attempt(count: int) -> tuple[Any, bool, int, int]:
+            """Query a state that has at least `count` commands.
+
+            Return the outcome, the last command that the query saw, and `runner.resets` then.
+            """
             if runner.machine_log is None:
                 self.step()
             if runner.stuck or runner.number < count:
-                return failure("NO_LEADER", what=WAITING), False, count, -1
+                return failure("NO_LEADER", what=WAITING), False, count, NOT_RUN
             full = count and self.agreement.full  # then the newest commands cannot become final
-            seen = runner.settled if full else runner.number, runner.resets
+            seen = runner.settled if full else runner.number
+            resets = runner.resets
             try:
-                return runner.at_settled(query) if full else query(), True, *seen
+                result = runner.at_settled(query) if full else query()
             except Error as error:
-                return error, False, *seen
+                return error, False, seen, resets
+            return result, True, seen, resets
 
         while True:
             if consistency == "eventual":
@@ -400,7 +412,8 @@ class AsyncCalls:
 
     def __init__(self, runner: AsyncRunner, name: str) -> None:
         runner.runner.require_machine(name)
-        self._runner, self._name = runner, name
+        self._runner = runner
+        self._name = name
 
     def __getattr__(self, name: str) -> Callable[..., Awaitable[Any]]:
         if name.startswith("__"):
@@ -411,12 +424,10 @@ class AsyncCalls:
         return call
 
     def _command(self, method: Method) -> Callable[..., Awaitable[object]]:
-        runner, engine, results, machine = (
-            self._runner,
-            self._runner.engine,
-            self._runner.results,
-            self._name,
-        )
+        runner = self._runner
+        engine = self._runner.engine
+        results = self._runner.results
+        machine = self._name
 
         def call(*args: object, timeout: float | None = None, **named: object) -> Awaitable[object]:
             key, chosen = runner.choose_version(machine, method)
@@ -426,7 +437,8 @@ class AsyncCalls:
         return call
 
     def _query(self, method: Method) -> Callable[..., Awaitable[object]]:
-        runner, machine = self._runner, self._name
+        runner = self._runner
+        machine = self._name
 
         async def call(
             *args: object,

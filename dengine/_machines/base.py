@@ -196,7 +196,26 @@ class Method:
         """
         if self.is_prepared:
             return
-        title, inner = self.function.__qualname__, inspect.unwrap(self.function)
+        parameters, hints = self.checked_signature()
+        self.names = [each.name for each in parameters]
+        self.defaults = {
+            each.name: each.default for each in parameters if each.default is not each.empty
+        }
+        kinds = tuple(hints.get(name, Any) for name in self.names)
+        self.takes = ", ".join(
+            f"{name}: {getattr(kind, '__name__', kind)}"
+            for name, kind in zip(self.names, kinds, strict=True)
+        )
+        self.prepare_arguments(kinds)
+        self.prepare_result(hints.get("return", Any))
+        for older in self.older.values():
+            older.prepare()
+        self.is_prepared = True
+
+    def checked_signature(self) -> tuple[list[inspect.Parameter], dict[str, object]]:
+        """Return the parameters after `self`, and the annotations. May raise ConfigError."""
+        title = self.function.__qualname__
+        inner = inspect.unwrap(self.function)
         if (
             inspect.iscoroutinefunction(inner)
             or inspect.isasyncgenfunction(inner)
@@ -219,35 +238,26 @@ class Method:
                 raise ConfigError(
                     f"{title} has a parameter {each.name}, which is reserved for calls; rename it"
                 )
-        self.names = [each.name for each in parameters]
-        self.defaults = {
-            each.name: each.default for each in parameters if each.default is not each.empty
-        }
-        kinds = tuple(hints.get(name, Any) for name in self.names)
-        self.prepare_arguments(kinds)
-        self.returns = hints.get("return", Any)
-        self.decode_result: Decode | None = None
-        if not any(self.returns is kind for kind in (Any, *ATOMS)):
+        return parameters, hints
+
+    def prepare_result(self, declared: object) -> None:
+        self.returns = declared
+        self.decode_result: Decode | None = None  # None if results stay plain data
+        self.reinitializes = False  # decoding a result runs initializers, which may alter it
+        if not any(declared is kind for kind in (Any, *ATOMS)):
             with suppress(TypeError):  # msgspec does not support the annotation
-                self.decode_result = decoder_of(msgspec.msgpack, kind := decodable(self.returns))
+                kind = decodable(declared)
+                self.decode_result = decoder_of(msgspec.msgpack, kind)
                 self.find_result_losses = losses.finder(kind)
-        self.reinitializes = self.decode_result and any(
-            map(has_initializer, types_in(self.returns))
-        )
-        self.takes = ", ".join(
-            f"{name}: {getattr(kind, '__name__', kind)}"
-            for name, kind in zip(self.names, kinds, strict=True)
-        )
-        for older in self.older.values():
-            older.prepare()
-        self.is_prepared = True
+        if self.decode_result is not None:
+            self.reinitializes = any(map(has_initializer, types_in(declared)))
 
     def prepare_arguments(self, declared: tuple[object, ...]) -> None:
-        kinds, whole = tuple(map(decodable, declared)), tuple.__class_getitem__(declared)
+        kinds = tuple(map(decodable, declared))
         self.kinds = tuple.__class_getitem__(kinds)
         self.exact = kinds if {*kinds} <= ATOMS else None  # these types need no trial decoding
         records = [*records_in(msgspec.inspect.type_info(self.kinds), set())]
-        self.models = [*filter(is_model, types_in(whole))]
+        self.models = [*filter(is_model, types_in(tuple.__class_getitem__(declared)))]
         self.fields = {field.encode_name for each in records for field in each.fields}
         self.fields |= {name for each in self.models for name in each.model_fields}
         self.is_untyped = any(map(is_untyped, declared))
@@ -256,8 +266,8 @@ class Method:
         self.decode_arguments = decoder_of(msgspec.msgpack, logged)
         self.find_losses = losses.finder(self.kinds, self.decode_arguments)
         self.decode_logged = decoder_of(msgspec.msgpack, logged, decode_logged_model)
-        is_mutable = not {*map(type, self.defaults.values())} <= ATOMS
-        self.decode = self.decode_unshared if is_mutable else self.decode_logged
+        has_mutable_default = not {*map(type, self.defaults.values())} <= ATOMS
+        self.decode = self.decode_unshared if has_mutable_default else self.decode_logged
 
     def with_defaults(self, kinds: tuple[object, ...]) -> type:
         """Return a tuple type that also decodes calls logged before optional arguments existed."""
@@ -305,10 +315,11 @@ class Method:
             # Log the fields that a dict omits, as a default such as uuid4 varies.
             with ignoring(TypeError, OverflowError, ValueError):
                 if self.fields and (complete := self.pack(decoded)) != data:
-                    data = complete if are_same(decoded, self.decode_arguments(complete)) else data
+                    is_same = are_same(decoded, self.decode_arguments(complete))
+                    data = complete if is_same else data
         except (TypeError, OverflowError, ValueError, RecursionError) as error:
             pass_interrupt(error)
-            raise self.argument_error(f": {error}") from None
+            raise self.argument_error(str(error)) from None
         return data
 
     def pack(self, args: Sequence[object]) -> bytes:
@@ -333,13 +344,18 @@ class Method:
                     self.calls_to_watch = 0
                     log.warning(
                         "%s gets a %s in place of the %s in its argument %s; annotate that type",
-                        *(self.name, type(read).__name__, type(given).__name__, name + part.path),
+                        self.name,
+                        type(read).__name__,
+                        type(given).__name__,
+                        name + part.path,
                     )
                     return
 
     def check_fields(self, given: Sequence[object], decoded: Sequence[object]) -> None:
         """Raise ValueError if decoding dropped a field, such as one added by a subclass."""
-        names = {*dropped(builtins(given), builtins(decoded))} if self.fields else None
+        if not self.fields:
+            return
+        names = {*dropped(builtins(given), builtins(decoded))}
         if names and (names := names.difference(*map(unencoded_fields, within(decoded)))):
             raise ValueError(f"the annotated type has no field {min(names)}")
 
@@ -365,7 +381,7 @@ class Method:
             )
             self.check_fields(args, converted)
         except (TypeError, ValueError, RecursionError) as error:
-            raise self.argument_error(f": {error}") from None
+            raise self.argument_error(str(error)) from None
         return converted
 
     def result(self, value: object, checked: bool = True) -> Any:
@@ -393,20 +409,20 @@ class Method:
             else ""
         )
         return RequestError(
-            f"invalid arguments for {self.name}({self.takes}){until}{why}; pass "
+            f"invalid arguments for {self.name}({self.takes}){until}: {why}; pass "
             "plain data of these types"
         )
 
     def bind(self, args: Sequence[object], named: Mapping[str, object]) -> list[object]:
         """Return all arguments in positional order, with defaults filled in."""
         given = dict(zip(self.names, args, strict=False))
-        missing = [name for name in self.names if name not in {**self.defaults, **given, **named}]
+        values = {**self.defaults, **given, **named}
+        if missing := [name for name in self.names if name not in values]:
+            raise self.argument_error(f"{missing[0]} is missing")
         twice = given.keys() & named
-        if missing or twice or len(args) > len(self.names) or not named.keys() <= {*self.names}:
-            raise self.argument_error(
-                f": {missing[0]} is missing" if missing else ": unexpected arguments"
-            )
-        return [{**self.defaults, **given, **named}[name] for name in self.names]
+        if twice or len(args) > len(self.names) or not named.keys() <= {*self.names}:
+            raise self.argument_error("unexpected arguments")
+        return [values[name] for name in self.names]
 
 
 class Descriptor(Method, Generic[P, T]):
@@ -456,7 +472,8 @@ class Command(Descriptor[P, T]):
                     f"{self.name}; use an unused version below {self.version}"
                 )
             self.older[version] = older = Method(function, version)
-            older.name, older.outdated = self.name, True
+            older.name = self.name
+            older.outdated = True
             return function
 
         return add
@@ -489,9 +506,11 @@ def command(
     To reject a call, raise `dengine.Refused` before modifying anything. Any other exception rolls
     the command back.
 
-    Increase `version` when the command's arguments or behavior change, and keep the old code under
-    `@NAME.was(OLD_VERSION)`. `formerly` gives the previous name or names of a renamed command. A
-    `retired` command rejects new calls, but those that are in the log are still replayed.
+    Args:
+        version: The version of the command, 1 by default. Increase it when the command's arguments
+            or behavior change, and keep the old code under `@NAME.was(OLD_VERSION)`.
+        formerly: The previous name of a renamed command, or a sequence of such names.
+        retired: If true, new calls are rejected, but those that are in the log are still replayed.
     """
 
     def mark(given: Callable[Concatenate[Any, P], T]) -> Command[P, T]:
@@ -547,7 +566,9 @@ def methods(machine: Machine, name: str) -> dict[str, Method]:
             "bytes and load(data), or neither if the whole state is plain data in "
             "ordinary attributes"
         )
-    for each in dir(kind) if missing else ():
+    if not missing:
+        return methods_of(kind)
+    for each in dir(kind):
         if (
             isinstance(getattr(kind, each), (dict, list, set))
             and each not in vars(machine)
@@ -582,37 +603,42 @@ def has_initializer(kind: object) -> bool:
     return hasattr(kind, "__post_init__") or hasattr(kind, "__attrs_post_init__") or is_model(kind)
 
 
-def undo_initializers(value: Any, data: object) -> None:
+def undo_initializers(value: object, data: object) -> None:
     """Restore the fields that initializers changed while `value` was decoded from plain `data`.
 
     Raise ValidationError for a change that cannot be undone, as in a set or a generic field.
     """
-    kind = type(value)
-    if (names := field_names(kind)) is None:
-        if is_altered(value, data):
-            raise msgspec.ValidationError
-        if isinstance(value, dict) and isinstance(data, dict):
-            parts = [*map(data.get, value)] if value.keys() <= data.keys() else [*data.values()]
-            value, data = [*value.values()], parts
-        if isinstance(value, (list, tuple)) and isinstance(data, list):
-            for pair in zip(value, data, strict=False):
-                undo_initializers(*pair)
-        return
-    now = by_field(kind, names, builtins(value))
-    force = (
-        msgspec.structs.force_setattr if issubclass(kind, msgspec.Struct) else object.__setattr__
-    )
+    if (names := field_names(type(value))) is not None:
+        restore_fields(value, names, data)
+    elif is_altered(value, data):
+        raise msgspec.ValidationError
+    elif isinstance(value, dict) and isinstance(data, dict):
+        # A key that is not plain data differs from its plain form, but keeps its position.
+        parts = map(data.get, value) if value.keys() <= data.keys() else data.values()
+        for member, part in zip(value.values(), parts, strict=False):
+            undo_initializers(member, part)
+    elif isinstance(value, (list, tuple)) and isinstance(data, list):
+        for member, part in zip(value, data, strict=False):
+            undo_initializers(member, part)
+
+
+def restore_fields(record: object, names: Sequence[str], data: object) -> None:
+    """The part of `undo_initializers` for a record with these fields."""
+    kind = type(record)
+    now = by_field(kind, names, builtins(record))
     for name, part in by_field(kind, names, data).items():
         if name in now and now[name] == part:
             continue
         hint = field_types(kind).get(name, T)
-        is_known = not (isinstance(hint, TypeVar) or bool(getattr(hint, "__parameters__", None)))
-        if has_initializer(kind) and (is_known or type(part) in ATOMS):
+        is_generic = isinstance(hint, TypeVar) or bool(getattr(hint, "__parameters__", None))
+        if has_initializer(kind) and (not is_generic or type(part) in ATOMS):
             with suppress(TypeError, ValueError, AttributeError):
-                force(
-                    value, name, msgspec.convert(part, hint, str_keys=True, dec_hook=decode_model)
-                )
-        undo_initializers(getattr(value, name, None), part)
+                original = msgspec.convert(part, hint, str_keys=True, dec_hook=decode_model)
+                if isinstance(record, msgspec.Struct):
+                    msgspec.structs.force_setattr(record, name, original)
+                else:
+                    object.__setattr__(record, name, original)
+        undo_initializers(getattr(record, name, None), part)
 
 
 def is_altered(value: object, data: object) -> bool:

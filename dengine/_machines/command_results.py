@@ -13,10 +13,16 @@ from dengine._model.interrupts import pass_interrupt
 from dengine.errors import Error, OutcomeUnknownError, Refused, RequestError
 
 RETENTION_MS = 60_000  # how long a result is kept for retries, at most
-MAX_RESULTS, MAX_RESULT_BYTES = 50_000, 16 << 20  # beyond these, the oldest are evicted
+MAX_RESULTS = 50_000  # beyond this or the next limit, the oldest results are evicted
+MAX_RESULT_BYTES = 16 << 20
 MAX_ERROR_CHARS = 1000  # longer exception messages are truncated
 
 ENDS_COROUTINES = StopIteration, StopAsyncIteration
+
+# An encoded outcome is one of these, and the result or the error's message.
+SUCCEEDED = ""
+REFUSED = "refused"
+FAILED = "failed"
 
 # (result, True) or (exception, False). It is a plain tuple, as the compiled loop makes them too.
 Outcome = tuple[Any, bool]
@@ -55,27 +61,34 @@ class ResultCache:
         self, number: int, at_ms: int, value: Any, ok: bool, seed: int = 0, detail: str = ""
     ) -> None:
         """Store a command's result, or its exception if not `ok`, and evict old entries."""
-        returned, was_ok, (value, ok) = value, ok, for_caller(value, ok)
-        if was_ok and not ok:  # the entry itself stays as 0.4 computes it
-            refusal, (value, ok) = value, for_caller(returned, True, checked=False)
-            detail = str(refusal) if ok else detail
-        kind = "" if ok else "refused" if isinstance(value, Refused) else "failed"
+        if ok:
+            returned = value
+            value, ok = for_caller(returned, True)
+            if not ok:  # the entry must equal that of 0.4, which does not check for losses
+                refusal = value
+                value, ok = for_caller(returned, True, checked=False)
+                if ok:
+                    detail = str(refusal)
+        kind = SUCCEEDED
+        if not ok:
+            kind = REFUSED if isinstance(value, Refused) else FAILED
         try:
             result = ENCODER.encode((kind, value if ok else message_of(value)))
         except Exception as error:  # e.g. an integer too large for MessagePack
-            result = ENCODER.encode(("failed", message_of(unencodable_result(error))))
-        self.size -= len(self.entries.pop(number, (0, b""))[1])
+            result = ENCODER.encode((FAILED, message_of(unencodable_result(error))))
+        _, replaced = self.entries.pop(number, (0, b""))
+        self.size -= len(replaced)
         self.entries[number] = at_ms, result
         if detail:
             self.details[number] = result, detail
         if (awaited := self.awaited.get(seed)) is not None:
             awaited[number] = at_ms, result
         self.size += len(result)
-        while self.entries and (
-            len(self.entries) > MAX_RESULTS
-            or self.size > MAX_RESULT_BYTES
-            or next(iter(self.entries.values()))[0] < at_ms - RETENTION_MS
-        ):
+        while self.entries:
+            oldest_ms, _ = next(iter(self.entries.values()))
+            is_full = len(self.entries) > MAX_RESULTS or self.size > MAX_RESULT_BYTES
+            if not is_full and oldest_ms >= at_ms - RETENTION_MS:
+                break
             oldest, (_, evicted) = self.entries.popitem(last=False)
             self.details.pop(oldest, None)
             self.size -= len(evicted)
@@ -87,16 +100,17 @@ class ResultCache:
         )
         if entry is None:
             return outcome_unknown("has run, but its result has expired"), False
+        _, result = entry
         try:
-            kind, value = DECODER.decode(entry[1])
+            kind, value = DECODER.decode(result)
         except (TypeError, ValueError, RecursionError) as error:  # e.g. keys that are dataclasses
             return unencodable_result(error), False
         computed, detail = self.details.get(number, (b"", ""))
-        if computed == entry[1]:
+        if computed == result:
             return RequestError(detail), False
-        if kind:
-            value = Refused(value) if kind == "refused" else RequestError(value)
-        return value, not kind
+        if kind == SUCCEEDED:
+            return value, True
+        return (Refused(value) if kind == REFUSED else RequestError(value)), False
 
 
 def for_caller(value: object, ok: bool, checked: bool = True) -> Outcome:
@@ -127,7 +141,8 @@ def run_query(machine: Machine, method: Method, args: Sequence[object]) -> Any:
         if isinstance(error, Exception) and not isinstance(error, ENDS_COROUTINES):
             with suppress(TypeError, ValueError, AttributeError):  # not all can be subclassed
                 reduced: Any = error.__reduce__()
-                both = also_request_error(reduced[0])(*reduced[1])
+                kind, arguments = reduced[:2]
+                both = also_request_error(kind)(*arguments)
                 vars(both).update(vars(error), summary=str(raised))
                 raised = both
         raise raised from error

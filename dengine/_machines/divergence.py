@@ -12,10 +12,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from dengine._digest import blake2b
 from dengine._machines.base import DECODER
@@ -41,6 +42,19 @@ class Interval:
     state: bytes = b""  # empty while it is being saved
     commands: list[bytes] = field(default_factory=list)  # b"" for one that was rolled back
 
+    @property
+    def last(self) -> int:
+        """The number of the last command so far."""
+        return self.first + len(self.commands)
+
+
+class Round(NamedTuple):
+    """One round of a search, which hashes every `step`-th state after `first`, up to `last`."""
+
+    first: int
+    last: int
+    step: int
+
 
 class DivergenceDetector:
     """Compares this node's state with those of its peers.
@@ -58,13 +72,15 @@ class DivergenceDetector:
         in_child: Callable[[Callable[[], bytes], Callable[[bytes], object]], object],
         is_single_node: Callable[[], bool] = lambda: False,
     ) -> None:
-        self.runner, self.node, self.send, self.in_child = runner, node, send, in_child
+        self.runner = runner
+        self.node = node
+        self.send = send
+        self.in_child = in_child
         self.is_single_node = is_single_node
         self.intervals: deque[Interval] = deque(maxlen=MAX_INTERVALS)
         self.states: dict[int, dict[int, bytes]] = {}  # command number -> node -> hash
-        # (first, last, step) -> node -> concatenated hashes.
-        self.samples: dict[tuple[int, int, int], dict[int, bytes]] = {}
-        self.searched: set[tuple[int, int]] = set()  # ranges that this node has sampled
+        self.samples: dict[Round, dict[int, bytes]] = {}  # round -> node -> concatenated hashes
+        self.searched: set[Round] = set()  # the rounds that this node has sampled
         self.reported: list[int] = []  # commands already reported as the cause
         runner.handlers[STATE] = self.compare, DECODER.decode
         runner.handlers[SAMPLES] = self.narrow, DECODER.decode
@@ -94,14 +110,7 @@ class DivergenceDetector:
         states = self.states.setdefault(number, {})
         states[node] = hash
         if self.node in states and self.differ_at(number):
-            interval = next(
-                (
-                    each
-                    for each in self.intervals
-                    if each.first < number <= each.first + len(each.commands)
-                ),
-                None,
-            )
+            interval = self.interval_of(number)
             if interval is None:
                 log.error(
                     "the state machines of this node and another differ at command %d; the "
@@ -113,8 +122,14 @@ class DivergenceDetector:
         if len(self.states) > MAX_CHECKPOINTS:
             oldest = min(self.states)
             del self.states[oldest]
-            self.searched = {each for each in self.searched if each[1] > oldest}
-            self.samples = {each: found for each, found in self.samples.items() if each[1] > oldest}
+            self.searched = {each for each in self.searched if each.last > oldest}
+            self.samples = {
+                each: found for each, found in self.samples.items() if each.last > oldest
+            }
+
+    def interval_of(self, number: int) -> Interval | None:
+        """Return the interval that has this command, if it is still kept."""
+        return next((each for each in self.intervals if each.first < number <= each.last), None)
 
     def differ_at(self, number: int) -> bool:
         return len({*self.states.get(number, {}).values()}) > 1
@@ -126,20 +141,14 @@ class DivergenceDetector:
     # --------------------------------------------------------------------------- finding the cause
     def search(self, first: int, last: int) -> None:
         """Publish the hashes of evenly spaced states after command `first`, up to `last`."""
-        if (first, last) in self.searched:
+        step = math.ceil((last - first) / SAMPLES_PER_ROUND)
+        if Round(first, last, step) in self.searched:
             return
-        self.searched.add((first, last))
-        interval = next(
-            (
-                each
-                for each in self.intervals
-                if each.state and each.first <= first and last <= each.first + len(each.commands)
-            ),
-            None,
-        )
+        self.searched.add(Round(first, last, step))
+        saved = (each for each in self.intervals if each.state)
+        interval = next((each for each in saved if each.first <= first and last <= each.last), None)
         if interval is None:
             return
-        step = -(-(last - first) // SAMPLES_PER_ROUND)
         self.in_child(
             lambda: self.sample(interval, first, last, step),
             lambda hashes: self.send(SAMPLES, (self.node, first, last, step, hashes)),
@@ -147,7 +156,8 @@ class DivergenceDetector:
 
     def sample(self, interval: Interval, first: int, last: int, step: int) -> bytes:
         """Replay the interval and return the hashes. Overwrites the state, so run it in a child."""
-        runner, hashes = self.runner, []
+        runner = self.runner
+        hashes = []
         runner.load(interval.state)
         for number, command in enumerate(
             interval.commands[: last - interval.first], interval.first + 1
@@ -160,12 +170,14 @@ class DivergenceDetector:
 
     def narrow(self, node: int, first: int, last: int, step: int, hashes: bytes) -> None:
         """Handle a SAMPLES command: search the first range that differs, or report its command."""
-        samples = self.samples.setdefault((first, last, step), {})
+        samples = self.samples.setdefault(Round(first, last, step), {})
         samples[node] = hashes
         own = samples.get(self.node)
-        for other, theirs in samples.items() if own is not None else ():
+        if own is None:
+            return
+        for other, theirs in samples.items():
             index = first_difference(own, theirs)
-            if index < 0:
+            if index is None:
                 continue
             low, high = first + index * step, min(first + (index + 1) * step, last)
             if step > 1:
@@ -183,10 +195,10 @@ class DivergenceDetector:
                 )
 
     def label_of(self, number: int) -> str:
-        for interval in self.intervals:
-            if interval.first < number <= interval.first + len(interval.commands):
-                return label(interval.commands[number - interval.first - 1])
-        return "which is no longer available"
+        interval = self.interval_of(number)
+        if interval is None:
+            return "which is no longer available"
+        return label(interval.commands[number - interval.first - 1])
 
 
 def run_in_child(
@@ -211,14 +223,9 @@ def digest(state: bytes) -> bytes:
     return blake2b(state, HASH_BYTES)
 
 
-def first_difference(one: Sequence[int] | None, two: Sequence[int]) -> int:
-    """Return the index of the first hash that differs, or -1."""
-    assert one is not None
-    return next(
-        (
-            at // HASH_BYTES
-            for at in range(0, min(len(one), len(two)), HASH_BYTES)
-            if one[at : at + HASH_BYTES] != two[at : at + HASH_BYTES]
-        ),
-        -1,
-    )
+def first_difference(one: bytes, two: bytes) -> int | None:
+    """Return the index of the first hash that differs, or None."""
+    for at in range(0, min(len(one), len(two)), HASH_BYTES):
+        if one[at : at + HASH_BYTES] != two[at : at + HASH_BYTES]:
+            return at // HASH_BYTES
+    return None

@@ -31,7 +31,7 @@ from dengine._core.calls.machines import build_command
 from dengine._machines.base import ENCODER, Machine
 from dengine._machines.command_results import Outcome, describe, for_caller
 from dengine._machines.state import KEEP_OLD_CODE, MachineSet, SavedState, ignore, label
-from dengine._machines.verdicts import CONFIRM, OUTCOMES, VOTE, Verdicts
+from dengine._machines.verdicts import CONFIRM, OUTCOMES, VOTE, StateAfter, Verdicts
 from dengine._model.interrupts import pass_interrupt
 from dengine._system import fork
 from dengine.errors import Error, FormatError, Refused, RequestError
@@ -46,6 +46,7 @@ COMPARE_MS = 60_000  # nodes compare their states this often, by command timesta
 COMPARE_BYTES = 16 << 20  # and after this many bytes of commands
 MAX_OUTCOMES = 50_000  # commands in one record
 BATCH = 64  # commands taken from the log at a time
+MAX_UNTIL_S = 1e9  # the compiled loop takes a deadline in nanoseconds, and no infinity
 
 log = logging.getLogger("dengine.machines")
 T = TypeVar("T")
@@ -70,7 +71,8 @@ class Runner(MachineSet):
 
     def __init__(self, machines: Mapping[str, Machine]) -> None:
         super().__init__(machines)
-        self.context.every_bytes, self.compare_ms = COMPARE_BYTES, COMPARE_MS
+        self.context.every_bytes = COMPARE_BYTES
+        self.compare_ms = COMPARE_MS
         self.machine_log: MachineLog | None = None
         self.batch: list[bytes] = []  # commands taken from the log
         self.position = 0  # of the next command in `batch`
@@ -80,13 +82,14 @@ class Runner(MachineSet):
         # Commands that raised here and have no verdict yet -> whether they raised Refused.
         self.undecided: dict[int, bool] = {}
         self.errors: dict[int, str] = {}  # the exception of each undecided command
-        self.missing = (0, b"")  # number and key of a command that the program lacks
+        self.missing = 0  # the number of a command that the program lacks, or 0
+        self.missing_key = ""  # and its key
         self.peers: Callable[[], list[int]] = list  # returns the other members' IDs
         self.held: deque[tuple[int, Outcome]] = deque()  # with their command numbers
         self.changed: set[bytes] = set()  # keys whose code no longer repeats a logged refusal
         self.unreplayable = 0  # the last command that caused a ReplayError
         self.resets = 0  # number of restarts from the saved state
-        self.saves: list[tuple[int, bytes]] = []  # the oldest and newest non-final states
+        self.saves: list[StateAfter] = []  # the oldest and newest non-final states
         self.saved_bytes = SAVED_BYTES
         self.saving = False  # a child process is saving the state
         self.child: fork.Child | None = None
@@ -97,11 +100,17 @@ class Runner(MachineSet):
 
     def restart(self, machine_log: MachineLog) -> None:
         """Load the log's saved state, and prepare to run all commands after it."""
-        self.batch, self.position = machine_log.replay(), 0
+        self.batch = machine_log.replay()
+        self.position = 0
         self.load(machine_log.state)
         self.context.number = self.settled = machine_log.state_number
-        self.failed, self.undecided, self.errors, self.held, self.saves = {}, {}, {}, deque(), []
-        self.missing = 0, b""
+        self.failed = {}
+        self.undecided = {}
+        self.errors = {}
+        self.held = deque()
+        self.saves = []
+        self.missing = 0
+        self.missing_key = ""
         for results in self.cache.awaited.copy().values():
             results.clear()  # the log may record other outcomes
         self.resets += 1
@@ -129,7 +138,15 @@ class Runner(MachineSet):
         Either the program lacks it, or it raises here although the log records it as successful.
         """
         first = next(iter(self.undecided), 0)
-        return first if first <= self.verdicts.confirmed + (first == self.missing[0]) else 0
+        confirmed = self.verdicts.confirmed
+        if first == self.missing:  # it can have no outcome here, so it blocks as soon as it is next
+            return first if first <= confirmed + 1 else 0
+        return first if first <= confirmed else 0
+
+    @property
+    def last_run(self) -> int:
+        """The last command that has an outcome on this node, which a missing one has not."""
+        return self.number - 1 if self.missing else self.number
 
     def run(self, machine_log: MachineLog, until: float, awaited: Container[int]) -> bool:
         """Run queued commands until the monotonic time `until`. Return whether work remains.
@@ -142,7 +159,7 @@ class Runner(MachineSet):
         self.read_verdicts(machine_log)
         while self.finished_saves:
             self.finish_save(self.finished_saves.pop(0))
-        if self.stuck or self.missing[0]:  # keep reading: a peer's state arrives in the log
+        if self.stuck or self.missing:  # keep reading: a peer's state arrives in the log
             self.batch += machine_log.take(max(0, self.verdicts.read - machine_log.taken))
             return False
         try:  # report results before new, maybe slow commands
@@ -165,16 +182,16 @@ class Runner(MachineSet):
         return (
             self.position < len(self.batch)
             or self.verdicts.read < machine_log.released
-            or (machine_log.taken < machine_log.released or self.stuck != 0)
+            or machine_log.taken < machine_log.released
+            or self.stuck != 0
         )
 
     def run_commands(self, machine_log: MachineLog, until: float, awaited: Container[int]) -> None:
-        while not (self.stuck or self.missing[0]):
+        while not (self.stuck or self.missing):
             if self.position == len(self.batch):
-                self.batch, self.position = (
-                    machine_log.take(min(BATCH, max(0, self.verdicts.read - machine_log.taken))),
-                    0,
-                )
+                available = max(0, self.verdicts.read - machine_log.taken)
+                self.batch = machine_log.take(min(BATCH, available))
+                self.position = 0
                 if not self.batch:
                     break
             # Without handlers, the compiled loop leaves every command to `finish_command`.
@@ -188,35 +205,39 @@ class Runner(MachineSet):
                 for_caller,
                 self.on_command,
                 self.verdicts.failed,
-                int(min(until, 1e9) * 1e9),
+                int(min(until, MAX_UNTIL_S) * 1e9),
             )
             if reason == StopReason.SLOW:
                 self.warn_slow()
             elif reason == StopReason.COMPARE:
                 self.checkpoint()
-            elif reason != StopReason.DONE:
+            elif reason == StopReason.FAILED:
+                self.finish_command(self.batch[self.position - 1], raised=True, awaited=awaited)
+            elif reason == StopReason.SPECIAL:  # the compiled loop has stopped before the command
                 started = time.monotonic()
-                self.position += reason == StopReason.SPECIAL
-                self.finish_command(
-                    self.batch[self.position - 1], reason == StopReason.FAILED, awaited
-                )
-                if reason == StopReason.SPECIAL and time.monotonic() - started > SLOW_S:
+                self.position += 1
+                self.context.number += 1
+                self.finish_command(self.batch[self.position - 1], raised=False, awaited=awaited)
+                if time.monotonic() - started > SLOW_S:
                     self.warn_slow()
             if time.monotonic() > until:
                 break
 
     def finish_command(self, command: bytes, raised: bool, awaited: Container[int]) -> None:
-        """Handle a command that the compiled loop did not run, or that `raised` there."""
-        self.context.number += not raised
-        number, verdict = self.number, self.verdicts.failed.get(self.number)
-        key = self.context.enter(command)[0]
+        """Handle the current command, which the compiled loop did not run, or `raised` there."""
+        number = self.number
+        verdict = self.verdicts.failed.get(self.number)
+        key, _, _ = self.context.enter(command)
         value: Any = self.context.error
         self.context.error = None
         skipped = verdict is not None and (
             not verdict.refused or key in self.changed or key not in self.handlers
         )
         if key not in self.handlers and not skipped:
-            self.missing, self.undecided[number], self.failed[number] = (number, key), False, None
+            self.missing = number
+            self.missing_key = key.decode()
+            self.undecided[number] = False
+            self.failed[number] = None
             return
         ok = False
         if not (raised or skipped):
@@ -238,7 +259,8 @@ class Runner(MachineSet):
             if not refused:
                 value = self.handle_exception(command, value)
             if verdict is None and settled_number(command) is not None:
-                self.undecided[number], self.errors[number] = refused, description
+                self.undecided[number] = refused
+                self.errors[number] = description
         if self.on_command is not None:
             self.on_command(command if ok or refused else b"")
         if number in awaited and not key.startswith(b"@"):
@@ -279,25 +301,29 @@ class Runner(MachineSet):
             number = self.verdicts.new.pop()
             self.errors.pop(number, None)
             differs = self.undecided.pop(number, None) != self.verdicts.failed[number].refused
-            if (differs and number <= self.number) or number == self.missing[0]:
+            if (differs and number <= self.number) or number == self.missing:
                 self.restart(machine_log)
         self.settled = min(self.verdicts.confirmed, next(iter(self.undecided), self.number + 1) - 1)
-        if self.stuck and self.verdicts.state is not None and self.verdicts.state[0] >= self.stuck:
-            number, state = self.verdicts.state
-            known, key = SavedState.decode(state).announcements, self.missing[1].decode()
-            if any(key in known.get(node, ()) for node in self.peers()):
-                raise self.replay_error()  # peers still have it, so this program is outdated
-            log.warning("%s; continuing from the state of another node", self.mismatch())
-            machine_log.take(max(0, number - machine_log.taken))
-            machine_log.checkpoint(number, state)
-            self.restart(machine_log)
+        received = self.verdicts.received
+        if received is not None and self.stuck and received.number >= self.stuck:
+            self.continue_from(received, machine_log)
+
+    def continue_from(self, received: StateAfter, machine_log: MachineLog) -> None:
+        """Get past the command that blocks the runner, with the state of another node."""
+        announced = SavedState.decode(received.state).announcements
+        if any(self.missing_key in announced.get(node, ()) for node in self.peers()):
+            raise self.replay_error()  # peers still have it, so this program is outdated
+        log.warning("%s; continuing from the state of another node", self.mismatch())
+        machine_log.take(max(0, received.number - machine_log.taken))
+        machine_log.checkpoint(received.number, received.state)
+        self.restart(machine_log)
 
     def outcomes(self, may_fail: Callable[[int], bool] = bool) -> bytes | None:
         """Return a record of the outcomes after `settled`, or None if there are none.
 
         It ends before a command that failed, unless `may_fail` accepts that command's number.
         """
-        last = min(self.number - bool(self.missing[0]), self.settled + MAX_OUTCOMES)
+        last = min(self.last_run, self.settled + MAX_OUTCOMES)
         for number, refused in self.undecided.items():
             if not (refused or may_fail(number)):
                 last = min(last, number - 1)
@@ -307,8 +333,9 @@ class Runner(MachineSet):
 
     def vote(self, node: int, needed: list[int]) -> bytes:
         """Like `outcomes`, at cluster version 3. A failure counts once all of `needed` vote."""
-        raised, done = self.undecided, next(iter(self.undecided), self.number + 1) - 1
-        last = min(self.number - bool(self.missing[0]), done + MAX_OUTCOMES)
+        raised = self.undecided
+        done = next(iter(self.undecided), self.number + 1) - 1
+        last = min(self.last_run, done + MAX_OUTCOMES)
         if self.stuck:  # it will confirm nothing, so let the others decide
             raised = {
                 number: each.refused
@@ -322,10 +349,8 @@ class Runner(MachineSet):
     def mismatch(self) -> str:
         """Describe why the runner is stuck."""
         assert self.machine_log is not None
-        if self.stuck == self.missing[0]:
-            return (
-                f"the log contains the command {self.missing[1].decode()}, which this program lacks"
-            )
+        if self.stuck == self.missing:
+            return f"the log contains the command {self.missing_key}, which this program lacks"
         command = self.machine_log.replay()[self.stuck - self.machine_log.state_number - 1]
         return (
             f"the command {label(command)} has succeeded according to the log, but this "
@@ -334,11 +359,9 @@ class Runner(MachineSet):
 
     def replay_error(self) -> FormatError:
         """Return the error that stops a stuck node."""
-        advice = (
-            KEEP_OLD_CODE
-            if self.stuck != self.missing[0]
-            else ("run a version that has it, or keep it with formerly= or retired=True")
-        )
+        advice = KEEP_OLD_CODE
+        if self.stuck == self.missing:
+            advice = "run a version that has it, or keep it with formerly= or retired=True"
         return FormatError(f"{self.mismatch()}; the data is intact; {advice}")
 
     # ------------------------------------------------------------------------------------ rollback
@@ -368,17 +391,17 @@ class Runner(MachineSet):
         """Exclude the current command from replays, and return the error for its caller."""
         self.failed[self.number] = None
         # These messages, including `how`, are stored in the ResultCache and must not change.
-        error = brief = (
-            Refused(f"the command {label(command)} was refused")
-            if refused
-            else (
-                RequestError(
-                    f"the command {label(command)} {how}: nothing was changed; its program "
-                    "has to be corrected"
-                )
+        error: Error
+        if refused:
+            error = Refused(f"the command {label(command)} was refused")
+        else:
+            error = RequestError(
+                f"the command {label(command)} {how}: nothing was changed; its program "
+                "has to be corrected"
             )
-        )
-        if CommandContext().enter(command)[1]:
+        _, cache_result, _ = CommandContext().enter(command)
+        if cache_result:
+            brief = error
             if not refused and settled_number(command) is not None:  # some nodes never run it
                 brief = RequestError(f"the command {label(command)} failed: nothing was changed")
             self.remember(brief, ok=False, detail="" if brief is error else str(error))
@@ -393,10 +416,11 @@ class Runner(MachineSet):
 
     def rewind(self, number: int) -> None:
         """Rebuild the state after command `number` from the newest saved state before it."""
-        machine_log, context = self.machine_log, self.context
+        machine_log = self.machine_log
+        context = self.context
         assert machine_log is not None
-        saves = [(machine_log.state_number, machine_log.state), *self.saves]
-        first, state = max(each for each in saves if each[0] <= number)
+        saves = [StateAfter(machine_log.state_number, machine_log.state), *self.saves]
+        first, state = max(each for each in saves if each.number <= number)
         self.machine_log = None  # if this is interrupted, the next `run` restarts
         self.load(state)
         base = machine_log.state_number
@@ -413,7 +437,8 @@ class Runner(MachineSet):
                 self.cache.add(current, context.at_ms, error, ok=False)
             if self.count(command):
                 self.reset_checkpoint()
-        context.number, self.machine_log = number, machine_log
+        context.number = number
+        self.machine_log = machine_log
 
     def at_settled(self, read: Callable[[], T]) -> T:
         """Call `read` on the state after the last command whose outcome is final."""
@@ -433,7 +458,8 @@ class Runner(MachineSet):
         A large state is saved by a child process. `callback` receives the state on success.
         """
         assert self.machine_log is not None
-        number, resets = self.number, self.resets
+        number = self.number
+        resets = self.resets
 
         def on_exit(state: bytes | None, error: str) -> None:
             self.finished_saves.append(SaveResult(resets, number, state, error, callback))
@@ -471,13 +497,13 @@ class Runner(MachineSet):
         """Record the serialized state after command `number`."""
         assert self.machine_log is not None
         self.save_error = ""
-        if number >= (self.saves[-1][0] if self.saves else self.machine_log.state_number):
-            self.saves[1:] = [(number, state)]
+        if number >= (self.saves[-1].number if self.saves else self.machine_log.state_number):
+            self.saves[1:] = [StateAfter(number, state)]
         self.compact()
 
     def compact(self) -> None:
         """Replace queued commands by a saved state, once all outcomes in that state are final."""
-        while self.saves and (number := self.saves[0][0]) <= self.settled:
+        while self.saves and (number := self.saves[0].number) <= self.settled:
             assert self.machine_log is not None
             self.machine_log.checkpoint(*self.saves.pop(0))
             self.failed = {each: error for each, error in self.failed.items() if each > number}

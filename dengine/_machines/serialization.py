@@ -44,6 +44,7 @@ log = logging.getLogger("dengine.machines")
 PROTOCOL = 5
 DIGEST = 8  # size of the leading hash, which is equal for equal data even if the pickles differ
 UNSET = "-"  # among a record's fields: the names of those that must not get a default
+MODEL = ""  # among a model's fields: the names of the set ones, its extras and its private ones
 DELETED = b"\0deleted"  # precedes the second pickle, since a subclass may append data of its own
 PLAIN = frozenset(
     (
@@ -125,8 +126,12 @@ def record(kind: type, values: Values) -> object:
     An initializer may derive new fields, but it could also alter or reject the saved ones. So it is
     tried on a copy first. If it raises, the new fields get their defaults.
     """
-    names, private = field_names(kind) or (), getattr(kind, "__private_attributes__", {})
-    known = values | (values[""][2] or {}) if private else values
+    names = field_names(kind) or ()
+    private = getattr(kind, "__private_attributes__", {})
+    known = values
+    if private:
+        _given, _extra, saved_private = values[MODEL]
+        known = values | (saved_private or {})
     unset = values.get(UNSET, ())
     new = [name for name in (*names, *private) if name not in known and name not in unset]
     if not new or is_dataclass_or_attrs(kind):
@@ -175,10 +180,18 @@ def restore(kind: type, values: Values) -> Any:
     values = dict(values)
     unset = [name for name in values.pop(UNSET, ()) if name in names and name not in values]
     values |= dict.fromkeys(unset)
-    build = dataclass_from if is_dataclass_or_attrs(kind) else struct_or_tuple_from
-    instance = model_from(kind, values) if is_model(kind) else build(kind, names, values)
+    instance: object
+    if is_model(kind):
+        instance = model_from(kind, values)
+    elif is_dataclass_or_attrs(kind):
+        instance = dataclass_from(kind, names, values)
+    else:
+        instance = struct_or_tuple_from(kind, names, values)
     for name in unset:
-        (delattr if issubclass(kind, msgspec.Struct) else object.__delattr__)(instance, name)
+        if isinstance(instance, msgspec.Struct):
+            delattr(instance, name)
+        else:
+            object.__delattr__(instance, name)  # also if it is frozen
     return instance
 
 
@@ -207,7 +220,8 @@ def defaults_of(kind: type) -> dict[str, MakeDefault]:
             found[each.name] = partial(fixed, each.default)
     for each in dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ():
         if field := getattr(kind, "__pydantic_fields__", {}).get(each.name):
-            found |= {} if field.is_required() else {each.name: partial(from_pydantic, field)}
+            if not field.is_required():
+                found[each.name] = partial(from_pydantic, field)
         elif callable(each.default_factory):
             found[each.name] = partial(made, each.default_factory, False)
         elif each.default is not dataclasses.MISSING:
@@ -246,7 +260,7 @@ def with_setters(kind: type) -> list[str]:
 
 
 def model_from(kind: type[BaseModel], values: Values) -> BaseModel:
-    given, extra, private = values[""]
+    given, extra, private = values[MODEL]
     model = kind() if is_table(kind) else kind.__new__(kind)
     fields = vars(model)
     for name, field in kind.model_fields.items():
@@ -255,11 +269,9 @@ def model_from(kind: type[BaseModel], values: Values) -> BaseModel:
         elif not field.is_required():
             fields[name] = field.get_default(call_default_factory=True, validated_data=fields)
     for name, value in values.items():
-        if (
-            name
-            and name not in fields
-            and (name[0] == "_" or isinstance(getattr(kind, name, None), cached_property))
-        ):
+        if name == MODEL or name in fields:
+            continue
+        if name.startswith("_") or isinstance(getattr(kind, name, None), cached_property):
             fields[name] = value
     object.__setattr__(model, "__pydantic_fields_set__", set(given))
     if not kind.__pydantic_root_model__:
@@ -323,7 +335,7 @@ class ByName(pickle.Pickler):
         values = {name: getattr(value, name) for name in names if hasattr(value, name)}
         unset = [name for name in names if name not in values and is_filled_in(kind, name)]
         if is_model(kind):
-            values[""] = value.model_fields_set, value.model_extra, value.__pydantic_private__
+            values[MODEL] = value.model_fields_set, value.model_extra, value.__pydantic_private__
             unset += [name for name in value.__private_attributes__ if not hasattr(value, name)]
         if unset:
             values[UNSET] = unset
@@ -378,14 +390,15 @@ def dumps(attributes: dict[str, object], initial: frozenset[str] = frozenset()) 
 
     The `initial` names that have been deleted follow in a second pickle, which 0.3 ignores.
     """
-    out = io.BytesIO()
+    hashed = io.BytesIO()
     for name, value in sorted(attributes.items()):
         try:
-            out.write(canonical((name, value)))
+            hashed.write(canonical((name, value)))
         except (TypeError, ValueError, AttributeError, RecursionError, pickle.PickleError) as error:
             raise TypeError(f"the attribute {name} cannot be saved: {error}") from None
-    digest, out = blake2b(out.getvalue(), DIGEST), io.BytesIO()
-    out.write(digest)
+    out = io.BytesIO()
+    out.write(blake2b(hashed.getvalue(), DIGEST))
+    hashed.close()  # frees its memory
     ByName(out, PROTOCOL).dump(attributes)
     if deleted := initial - attributes.keys():
         out.write(DELETED + pickle.dumps(sorted(deleted), PROTOCOL))

@@ -76,12 +76,8 @@ class MachineSet:
         for name, machine in machines.items():
             attachment(machine).context = self.context
             for method in self.methods[name].values():
-                for each in (method, *method.older.values()) if method.changes else ():
-                    for alias in (method.name, *method.formerly):
-                        self.handlers[key_of(name, alias, each.version)] = (
-                            handler_of(machine, each),
-                            each.decode,
-                        )
+                if method.changes:
+                    self.add_handlers(name, method)
         self.cache = ResultCache()
         self.versions = Versions(self.methods)
         self.handlers[ANNOUNCE] = self.versions.record, DECODER.decode
@@ -92,6 +88,13 @@ class MachineSet:
         self.save_error = ""  # why the last save failed; empty after a success
         self.next_save_at = 0.0  # monotonic time before which a save is not retried
         self.check_refusals = sys.flags.dev_mode  # verify that refused commands change nothing
+
+    def add_handlers(self, machine: str, command: Method) -> None:
+        """Register each version of a command under its current and former names."""
+        for each in (command, *command.older.values()):
+            handler = handler_of(self.machines[machine], each)
+            for name in (command.name, *command.formerly):
+                self.handlers[key_of(machine, name, each.version)] = handler, each.decode
 
     @property
     def number(self) -> int:
@@ -140,7 +143,8 @@ class MachineSet:
 
     def report_save_error(self, trace: str) -> None:
         self.next_save_at = time.monotonic() + SAVE_RETRY_S
-        self.save_error = trace.strip().rpartition("\n")[2][:MAX_ERROR_CHARS]
+        *_, last_line = trace.strip().split("\n")
+        self.save_error = last_line[:MAX_ERROR_CHARS]
         log.error(
             "the state machines could not be saved; retrying in %d s and keeping all "
             "commands in memory and in the log until then: %s",
@@ -193,7 +197,7 @@ class MachineSet:
     # ------------------------------------------------------------------------------------ commands
     def execute(self, command: bytes) -> object:
         """Run a command without advancing `number`. Raise its exception, or FormatError."""
-        cache_result = self.context.enter(command)[1]
+        _, cache_result, _ = self.context.enter(command)
         handler, args = self.decode(command)
         before = (self.try_dump() or b"") if self.check_refusals else b""
         try:

@@ -19,6 +19,7 @@ from dengine._core.node.status import cluster_version
 from dengine._machines.base import Machine
 from dengine._machines.command_results import Outcome, outcome_unknown, run_query
 from dengine._machines.runner import Runner
+from dengine._machines.verdicts import OUTCOMES_VERSION
 from dengine._machines.versions import key_of
 from dengine._model.arguments import check_consistency
 from dengine._model.interrupts import pass_interrupt
@@ -90,9 +91,10 @@ class ThreadRunner:
                 if runner.stuck:
                     stop_node(self.driver, error := runner.replay_error())
                     raise error
-                record = (
-                    runner.outcomes() if cluster_version(self.driver) >= 4 else runner.vote(0, [0])
-                )
+                if cluster_version(self.driver) >= OUTCOMES_VERSION:
+                    record = runner.outcomes()
+                else:
+                    record = runner.vote(node=0, needed=[0])  # its own vote decides
                 assert record is not None
                 try:
                     recorded = propose_sync(store, record)
@@ -109,9 +111,13 @@ class ThreadRunner:
                 or runner.verdicts.read < number
             ):
                 pass
-            while runner.held and runner.held[0][0] <= runner.settled:
-                done, result = runner.held.popleft()
-                self.results[done], self.awaited = result, range(done + 1, sys.maxsize)
+            while runner.held:
+                done, outcome = runner.held[0]
+                if done > runner.settled:
+                    break
+                runner.held.popleft()
+                self.results[done] = outcome
+                self.awaited = range(done + 1, sys.maxsize)
         except BaseException as error:
             runner.invalidate()  # after an interrupt, the next caller resumes the work
             pass_interrupt(error)
@@ -151,12 +157,15 @@ class ThreadCalls:
 
     def __init__(self, store: LocalStore, runner: ThreadRunner, name: str) -> None:
         runner.runner.require_machine(name)
-        self._store, self._runner, self._name = store, runner, name
+        self._store = store
+        self._runner = runner
+        self._name = name
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
         if name.startswith("__"):
             raise AttributeError(name)
-        runner, store = self._runner, self._store
+        runner = self._runner
+        store = self._store
         method = runner.runner.method(self._name, name)
         machine = runner.runner.machines[self._name]
         key = key_of(self._name, method.name, method.version)

@@ -27,11 +27,28 @@ CONFIRM = b"@confirm"  # no arguments; it only carries the number in its header
 REQUEST = b"@request"  # node, the command that it cannot run
 PIECE = b"@piece"  # node, last command in the state, last one read, offset, size, data
 PIECE_BYTES = 512 << 10
+VOTES_VERSION = 3  # the first cluster version with VOTE, CONFIRM, REQUEST and PIECE
+OUTCOMES_VERSION = 4  # and the first with OUTCOMES
 
 
 class Failure(NamedTuple):
     refused: bool  # the command raised Refused
     position: int  # number of the record that made the failure final
+
+
+class StateAfter(NamedTuple):
+    """The serialized state of the machines after a command."""
+
+    number: int
+    state: bytes
+
+
+class Transfer(NamedTuple):
+    """Identifies the state that a PIECE belongs to."""
+
+    node: int  # the sender
+    number: int  # the last command in the state
+    read: int  # the last command that the sender had read
 
 
 @dataclass
@@ -54,23 +71,26 @@ class Verdicts:
         self.new: list[int] = []  # failures that the runner has not processed
         self.ballots: dict[int, Ballot] = {}  # those up to `confirmed` are obsolete
         self.requests: dict[int, int] = {}  # pending state requests: node -> command number
-        self.pieces: dict[tuple[int, int, int], bytearray] = {}
-        self.state: tuple[int, bytes] | None = None  # the newest complete state received
+        self.pieces: dict[Transfer, bytearray] = {}
+        self.received: StateAfter | None = None  # the newest complete state from another node
 
     def take(self, key: bytes, data: bytes) -> None:
         """Process an internal command."""
         if key == OUTCOMES:
             first, last, refused, failed = DECODER.decode(data)
             if first > self.first:
-                for numbers in (refused, failed):
-                    for number in numbers:
-                        self.fail(number, numbers is refused)
-                self.first, self.confirmed = first, max(self.confirmed, last)
+                for number in refused:
+                    self.fail(number, refused=True)
+                for number in failed:
+                    self.fail(number, refused=False)
+                self.first = first
+                self.confirmed = max(self.confirmed, last)
         elif key == VOTE:
             node, refused, failed, needed = DECODER.decode(data)
-            for numbers in (refused, failed):
-                for number in numbers:
-                    self.count(node, number, numbers is refused, {*needed})
+            for number in refused:
+                self.count(node, number, refused=True, needed={*needed})
+            for number in failed:
+                self.count(node, number, refused=False, needed={*needed})
         elif key == REQUEST:
             node, number = DECODER.decode(data)
             self.requests[node] = number
@@ -95,25 +115,26 @@ class Verdicts:
         self, node: int, number: int, read: int, offset: int, size: int, data: bytes
     ) -> None:
         """Add a PIECE to the state that it belongs to."""
+        transfer = Transfer(node, number, read)
         if offset == 0:  # discard this node's earlier, incomplete transfer
-            self.pieces = {name: each for name, each in self.pieces.items() if name[0] != node}
-            self.pieces[node, number, read] = bytearray()
-        state = self.pieces.get((node, number, read))
+            self.pieces = {other: each for other, each in self.pieces.items() if other.node != node}
+            self.pieces[transfer] = bytearray()
+        state = self.pieces.get(transfer)
         if state is None or len(state) != offset:
             return
         state += data
         if len(state) < size:
             return
-        del self.pieces[node, number, read]
+        del self.pieces[transfer]
         if any(each <= number and failure.position > read for each, failure in self.failed.items()):
             return  # the state may include a command that failed later
-        if self.state is None or self.state[0] < number:
-            self.state = number, bytes(state)
+        if self.received is None or self.received.number < number:
+            self.received = StateAfter(number, bytes(state))
         self.requests = {other: each for other, each in self.requests.items() if each > number}
 
     def forget(self, kept: int) -> None:
         """Drop data about the commands up to `kept`, which will never be replayed."""
         self.failed = {number: each for number, each in self.failed.items() if number > kept}
         self.ballots = {number: each for number, each in self.ballots.items() if number > kept}
-        if self.state is not None and self.state[0] <= kept:
-            self.state = None
+        if self.received is not None and self.received.number <= kept:
+            self.received = None
