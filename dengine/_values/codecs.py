@@ -26,7 +26,10 @@ class Codec(NamedTuple):
     def encode(self, key: str, value: object) -> bytes:
         """Return the bytes to store. Raise ArgumentError if the value cannot be encoded."""
         try:
-            return self.round_trip(value)[0] if self.round_trip else self.dumps(value)
+            if self.round_trip is None:
+                return self.dumps(value)
+            data, _ = self.round_trip(value)
+            return data
         except Exception as error:
             pass_interrupt(error)
             raise ArgumentError(
@@ -123,13 +126,15 @@ def new_codec(name: str, kind: object, for_result: bool) -> tuple[RoundTrip, Dec
     from dengine._values.differences import are_same
     from dengine._values.models import keeping_unset, model_codec
 
-    module, types = getattr(msgspec, name), records.types_in(kind)
-    models, decodable = tuple(filter(records.is_model, types)), decoders.decodable(kind)
-    is_shown = for_result and records.is_untyped(kind)
+    module = getattr(msgspec, name)
+    types = records.types_in(kind)
+    models = tuple(filter(records.is_model, types))
+    decodable = decoders.decodable(kind)
+    is_shown = for_result and records.is_untyped(kind)  # a model may be read as the dict it shows
     hook = partial(memoized.encode_model, models, is_shown) if for_result else records.encode_model
     encode = module.Encoder(enc_hook=hook).encode
     decoder_of = partial(decoders.decoder_of, module, decodable)
-    loads = decode = decoder_of()
+    loads = decode = decoder_of()  # `decode` checks what is written, and `loads` serves reads
     if name == "json" and records.is_model(kind) and not records.is_table(kind):
         check = partial(memoized.check_model, models, is_shown) if for_result else None
         encode, decode = model_codec(kind, encode, check)
@@ -158,7 +163,9 @@ def new_codec(name: str, kind: object, for_result: bool) -> tuple[RoundTrip, Dec
     if not models:
         return round_trip, loads
     convert = memoized.converting(kind, round_trip)
-    return convert if for_result else memoized.converting_rows(models, convert, round_trip), loads
+    if for_result:
+        return convert, loads
+    return memoized.converting_rows(models, convert, round_trip), loads
 
 
 def advice(failed: str, kind: object, value: object, for_result: bool) -> str:
@@ -174,7 +181,8 @@ def advice(failed: str, kind: object, value: object, for_result: bool) -> str:
     other = "json" if failed == "msgpack" else "msgpack"
     with ignoring(Exception):
         round_trip, _ = msgspec_codec(other, kind, for_result=True)  # which logs nothing
-        if round_trip(value)[1] == value:
+        _, read = round_trip(value)
+        if read == value:
             return f"codec={other!r} can store it"
     with suppress(ArgumentError):
         checked_codec("pickle", kind).encode("", value)

@@ -74,12 +74,15 @@ def differences(
 
     It does not enter a part whose values `are_alike`, if their `==` is reliable.
     """
-    written, read, kind = part.written, part.read, part.read.__class__
+    written = part.written
+    read = part.read
+    kind = part.read.__class__
     if written is read or ((is_reliable or has_reliable_eq(kind)) and are_alike(written, read)):
         return
     given, kept = paired(written, read)
     if given is None or kept is None:
-        is_equal = given is kept and are_equal(written, read)
+        are_scalars = given is None and kept is None
+        is_equal = are_scalars and are_equal(written, read)
         if not is_equal and (not isinstance(read, Number) or is_comparable(part)):  # NaN stays NaN
             yield part
         return
@@ -184,7 +187,8 @@ def hints_of(part: Part) -> list[object]:
     """Return the types that are declared for a part: several for a union, and none if unknown."""
     if part.hints is None:
         assert part.parent is not None
-        outer, hints = part.parent.read, hints_of(part.parent)
+        outer = part.parent.read
+        hints = hints_of(part.parent)
         if is_record(outer):
             generic = [each for each in hints if get_origin(each) is type(outer)]
             hints = generic or [type(outer)]
@@ -208,7 +212,7 @@ def member_hints(hint: Any, outer: object, part: Part) -> list[object]:
         fields = {} if part.is_key else records.field_types(origin)
         return [applied(fields[name], hint)] if name in fields else []
     if origin is tuple and ... not in arguments:
-        return [*arguments[part.key : part.key + 1]]
+        return [*arguments[part.key : part.key + 1]]  # none if the tuple is longer than declared
     is_value = isinstance(outer, Mapping) and not part.is_key
     return list(arguments[1:] if is_value else arguments[:1])
 
@@ -217,7 +221,9 @@ def alternatives(hints: list[object], root: Part) -> list[object]:
     """Return the types with what their unions, aliases and wrappers stand for."""
     found = [*hints]
     for each in found:
-        origin, arguments, inner = get_origin(each), get_args(each), []
+        origin = get_origin(each)
+        arguments = get_args(each)
+        inner = []
         if origin in (Union, UnionType):
             inner = [*arguments]
         elif origin in (typing.Annotated, typing.Final, typing.Required, typing.NotRequired):

@@ -23,6 +23,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import cache, lru_cache, partial
+from itertools import pairwise
 from math import isfinite
 from types import NoneType, UnionType
 from typing import Any, Union, get_args, get_origin
@@ -77,17 +78,19 @@ def finder(
     types = types_in(kind)
     outermost = [each for each in types_in(kind, in_records=False) if isinstance(each, type)]
     has_options = any(is_model(each) or has_private_fields(each) for each in types)
-    is_compared = has_options or (is_strict and any(map(records.is_bounded, types)))
+    is_always_compared = has_options or (is_strict and any(map(records.is_bounded, types)))
     has_records = is_strict and any(records.field_names(t) and not is_model(t) for t in outermost)
-    is_packed, declares_bytes = is_json or has_records, any(each in BINARY for each in types)
+    is_packed = is_json or has_records  # both values are compared as msgpack first
+    declares_bytes = any(each in BINARY for each in types)
     keeps_keys = is_json or not (is_strict and records.is_untyped(kind))
     are_alike_when_plain = partial(are_equal_when_plain, is_json)
     # These are first called after decoding, which resolves forward references.
-    trusts_eq, trusts_data = cache(lambda: is_reliable(kind)), cache(lambda: is_unambiguous(kind))
+    trusts_eq = cache(lambda: is_reliable(kind))
+    trusts_data = cache(lambda: is_unambiguous(kind))
 
     def find(written: object, data: bytes, read: object) -> Sequence[str]:
         is_masked = MASK[0] in data and MASK in data  # one byte is found much faster
-        if not (is_compared or is_masked or (is_packed and may_differ(written, read))):
+        if not (is_always_compared or is_masked or (is_packed and may_differ(written, read))):
             return ()
         are_alike = are_equal if is_masked else are_alike_when_plain
         if trusts_eq() and are_alike(written, read):
@@ -116,7 +119,8 @@ class Comparison:
     """Judges the differences of one value. Each validation that it needs runs once."""
 
     def __init__(self, root: Part, decode: Callable[[], object]) -> None:
-        self.root, self.decode = root, decode
+        self.root = root
+        self.decode = decode
         self.dumps: dict[Part, dict[str, object] | None] = {}
         self.validated: dict[Part, Places | None] = {}
         self.varying: Places | None = None
@@ -124,7 +128,8 @@ class Comparison:
     def losses(self, are_alike: AreAlike, is_strict: bool) -> list[str]:
         found: dict[str, None] = {}
         for part in differences(self.root, are_alike):
-            written, lineage = part.written, part.lineage
+            written = part.written
+            lineage = part.lineage
             in_model = any(is_model(type(each.read)) for each in lineage[:-1])
             if is_secret(written) or (in_model and is_nan_as_none(part)):
                 raise changed(part)
@@ -150,7 +155,7 @@ class Comparison:
 
     def refuse_omitted(self, lineage: list[Part]) -> None:
         by_pydantic = False  # msgspec encodes a dataclass outside a model, with all its fields
-        for outer, part in zip(lineage, lineage[1:], strict=False):  # noqa: RUF007
+        for outer, part in pairwise(lineage):
             by_pydantic = by_pydantic or is_model(type(outer.written))
             if is_record(outer.written) and is_record(outer.read):
                 is_omitted = is_hidden(outer.read, part.key) or (
@@ -164,17 +169,16 @@ class Comparison:
                 raise ValueError(f"the encoding omits or alters the field `${part.path}`")
 
     def is_excluded(self, record: Part, name: str) -> bool:
-        dump = (
-            self.dump(record)
-            if name in (records.field_names(record.read.__class__) or ())
-            else None
-        )
+        if name not in (records.field_names(record.read.__class__) or ()):
+            return False
+        dump = self.dump(record)
         return dump is not None and name not in dump
 
     def dump(self, part: Part) -> dict[str, object] | None:
         """Return the fields of a written record as pydantic encodes them, or None."""
         if part not in self.dumps:
-            value, dump = part.written, None
+            value = part.written
+            dump = None
             with ignoring(Exception):  # a dataclass may need the configuration of its model
                 if is_model(type(value)):
                     dump = None if value.__pydantic_root_model__ else records.encode_model(value)
@@ -194,17 +198,17 @@ class Comparison:
             return is_certain
         if is_other_member(part) or (part.read is MISSING and is_table(lineage[-2].read.__class__)):
             return True
-        verdicts = []
+        is_accepted = False  # by any validator
         for each in checks:
             if each not in self.validated:
                 self.validated[each] = self.validate(each)
             if (places := self.validated[each]) is not None:
-                verdicts.append(is_among(part, places))
-                if not verdicts[-1]:
+                if not is_among(part, places):  # validating gives what was read
                     return False
+                is_accepted = True
         # If no validator takes what was written, a value of a wrong type has been converted.
         is_plain = type(part.read) in records.SCALARS and type(part.read) not in hints_of(part)
-        if not (verdicts or is_certain or is_plain or is_typed(part) or part.read is MISSING):
+        if not (is_accepted or is_certain or is_plain or is_typed(part) or part.read is MISSING):
             return False
         if self.varying is None:  # as with a validator that stamps the time
             again = Part(self.decode(), self.root.read, hints=self.root.hints)
@@ -225,9 +229,8 @@ class Comparison:
             else:
                 dump = self.dump(outer) if is_model(type(outer.written)) else None
                 whole = as_input(outer.written) if dump is None else dump | {part.key: given}
-                value = (records.fields_of(validated(type(outer.read), whole)) or {}).get(
-                    part.key, MISSING
-                )
+                fields = records.fields_of(validated(type(outer.read), whole)) or {}
+                value = fields.get(part.key, MISSING)
             return changed_places(replace(part, written=value, hints=hints_of(part)))
         return None
 
@@ -293,11 +296,15 @@ def changed(part: Part) -> ValueError:
 def is_unambiguous(kind: object) -> bool:
     """Return whether plain data has only one reading as this type, and keeps all its fields."""
     return not any(
-        each in BINARY
-        or has_private_fields(each)
-        or (get_origin(each) in UNIONS and sum(a is not NoneType for a in get_args(each)) > 1)
-        for each in types_in(kind)
+        each in BINARY or has_private_fields(each) or is_choice(each) for each in types_in(kind)
     )
+
+
+def is_choice(kind: object) -> bool:
+    """Return whether a type is a union with several members other than None."""
+    if get_origin(kind) not in UNIONS:
+        return False
+    return len([each for each in get_args(kind) if each is not NoneType]) > 1
 
 
 def is_plain_data(value: object, keeps_keys: bool) -> bool:
@@ -383,7 +390,8 @@ def is_typed(part: Part) -> bool:
     """Return whether the written class is read or declared, or a declared base is not read."""
     if type(part.written) is type(part.read):
         return True
-    kind, classes = type(part.written), [get_origin(each) or each for each in hints_of(part)]
+    kind = type(part.written)
+    classes = [get_origin(each) or each for each in hints_of(part)]
     return kind in classes or (
         is_record(part.written)
         and not isinstance(part.written, type(part.read))
@@ -397,11 +405,13 @@ def is_unproved(part: Part, is_converted: bool) -> bool:
 
     What has its declared type must be read back equal. Other data is judged as in a view.
     """
-    written, read, hints, outer = part.written, part.read, hints_of(part), part.lineage[:-1]
+    written = part.written
+    read = part.read
+    hints = hints_of(part)
+    outer = part.lineage[:-1]
     if is_dumped(part) and any(is_model(type(each.written)) for each in outer):
-        shown = records.encode_model(
-            written, by_alias=True, round_trip=False
-        )  # as a web framework does
+        # This is how a web framework shows it.
+        shown = records.encode_model(written, by_alias=True, round_trip=False)
         return is_typed(part) or repr(shown) != repr(records.encode_model(written))
     if is_converted:  # but not to the bound of a type variable
         return is_record(read) and type(read) not in [get_origin(each) or each for each in hints]
@@ -462,14 +472,14 @@ def is_base_model(kind: type) -> bool:
 def has_private_fields(kind: object) -> bool:
     """Return whether this is an attrs class with fields that msgspec does not encode."""
     is_attrs = isinstance(kind, type) and hasattr(kind, "__attrs_attrs__")
-    return is_attrs and any(n[0] == "_" for n in records.field_names(kind) or ())
+    return is_attrs and any(name.startswith("_") for name in records.field_names(kind) or ())
 
 
 def is_hidden(read: Any, name: str) -> bool:
     """Return whether a field is private, or cannot have been read from the key with its name."""
     kind = type(read)
     if not is_model(kind):
-        return name[0] == "_" and hasattr(kind, "__attrs_attrs__")
+        return name.startswith("_") and hasattr(kind, "__attrs_attrs__")
     if name not in kind.model_fields:
         return name in kind.__private_attributes__
     aliases = records.aliases_of(kind.model_fields[name]) - {name}

@@ -28,19 +28,27 @@ def check_model(declared: tuple[type, ...], is_shown: bool, value: object) -> No
     """Raise ValueError if a caller could miss a part of a model. This loads nothing."""
     if is_shown and declared and has_iterator(value):
         raise ValueError("encoding it would use up an iterator")
-    for row in rows_in(value) if is_model(type(value)) else ():
-        kind, state = row.__class__, state_of(row)
-        if state.async_session and state.expired_attributes & {*kind.model_fields}:
-            raise ValueError(f"a commit has expired a {kind.__name__}, and its session is async")
-        if kind in declared or not isinstance(row, declared):
-            lazy = state.unloaded & {*state.mapper.relationships.keys()} if state.persistent else ()
-            for name in (*related_rows(row), *lazy):
-                raise ValueError(f"the related rows in {kind.__name__}.{name} would be lost")
-            if state.has_identity and (is_shown or kind in declared):
-                for name in (state.unloaded - state.expired_attributes) & {*kind.model_fields}:
-                    raise ValueError(f"the column {kind.__name__}.{name} is not loaded")
-            for name in not_dumped(kind) if is_shown and kind not in declared else ():
-                raise ValueError(f"a dict would lack the attribute {kind.__name__}.{name}")
+    if is_model(type(value)):
+        for row in rows_in(value):
+            check_row(declared, is_shown, row)
+
+
+def check_row(declared: tuple[type, ...], is_shown: bool, row: Any) -> None:
+    kind = row.__class__
+    state = state_of(row)
+    if state.async_session and state.expired_attributes & {*kind.model_fields}:
+        raise ValueError(f"a commit has expired a {kind.__name__}, and its session is async")
+    if kind not in declared and isinstance(row, declared):  # it is read as a base without a table
+        return
+    lazy = state.unloaded & {*state.mapper.relationships.keys()} if state.persistent else ()
+    if related := [*related_rows(row), *lazy]:
+        raise ValueError(f"the related rows in {kind.__name__}.{related[0]} would be lost")
+    if state.has_identity and (is_shown or kind in declared):
+        deferred = (state.unloaded - state.expired_attributes) & {*kind.model_fields}
+        if deferred:
+            raise ValueError(f"the column {kind.__name__}.{min(deferred)} is not loaded")
+    if is_shown and kind not in declared and (name := next(not_dumped(kind), None)):
+        raise ValueError(f"a dict would lack the attribute {kind.__name__}.{name}")
 
 
 def has_iterator(value: object) -> bool:

@@ -69,9 +69,13 @@ def keeping_unset(module: ModuleType, encode: Encode, may_omit: MayOmit) -> Call
     return dumps
 
 
+def is_none_by_default(field: FieldInfo, value: object) -> bool:
+    return value is None and field.default is None
+
+
 # Fields that default to None stay unset, or a command that applies a partial update erases them.
 encode_whole = msgspec.msgpack.Encoder(enc_hook=encode_model).encode
-encode_given = keeping_unset(msgspec.msgpack, encode_whole, lambda f, v: v is f.default is None)
+encode_given = keeping_unset(msgspec.msgpack, encode_whole, is_none_by_default)
 
 
 def encode_argument(value: object) -> msgspec.Raw:
@@ -90,9 +94,10 @@ def unset_fields(value: Any, may_omit: MayOmit) -> dict[object, object]:
     for name, each in parts.items():
         if type(each) not in SCALARS and (below := unset_fields(each, may_omit)):
             found[name] = below
-    for name, field in type(value).model_fields.items() if is_model(type(value)) else ():
-        if name not in value.model_fields_set and may_omit(field, parts.get(name)):
-            found[name] = True
+    if is_model(type(value)):
+        for name, field in type(value).model_fields.items():
+            if name not in value.model_fields_set and may_omit(field, parts.get(name)):
+                found[name] = True
     return found
 
 

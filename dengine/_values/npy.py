@@ -14,20 +14,30 @@ from functools import lru_cache
 from importlib import import_module
 from io import BytesIO
 from math import prod
-from typing import Any
+from typing import Any, NamedTuple
 
 from dengine._model.types import Decode
 
 numpy = import_module("numpy")  # an `import` would make PyInstaller package it with every program
-ndarray, descr_to_dtype = numpy.ndarray, import_module("numpy.lib.format").descr_to_dtype
+ndarray = numpy.ndarray
+descr_to_dtype = import_module("numpy.lib.format").descr_to_dtype
 
 MAGIC = b"\x93NUMPY"
+VERSION = slice(6, 8)  # follows the magic, and precedes the length of the header's text
 # By version: where the header's text begins, after its length, and its encoding.
 VERSIONS = {b"\1\0": (10, "latin-1"), b"\2\0": (12, "latin-1"), b"\3\0": (12, "utf-8")}
 MAX_HEADER_BYTES = 10_000  # as in `numpy.load`
 HEADERS = 1024  # bounds the cache of parsed headers
 # numpy overflows on longer sizes, and crashes on some units of time.
 TYPE = re.compile(r"[<>|=]?([biufcSUV][0-9]{1,8}|[Mm]8(\[([1-9][0-9]{0,8})?[A-Za-z]+\])?)")
+
+
+class Layout(NamedTuple):
+    """What a header says about its array."""
+
+    shape: tuple[int, ...]
+    dtype: Any
+    order: str
 
 
 def dumps(array: Any) -> bytes:
@@ -42,21 +52,24 @@ def dumps(array: Any) -> bytes:
         with suppress(ValueError):
             numpy.save(file := BytesIO(), array, allow_pickle=False)
             data = file.getvalue()
-            if layout_of(header_of(data))[1] == dtype:  # another package's is saved as void
+            if layout_of(header_of(data)).dtype == dtype:  # another package's is saved as void
                 return data
     raise TypeError(f"the npy format cannot hold the dtype {dtype!s:.200}; use codec='pickle'")
 
 
 def reader() -> Decode:
     """Return a function that decodes a value. It is fastest while the header stays the same."""
-    latest: tuple[Any, ...] = b"", -1, None, None, 0, "C"
+    # One tuple, so that threads replace it at once. No value has the first one's size.
+    latest: tuple[bytes, int, tuple[int, ...], Any, int, str] = b"", -1, (), None, 0, "C"
 
     def loads(data: bytes) -> object:
         nonlocal latest
         header, size, shape, dtype, offset, order = latest
         if len(data) != size or not data.startswith(header):
-            shape, dtype, order = layout_of(header := header_of(data))
-            size = (offset := len(header)) + prod(shape) * dtype.itemsize
+            header = header_of(data)
+            shape, dtype, order = layout_of(header)
+            offset = len(header)
+            size = offset + prod(shape) * dtype.itemsize
             if len(data) != size:
                 raise ValueError(f"it has {len(data)} bytes, but its npy header describes {size}")
             if dtype.names:  # a caller can rename the fields in place
@@ -68,10 +81,10 @@ def reader() -> Decode:
 
 
 def header_of(data: bytes) -> bytes:
-    if not data.startswith(MAGIC) or data[6:8] not in VERSIONS:
+    if not data.startswith(MAGIC) or data[VERSION] not in VERSIONS:
         raise ValueError("it is not in the npy format")
-    start = VERSIONS[data[6:8]][0]
-    if (size := int.from_bytes(data[8:start], "little")) > MAX_HEADER_BYTES:
+    start, _ = VERSIONS[data[VERSION]]
+    if (size := int.from_bytes(data[VERSION.stop : start], "little")) > MAX_HEADER_BYTES:
         raise ValueError(f"the npy header has {size} bytes, and the limit is {MAX_HEADER_BYTES}")
     if len(data) < start + size:
         raise ValueError("the npy header is incomplete")
@@ -79,15 +92,14 @@ def header_of(data: bytes) -> bytes:
 
 
 @lru_cache(HEADERS)
-def layout_of(header: bytes) -> tuple[tuple[int, ...], Any, str]:
-    """Return the shape, dtype and order."""
-    start, encoding = VERSIONS[header[6:8]]
+def layout_of(header: bytes) -> Layout:
+    start, encoding = VERSIONS[header[VERSION]]
     try:
         match literal_eval(header[start:].decode(encoding)):
             case {"descr": descr, "fortran_order": bool(fortran), "shape": tuple(shape)} if (
                 is_plain(descr) and all(type(each) is int and each >= 0 for each in shape)
             ):
-                return shape, descr_to_dtype(descr), "F" if fortran else "C"
+                return Layout(shape, descr_to_dtype(descr), "F" if fortran else "C")
     except (SyntaxError, TypeError, ValueError, OverflowError, MemoryError, RecursionError):
         pass
     raise ValueError("the npy header is invalid, or describes an array of objects")

@@ -78,7 +78,8 @@ def field_names(kind: object) -> tuple[str, ...] | None:
     if dataclasses.is_dataclass(kind):
         return tuple(each.name for each in dataclasses.fields(kind))
     if hasattr(kind, "__attrs_attrs__"):
-        return tuple(each.name for each in kind.__attrs_attrs__ if each.eq or each.name[0] != "_")
+        fields = kind.__attrs_attrs__
+        return tuple(each.name for each in fields if each.eq or not each.name.startswith("_"))
     return tuple(kind.model_fields) if is_model(kind) else getattr(kind, "__struct_fields__", None)
 
 
@@ -108,7 +109,8 @@ def members(value: Any) -> Mapping[Any, object] | None:
 
 def within(value: object, skipped: tuple[type, ...] = ()) -> Iterator[object]:
     """Yield a value, its members, theirs and so on, each once, except scalars and some classes."""
-    found, seen = [value], {id(value)}
+    found = [value]
+    seen = {id(value)}
     for each in found:
         if type(each) in skipped:
             continue
@@ -198,16 +200,16 @@ def makes_empty(factory: object) -> bool:
 
 def types_in(kind: object, *, in_records: bool = True) -> list[object]:
     """Return a type and all those that it is made of. `list[int]` does not yield a bare `list`."""
-    found, by_hash = [kind], {hash_of(kind): [kind]}  # an API's models may have a thousand
+    found = [kind]
+    by_hash = {hash_of(kind): [kind]}  # finds them quickly, as an API's models may have a thousand
     for each in found:
         origin = get_origin(each)
         parts = [*map(type, get_args(each))] if origin is Literal else [*get_args(each)]
         if origin is not None and (not parts or field_types(origin)):
             parts.append(origin)
         if not isinstance(each, type):  # a NewType or an alias
-            parts += filter(
-                None, (getattr(each, name, None) for name in ("__supertype__", "__value__"))
-            )
+            meanings = (getattr(each, name, None) for name in ("__supertype__", "__value__"))
+            parts += filter(None, meanings)
         elif isinstance(each, PydanticType):
             parts.append(each.declared)
         elif in_records or field_names(each) is None:
