@@ -21,7 +21,7 @@ from dengine._core.http.access import UNRESTRICTED
 from dengine._server.etcd.cluster import configured_urls
 from dengine._server.etcd.kv import Keys
 from dengine._server.etcd.leases import granted
-from dengine._server.etcd.messages import new
+from dengine._server.etcd.messages import RangeRequest, RequestOp
 from dengine.config._schema import Limits
 from dengine.errors import UnavailableError
 from tests.cli.invoke import dengine as cli
@@ -373,8 +373,9 @@ def test_txn_reads_either_end_of_a_range_above_its_read_limit(tmp_path: Path) ->
                 await engine.put(f"k{number}", bytes(1 << 20))
             keys = Keys(engine, Limits(value_bytes=1 << 20), 128)
             for order, key in ((1, b"k0"), (2, b"k9")):
-                read = new("RangeRequest", key=b"k", range_end=b"l", limit=1, sort_order=order)
-                found = await keys.run_single("range", read, UNRESTRICTED)
+                read = RangeRequest(key=b"k", range_end=b"l", limit=1, sort_order=order)
+                _, response = await keys.run_single(RequestOp(request_range=read), UNRESTRICTED)
+                found = response["response_range"]
                 assert [kv["key"] for kv in found["kvs"]] == [key]
                 assert (found["count"], found["more"]) == (35, True)
 

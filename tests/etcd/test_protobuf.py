@@ -7,14 +7,22 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any
 
+import msgspec
 import pytest
 from h2.connection import H2Connection
 
 from dengine._core.http.protobuf import DecodeError, TooManyElements
-from dengine._server.etcd.messages import DEFAULTS, ENUMS, MESSAGES
+from dengine._server.etcd.messages import CLASSES, ENUMS, MESSAGES
 from dengine._server.etcd.protobuf_encoding import CODECS, PIECE_BYTES, pieces
 from tests.etcd.grpc_client import framed, needs_grpc
 
+ZEROS = {"bytes": b"", "text": "", "bool": False, "int": 0} | dict.fromkeys(ENUMS, 0)
+DEFAULTS = {
+    message: {
+        name: () if isinstance(kind, list) else ZEROS.get(kind) for name, kind in fields.items()
+    }
+    for message, fields in MESSAGES.items()
+}
 SCALARS: dict[str, list[Any]] = {
     "int": [0, 1, 127, 128, 2**32, 2**63 - 1, -1, -(2**63)],
     "bool": [False, True],
@@ -46,6 +54,13 @@ def expected(kind: Any, value: Any) -> Any:
             | {name: expected(MESSAGES[kind][name], each) for name, each in value.items()}
         )
     return value
+
+
+def test_classes_of_requests_have_the_attributes_and_defaults_of_decoded_ones() -> None:
+    for name, definition in CLASSES.items():
+        if issubclass(definition, msgspec.Struct):
+            decoded, _ = CODECS[name].decode(b"")
+            assert msgspec.structs.asdict(definition()) == vars(decoded), name
 
 
 def mutate(rng: Random, data: bytes) -> bytes:

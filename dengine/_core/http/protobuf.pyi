@@ -1,3 +1,4 @@
+from collections.abc import Mapping
 from typing import Any
 
 class DecodeError(ValueError):
@@ -19,8 +20,8 @@ class Codec:
         Absent messages are None, and unknown values of an enum are ignored. Raises DecodeError.
         """
 
-    def encode(self, fields: dict[str, Any], max_bytes: int = ...) -> bytes:
-        """Encode a message, omitting None and default values.
+    def encode(self, fields: Mapping[str, object], max_bytes: int = ...) -> bytes:
+        """Encode a message, omitting None and default values. It must be a dict or a TypedDict.
 
         A repeated field whose value is an iterator is consumed only until the output reaches
         `max_bytes`. The rest can be encoded by another call, and appended.

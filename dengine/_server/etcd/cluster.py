@@ -14,6 +14,16 @@ from dengine.errors import Error, OverloadedError
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
+    from dengine._node.node import Node
+    from dengine._server.etcd.messages import (
+        AlarmMember,
+        AlarmRequest,
+        AlarmResponse,
+        MemberListCall,
+        MemberListResponse,
+        StatusRequest,
+        StatusResponse,
+    )
     from dengine.config import Config
 
 # Clients choose API paths by these versions. Kubernetes sends progress requests from 3.5.13 on.
@@ -25,7 +35,7 @@ PROBE_S = 1.0  # between quorum checks
 class Members:
     """The operations that describe the cluster and this node."""
 
-    def __init__(self, node: Any, config: Config) -> None:
+    def __init__(self, node: Node, config: Config) -> None:
         self.node = node
         self.config = config
         self.scheme = "https" if config.tls.certificate else "http"
@@ -42,9 +52,9 @@ class Members:
             for id, host in hosts.items()
         }
 
-    async def all(self, request: Any) -> dict[str, Any]:
+    async def all(self, request: MemberListCall) -> MemberListResponse:
         """List the members. Clients switch to these URLs, so with tls.mixed they must have the
-        scheme of the client's connection, which the port notes in `request.secure`."""
+        scheme of the client's connection."""
         urls = self.urls("https" if request.secure else "http")
         return {
             "members": [
@@ -59,7 +69,7 @@ class Members:
             ]
         }
 
-    async def status(self, _: Any) -> dict[str, Any]:
+    async def status(self, _: StatusRequest) -> StatusResponse:
         state = self.node.status()
         size = status.next_snapshot(self.node.driver)
         return {
@@ -76,7 +86,7 @@ class Members:
             ),
         }
 
-    async def alarms(self, request: Any) -> dict[str, Any]:
+    async def alarms(self, request: AlarmRequest) -> AlarmResponse:
         """List the alarms of this node."""
         if request.action != GET:
             raise EtcdError(
@@ -84,7 +94,7 @@ class Members:
                 "etcdserver: alarms cannot be changed; NOSPACE ends by "
                 "itself once the disk has space",
             )
-        alarm = {"memberID": self.config.cluster.node_id, "alarm": NOSPACE}
+        alarm: AlarmMember = {"memberID": self.config.cluster.node_id, "alarm": NOSPACE}
         status = self.node.status()
         return {"alarms": [alarm] if status["disk_full"] or status["memory_full"] else []}
 

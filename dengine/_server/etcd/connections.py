@@ -39,6 +39,7 @@ from dengine._server.etcd.protobuf_encoding import PIECE_BYTES, decode
 from dengine._server.response_memory import Hold, response_memory
 
 if TYPE_CHECKING:
+    from dengine._core.http.access import Caller
     from dengine.config import Config
 
 SLICE = 16 << 10  # bytes of input processed at once
@@ -88,7 +89,7 @@ class Call:
         self.finished = False
         self.endless = False
         self.method = "unknown"  # for metrics; set by the handler, like the next two
-        self.caller: Any = None
+        self.caller: Caller | None = None
         self.on_change: Callable[[], None] | None = None
         self.waiter: asyncio.Future[None] | None = None
         self.held = 0  # bytes of the decoded request, in usage.received
@@ -135,7 +136,8 @@ class Call:
 
     async def send(self, pieces: Iterator[bytes], hold: Hold | None = None) -> None:
         """Encode and send a response. It is built as a whole, because its length comes first."""
-        parts, size = [], 0
+        parts = []
+        size = 0
         try:
             for piece in pieces:
                 parts.append(piece)
@@ -165,8 +167,9 @@ class Call:
         if self.stream.timeout is not None and not self.finished:
             if not (match := TIMEOUT.fullmatch(self.stream.timeout)):
                 raise EtcdError(errors.INTERNAL, "grpc: malformed grpc-timeout")
+            amount, unit = match.groups()
             self.timer = self.server.loop.call_later(
-                int(match[1]) * UNITS_S[match[2]], self.abort, EXPIRED
+                int(amount) * UNITS_S[unit], self.abort, EXPIRED
             )
         self.endless = True
         self.connection.mark()
@@ -179,7 +182,8 @@ class Call:
         """Send the status, unless the call already has one. The handler must do this last."""
         if self.finished:
             return
-        self.finished, self.task = True, None
+        self.finished = True
+        self.task = None
         if self.timer is not None:
             self.timer.cancel()
         if error is None:
@@ -263,7 +267,8 @@ class Connection(asyncio.Protocol):
         self.server.forget(self)
 
     def pause_writing(self) -> None:
-        self.paused, self.since = True, self.server.sweeps
+        self.paused = True
+        self.since = self.server.sweeps
 
     def resume_writing(self) -> None:
         self.paused = False
@@ -283,7 +288,8 @@ class Connection(asyncio.Protocol):
         """Process postponed input, and write the frames that are ready."""
         self.dirty = False
         while self.input and not self.paused:
-            data, self.input = bytes(self.input[:SLICE]), self.input[SLICE:] or NO_INPUT
+            data = bytes(self.input[:SLICE])
+            self.input = self.input[SLICE:] or NO_INPUT
             self.feed(data)
             if self.server.iteration.is_late(self.server.loop):
                 break
@@ -304,7 +310,10 @@ class Connection(asyncio.Protocol):
     def set_reading(self, reading: bool) -> None:
         if reading != self.reading and not self.transport.is_closing():
             self.reading = reading
-            (self.transport.resume_reading if reading else self.transport.pause_reading)()
+            if reading:
+                self.transport.resume_reading()
+            else:
+                self.transport.pause_reading()
 
     def feed(self, data: bytes) -> None:
         try:
@@ -351,7 +360,8 @@ class Connection(asyncio.Protocol):
         self.mark()
 
     def sweep(self) -> None:
-        waited, timeout = self.server.sweeps - self.since, self.server.idle_sweeps
+        waited = self.server.sweeps - self.since
+        timeout = self.server.idle_sweeps
         if self.paused:
             if waited > timeout and not any(call.may_stall() for call in self.calls):
                 self.abort()

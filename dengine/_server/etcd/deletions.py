@@ -13,17 +13,21 @@ import os
 from bisect import bisect_right
 from contextlib import suppress
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
 import msgspec
 
 from dengine._core.calls import history
 from dengine._model.names import DELETIONS_FILE
+from dengine._server.etcd.native import (
+    history_base,
+)
 from dengine.errors import Error
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
+    from dengine._node.node import Node
     from dengine._server.etcd.ranges import Bounds
 
 KEY_BYTES = 128  # keys are told apart only this far
@@ -34,6 +38,8 @@ FILE_VERSION = 4  # the cluster version from which the file is written
 MAGIC = b"dgnedels"  # starts the file
 # One or more deletions: their lowest and highest key, and their lowest and highest revision.
 Span = tuple[bytes, bytes, int, int]
+FIRST_KEY: Final = 0
+OLDEST_REVISION: Final = 2
 
 
 class Deletions:
@@ -63,12 +69,13 @@ class Deletions:
         """Take some more deletions from the history. Return whether others may follow."""
         revision, _, _, base = history.position(self.engine)
         if self.end < base:  # unseen changes are gone, or the revision jumped
-            self.start, self.end, self.spans = base, base, []
+            self.start = self.end = base
+            self.spans = []
         found, self.end = history.deletions(self.engine, self.end, KEY_BYTES)
         self.spans += found
         if len(self.spans) > MAX_SPANS:
             self.spans[:-RECENT_SPANS] = merged(
-                sorted(self.spans[:-RECENT_SPANS], key=itemgetter(0)), MERGED_SPANS
+                sorted(self.spans[:-RECENT_SPANS], key=itemgetter(FIRST_KEY)), MERGED_SPANS
             )
         return self.end < revision
 
@@ -80,16 +87,17 @@ class Deletions:
         """Adopt what precedes the history, unless `data` is damaged or from another cluster."""
         if data[:4] == crc32(cluster + data[4:]).to_bytes(4, "little"):
             start, end, spans = msgspec.msgpack.decode(data[4:], type=tuple[int, int, list[Span]])
-            base = history.position(self.engine)[3]
-            self.start, self.end = min(start, base), min(end, base)
-            self.spans = [span for span in spans if span[2] <= base]
+            base = history_base(self.engine)
+            self.start = min(start, base)
+            self.end = min(end, base)
+            self.spans = [span for span in spans if span[OLDEST_REVISION] <= base]
 
 
 class Recorder:
     """Keeps a node's Deletions up to date, and saves them when it takes a snapshot or stops. The
     next start finds later ones in the log. The file is not synced, as losing it loses no data."""
 
-    def __init__(self, deletions: Deletions, node: Any) -> None:
+    def __init__(self, deletions: Deletions, node: Node) -> None:
         self.deletions = deletions
         self.node = node
         self.cluster = node.status()["cluster_id"].encode()
@@ -106,7 +114,8 @@ class Recorder:
         saved = None  # the snapshot that the file covers
         with suppress(Error):  # the node has failed
             while True:
-                status, is_last = self.node.status(), self.stopping.done()
+                status = self.node.status()
+                is_last = self.stopping.done()
                 while self.deletions.advance():  # noqa: ASYNC110 - it works between sleeps
                     await asyncio.sleep(0)
                 if status["level"] >= FILE_VERSION and (is_last or status["snapshot"] != saved):
@@ -132,15 +141,18 @@ def merged(spans: list[Span], limit: int) -> list[Span]:
     that many deletions under one do not blur the others."""
     if len(spans) <= limit:
         return spans
-    size = len(os.path.commonprefix([spans[0][0], spans[-1][0]])) + 1  # noqa: RUF071 - not paths
+    lowest, highest = spans[0][FIRST_KEY], spans[-1][FIRST_KEY]
+    size = len(os.path.commonprefix([lowest, highest])) + 1  # noqa: RUF071 - not paths
     groups: list[list[Span]] = []
     end = 0
     while (at := end) < len(spans) and len(groups) <= limit:
-        end = bisect_right(spans, spans[at][0][:size], at, key=lambda span: span[0][:size])
+        end = bisect_right(
+            spans, spans[at][FIRST_KEY][:size], at, key=lambda span: span[FIRST_KEY][:size]
+        )
         groups.append(spans[at:end])
     if not 1 < len(groups) <= limit:
         _, last, oldest, newest = zip(*spans, strict=True)
-        return [(spans[0][0], max(last), min(oldest), max(newest))]
+        return [(lowest, max(last), min(oldest), max(newest))]
     found: list[Span] = []
     for done, group in enumerate(sorted(groups, key=len)):
         found += merged(group, (limit - len(found)) // (len(groups) - done))

@@ -10,8 +10,28 @@ from dengine._core.calls.watch import TaskWatcher
 from dengine._core.store.scan import Part
 from dengine._server.etcd.errors import UNKNOWN, EtcdError
 from dengine._server.etcd.kv import BY_CREATE
-from dengine._server.etcd.locks import ROWS
-from dengine._server.etcd.messages import new
+from dengine._server.etcd.messages import (
+    CampaignRequest,
+    CampaignResponse,
+    Compare,
+    DeleteRangeRequest,
+    LeaderKey,
+    LeaderRequest,
+    LeaderResponse,
+    ProclaimRequest,
+    ProclaimResponse,
+    PutRequest,
+    RequestOp,
+    ResignRequest,
+    ResignResponse,
+    TxnRequest,
+    TxnResponse,
+)
+from dengine._server.etcd.native import (
+    ROW_CREATE_REVISION,
+    ROW_KEY,
+    WITH_ROWS,
+)
 from dengine._server.etcd.pacing import pace
 from dengine._server.etcd.ranges import BATCH, BATCH_BYTES, key_value
 from dengine._server.response_memory import response_memory
@@ -32,45 +52,46 @@ class Elections:
         self.keys = keys
         self.locks = locks
 
-    async def campaign(self, request: Any, caller: Caller) -> dict[str, Any]:
+    async def campaign(self, request: CampaignRequest, caller: Caller) -> CampaignResponse:
         key, created, lease = await self.locks.acquire(request, caller, request.value)
         return {"leader": {"name": request.name, "key": key, "rev": created + 1, "lease": lease}}
 
-    async def proclaim(self, request: Any, caller: Caller) -> dict[str, Any]:
+    async def proclaim(self, request: ProclaimRequest, caller: Caller) -> ProclaimResponse:
         leader = leader_of(request)
-        put = new("PutRequest", key=leader.key, value=request.value, lease=leader.lease)
+        put = PutRequest(key=leader.key, value=request.value, lease=leader.lease)
         put.ignore_lease = not leader.lease  # a key without a lease would lead forever
-        found = await self.if_leading(leader, caller, request_put=put)
+        found = await self.if_leading(leader, caller, RequestOp(request_put=put))
         if not found["succeeded"]:
             raise EtcdError(UNKNOWN, "election: not leader")
         return {"header": found["header"]}
 
-    async def resign(self, request: Any, caller: Caller) -> dict[str, Any]:
+    async def resign(self, request: ResignRequest, caller: Caller) -> ResignResponse:
         leader = leader_of(request)
-        delete = new("DeleteRangeRequest", key=leader.key)
-        found = await self.if_leading(leader, caller, request_delete_range=delete)
+        delete = DeleteRangeRequest(key=leader.key)
+        found = await self.if_leading(leader, caller, RequestOp(request_delete_range=delete))
         return {"header": found["header"]}
 
-    async def if_leading(self, leader: Any, caller: Caller, **operation: Any) -> dict[str, Any]:
+    async def if_leading(
+        self, leader: LeaderKey, caller: Caller, operation: RequestOp
+    ) -> TxnResponse:
         """Run the operation if the leader's key still exists."""
-        exists = new("Compare", key=leader.key, target=BY_CREATE, create_revision=leader.rev or -1)
-        return await self.keys.txn(
-            new("TxnRequest", compare=[exists], success=[new("RequestOp", **operation)]), caller
-        )
+        exists = Compare(key=leader.key, target=BY_CREATE, create_revision=leader.rev or -1)
+        return await self.keys.txn(TxnRequest(compare=[exists], success=[operation]), caller)
 
-    async def leader(self, request: Any) -> dict[str, Any]:
+    async def leader(self, request: LeaderRequest) -> LeaderResponse:
         revision, row = await self.oldest(request.name + b"/")
         if row is None:
             raise EtcdError(UNKNOWN, "election: no leader")
         return leader_response(revision, row)
 
-    async def observe(self, request: Any) -> AsyncGenerator[dict[str, Any], None]:
+    async def observe(self, request: LeaderRequest) -> AsyncGenerator[LeaderResponse, None]:
         """Yield the leader, and then each new leader and each value that a leader proclaims."""
         prefix = request.name + b"/"
         while True:
             revision, row = await self.oldest(prefix)
+            key = None if row is None else row[ROW_KEY]
             watcher = TaskWatcher(
-                self.engine, row and row[0], None if row else prefix, None, None, revision, ROWS
+                self.engine, key, None if row else prefix, None, None, revision, WITH_ROWS
             )
             try:
                 if row is None:
@@ -92,7 +113,8 @@ class Elections:
                 with self.locks.quorum.required(found):
                     await found
             elif found is not None:
-                return found.revision, found.changes[-1][2]
+                _, _, after = found.changes[-1]
+                return found.revision, after
 
     async def oldest(self, prefix: bytes) -> tuple[int, Row | None]:
         """Return the store's revision, and the row under the prefix that was created first."""
@@ -101,19 +123,23 @@ class Elections:
         first: list[tuple[int, bytes]] = []  # its create revision and key
         while not scan.ended:
             await pace()
-            first = [min(first + [(row[3], row[0]) for row in scan.take(BATCH, BATCH_BYTES)])]
+            first += [
+                (row[ROW_CREATE_REVISION], row[ROW_KEY]) for row in scan.take(BATCH, BATCH_BYTES)
+            ]
+            first = [min(first)]
             await asyncio.sleep(0)
         if not first:
             return pin.revision, None
         await response_memory().room()
-        return pin.revision, next(pin.scan(prefix, first[0][1], part=Part.ROWS))
+        [(_, key)] = first
+        return pin.revision, next(pin.scan(prefix, key, part=Part.ROWS))
 
 
-def leader_of(request: Any) -> Any:
+def leader_of(request: ProclaimRequest | ResignRequest) -> LeaderKey:
     if request.leader is None:
         raise EtcdError(UNKNOWN, '"leader" field must be provided')
     return request.leader
 
 
-def leader_response(revision: int, row: Row) -> dict[str, Any]:
+def leader_response(revision: int, row: Row) -> LeaderResponse:
     return {"header": {"revision": revision + 1}, "kv": key_value(row)}

@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, suppress
 from functools import partial
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, TypeVar
 from urllib.parse import parse_qs
 
 import msgspec
@@ -24,7 +24,8 @@ from dengine._server.etcd.json_encoding import (
     read,
     split_documents,
 )
-from dengine._server.etcd.operations import Fields, Kind, Method, Operations
+from dengine._server.etcd.messages import MemberListCall
+from dengine._server.etcd.operations import Kind, Method, Operations
 from dengine._server.etcd.permissions import authorize_watch
 from dengine._server.etcd.ranges import BATCH_BYTES
 from dengine._server.etcd.watch import Watches, WatchStream
@@ -37,10 +38,14 @@ from dengine.errors import ClosedError, Error
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
     from dengine._core.http.server import ResponseWriter
+    from dengine._node.node import Node
+    from dengine._server.etcd.messages import ResponseFields, WatchRequest
     from dengine._server.http.admission import Admission
+    from dengine._server.http.handler import Handler
     from dengine._server.http.routes import Respond
     from dengine.config import Config
 
+T = TypeVar("T")
 TEXT = "text/plain; charset=utf-8"
 VERSIONS = ("/v3/", "/v3beta/")
 MAX_DOCUMENTS = 1000  # JSON documents read from one body
@@ -66,7 +71,7 @@ class Gateway:
     def __init__(
         self,
         engine: EngineBase,
-        node: Any,
+        node: Node,
         config: Config,
         max_watches: int,
         admission: Admission | None = None,
@@ -91,7 +96,7 @@ class Gateway:
         )
         return partial(while_connected, respond) if path.endswith(self.blocking) else respond
 
-    def handler(self, method: str, path: str) -> Callable[[Request], Any]:
+    def handler(self, method: str, path: str) -> Handler:
         """Return the handler for this method and path."""
         if path in self.pages:
             if method not in ("GET", "HEAD"):
@@ -101,7 +106,7 @@ class Gateway:
         if route is None:
             return plain("404 page not found", 404)
         if route.startswith("auth/") and route not in self.calls:
-            call: Callable[[Request], Any] = self.no_auth_api
+            call: Handler = self.no_auth_api
         elif route in self.calls:
             call = partial(self.handle, self.calls[route])
         else:
@@ -139,7 +144,7 @@ class Gateway:
                 return Response(await self.call_repeatedly(method, request, caller))
             message = await offload(len(request.body), read, method.request, request.body)
             if method.message == "MemberList":
-                message.secure = request.secure
+                message = MemberListCall(request.secure)
             if method.kind is Kind.OBSERVE:  # it has no message until there is a leader
                 return stream(
                     "LeaderResponse",
@@ -158,7 +163,7 @@ class Gateway:
 
     async def call_repeatedly(self, method: Method, request: Request, caller: Caller) -> bytes:
         """Return one response line per document in the body, stopping at the first invalid one."""
-        requests: list[Any] = []
+        requests = []
         for data in await parse_stream(lambda data: data, request):
             try:
                 requests.append(decode_message(method.request, data))
@@ -174,7 +179,9 @@ class Gateway:
         )
 
     async def watch(self, request: Request, caller: Caller) -> Response | Problem:
-        requests = await parse_stream(partial(decode_message, "WatchRequest"), request)
+        requests: list[WatchRequest] = await parse_stream(
+            partial(decode_message, "WatchRequest"), request
+        )
         creates = [each.create_request for each in requests if each.create_request is not None]
         for create in creates:
             authorize_watch(caller, create)
@@ -220,10 +227,10 @@ async def is_serializable(request: Request) -> bool:
     return False
 
 
-async def parse_stream(decode: Callable[[Any], Any], request: Request) -> list[Any]:
+async def parse_stream(decode: Callable[[object], T], request: Request) -> list[T]:
     """Parse the body of a streaming call, for which etcd reports parse errors as UNKNOWN."""
     try:
-        found: list[Any] = await offload(
+        found = await offload(
             len(request.body),
             lambda: [decode(each) for each in split_documents(request.body, MAX_DOCUMENTS + 1)],
         )
@@ -235,7 +242,7 @@ async def parse_stream(decode: Callable[[Any], Any], request: Request) -> list[A
 
 
 # -------------------------------------------------------------------------------------- responses
-async def encoded(message: str, fields: Fields) -> Response:
+async def encoded(message: str, fields: ResponseFields) -> Response:
     """Return a unary response. A long one is encoded as the client reads, a batch at a time."""
     body = body_of(source := pieces(message, fields))
     if isinstance(body, bytes):
@@ -260,12 +267,12 @@ async def while_pinned(
         pins.discard(unpin)
 
 
-def line(message: str, fields: Fields) -> bytes:
+def line(message: str, fields: ResponseFields) -> bytes:
     return b'{"result":%b}\n' % encode_message(message, fields)
 
 
 def stream(
-    message: str, responses: AsyncGenerator[Fields, None], head_first: bool = False
+    message: str, responses: AsyncGenerator[ResponseFields, None], head_first: bool = False
 ) -> Response:
     """Return an endless response with one JSON document per chunk."""
 

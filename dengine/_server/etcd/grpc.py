@@ -15,8 +15,8 @@ from dengine._core.http.access import UNRESTRICTED, Caller
 from dengine._server.etcd import errors
 from dengine._server.etcd.connections import SMALL, Call, Server
 from dengine._server.etcd.errors import EtcdError, to_etcd_error
+from dengine._server.etcd.messages import MemberListCall
 from dengine._server.etcd.operations import (
-    Fields,
     Kind,
     Method,
     Operations,
@@ -34,6 +34,8 @@ from dengine._server.response_memory import Hold, response_memory
 from dengine.errors import UnavailableError
 
 if TYPE_CHECKING:
+    from dengine._server.etcd.messages import Request as EtcdRequest
+    from dengine._server.etcd.messages import ResponseFields
     from dengine.config import Config
 
 MAX_REPEATED = 1000  # requests of one stream that run together
@@ -105,7 +107,8 @@ class Grpc:
             call.finish()
 
     async def unary(self, call: Call, method: Method) -> None:
-        name, caller = method.message, UNRESTRICTED
+        name = method.message
+        caller = UNRESTRICTED
         request = await call.receive(method.request, required=True)
         if self.operations.admission is not None:
             caller = await self.admit(call, method, stale=is_serializable(name, request))
@@ -118,7 +121,8 @@ class Grpc:
                 return
             del found
         if name == "MemberList":
-            request.secure = call.connection.transport.get_extra_info("sslcontext") is not None
+            tls = call.connection.transport.get_extra_info("sslcontext")
+            request = MemberListCall(secure=tls is not None)
         with Hold() as hold:
             hold.small = SMALL
             await self.operations.serve(
@@ -135,6 +139,7 @@ class Grpc:
         call.stream.start()  # some clients wait for the headers
         if self.operations.admission is not None:
             caller = await self.admit(call, method, stale=False)
+        responses: AsyncGenerator[ResponseFields, None]
         if method.kind is Kind.WATCH:
             watches = WatchStream(
                 self.watches, caller, partial(call.poll, "WatchRequest"), call.room
@@ -155,12 +160,12 @@ class Grpc:
 
     async def repeated(
         self, call: Call, method: Method, caller: Caller
-    ) -> AsyncGenerator[Fields, None]:
+    ) -> AsyncGenerator[ResponseFields, None]:
         """Respond to a stream of requests. Those that have arrived run together."""
         message = method.request
 
-        async def run(requests: list[Any]) -> list[Any]:
-            responses: list[Any] = []
+        async def run(requests: list[EtcdRequest]) -> list[ResponseFields | Exception]:
+            responses: list[ResponseFields | Exception] = []
             try:
                 async for found in self.operations.call_each(method, requests, caller):
                     responses.append(found)
@@ -168,7 +173,7 @@ class Grpc:
                 responses.append(error)
             return responses
 
-        running: deque[asyncio.Task[list[Any]]] = deque()
+        running: deque[asyncio.Task[list[ResponseFields | Exception]]] = deque()
         try:
             while running or (first := await call.receive(message)) is not None:
                 count = MAX_REPEATED - 1 if len(running) < MAX_GROUPS else 0
@@ -186,7 +191,8 @@ class Grpc:
 
     async def health(self, call: Call, *, watch: bool) -> None:
         """Serve gRPC's standard health check. Like /ready, it needs no token."""
-        call.method, sent = "Health", 0
+        call.method = "Health"
+        sent = 0
         service = (await call.receive("HealthCheckRequest", required=True)).service
         if watch:
             call.mark_endless()
@@ -247,7 +253,7 @@ def is_plain(message: str, request: Any) -> bool:
     )
 
 
-def rights(caller: Caller) -> tuple[Any, ...]:
+def rights(caller: Caller) -> tuple[str, int, tuple[bytes, ...]]:
     return caller.name, caller.permissions, caller.prefixes
 
 

@@ -17,7 +17,7 @@ import msgspec
 
 from dengine._core.http.body import from_base64
 from dengine._server.etcd.errors import INVALID, EtcdError
-from dengine._server.etcd.messages import BOOL, BYTES, ENUMS, INT, MESSAGES, new
+from dengine._server.etcd.messages import BOOL, BYTES, CLASSES, ENUMS, INT, MESSAGES
 from dengine._server.http.handler import check_json_size
 
 INTEGER = re.compile("-?[0-9]{1,19}")
@@ -48,10 +48,10 @@ def read(message: str, body: bytes) -> Any:
     return decode_message(message, documents[0] if documents else None)
 
 
-def split_documents(body: bytes, limit: int = 1) -> list[Any]:
+def split_documents(body: bytes, limit: int = 1) -> list[object]:
     """Return up to `limit` JSON documents from the start of the body, ignoring the rest."""
     check_json_size(body)
-    found: list[Any] = []
+    found: list[object] = []
     text = body.decode("utf-8", "replace").lstrip("\ufeff \t\r\n")
     at = 0
     while at < len(text) and len(found) < limit:
@@ -66,12 +66,12 @@ def split_documents(body: bytes, limit: int = 1) -> list[Any]:
     return found
 
 
-def decode_message(message: str, data: Any, depth: int = 0) -> Any:
-    """Return an object with every field of the message. Absent sub-messages are None."""
+def decode_message(message: str, data: object, depth: int = 0) -> Any:
+    """Return an instance of the message's class. Absent sub-messages are None."""
     fields = MESSAGES[message]
-    found: dict[str, Any] = {}
+    found: dict[str, object] = {}
     if data is None:
-        return new(message)
+        return CLASSES[message]()
     if not isinstance(data, dict):
         raise EtcdError(INVALID, f"json: expected {message}, got {abbreviated(data)}")
     if depth > DEPTH:
@@ -89,10 +89,10 @@ def decode_message(message: str, data: Any, depth: int = 0) -> Any:
                 raise EtcdError(
                     INVALID, f"json: {spelled}: expected list, got {abbreviated(value)}"
                 )
-    return new(message, **found)
+    return CLASSES[message](**found)
 
 
-def decode_value(kind: str, value: Any, name: str, depth: int) -> Any:
+def decode_value(kind: str, value: object, name: str, depth: int) -> object:
     """Decode one field value. Raise EtcdError if it has the wrong type."""
     if kind in MESSAGES:
         if value is None:
@@ -118,13 +118,13 @@ def decode_value(kind: str, value: Any, name: str, depth: int) -> Any:
     raise EtcdError(INVALID, f"json: {name}: expected {kind}, got {abbreviated(value)}")
 
 
-def abbreviated(value: Any) -> str:
+def abbreviated(value: object) -> str:
     text = repr(value[:40]) if isinstance(value, str) else reprlib.repr(value)
     return text if len(text) <= 40 else f"{text[:40]}..."
 
 
 # -------------------------------------------------------------------------------------- responses
-def encode_message(message: str, data: Mapping[str, Any]) -> bytes:
+def encode_message(message: str, data: Mapping[str, object]) -> bytes:
     """Encode a message as JSON."""
     return msgspec.json.encode(plain(message, data))
 
@@ -155,11 +155,11 @@ def pieces(message: str, data: Mapping[str, Any]) -> Generator[bytes, None, None
     yield b"}" if mark == b"," else b"{}"
 
 
-def plain(message: str, data: Mapping[str, Any]) -> dict[str, Any]:
+def plain(message: str, data: Mapping[str, Any]) -> dict[str, object]:
     """Convert a message to JSON-ready values. None, zero, false and empty values are omitted, but
     an empty sub-message is kept."""
     fields = MESSAGES[message]
-    found = {}
+    found: dict[str, object] = {}
     for name, value in data.items():
         kind = fields[name]
         if isinstance(kind, list):

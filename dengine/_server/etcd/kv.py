@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import heapq
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dengine._core.calls import history, writes
@@ -33,7 +33,28 @@ from dengine._server.etcd.errors import (
     to_etcd_error,
 )
 from dengine._server.etcd.leases import attach_error, granted
-from dengine._server.etcd.messages import new
+from dengine._server.etcd.messages import (
+    CompactionRequest,
+    CompactionResponse,
+    Compare,
+    DeleteRangeRequest,
+    DeleteRangeResponse,
+    Header,
+    PutRequest,
+    PutResponse,
+    RangeRequest,
+    RangeResponse,
+    RequestOp,
+    ResponseOp,
+    TxnRequest,
+    TxnResponse,
+)
+from dengine._server.etcd.native import (
+    ROW_KEY,
+    ROW_LEASE,
+    ROW_MOD_REVISION,
+    ROW_VALUE,
+)
 from dengine._server.etcd.pacing import pace
 from dengine._server.etcd.ranges import (
     BATCH,
@@ -54,10 +75,12 @@ from dengine.errors import CompactedError, LeaseLostError, RequestError
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import Consistency, EngineBase
+    from dengine._core.calls.history import Row
     from dengine._core.store.kv import Pin
     from dengine.config._schema import Limits
 
-    Read = Callable[["Results"], dict[str, Any]]
+    Native = Mapping[str, object]  # an operation or a comparison of a native transaction
+    Read = Callable[["Results"], ResponseOp]
 
 OPERATION_BYTES = 100  # one operation costs about as much work as this many bytes of JSON
 ATTEMPTS = 100  # for a put with ignore_value or ignore_lease that races with others
@@ -77,12 +100,13 @@ class Keys:
         self.limits = limits
         self.max_operations = max_operations  # in each list of a transaction
 
-    def range(self, request: Any) -> Awaitable[dict[str, Any]]:
+    def range(self, request: RangeRequest) -> Awaitable[RangeResponse]:
         return read_range(self.engine, request)
 
-    async def put(self, request: Any, caller: Caller) -> dict[str, Any]:
+    async def put(self, request: PutRequest, caller: Caller) -> PutResponse:
         if request.prev_kv or request.ignore_value or request.ignore_lease or not request.key:
-            return await self.run_single("put", request, caller)
+            header, found = await self.run_single(RequestOp(request_put=request), caller)
+            return {**found["response_put"], "header": header}
         if request.lease < 0:
             raise no_lease()
         check_put(
@@ -100,10 +124,13 @@ class Keys:
             revision = await self.engine.put(request.key, request.value)
         return {"header": {"revision": revision + 1}}
 
-    async def delete(self, request: Any, caller: Caller) -> dict[str, Any]:
-        return await self.run_single("delete_range", request, caller)
+    async def delete(self, request: DeleteRangeRequest, caller: Caller) -> DeleteRangeResponse:
+        header, found = await self.run_single(RequestOp(request_delete_range=request), caller)
+        return {**found["response_delete_range"], "header": header}
 
-    async def txn(self, request: Any, caller: Caller, *, single: bool = False) -> dict[str, Any]:
+    async def txn(
+        self, request: TxnRequest, caller: Caller, *, single: bool = False
+    ) -> TxnResponse:
         operations = list(flatten(request))
         size = OPERATION_BYTES * sum(
             1 + (len(each.request_txn.compare) if each.request_txn else 0) for each in operations
@@ -123,40 +150,41 @@ class Keys:
             "being modified concurrently; nothing was changed, try again",
         )
 
-    async def compact(self, request: Any) -> dict[str, Any]:
+    async def compact(self, request: CompactionRequest) -> CompactionResponse:
         if request.revision < 0:
             raise compacted()
         if refusal := await history.compact(self.engine, max(0, request.revision - 1)):
             raise compacted() if refusal == history.ALREADY_COMPACTED else future_revision()
         return {}
 
-    async def run_single(self, kind: str, request: Any, caller: Caller) -> dict[str, Any]:
+    async def run_single(self, operation: RequestOp, caller: Caller) -> tuple[Header, ResponseOp]:
         """Run one operation as a transaction without comparisons."""
-        found = await self.txn(single_txn(kind, request), caller, single=True)
-        return {**found["responses"][0][f"response_{kind}"], "header": found["header"]}
+        found = await self.txn(TxnRequest(success=[operation]), caller, single=True)
+        [response] = found["responses"]
+        return found["header"], response
 
 
-def single_txn(kind: str, request: Any) -> Any:
-    return new("TxnRequest", success=[new("RequestOp", **{f"request_{kind}": request})])
-
-
-def read_policy(txn: Any) -> Consistency | None:
+def read_policy(txn: TxnRequest) -> Consistency | None:
     """Return the read consistency if the transaction contains only ranges, else None."""
-    ranges = [each.request_range for each in [*txn.success, *txn.failure]]
-    if None in ranges:
-        return None
-    return "eventual" if ranges and all(each.serializable for each in ranges) else "linearizable"
+    operations = [*txn.success, *txn.failure]
+    is_serializable = bool(operations)
+    for each in operations:
+        if each.request_range is None:
+            return None
+        if not each.request_range.serializable:
+            is_serializable = False
+    return "eventual" if is_serializable else "linearizable"
 
 
 # ------------------------------------------------------------------------------------ validation
-def check(txn: Any, max_operations: int) -> None:
+def check(txn: TxnRequest, max_operations: int) -> None:
     """Raise EtcdError if the transaction is invalid regardless of the store's state."""
     check_size(txn, max_operations)
     written_keys(txn.success)
     written_keys(txn.failure)
 
 
-def check_size(txn: Any, max_operations: int) -> None:
+def check_size(txn: TxnRequest, max_operations: int) -> None:
     if max(len(txn.compare), len(txn.success), len(txn.failure)) > max_operations:
         raise EtcdError(INVALID, "etcdserver: too many operations in txn request")
     for compare in txn.compare:
@@ -166,8 +194,14 @@ def check_size(txn: Any, max_operations: int) -> None:
         check_operation(operation, max_operations)
 
 
-def check_operation(operation: Any, max_operations: int) -> None:
-    if sum(each is not None for each in vars(operation).values()) > 1:
+def check_operation(operation: RequestOp, max_operations: int) -> None:
+    requests = (
+        operation.request_range,
+        operation.request_put,
+        operation.request_delete_range,
+        operation.request_txn,
+    )
+    if sum(1 for each in requests if each is not None) > 1:
         raise EtcdError(INVALID, "etcdserver: an operation has more than one request")
     if operation.request_txn is not None:
         check_size(operation.request_txn, max_operations)
@@ -184,7 +218,7 @@ def check_operation(operation: Any, max_operations: int) -> None:
             raise EtcdError(INVALID, "etcdserver: lease is provided")
 
 
-def written_keys(operations: list[Any]) -> tuple[set[bytes], list[Bounds]]:
+def written_keys(operations: Sequence[RequestOp]) -> tuple[set[bytes], list[Bounds]]:
     """Return the keys put and the ranges deleted by these operations. Raise EtcdError if a key is
     put twice, or both put and deleted. The two branches of a nested transaction do not conflict
     with each other. As in etcd, an open-ended range is ignored."""
@@ -195,7 +229,8 @@ def written_keys(operations: list[Any]) -> tuple[set[bytes], list[Bounds]]:
         if (request := each.request_delete_range) is not None:
             deleted.append((Bounds(request.key, request.range_end or request.key + b"\0"), -1))
         elif each.request_put is not None:
-            keys, index = {each.request_put.key}, len(operations)  # after all nested ones
+            keys = {each.request_put.key}
+            index = len(operations)  # after all nested ones
         elif each.request_txn is not None:
             for branch in (each.request_txn.success, each.request_txn.failure):
                 inner, ranges = written_keys(branch)
@@ -204,18 +239,30 @@ def written_keys(operations: list[Any]) -> tuple[set[bytes], list[Bounds]]:
         if not puts.keys().isdisjoint(keys):
             raise duplicate()
         puts |= dict.fromkeys(keys, index)
-    # Sweep over the sorted keys. The heap holds the open ranges, lowest operation index first.
-    waiting = sorted(deleted, reverse=True)
-    active: list[tuple[int, bytes]] = []
-    for key in sorted(puts):
-        while waiting and waiting[-1][0].low <= key:
-            span, index = waiting.pop()
-            heapq.heappush(active, (index, span.high or b""))
-        while active and active[0][1] <= key:
-            heapq.heappop(active)
-        if active and active[0][0] < puts[key]:
-            raise duplicate()
+    check_deleted_puts(puts, deleted)
     return set(puts), [span for span, _ in deleted]
+
+
+def check_deleted_puts(puts: dict[bytes, int], deleted: list[tuple[Bounds, int]]) -> None:
+    """Raise EtcdError if a key is put in a range that an operation with a lower index deletes."""
+    waiting = sorted(deleted)
+    started = 0  # ranges that begin at or before the key
+    active: list[tuple[int, bytes]] = []  # a heap of their indexes and ends
+    for key in sorted(puts):
+        while started < len(waiting):
+            span, index = waiting[started]
+            if span.low > key:
+                break
+            heapq.heappush(active, (index, span.high or b""))
+            started += 1
+        while active:
+            lowest_index, end = active[0]
+            if end <= key:
+                heapq.heappop(active)
+            elif lowest_index < puts[key]:
+                raise duplicate()
+            else:
+                break
 
 
 def duplicate() -> EtcdError:
@@ -230,18 +277,32 @@ class Results:
     def __init__(self, values: list[Any]) -> None:
         self.values = iter(values)
         self.changed = False
-        self.headers: list[tuple[dict[str, int], bool]] = []
+        self.headers: list[tuple[Header, bool]] = []
 
-    def add(self, kind: str, body: dict[str, Any], *, changed: bool = False) -> dict[str, Any]:
-        header: dict[str, int] = {}
+    def header(self, *, changed: bool = False) -> Header:
+        """Return the header of the next response, which `set_revision` fills in."""
+        header: Header = {}
         self.changed |= changed
         self.headers.append((header, self.changed))
-        return {f"response_{kind}": {"header": header, **body}}
+        return header
+
+    def range(self, fields: RangeResponse) -> ResponseOp:
+        return {"response_range": {"header": self.header(), **fields}}
 
     def set_revision(self, revision: int) -> None:
         """Fill in the headers, given the store revision after the whole transaction."""
+        after = revision + 1  # in etcd's numbering
+        before = after - 1 if self.changed else after
         for header, changed in self.headers:
-            header["revision"] = revision + (0 if changed or not self.changed else -1) + 1
+            header["revision"] = after if changed else before
+
+
+class FailingBranch(NamedTuple):
+    """A branch of a nested transaction that fails if it is taken."""
+
+    txn: TxnRequest
+    is_success: bool
+    error: EtcdError
 
 
 class Plan:
@@ -254,14 +315,13 @@ class Plan:
         self.limits = limits
         self.policy = policy  # set if read-only; None if it goes through the log
         self.single = single  # a standalone operation, not a txn request
-        self.current_rows: dict[bytes, Any] = {}  # for ignore_value and ignore_lease
-        # Nested branches that fail if taken: (transaction, whether it is `success`, error).
-        self.inner: list[tuple[Any, bool, EtcdError]] = []
+        self.current_rows: dict[bytes, Row | None] = {}  # for ignore_value and ignore_lease
+        self.failing: list[FailingBranch] = []
         self.missing_leases: set[int] = set()
-        self.historical: dict[int, dict[str, Any] | EtcdError] = {}  # by id(request)
+        self.historical: dict[int, RangeResponse | EtcdError] = {}  # by id(request)
         self.read_keys = self.read_bytes = 0  # totals over all reads in `prepare`
 
-    async def prepare(self, operations: list[Any]) -> None:
+    async def prepare(self, operations: Sequence[RequestOp]) -> None:
         """Perform the reads that are needed to build the transaction."""
         puts = [each.request_put for each in operations if each.request_put is not None]
         preserving = [put for put in puts if put.ignore_value or put.ignore_lease]
@@ -276,7 +336,7 @@ class Plan:
         for key in {put.key for put in preserving}:
             row = next(pin.scan(b"", *bounds(key, b""), part=Part.ROWS), None)
             self.current_rows[key] = row
-            self.count_read(0 if row is None else len(row[1]))
+            self.count_read(0 if row is None else len(row[ROW_VALUE]))
         for lease in {put.lease for put in puts}:  # a missing lease is reported first
             if lease > 0 and await granted(self.engine, lease) is None:
                 self.missing_leases.add(lease)
@@ -286,7 +346,7 @@ class Plan:
             except (EtcdError, CompactedError) as error:  # raised only if this branch is taken
                 self.historical[id(request)] = to_etcd_error(error)
 
-    async def read_historical(self, pin: Pin, request: Any) -> dict[str, Any]:
+    async def read_historical(self, pin: Pin, request: RangeRequest) -> RangeResponse:
         """Read a range at an earlier revision, within a transaction's read limits."""
         self.count_read(0)
         await asyncio.sleep(0)
@@ -300,32 +360,32 @@ class Plan:
         return {**found, "kvs": kvs}
 
     def count_read(self, size: int) -> None:
-        self.read_keys += size > 0
+        if size:
+            self.read_keys += 1
         self.read_bytes += size
         if self.read_keys > MAX_READ_KEYS or self.read_bytes > MAX_READ_BYTES:
             raise to_etcd_error(failure("TOO_MUCH_AT_ONCE"))
         current_hold().reserve(self.read_bytes + self.read_keys * ROW_BYTES)
 
-    def command(self, txn: Any) -> tuple[bytes, list[Branch]]:
+    def command(self, txn: TxnRequest) -> tuple[bytes, Branch, Branch]:
+        """Return the native command, and the branches for success and failure."""
         compare = comparisons(txn)
-        branches = [self.branch(txn.success), self.branch(txn.failure)]
-        script: Any = compare, branches[0].native, branches[1].native
+        then, otherwise = self.branch(txn.success), self.branch(txn.failure)
         if self.current_rows:
-            script = (
-                [
-                    {"key": key, "revision": 0 if row is None else row[2]}
-                    for key, row in self.current_rows.items()
-                ],
-                [{"txn": dict(zip(("compare", "then", "otherwise"), script, strict=True))}],
-                (),
-            )
-        command = writes.txn(*script).command
+            unchanged = [
+                {"key": key, "revision": 0 if row is None else row[ROW_MOD_REVISION]}
+                for key, row in self.current_rows.items()
+            ]
+            inner = {"compare": compare, "then": then.native, "otherwise": otherwise.native}
+            command = writes.txn(unchanged, [{"txn": inner}]).command
+        else:
+            command = writes.txn(compare, then.native, otherwise.native).command
         check_puts(command, self.limits.key_bytes, self.limits.value_bytes)
-        return command, branches
+        return command, then, otherwise
 
-    async def run(self, txn: Any, size: int, caller: Caller) -> dict[str, Any] | None:
+    async def run(self, txn: TxnRequest, size: int, caller: Caller) -> TxnResponse | None:
         """Return the response fields, or None, without writing, if `current_rows` are stale."""
-        command, (then, otherwise) = await offload(size, self.command, txn)
+        command, then, otherwise = await offload(size, self.command, txn)
         command = await restricted(self.engine, caller, command)
         keep = reserve_results(self.engine, command)
         try:
@@ -339,7 +399,7 @@ class Plan:
                 self.engine, [each.request_put.lease for each in flatten(txn) if each.request_put]
             ) from None
         except RequestError as error:
-            if error.outcome == "NOT_A_NUMBER" and self.inner:
+            if error.outcome == "NOT_A_NUMBER" and self.failing:
                 raise await self.nested_error(txn) from None
             raise
         if found.results is None:  # a retry: the first attempt's reads are lost
@@ -361,34 +421,29 @@ class Plan:
             "responses": responses,
         }
 
-    async def nested_error(self, txn: Any) -> EtcdError:
+    async def nested_error(self, txn: TxnRequest) -> EtcdError:
         """Return the error of the nested branch that was taken and failed."""
-        if len(self.inner) > 1:
-            nested = [
+        if len(self.failing) > 1:
+            then, otherwise = (
                 [each.request_txn for each in operations if each.request_txn is not None]
                 for operations in (txn.success, txn.failure)
-            ]
-            found: TxnResult = await self.engine._commit(
-                Write(
-                    writes.txn(
-                        comparisons(txn),
-                        *(
-                            [{"txn": {"compare": comparisons(each)}} for each in operations]
-                            for operations in nested
-                        ),
-                    ).command,
-                    lambda result: result,
-                )
             )
-            for request, (succeeded, _) in zip(
-                nested[0] if found.succeeded else nested[1], found.results or (), strict=False
-            ):
-                for inner, success, error in self.inner:
-                    if inner is request and success == succeeded:
-                        return error
-        return self.inner[-1][2]
+            only_comparisons = writes.txn(
+                comparisons(txn),
+                [{"txn": {"compare": comparisons(each)}} for each in then],
+                [{"txn": {"compare": comparisons(each)}} for each in otherwise],
+            )
+            found: TxnResult = await self.engine._commit(
+                Write(only_comparisons.command, lambda result: result)
+            )
+            taken = then if found.succeeded else otherwise
+            for request, (succeeded, _) in zip(taken, found.results or (), strict=False):
+                for failing in self.failing:
+                    if failing.txn is request and failing.is_success == succeeded:
+                        return failing.error
+        return self.failing[-1].error
 
-    def branch(self, operations: list[Any]) -> Branch:
+    def branch(self, operations: Sequence[RequestOp]) -> Branch:
         """Translate a branch. An error in any operation fails the branch, if it is taken."""
         branch = Branch([], [], None)
         try:
@@ -403,6 +458,7 @@ class Plan:
                 elif each.request_delete_range is not None:
                     native, read = delete(each.request_delete_range)
                 else:
+                    assert each.request_txn is not None  # see `check_operation`
                     native, read = self.nested(each.request_txn)
                 branch.native.extend(native)
                 branch.reads.append(read)
@@ -410,7 +466,7 @@ class Plan:
             return Branch([], [], error)
         return branch
 
-    def check(self, put: Any) -> None:
+    def check(self, put: PutRequest) -> None:
         """Raise EtcdError if the put needs a key or lease that does not exist."""
         missing = (put.ignore_value or put.ignore_lease) and self.current_rows[put.key] is None
         lacks_lease = put.lease < 0 or put.lease in self.missing_leases
@@ -419,54 +475,57 @@ class Plan:
         if missing:
             raise EtcdError(INVALID, "etcdserver: key not found")
 
-    def range(self, request: Any) -> tuple[list[Any], Read]:
+    def range(self, request: RangeRequest) -> tuple[list[Native], Read]:
         span = bounds(request.key, request.range_end)
         if request.revision > 0 or span.empty:
             found = self.historical.get(id(request), {})
             if isinstance(found, EtcdError):
                 raise found
-            return [], lambda results: results.add("range", found)
+            return [], lambda results: results.range(found)
         limit = rows_needed(request, can_reverse=True)
         if request.count_only:
-            return [{"count": span.fields()}], lambda results: results.add(
-                "range", {"count": next(results.values)}
+            return [{"count": span.fields()}], lambda results: results.range(
+                {"count": next(results.values)}
             )
         if not request.range_end and not request.keys_only:
-            return [{"entry": {"key": request.key}}], lambda results: results.add(
-                "range",
-                rows_response(request, [row] if (row := next(results.values)) else [], None),
+            return [{"entry": {"key": request.key}}], lambda results: results.range(
+                rows_response(request, [row] if (row := next(results.values)) else [], None)
             )
         name = "keys" if request.keys_only and request.sort_target != VALUE else "items"
         reverse = limit is not None and request.sort_order == DESCEND
-        native: list[Any] = [{name: {**span.fields(), "limit": limit, "reverse": reverse}}]
+        native: list[Native] = [{name: {**span.fields(), "limit": limit, "reverse": reverse}}]
         if limit is not None:
             native.append({"count": span.fields()})
 
-        def read(results: Results) -> dict[str, Any]:
+        def read(results: Results) -> ResponseOp:
             rows = next(results.values)
             count = None if limit is None else next(results.values)
-            return results.add("range", rows_response(request, rows, count))
+            return results.range(rows_response(request, rows, count))
 
         return native, read
 
-    def put(self, request: Any) -> tuple[list[Any], Read]:
+    def put(self, request: PutRequest) -> tuple[list[Native], Read]:
         value, lease = request.value, request.lease
         if request.ignore_value or request.ignore_lease:
             row = self.current_rows[request.key]
-            value = row[1] if request.ignore_value else value
-            lease = row[5] if request.ignore_lease else lease
-        native: list[Any] = [{"put": {"key": request.key, "value": value, "lease": lease or None}}]
+            assert row is not None  # see `check`
+            value = row[ROW_VALUE] if request.ignore_value else value
+            lease = row[ROW_LEASE] if request.ignore_lease else lease
+        native: list[Native] = [
+            {"put": {"key": request.key, "value": value, "lease": lease or None}}
+        ]
         if request.prev_kv:
             native.insert(0, {"entry": {"key": request.key}})
 
-        def read(results: Results) -> dict[str, Any]:
+        def read(results: Results) -> ResponseOp:
             before = next(results.values) if request.prev_kv else None
             next(results.values)
-            return results.add("put", {"prev_kv": key_value(before)}, changed=True)
+            prev_kv = None if before is None else key_value(before)
+            return {"response_put": {"header": results.header(changed=True), "prev_kv": prev_kv}}
 
         return native, read
 
-    def nested(self, request: Any) -> tuple[list[Any], Read]:
+    def nested(self, request: TxnRequest) -> tuple[list[Native], Read]:
         if any(each.request_txn is not None for each in [*request.success, *request.failure]):
             raise EtcdError(
                 UNIMPLEMENTED, "etcdserver: transactions can be nested only one level deep"
@@ -481,12 +540,13 @@ class Plan:
         for branch, success in ((then, True), (otherwise, False)):
             if branch.error is not None:
                 branch.native.extend(FAILING_OPERATIONS)
-                self.inner.append((request, success, branch.error))
+                self.failing.append(FailingBranch(request, success, branch.error))
         compare = comparisons(request)
 
-        def read(results: Results) -> dict[str, Any]:
+        def read(results: Results) -> ResponseOp:
             succeeded, inner = next(results.values)
-            outer, results.values = results.values, iter(inner)
+            outer = results.values
+            results.values = iter(inner)
             responses = [each(results) for each in (then if succeeded else otherwise).reads]
             results.values = outer
             return {"response_txn": {"header": {}, "succeeded": succeeded, "responses": responses}}
@@ -503,12 +563,12 @@ class Plan:
 
 
 class Branch(NamedTuple):
-    native: list[Any]  # native operations
+    native: list[Native]  # native operations
     reads: list[Read]  # one per etcd operation; builds its response from the results
     error: EtcdError | None
 
 
-def flatten(txn: Any) -> Iterator[Any]:
+def flatten(txn: TxnRequest) -> Iterator[RequestOp]:
     """Yield all operations, including nested ones."""
     for each in [*txn.success, *txn.failure]:
         yield each
@@ -516,48 +576,50 @@ def flatten(txn: Any) -> Iterator[Any]:
             yield from flatten(each.request_txn)
 
 
-def rows_response(request: Any, rows: list[Any], count: int | None) -> dict[str, Any]:
+def rows_response(request: RangeRequest, rows: list[Row], count: int | None) -> RangeResponse:
     """Return the fields of a RangeResponse. `count` is the range's size; None means len(rows)."""
     found = filter_and_sort(request, rows)
     return range_fields(request, found, len(found), len(rows) if count is None else count)
 
 
-def delete(request: Any) -> tuple[list[Any], Read]:
+def delete(request: DeleteRangeRequest) -> tuple[list[Native], Read]:
     span = bounds(request.key, request.range_end)
     if span.empty:
-        return [], lambda results: results.add("delete_range", {})
-    native: list[Any] = (
+        return [], lambda results: {"response_delete_range": {"header": results.header()}}
+    native: list[Native] = (
         [{"items": span.fields()}, {"delete_range": span.fields()}]
         if request.range_end
         else [{"entry": {"key": request.key}}, {"delete": {"key": request.key}}]
     )
 
-    def read(results: Results) -> dict[str, Any]:
+    def read(results: Results) -> ResponseOp:
         before = next(results.values) if request.prev_kv else ()
         if request.prev_kv and not request.range_end:
             before = [before] if before else []
         deleted = int(next(results.values))
         if len(before) > deleted:  # lock keys are not deleted
-            before = [row for row in before if not is_lock_key(row[0], row[5])]
-        return results.add(
-            "delete_range",
-            {"deleted": deleted, "prev_kvs": map(key_value, before)},
-            changed=deleted > 0,
-        )
+            before = [row for row in before if not is_lock_key(row[ROW_KEY], row[ROW_LEASE])]
+        return {
+            "response_delete_range": {
+                "header": results.header(changed=deleted > 0),
+                "deleted": deleted,
+                "prev_kvs": map(key_value, before),
+            }
+        }
 
     return native if request.prev_kv else native[1:], read
 
 
 # ----------------------------------------------------------------------------------- comparisons
-def comparisons(txn: Any) -> list[dict[str, Any]]:
+def comparisons(txn: TxnRequest) -> list[Native]:
     return [each for request in txn.compare for each in comparison(request)]
 
 
-def comparison(request: Any) -> list[dict[str, Any]]:
+def comparison(request: Compare) -> list[Native]:
     """Translate a comparison; the result is empty if it always holds. Native revisions are one
     lower than etcd's, but a missing key has revision 0 in both."""
     span = bounds(request.key, request.range_end)
-    where: dict[str, Any] = span.fields() if request.range_end else {"key": request.key}
+    where: Native = span.fields() if request.range_end else {"key": request.key}
     result = request.result
     if request.target == BY_VALUE:
         return [NEVER] if span.empty else [{**where, "value": {SIGNS[result]: request.value}}]
@@ -568,13 +630,8 @@ def comparison(request: Any) -> list[dict[str, Any]]:
         BY_LEASE: ("lease", request.lease),
     }[request.target]
     if span.empty or number < 0:  # same result as for a missing key, whose fields are 0
-        return (
-            []
-            if {EQUAL: number == 0, NOT_EQUAL: number != 0, GREATER: number < 0, LESS: number > 0}[
-                result
-            ]
-            else [NEVER]
-        )
+        holds = {EQUAL: number == 0, NOT_EQUAL: number != 0, GREATER: number < 0, LESS: number > 0}
+        return [] if holds[result] else [NEVER]
     if name in ("created", "revision") and number > 0:
         number -= 1
         if number == 0:  # no key is at revision 1

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from typing import TYPE_CHECKING, Any
+from collections.abc import AsyncIterator, Sequence
+from typing import TYPE_CHECKING
 
 from dengine._core.calls import leases
 from dengine._security.permissions import (
@@ -27,6 +27,18 @@ from dengine.errors import ConflictError
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
     from dengine._core.http.access import Caller
+    from dengine._server.etcd.messages import (
+        LeaseGrantRequest,
+        LeaseGrantResponse,
+        LeaseKeepAliveRequest,
+        LeaseKeepAliveResponse,
+        LeaseLeasesRequest,
+        LeaseLeasesResponse,
+        LeaseRevokeRequest,
+        LeaseRevokeResponse,
+        LeaseTimeToLiveRequest,
+        LeaseTimeToLiveResponse,
+    )
 
 MIN_TTL_S = 2  # etcd's minimum TTL with its default settings
 MAX_TTL_S = 9_000_000_000
@@ -38,8 +50,10 @@ ID_BYTES = 40  # of memory
 async def granted(engine: EngineBase, id: int) -> int | None:
     """Return a lease's granted TTL in seconds, or None if this node does not have the lease.
     It is at least 1, because clients take 0 to mean expired."""
-    found = await leases.leases(engine, id - 1, 1, consistency="eventual")
-    return max(1, found[0][1] // 1000) if found and found[0][0] == id else None
+    for found, ttl_ms, _, _ in await leases.leases(engine, id - 1, 1, consistency="eventual"):
+        if found == id:
+            return max(1, ttl_ms // 1000)
+    return None
 
 
 async def attach_error(engine: EngineBase, ids: list[int]) -> EtcdError:
@@ -47,9 +61,11 @@ async def attach_error(engine: EngineBase, ids: list[int]) -> EtcdError:
     is_full = False
     for id in {each for each in ids if each > 0}:
         found = await leases.leases(engine, id - 1, 1, consistency="eventual")
-        if not found or found[0][0] != id:
+        key_counts = {each: count for each, _, _, count in found}
+        if id not in key_counts:
             return no_lease()
-        is_full |= found[0][3] + len(ids) > MAX_KEYS
+        if key_counts[id] + len(ids) > MAX_KEYS:
+            is_full = True
     return over_limit(f"a lease can have at most {MAX_KEYS:,} keys") if is_full else no_lease()
 
 
@@ -59,7 +75,7 @@ class Leases:
     def __init__(self, engine: EngineBase) -> None:
         self.engine = engine
 
-    async def grant(self, request: Any) -> dict[str, Any]:
+    async def grant(self, request: LeaseGrantRequest) -> LeaseGrantResponse:
         if request.TTL > MAX_TTL_S:
             raise EtcdError(OUT_OF_RANGE, "etcdserver: too large lease TTL")
         if request.ID < 0:
@@ -71,14 +87,14 @@ class Leases:
             raise EtcdError(PRECONDITION, "etcdserver: lease already exists") from None
         return {"ID": id, "TTL": ttl}
 
-    async def revoke(self, request: Any, caller: Caller) -> dict[str, Any]:
+    async def revoke(self, request: LeaseRevokeRequest, caller: Caller) -> LeaseRevokeResponse:
         if request.ID <= 0 or not await revoke_lease(self.engine, caller, request.ID):
             raise no_lease()
         return {}
 
     async def keep_alive(
-        self, requests: list[Any], caller: Caller
-    ) -> AsyncIterator[dict[str, Any]]:
+        self, requests: Sequence[LeaseKeepAliveRequest], caller: Caller
+    ) -> AsyncIterator[LeaseKeepAliveResponse]:
         """Renew leases. A response without a TTL means that the lease no longer exists."""
         ids = {request.ID for request in requests if request.ID > 0}
         gone, denied = await renew_leases(self.engine, caller, list(ids))
@@ -92,7 +108,9 @@ class Leases:
                 else {"ID": each.ID}
             )
 
-    async def time_to_live(self, request: Any, caller: Caller) -> dict[str, Any]:
+    async def time_to_live(
+        self, request: LeaseTimeToLiveRequest, caller: Caller
+    ) -> LeaseTimeToLiveResponse:
         found = None
         if request.ID > 0:
             found = await read_lease(self.engine, caller, request.ID, "linearizable")
@@ -106,7 +124,7 @@ class Leases:
             "keys": keys if request.keys else [],
         }
 
-    async def all(self, _: Any) -> dict[str, Any]:
+    async def all(self, _: LeaseLeasesRequest) -> LeaseLeasesResponse:
         ids: list[int] = []
         while True:
             found = await leases.leases(

@@ -19,16 +19,27 @@ from dengine._core.store.txn_builder import check_put
 from dengine._security.permissions import restricted
 from dengine._server.etcd.errors import no_key, no_lease
 from dengine._server.etcd.leases import attach_error
+from dengine._server.etcd.native import (
+    ROW_CREATE_REVISION,
+    ROW_KEY,
+    WITH_ROWS,
+)
 from dengine.errors import CompactedError, LeaseLostError, UnavailableError
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
     from dengine._core.http.access import Caller
     from dengine._server.etcd.cluster import Quorum
+    from dengine._server.etcd.messages import (
+        CampaignRequest,
+        LockRequest,
+        LockResponse,
+        UnlockRequest,
+        UnlockResponse,
+    )
     from dengine.config._schema import Limits
 
 TTL_S = 60  # for the lease granted to a request that has none
-ROWS = 2  # TaskWatcher mode that reports the rows before and after
 BATCH, BATCH_BYTES = 1000, 1 << 20  # keys or changes read without yielding
 
 
@@ -41,11 +52,13 @@ class Locks:
         self.limits = limits
         self.queues: dict[bytes, Queue] = {}  # by prefix, while this node has waiters
 
-    async def lock(self, request: Any, caller: Caller) -> dict[str, Any]:
+    async def lock(self, request: LockRequest, caller: Caller) -> LockResponse:
         key, _, _ = await self.acquire(request, caller, b"")
         return {"key": key}
 
-    async def acquire(self, request: Any, caller: Caller, value: bytes) -> tuple[bytes, int, int]:
+    async def acquire(
+        self, request: LockRequest | CampaignRequest, caller: Caller, value: bytes
+    ) -> tuple[bytes, int, int]:
         """Queue under the request's name. Return the key, its create revision and its lease."""
         if not request.name:
             raise no_key()
@@ -61,7 +74,8 @@ class Locks:
         write = writes.Write(await restricted(self.engine, caller, join.command), lambda raw: raw)
         while True:
             commit = asyncio.ensure_future(self.engine._commit(write))
-            joined, remove = None, True
+            joined = None
+            remove = True
             try:
                 joined = await asyncio.shield(commit)
                 if created := await self.wait_until_oldest(prefix, key):
@@ -92,7 +106,8 @@ class Locks:
         if joined.succeeded:
             created = joined.revision
         elif has_waited and joined.results:
-            created = joined.results[1][3]
+            _put, row = joined.results
+            created = row[ROW_CREATE_REVISION]
         else:
             return
         is_shared = {"key": key, "version": {">": 1}}
@@ -104,7 +119,7 @@ class Locks:
         )
         self.engine._commit(write).add_done_callback(lambda done: done.exception())
 
-    async def unlock(self, request: Any) -> dict[str, Any]:
+    async def unlock(self, request: UnlockRequest) -> UnlockResponse:
         if not request.key:
             raise no_key()
         await self.engine.delete(request.key)
@@ -128,7 +143,7 @@ class Locks:
                     del self.queues[prefix]
         pin = await self.engine._pin(consistency="linearizable")  # the queue may lag behind
         row = next(pin.scan(b"", key, key + b"\0", part=Part.ROWS), None)
-        return created if row is not None and row[3] == created else 0
+        return created if row is not None and row[ROW_CREATE_REVISION] == created else 0
 
 
 class Queue:
@@ -141,7 +156,7 @@ class Queue:
         self.keys: OrderedDict[bytes, int] = OrderedDict()  # key -> create revision
         self.waiters: dict[bytes, set[asyncio.Future[int]]] = {}
         self.unsure: set[bytes] = set()  # waiters' keys that may no longer exist
-        self.idle: asyncio.Future[Any] | None = None  # awaited by the task
+        self.idle: asyncio.Future[bool | None] | None = None  # awaited by the task
         self.task = asyncio.create_task(self.run())
 
     def join(self, key: bytes) -> asyncio.Future[int]:
@@ -174,16 +189,18 @@ class Queue:
         """Read all keys and return the revision of that read."""
         pin = await self.engine._pin(consistency="eventual")
         scan = pin.scan(self.prefix, part=Part.ROWS)
-        created = {row[0]: row[3] for row in scan.take(BATCH, BATCH_BYTES)}
+        created = {row[ROW_KEY]: row[ROW_CREATE_REVISION] for row in scan.take(BATCH, BATCH_BYTES)}
         while not scan.ended:
             await asyncio.sleep(0)
-            created |= {row[0]: row[3] for row in scan.take(BATCH, BATCH_BYTES)}
+            created |= {
+                row[ROW_KEY]: row[ROW_CREATE_REVISION] for row in scan.take(BATCH, BATCH_BYTES)
+            }
         self.keys = OrderedDict(sorted(created.items(), key=itemgetter(1)))
         self.unsure = set(self.waiters)
         return pin.revision
 
     async def follow(self, since: int) -> None:
-        watcher = TaskWatcher(self.engine, None, self.prefix, None, None, since, ROWS)
+        watcher = TaskWatcher(self.engine, None, self.prefix, None, None, since, WITH_ROWS)
         try:
             for passes in count(1):
                 found = watcher.step()
@@ -203,7 +220,7 @@ class Queue:
     def apply(self, changes: Iterable[Any]) -> None:
         for key, _, row in changes:
             if row is not None:
-                self.keys[key] = row[3]
+                self.keys[key] = row[ROW_CREATE_REVISION]
             elif self.keys.pop(key, None) and key in self.waiters:
                 self.unsure.add(key)
 

@@ -1,16 +1,20 @@
 """The messages of etcd's API, independent of their encoding.
 
-A request is an object with an attribute for every field. A response is a dict of the fields that
-are set, and its lists may be iterators.
+A request is an object with an attribute for every field. The compiled decoder of Protocol Buffers
+returns a plain object with the attributes of the class here, so `isinstance` does not apply to it.
+A response is a dict of the fields that are set, and its Iterables may be consumed as it is sent.
+
+The order of the fields matters, as it gives their numbers. Both encodings read it from MESSAGES.
 """
 
-from __future__ import annotations
+from collections.abc import Iterable, Sequence
+from types import UnionType
+from typing import Annotated, TypedDict, TypeVar, get_args, get_origin, get_type_hints
 
-from types import SimpleNamespace
-from typing import Any
+import msgspec
 
 BYTES, TEXT, BOOL, INT = "bytes", "text", "bool", "int"
-ZEROS: dict[str, Any] = {BYTES: b"", TEXT: "", BOOL: False, INT: 0}
+SCALARS: dict[object, str] = {bytes: BYTES, str: TEXT, bool: BOOL, int: INT}
 ENUMS: dict[str, tuple[str, ...]] = {
     "SortOrder": ("NONE", "ASCEND", "DESCEND"),
     "SortTarget": ("KEY", "VERSION", "CREATE", "MOD", "VALUE"),
@@ -21,177 +25,460 @@ ENUMS: dict[str, tuple[str, ...]] = {
     "AlarmAction": ("GET", "ACTIVATE", "DEACTIVATE"),
     "AlarmType": ("NONE", "NOSPACE", "CORRUPT"),
 }
-# A type is one of the scalars above, an enum name, a message name, or a list of one of these.
-Type = str | list[str]
-HEADER: dict[str, Type] = {"header": "Header"}
-MESSAGES: dict[str, dict[str, Type]] = {
-    "Header": {"cluster_id": INT, "member_id": INT, "revision": INT, "raft_term": INT},
-    "KeyValue": {
-        "key": BYTES,
-        "create_revision": INT,
-        "mod_revision": INT,
-        "version": INT,
-        "value": BYTES,
-        "lease": INT,
-    },
-    # ------------------------------------------------------------------------------------ keys
-    "RangeRequest": {
-        "key": BYTES,
-        "range_end": BYTES,
-        "limit": INT,
-        "revision": INT,
-        "sort_order": "SortOrder",
-        "sort_target": "SortTarget",
-        "serializable": BOOL,
-        "keys_only": BOOL,
-        "count_only": BOOL,
-        "min_mod_revision": INT,
-        "max_mod_revision": INT,
-        "min_create_revision": INT,
-        "max_create_revision": INT,
-    },
-    "RangeResponse": {**HEADER, "kvs": ["KeyValue"], "more": BOOL, "count": INT},
-    "PutRequest": {
-        "key": BYTES,
-        "value": BYTES,
-        "lease": INT,
-        "prev_kv": BOOL,
-        "ignore_value": BOOL,
-        "ignore_lease": BOOL,
-    },
-    "PutResponse": {**HEADER, "prev_kv": "KeyValue"},
-    "DeleteRangeRequest": {"key": BYTES, "range_end": BYTES, "prev_kv": BOOL},
-    "DeleteRangeResponse": {**HEADER, "deleted": INT, "prev_kvs": ["KeyValue"]},
-    "RequestOp": {
-        "request_range": "RangeRequest",
-        "request_put": "PutRequest",
-        "request_delete_range": "DeleteRangeRequest",
-        "request_txn": "TxnRequest",
-    },
-    "ResponseOp": {
-        "response_range": "RangeResponse",
-        "response_put": "PutResponse",
-        "response_delete_range": "DeleteRangeResponse",
-        "response_txn": "TxnResponse",
-    },
-    "Compare": {
-        "result": "CompareResult",
-        "target": "CompareTarget",
-        "key": BYTES,
-        "version": INT,
-        "create_revision": INT,
-        "mod_revision": INT,
-        "value": BYTES,
-        "lease": INT,
-        "range_end": BYTES,
-    },
-    "TxnRequest": {"compare": ["Compare"], "success": ["RequestOp"], "failure": ["RequestOp"]},
-    "TxnResponse": {**HEADER, "succeeded": BOOL, "responses": ["ResponseOp"]},
-    "CompactionRequest": {"revision": INT, "physical": BOOL},
-    "CompactionResponse": HEADER,
-    # ---------------------------------------------------------------------------------- leases
-    "LeaseGrantRequest": {"TTL": INT, "ID": INT},
-    "LeaseGrantResponse": {**HEADER, "ID": INT, "TTL": INT, "error": TEXT},
-    "LeaseRevokeRequest": {"ID": INT},
-    "LeaseRevokeResponse": HEADER,
-    "LeaseKeepAliveRequest": {"ID": INT},
-    "LeaseKeepAliveResponse": {**HEADER, "ID": INT, "TTL": INT},
-    "LeaseTimeToLiveRequest": {"ID": INT, "keys": BOOL},
-    "LeaseTimeToLiveResponse": {
-        **HEADER,
-        "ID": INT,
-        "TTL": INT,
-        "grantedTTL": INT,
-        "keys": [BYTES],
-    },
-    "LeaseLeasesRequest": {},
-    "LeaseStatus": {"ID": INT},
-    "LeaseLeasesResponse": {**HEADER, "leases": ["LeaseStatus"]},
-    # --------------------------------------------------------------------------------- watches
-    "WatchCreateRequest": {
-        "key": BYTES,
-        "range_end": BYTES,
-        "start_revision": INT,
-        "progress_notify": BOOL,
-        "filters": ["FilterType"],
-        "prev_kv": BOOL,
-        "watch_id": INT,
-        "fragment": BOOL,
-    },
-    "WatchCancelRequest": {"watch_id": INT},
-    "WatchProgressRequest": {},
-    "WatchRequest": {
-        "create_request": "WatchCreateRequest",
-        "cancel_request": "WatchCancelRequest",
-        "progress_request": "WatchProgressRequest",
-    },
-    "Event": {"type": "EventType", "kv": "KeyValue", "prev_kv": "KeyValue"},
-    "WatchResponse": {
-        **HEADER,
-        "watch_id": INT,
-        "created": BOOL,
-        "canceled": BOOL,
-        "compact_revision": INT,
-        "cancel_reason": TEXT,
-        "fragment": BOOL,
-        "events": ["Event"],
-    },
-    "AuthenticateRequest": {"name": TEXT, "password": TEXT},
-    "AuthenticateResponse": {**HEADER, "token": TEXT},
-    # --------------------------------------------------------------------- locks and elections
-    "LockRequest": {"name": BYTES, "lease": INT},
-    "LockResponse": {**HEADER, "key": BYTES},
-    "UnlockRequest": {"key": BYTES},
-    "UnlockResponse": HEADER,
-    "LeaderKey": {"name": BYTES, "key": BYTES, "rev": INT, "lease": INT},
-    "CampaignRequest": {"name": BYTES, "lease": INT, "value": BYTES},
-    "CampaignResponse": {**HEADER, "leader": "LeaderKey"},
-    "ProclaimRequest": {"leader": "LeaderKey", "value": BYTES},
-    "ProclaimResponse": HEADER,
-    "LeaderRequest": {"name": BYTES},
-    "LeaderResponse": {**HEADER, "kv": "KeyValue"},
-    "ResignRequest": {"leader": "LeaderKey"},
-    "ResignResponse": HEADER,
-    # ----------------------------------------------------------------------------- the cluster
-    "AlarmRequest": {"action": "AlarmAction", "memberID": INT, "alarm": "AlarmType"},
-    "AlarmMember": {"memberID": INT, "alarm": "AlarmType"},
-    "AlarmResponse": {**HEADER, "alarms": ["AlarmMember"]},
-    "MemberListRequest": {},
-    "Member": {
-        "ID": INT,
-        "name": TEXT,
-        "peerURLs": [TEXT],
-        "clientURLs": [TEXT],
-        "isLearner": BOOL,
-    },
-    "MemberListResponse": {**HEADER, "members": ["Member"]},
-    "StatusRequest": {},
-    "StatusResponse": {
-        **HEADER,
-        "version": TEXT,
-        "dbSize": INT,
-        "leader": INT,
-        "raftIndex": INT,
-        "raftTerm": INT,
-        "raftAppliedIndex": INT,
-        "errors": [TEXT],
-        "dbSizeInUse": INT,
-        "isLearner": BOOL,
-    },
-    "HealthCheckRequest": {"service": TEXT},
-    "HealthCheckResponse": {"status": INT},
-}
-# Protocol Buffers numbers the fields from 1 in the order above, except for these.
+SortOrder = Annotated[int, "SortOrder"]
+SortTarget = Annotated[int, "SortTarget"]
+CompareResult = Annotated[int, "CompareResult"]
+CompareTarget = Annotated[int, "CompareTarget"]
+FilterType = Annotated[int, "FilterType"]
+EventType = Annotated[int, "EventType"]
+AlarmAction = Annotated[int, "AlarmAction"]
+AlarmType = Annotated[int, "AlarmType"]
+# Protocol Buffers numbers the fields of a message from 1, except for these.
 FIELD_NUMBERS = {("Compare", "range_end"): 64, ("WatchResponse", "events"): 11}
-DEFAULTS = {
-    message: {
-        name: () if isinstance(kind, list) else ZEROS.get(kind, 0 if kind in ENUMS else None)
-        for name, kind in fields.items()
+CLASSES: dict[str, type] = {}  # of all messages, by name
+T = TypeVar("T")
+
+
+def message(definition: type[T]) -> type[T]:
+    CLASSES[definition.__name__] = definition
+    return definition
+
+
+class Request(msgspec.Struct):
+    """The base of requests and their parts."""
+
+
+@message
+class Header(TypedDict, total=False):
+    cluster_id: int
+    member_id: int
+    revision: int
+    raft_term: int
+
+
+class ResponseFields(TypedDict, total=False):
+    """The base of responses. An operation sets at most the header's revision."""
+
+    header: Header
+
+
+@message
+class KeyValue(TypedDict, total=False):
+    key: bytes
+    create_revision: int
+    mod_revision: int
+    version: int
+    value: bytes
+    lease: int
+
+
+# --------------------------------------------------------------------------------------------- keys
+@message
+class RangeRequest(Request):
+    key: bytes = b""
+    range_end: bytes = b""
+    limit: int = 0
+    revision: int = 0
+    sort_order: SortOrder = 0
+    sort_target: SortTarget = 0
+    serializable: bool = False
+    keys_only: bool = False
+    count_only: bool = False
+    min_mod_revision: int = 0
+    max_mod_revision: int = 0
+    min_create_revision: int = 0
+    max_create_revision: int = 0
+
+
+@message
+class RangeResponse(ResponseFields, total=False):
+    kvs: Iterable[KeyValue]
+    more: bool
+    count: int
+
+
+@message
+class PutRequest(Request):
+    key: bytes = b""
+    value: bytes = b""
+    lease: int = 0
+    prev_kv: bool = False
+    ignore_value: bool = False
+    ignore_lease: bool = False
+
+
+@message
+class PutResponse(ResponseFields, total=False):
+    prev_kv: KeyValue | None
+
+
+@message
+class DeleteRangeRequest(Request):
+    key: bytes = b""
+    range_end: bytes = b""
+    prev_kv: bool = False
+
+
+@message
+class DeleteRangeResponse(ResponseFields, total=False):
+    deleted: int
+    prev_kvs: Iterable[KeyValue]
+
+
+@message
+class RequestOp(Request):
+    request_range: RangeRequest | None = None
+    request_put: PutRequest | None = None
+    request_delete_range: DeleteRangeRequest | None = None
+    request_txn: "TxnRequest | None" = None
+
+
+@message
+class ResponseOp(TypedDict, total=False):
+    response_range: RangeResponse
+    response_put: PutResponse
+    response_delete_range: DeleteRangeResponse
+    response_txn: "TxnResponse"
+
+
+@message
+class Compare(Request):
+    result: CompareResult = 0
+    target: CompareTarget = 0
+    key: bytes = b""
+    version: int = 0
+    create_revision: int = 0
+    mod_revision: int = 0
+    value: bytes = b""
+    lease: int = 0
+    range_end: bytes = b""
+
+
+@message
+class TxnRequest(Request):
+    compare: Sequence[Compare] = ()
+    success: Sequence[RequestOp] = ()
+    failure: Sequence[RequestOp] = ()
+
+
+@message
+class TxnResponse(ResponseFields, total=False):
+    succeeded: bool
+    responses: list[ResponseOp]
+
+
+@message
+class CompactionRequest(Request):
+    revision: int = 0
+    physical: bool = False
+
+
+@message
+class CompactionResponse(ResponseFields, total=False):
+    pass
+
+
+# ------------------------------------------------------------------------------------------- leases
+@message
+class LeaseGrantRequest(Request):
+    TTL: int = 0
+    ID: int = 0
+
+
+@message
+class LeaseGrantResponse(ResponseFields, total=False):
+    ID: int
+    TTL: int
+    error: str
+
+
+@message
+class LeaseRevokeRequest(Request):
+    ID: int = 0
+
+
+@message
+class LeaseRevokeResponse(ResponseFields, total=False):
+    pass
+
+
+@message
+class LeaseKeepAliveRequest(Request):
+    ID: int = 0
+
+
+@message
+class LeaseKeepAliveResponse(ResponseFields, total=False):
+    ID: int
+    TTL: int | None
+
+
+@message
+class LeaseTimeToLiveRequest(Request):
+    ID: int = 0
+    keys: bool = False
+
+
+@message
+class LeaseTimeToLiveResponse(ResponseFields, total=False):
+    ID: int
+    TTL: int
+    grantedTTL: int
+    keys: list[bytes]
+
+
+@message
+class LeaseLeasesRequest(Request):
+    pass
+
+
+@message
+class LeaseStatus(TypedDict, total=False):
+    ID: int
+
+
+@message
+class LeaseLeasesResponse(ResponseFields, total=False):
+    leases: Iterable[LeaseStatus]
+
+
+# ------------------------------------------------------------------------------------------ watches
+@message
+class WatchCreateRequest(Request):
+    key: bytes = b""
+    range_end: bytes = b""
+    start_revision: int = 0
+    progress_notify: bool = False
+    filters: Sequence[FilterType] = ()
+    prev_kv: bool = False
+    watch_id: int = 0
+    fragment: bool = False
+
+
+@message
+class WatchCancelRequest(Request):
+    watch_id: int = 0
+
+
+@message
+class WatchProgressRequest(Request):
+    pass
+
+
+@message
+class WatchRequest(Request):
+    create_request: WatchCreateRequest | None = None
+    cancel_request: WatchCancelRequest | None = None
+    progress_request: WatchProgressRequest | None = None
+
+
+@message
+class Event(TypedDict, total=False):
+    type: EventType
+    kv: KeyValue
+    prev_kv: KeyValue
+
+
+@message
+class WatchResponse(ResponseFields, total=False):
+    watch_id: int
+    created: bool
+    canceled: bool
+    compact_revision: int
+    cancel_reason: str
+    fragment: bool
+    events: list[Event]
+
+
+# ----------------------------------------------------------------------------------- authentication
+@message
+class AuthenticateRequest(Request):
+    name: str = ""
+    password: str = ""
+
+
+@message
+class AuthenticateResponse(ResponseFields, total=False):
+    token: str
+
+
+# ------------------------------------------------------------------------------ locks and elections
+@message
+class LockRequest(Request):
+    name: bytes = b""
+    lease: int = 0
+
+
+@message
+class LockResponse(ResponseFields, total=False):
+    key: bytes
+
+
+@message
+class UnlockRequest(Request):
+    key: bytes = b""
+
+
+@message
+class UnlockResponse(ResponseFields, total=False):
+    pass
+
+
+@message
+class LeaderKey(Request):
+    name: bytes = b""
+    key: bytes = b""
+    rev: int = 0
+    lease: int = 0
+
+
+class LeaderKeyFields(TypedDict):
+    """A LeaderKey in a response."""
+
+    name: bytes
+    key: bytes
+    rev: int
+    lease: int
+
+
+@message
+class CampaignRequest(Request):
+    name: bytes = b""
+    lease: int = 0
+    value: bytes = b""
+
+
+@message
+class CampaignResponse(ResponseFields, total=False):
+    leader: Annotated[LeaderKeyFields, "LeaderKey"]
+
+
+@message
+class ProclaimRequest(Request):
+    leader: LeaderKey | None = None
+    value: bytes = b""
+
+
+@message
+class ProclaimResponse(ResponseFields, total=False):
+    pass
+
+
+@message
+class LeaderRequest(Request):
+    name: bytes = b""
+
+
+@message
+class LeaderResponse(ResponseFields, total=False):
+    kv: KeyValue
+
+
+@message
+class ResignRequest(Request):
+    leader: LeaderKey | None = None
+
+
+@message
+class ResignResponse(ResponseFields, total=False):
+    pass
+
+
+# -------------------------------------------------------------------------------------- the cluster
+@message
+class AlarmRequest(Request):
+    action: AlarmAction = 0
+    memberID: int = 0
+    alarm: AlarmType = 0
+
+
+@message
+class AlarmMember(TypedDict, total=False):
+    memberID: int
+    alarm: AlarmType
+
+
+@message
+class AlarmResponse(ResponseFields, total=False):
+    alarms: list[AlarmMember]
+
+
+@message
+class MemberListRequest(Request):
+    pass
+
+
+class MemberListCall(Request):
+    """Replaces a MemberListRequest, whose response depends on the client's connection."""
+
+    secure: bool  # it uses TLS
+
+
+@message
+class Member(TypedDict, total=False):
+    ID: int
+    name: str
+    peerURLs: list[str]
+    clientURLs: list[str]
+    isLearner: bool
+
+
+@message
+class MemberListResponse(ResponseFields, total=False):
+    members: list[Member]
+
+
+@message
+class StatusRequest(Request):
+    pass
+
+
+@message
+class StatusResponse(ResponseFields, total=False):
+    version: str
+    dbSize: int
+    leader: int
+    raftIndex: int
+    raftTerm: int
+    raftAppliedIndex: int
+    errors: list[str]
+    dbSizeInUse: int
+    isLearner: bool
+
+
+@message
+class HealthCheckRequest(Request):
+    service: str = ""
+
+
+@message
+class HealthCheckResponse(TypedDict, total=False):
+    status: int
+
+
+# ---------------------------------------------------------------------- the table for the encodings
+def kind_of(annotation: object) -> str | list[str]:
+    """Return a scalar's, an enum's or a message's name, or a list of it for a repeated field."""
+    if get_origin(annotation) in (list, Sequence, Iterable):
+        [element] = get_args(annotation)
+        return [name_of(element)]
+    return name_of(annotation)
+
+
+def name_of(annotation: object) -> str:
+    if isinstance(annotation, UnionType):
+        annotation, _none = get_args(annotation)
+    if get_origin(annotation) is Annotated:
+        _, name = get_args(annotation)
+        return str(name)
+    assert isinstance(annotation, type), annotation
+    return SCALARS.get(annotation, annotation.__name__)
+
+
+MESSAGES = {
+    name: {
+        field: kind_of(annotation)
+        for field, annotation in get_type_hints(definition, include_extras=True).items()
     }
-    for message, fields in MESSAGES.items()
+    for name, definition in CLASSES.items()
 }
-
-
-def new(message: str, /, **fields: Any) -> Any:
-    """Return a request with these fields, and defaults for the others."""
-    return SimpleNamespace(**DEFAULTS[message] | fields)

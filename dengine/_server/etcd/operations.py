@@ -36,12 +36,21 @@ from dengine._server.route_table import ETCD, RULES
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
+    from dengine._node.node import Node
+    from dengine._server.etcd.messages import (
+        AuthenticateRequest,
+        AuthenticateResponse,
+        LeaderRequest,
+        LeaderResponse,
+        ResponseFields,
+    )
+    from dengine._server.etcd.messages import Request as EtcdRequest
     from dengine._server.http.admission import Admission
     from dengine._server.http.handler import Request
     from dengine.config import Config
 
-Fields = dict[str, Any]
 T = TypeVar("T")
+R = TypeVar("R", bound="ResponseFields")
 # How many calls that may read many keys run at once. Further ones wait, which bounds the memory.
 AT_ONCE = {"Range": 16, "Txn": 256, "DeleteRange": 256, "LeaseLeases": 4, "LeaseTimeToLive": 64}
 REPEATABLE = frozenset(("Range", "Leader", "LeaseLeases", "LeaseTimeToLive"))  # they only read
@@ -81,14 +90,15 @@ class Method:
     kind: Kind = Kind.UNARY
 
     def __post_init__(self) -> None:
-        self.request, self.response = f"{self.message}Request", f"{self.message}Response"
+        self.request = f"{self.message}Request"
+        self.response = f"{self.message}Response"
 
 
 class Operations:
     """The API of one node."""
 
     def __init__(
-        self, engine: EngineBase, node: Any, config: Config, admission: Admission | None = None
+        self, engine: EngineBase, node: Node, config: Config, admission: Admission | None = None
     ) -> None:
         self.engine = engine
         self.admission = admission
@@ -97,11 +107,14 @@ class Operations:
         self.slots = {name: Slots(count) for name, count in AT_ONCE.items()}
         self.quorum = Quorum(engine)
         self.deletions = Deletions(engine)
-        keys, leases = Keys(engine, config.limits, config.etcd.max_txn_ops), Leases(engine)
+        keys = Keys(engine, config.limits, config.etcd.max_txn_ops)
+        leases = Leases(engine)
         locks = Locks(engine, self.quorum, config.limits)
         self.elections = elections = Elections(engine, keys, locks)
         members = Members(node, config)
-        kv, lease, election = "/etcdserverpb.KV", "/etcdserverpb.Lease", "/v3electionpb.Election"
+        kv = "/etcdserverpb.KV"
+        lease = "/etcdserverpb.Lease"
+        election = "/v3electionpb.Election"
         self.methods = [
             Method(f"{kv}/Range", "kv/range", "Range", keys.range),
             Method(f"{kv}/Put", "kv/put", "Put", keys.put),
@@ -162,7 +175,7 @@ class Operations:
         request: Any,
         caller: Caller,
         hold: Hold,
-        encode: Callable[[Fields], Awaitable[T]],
+        encode: Callable[[ResponseFields], Awaitable[T]],
     ) -> Awaitable[T]:
         """Run `call` and encode its response, within the limits on calls and on memory."""
 
@@ -179,27 +192,31 @@ class Operations:
         limited = name in AT_ONCE and (name != "Range" or request.range_end)
         return hold.run(in_slot if limited else attempt, WAIT_S)
 
-    async def call(self, method: Method, request: Any, caller: Caller) -> Fields:
+    async def call(self, method: Method, request: EtcdRequest, caller: Caller) -> ResponseFields:
         """Return the response to a request of a UNARY or BLOCKING method."""
         assert method.handler is not None
         if caller is not UNRESTRICTED and self.rules[method.json_path].by_key:
             CHECKS[method.message](caller, request)
-        if method.message in TAKES_CALLER:
-            return self.with_header(await method.handler(request, caller))
-        return self.with_header(await method.handler(request))
+        handler = method.handler
+        found: ResponseFields = await (
+            handler(request, caller) if method.message in TAKES_CALLER else handler(request)
+        )
+        return self.with_header(found)
 
     async def call_each(
-        self, method: Method, requests: Sequence[Any], caller: Caller
-    ) -> AsyncGenerator[Fields, None]:
+        self, method: Method, requests: Sequence[EtcdRequest], caller: Caller
+    ) -> AsyncGenerator[ResponseFields, None]:
         """Run requests of a REPEATED method together, and yield their responses in order."""
         assert method.handler is not None
         async for found in method.handler(requests, caller):
             yield self.with_header(found)
 
-    async def observe(self, request: Any, caller: Caller) -> AsyncGenerator[Fields, None]:
+    async def observe(
+        self, request: LeaderRequest, caller: Caller
+    ) -> AsyncGenerator[LeaderResponse, None]:
         """Check the caller's permission, and return the responses of the OBSERVE method."""
 
-        async def responses() -> AsyncGenerator[Fields, None]:
+        async def responses() -> AsyncGenerator[LeaderResponse, None]:
             async with aclosing(self.elections.observe(request)) as leaders:
                 async for found in leaders:
                     yield self.with_header(found)
@@ -207,7 +224,7 @@ class Operations:
         CHECKS["Leader"](caller, request)
         return responses()
 
-    def with_header(self, found: Fields) -> Fields:
+    def with_header(self, found: R) -> R:
         """Complete the response's header. Its revision defaults to the store's current one."""
         now, term, _, _ = history.position(self.engine)
         revision = found["header"]["revision"] if "header" in found else now + 1
@@ -236,7 +253,7 @@ class Operations:
             raise EtcdError(INVALID, "etcdserver: user name is empty")
         raise invalid_token()
 
-    async def authenticate(self, request: Any) -> Fields:
+    async def authenticate(self, request: AuthenticateRequest) -> AuthenticateResponse:
         """Return the token for a login. It is the same as on the other ports, and never expires."""
         password = request.password
         token = password if "." in password else f"{request.name}.{password}"

@@ -53,10 +53,14 @@ def is_late(loop: asyncio.AbstractEventLoop) -> bool:
 
 async def pace() -> None:
     """Call this before a few milliseconds of work. It waits only if the loop is busy."""
-    loop, again = asyncio.get_running_loop(), False
+    loop = asyncio.get_running_loop()
+    again = False
     while is_late(loop):
-        postponed, waiter = iterations[loop].postponed, loop.create_future()
-        (postponed.appendleft if again else postponed.append)(waiter)
+        waiter = loop.create_future()
+        if again:  # it keeps its place
+            iterations[loop].postponed.appendleft(waiter)
+        else:
+            iterations[loop].postponed.append(waiter)
         if await waiter:
             return
         again = True

@@ -5,63 +5,77 @@ on the other ports (dengine/_security/permissions.py). Leases are authorized whe
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from dengine._core.http.access import Caller
 from dengine._security.permissions import authorize
 from dengine._server.etcd.ranges import bounds
 
+if TYPE_CHECKING:
+    from dengine._server.etcd.messages import (
+        CampaignRequest,
+        Compare,
+        DeleteRangeRequest,
+        LockRequest,
+        ProclaimRequest,
+        PutRequest,
+        RangeRequest,
+        ResignRequest,
+        TxnRequest,
+        WatchCreateRequest,
+    )
 
-def authorize_range(caller: Caller, request: Any, operation: str = "items") -> None:
+
+def authorize_range(
+    caller: Caller, request: RangeRequest | DeleteRangeRequest | Compare, operation: str = "items"
+) -> None:
     if request.key or request.range_end:  # otherwise validation rejects it
         span = bounds(request.key or b"\0", request.range_end)
         authorize(caller, operation, start=span.low, end=span.high)
 
 
-def authorize_put(caller: Caller, request: Any) -> None:
+def authorize_put(caller: Caller, request: PutRequest) -> None:
     authorize(caller, "put", request.key)
     if request.prev_kv:
         authorize(caller, "get", request.key)
 
 
-def authorize_delete(caller: Caller, request: Any) -> None:
+def authorize_delete(caller: Caller, request: DeleteRangeRequest) -> None:
     authorize_range(caller, request, "delete_range")
     if request.prev_kv:
         authorize_range(caller, request)
 
 
-def authorize_txn(caller: Caller, request: Any) -> None:
+def authorize_txn(caller: Caller, request: TxnRequest) -> None:
     for compare in request.compare:
         authorize_range(caller, compare, "compare")
     for each in [*request.success, *request.failure]:
-        for field, operation in vars(each).items():
-            if operation is not None:
-                IN_TXN[field](caller, operation)
+        if each.request_range is not None:
+            authorize_range(caller, each.request_range)
+        if each.request_put is not None:
+            authorize_put(caller, each.request_put)
+        if each.request_delete_range is not None:
+            authorize_delete(caller, each.request_delete_range)
+        if each.request_txn is not None:
+            authorize_txn(caller, each.request_txn)
 
 
-def authorize_lock(caller: Caller, request: Any) -> None:
+def authorize_lock(caller: Caller, request: LockRequest | CampaignRequest) -> None:
     authorize(caller, "lock", prefix=request.name + b"/")
 
 
-def authorize_leader(caller: Caller, request: Any) -> None:
+def authorize_leader(caller: Caller, request: ProclaimRequest | ResignRequest) -> None:
     if request.leader is not None:  # otherwise validation rejects it
         authorize(caller, "lock", request.leader.key)
 
 
-def authorize_watch(caller: Caller, create: Any) -> None:
+def authorize_watch(caller: Caller, create: WatchCreateRequest) -> None:
     span = bounds(create.key or b"\0", create.range_end)
     authorize(caller, "watch", start=span.low, end=span.high)
 
 
-Check = Callable[[Caller, Any], None]
-IN_TXN: dict[str, Check] = {
-    "request_range": authorize_range,
-    "request_put": authorize_put,
-    "request_delete_range": authorize_delete,
-    "request_txn": authorize_txn,
-}
 # By message, for the routes that leave the keys to their handler.
-CHECKS: dict[str, Check] = {
+CHECKS: dict[str, Callable[[Caller, Any], None]] = {
     "Range": authorize_range,
     "Put": authorize_put,
     "DeleteRange": authorize_delete,

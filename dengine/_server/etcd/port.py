@@ -8,7 +8,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, cast
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
@@ -17,6 +17,9 @@ from dengine._core.calls import history
 from dengine._server.etcd.deletions import Recorder
 from dengine._server.etcd.errors import CODE_NAMES
 from dengine._server.etcd.gateway import Gateway, translate_problem
+from dengine._server.etcd.native import (
+    current_revision,
+)
 from dengine._server.http.routes import Routes
 from dengine._server.route_table import HEALTH, protected
 from dengine._system.logs import LogRateLimiter, with_count
@@ -25,9 +28,11 @@ from dengine.config._schema import HISTORY_BYTES
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
     from dengine._core.http.server import HttpServer
+    from dengine._node.node import Node
     from dengine._server.etcd.connections import Server
     from dengine._server.http.admission import Admission
     from dengine._server.http.health import Health
+    from dengine._server.http.routes import Find
     from dengine.config import Config
 
 PREFACE = b"PRI "  # how HTTP/2 begins; no HTTP/1.1 request does
@@ -47,9 +52,9 @@ class EtcdPort(Collector):
     def __init__(
         self,
         engine: EngineBase,
-        node: Any,
+        node: Node,
         config: Config,
-        http_server: Callable[[Any], HttpServer],
+        http_server: Callable[[Find], HttpServer],
         max_connections: int,
         max_watches: int,
         admission: Admission | None,
@@ -115,7 +120,7 @@ class EtcdPort(Collector):
     def trim_history(self, revisions: deque[int], interval_s: float) -> None:
         """Note the store's revision, and drop the changes up to the one of SAMPLES calls ago."""
         if self.engine.is_open:
-            revisions.append(history.position(self.engine)[0])
+            revisions.append(current_revision(self.engine))
             if len(revisions) > SAMPLES:
                 history.trim(self.engine, revisions[0], HISTORY_BYTES)
             asyncio.get_running_loop().call_later(

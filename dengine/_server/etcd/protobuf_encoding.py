@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from dengine._core.http.protobuf import Codec, DecodeError, TooManyElements
@@ -40,7 +40,7 @@ def decode(message: str, data: bytes) -> tuple[Any, int]:
         raise EtcdError(INTERNAL, f"grpc: error unmarshalling request: {error}") from None
 
 
-def pieces(message: str, fields: dict[str, Any]) -> Iterator[bytes]:
+def pieces(message: str, fields: Mapping[str, object]) -> Iterator[bytes]:
     """Encode a response in pieces, consuming its iterators only as far as each piece needs."""
     codec = CODECS[message]
     yield (piece := codec.encode(fields, PIECE_BYTES))

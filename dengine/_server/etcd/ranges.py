@@ -14,6 +14,13 @@ from dengine._core.calls import history
 from dengine._core.store.scan import Part
 from dengine._core.store.txn import results_size
 from dengine._server.etcd.errors import compacted, future_revision, no_key
+from dengine._server.etcd.native import (
+    ROW_CREATE_REVISION,
+    ROW_KEY,
+    ROW_MOD_REVISION,
+    ROW_VALUE,
+    ROW_VERSION,
+)
 from dengine._server.etcd.pacing import pace
 from dengine._server.response_memory import Hold, current_hold
 
@@ -21,6 +28,13 @@ if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
     from dengine._core.calls.history import Row
     from dengine._core.store.kv import Pin
+    from dengine._server.etcd.messages import (
+        Header,
+        KeyValue,
+        RangeRequest,
+        RangeResponse,
+    )
+    from dengine._server.etcd.native import PartialRow
 
 THREADED_COUNT = 1_000_000  # keys; in a larger store, ranges are counted in a thread
 BATCH, BATCH_BYTES = 1000, 1 << 20  # rows read without yielding to the loop
@@ -29,12 +43,12 @@ KEY, VERSION, CREATE, MOD, VALUE = range(5)  # sort targets
 DESCEND = 2
 ROWS = Part.ROWS  # looking up a member of an enum is slow
 # Extracts each sort target from a row.
-SORT_KEYS: dict[int, Callable[[Any], Any]] = {
-    KEY: itemgetter(0),
-    VERSION: itemgetter(4),
-    CREATE: itemgetter(3),
-    MOD: itemgetter(2),
-    VALUE: itemgetter(1),
+SORT_KEYS: dict[int, Callable[[PartialRow], Any]] = {
+    KEY: itemgetter(ROW_KEY),
+    VERSION: itemgetter(ROW_VERSION),
+    CREATE: itemgetter(ROW_CREATE_REVISION),
+    MOD: itemgetter(ROW_MOD_REVISION),
+    VALUE: itemgetter(ROW_VALUE),
 }
 
 
@@ -71,27 +85,25 @@ def bounds(key: bytes, range_end: bytes) -> Bounds:
     return Bounds(key, None if range_end == b"\0" else range_end)
 
 
-def key_value(row: Row | None, *, value: bool = True) -> dict[str, Any] | None:
-    """Convert a row to the fields of a KeyValue."""
-    if row is None:
-        return None
+def key_value(row: PartialRow, *, with_value: bool = True) -> KeyValue:
+    key, value, mod_revision, create_revision, version, lease = row
     return {
-        "key": row[0],
-        "create_revision": row[3] + 1,
-        "mod_revision": row[2] + 1,
-        "version": row[4],
-        "value": row[1] if value else b"",
-        "lease": row[5],
+        "key": key,
+        "create_revision": create_revision + 1,
+        "mod_revision": mod_revision + 1,
+        "version": version,
+        "value": value if with_value and value is not None else b"",
+        "lease": lease,
     }
 
 
 # ------------------------------------------------------------------------------------- one range
-async def read_range(engine: EngineBase, request: Any) -> dict[str, Any]:
+async def read_range(engine: EngineBase, request: RangeRequest) -> RangeResponse:
     """Handle a RangeRequest. The header carries the revision of the state that was read."""
     if not (key := request.key):
         raise no_key()
     pin = await engine._pin(consistency="eventual" if request.serializable else "linearizable")
-    header = {"revision": pin.revision + 1}
+    header: Header = {"revision": pin.revision + 1}
     if request.range_end or request.revision > 0 or request.count_only or has_filters(request):
         span = bounds(key, request.range_end)
         return {"header": header, **await select(engine, pin, span, request)}
@@ -99,11 +111,17 @@ async def read_range(engine: EngineBase, request: Any) -> dict[str, Any]:
     return (
         {"header": header}
         if row is None
-        else {"header": header, "kvs": [key_value(row, value=not request.keys_only)], "count": 1}
+        else {
+            "header": header,
+            "kvs": [key_value(row, with_value=not request.keys_only)],
+            "count": 1,
+        }
     )
 
 
-async def select(engine: EngineBase, pin: Pin, span: Bounds, request: Any) -> dict[str, Any]:
+async def select(
+    engine: EngineBase, pin: Pin, span: Bounds, request: RangeRequest
+) -> RangeResponse:
     """Return the fields of a RangeResponse. `kvs` reads the values lazily."""
     limit = 0 if request.count_only else rows_needed(request)
     view = View(pin, span, current_hold())
@@ -122,34 +140,41 @@ async def select(engine: EngineBase, pin: Pin, span: Bounds, request: Any) -> di
         return {"count": count}
     if not (has_filters(request) or request.sort_target != KEY or request.sort_order == DESCEND):
         return range_fields(request, view.rows(min(BATCH, limit or BATCH)), count, count)
-    runs = []  # sorted runs, without the values that `pin` has
+    runs: list[list[PartialRow]] = []  # sorted runs, without the values that `pin` has
     for rows in view.batches(limit):
         runs.append(
             [
                 row
                 if request.sort_target == VALUE or not view.is_current(row)
-                else (row[0], None, *row[2:])
+                else (row[ROW_KEY], None, *row[ROW_MOD_REVISION:])
                 for row in filter_and_sort(request, rows)
             ]
         )
         view.reserve(runs[-1])
         await asyncio.sleep(0)
         await pace()
-    merged: Iterable[Any] = heapq.merge(
+    merged: Iterable[PartialRow] = heapq.merge(
         *runs, key=SORT_KEYS[request.sort_target], reverse=request.sort_order == DESCEND
     )
     if not request.keys_only:
-        merged = (
-            row if row[1] is not None else (*(pin.entry(row[0]) or ()), *row[3:]) for row in merged
-        )
+        merged = with_values(pin, merged)
     return range_fields(request, merged, sum(map(len, runs)), count)
+
+
+def with_values(pin: Pin, rows: Iterable[PartialRow]) -> Iterator[PartialRow]:
+    """Read the values that were left out of the rows while they were sorted."""
+    for key, value, mod_revision, create_revision, version, lease in rows:
+        if value is None and (entry := pin.entry(key)) is not None:
+            _, value, _ = entry
+        yield key, value, mod_revision, create_revision, version, lease
 
 
 def check_revision(engine: EngineBase, revision: int, newest: int) -> None:
     """Raise EtcdError if the revision, in etcd's numbering, is compacted or in the future."""
     if revision > newest + 1:
         raise future_revision()
-    if revision < history.position(engine)[2]:
+    _, _, compacted_below, _ = history.position(engine)
+    if revision < compacted_below:
         raise compacted()
 
 
@@ -164,7 +189,7 @@ class View:
         self.replaced: list[list[Row]] = []  # sorted runs of the rows that have changed since
         self.size = 0  # bytes reserved in `hold`
 
-    def reserve(self, rows: list[Any]) -> None:
+    def reserve(self, rows: list[Row] | list[PartialRow]) -> None:
         if self.hold is not None:
             self.size += results_size(rows)
             self.hold.reserve(self.size)
@@ -189,18 +214,20 @@ class View:
         """Return whether the pinned store has this row."""
         if not self.replaced:
             return True
-        entry = self.pin.entry(row[0])
-        return entry is not None and entry[2] == row[2]
+        entry = self.pin.entry(row[ROW_KEY])
+        return entry is not None and entry[ROW_MOD_REVISION] == row[ROW_MOD_REVISION]
 
     def batches(self, limit: int | None) -> Iterator[list[Row]]:
         """Yield the first `limit` rows in key order."""
-        batch, size = [], 0
+        batch = []
+        size = 0
         for row in islice(self.rows(BATCH), limit):
             batch.append(row)
-            size += len(row[1])
+            size += len(row[ROW_VALUE])
             if len(batch) == BATCH or size >= BATCH_BYTES:
                 yield batch
-                batch, size = [], 0
+                batch = []
+                size = 0
         yield batch
 
     def rows(self, at_once: int) -> Iterator[Row]:
@@ -220,12 +247,12 @@ class View:
                     old = next(replaced, None)
                 yield row
             bound = scan.bound()
-            while old and (bound is None or old[0] < bound):
+            while old and (bound is None or old[ROW_KEY] < bound):
                 yield old
                 old = next(replaced, None)
 
 
-def has_filters(request: Any) -> bool:
+def has_filters(request: RangeRequest) -> bool:
     return bool(
         request.min_mod_revision
         or request.max_mod_revision
@@ -234,16 +261,16 @@ def has_filters(request: Any) -> bool:
     )
 
 
-def rows_needed(request: Any, *, can_reverse: bool = False) -> int | None:
+def rows_needed(request: RangeRequest, *, can_reverse: bool = False) -> int | None:
     """Return how many leading rows the response needs, apart from the count; None means all. With
     `can_reverse`, the caller reads from the end of the range for a descending order."""
     in_order = request.sort_target == KEY and (can_reverse or request.sort_order != DESCEND)
     if request.limit <= 0 or (request.sort_order and not in_order) or has_filters(request):
         return None
-    return min(int(request.limit) + 1, sys.maxsize)
+    return min(request.limit + 1, sys.maxsize)
 
 
-def filter_and_sort(request: Any, rows: list[Row]) -> list[Row]:
+def filter_and_sort(request: RangeRequest, rows: list[Row]) -> list[Row]:
     """Filter and sort rows that are in key order."""
     for by, low, high in (
         (MOD, request.min_mod_revision, request.max_mod_revision),
@@ -263,11 +290,13 @@ def filter_and_sort(request: Any, rows: list[Row]) -> list[Row]:
     return rows
 
 
-def range_fields(request: Any, rows: Iterable[Row], found: int, count: int) -> dict[str, Any]:
+def range_fields(
+    request: RangeRequest, rows: Iterable[PartialRow], found: int, count: int
+) -> RangeResponse:
     """Build the response fields. `found` of the range's `count` rows passed the filters."""
     wanted = islice(rows, request.limit if request.limit > 0 else None)
     return {
-        "kvs": (key_value(row, value=not request.keys_only) for row in wanted),
+        "kvs": (key_value(row, with_value=not request.keys_only) for row in wanted),
         "more": 0 < request.limit < found,
         "count": count,
     }

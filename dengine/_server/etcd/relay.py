@@ -83,7 +83,8 @@ class Relay(asyncio.Transport):
         sending = True
         while not self.closing:
             if sending and self.reading and (self.stream.unread or self.stream.ended):
-                data, sending = self.read(), not self.stream.ended
+                data = self.read()
+                sending = not self.stream.ended
                 chunk = data and b"%x\r\n%b\r\n" % (len(data), data)
                 self.protocol.data_received(chunk if sending else chunk + b"0\r\n\r\n")
             elif self.paused and not self.stream.unsent:

@@ -17,6 +17,13 @@ from typing import TYPE_CHECKING, Any
 
 from dengine._core.calls import history
 from dengine._core.calls.watch import TaskWatcher
+from dengine._server.etcd.native import (
+    ROW_MOD_REVISION,
+    ROW_VALUE,
+    WITH_ROWS,
+    current_revision,
+    history_base,
+)
 from dengine._server.etcd.pacing import Slots, is_late, pace
 from dengine._server.etcd.permissions import authorize_watch
 from dengine._server.etcd.ranges import View, bounds, key_value, shortened
@@ -25,11 +32,17 @@ from dengine.errors import AccessError, CompactedError
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
-    from dengine._core.calls.history import Row
     from dengine._core.http.access import Caller
-    from dengine._server.etcd.operations import Fields, Operations
+    from dengine._server.etcd.messages import (
+        Event,
+        KeyValue,
+        WatchCreateRequest,
+        WatchRequest,
+        WatchResponse,
+    )
+    from dengine._server.etcd.native import RowChange
+    from dengine._server.etcd.operations import Operations
 
-ALL = 2  # TaskWatcher mode that reports the rows before and after
 BATCH, BATCH_BYTES = 1000, 256 << 10  # a response ends with the revision that reaches either
 FRAGMENT_BYTES = 3 << 19  # of events per response, if the watch allows fragments
 EVENT_BYTES = 128  # encoded, at most, without keys and values
@@ -48,13 +61,14 @@ PUT, DELETE = 0, 1  # event types, and the filters that exclude them
 class Watch:
     """One watch and its position in the history. It has no `watcher` once it has been compacted."""
 
-    def __init__(self, engine: EngineBase, create: Any, number: int) -> None:
+    def __init__(self, engine: EngineBase, create: WatchCreateRequest, number: int) -> None:
         self.number = number
         self.first = create.start_revision  # may be a future revision
         self.filters = frozenset(create.filters) if create.filters else ()
-        self.prev_kv, self.progress_notify = create.prev_kv, create.progress_notify
+        self.prev_kv = create.prev_kv
+        self.progress_notify = create.progress_notify
         self.fragment = create.fragment
-        self.end: Fields | None = None  # the cancellation to send
+        self.end: WatchResponse | None = None  # the cancellation to send
         self.waiter: asyncio.Future[bool | None] | None = None
         self.idle = True  # no events since the last progress timer
         revision, _, compacted, base = history.position(engine)
@@ -69,12 +83,12 @@ class Watch:
         else:
             low, high = map(shortened, span)
             self.watcher = (
-                TaskWatcher(engine, None, None, low, high, since, ALL)
+                TaskWatcher(engine, None, None, low, high, since, WITH_ROWS)
                 if create.range_end
-                else TaskWatcher(engine, span.low, None, None, None, since, ALL)
+                else TaskWatcher(engine, span.low, None, None, None, since, WITH_ROWS)
             )
 
-    def step(self) -> Fields | None:
+    def step(self) -> WatchResponse | None:
         """Return the next response, if any. Afterwards `waiter` is set if it has caught up."""
         if self.watcher is None:
             end, self.end = self.end, None
@@ -82,7 +96,7 @@ class Watch:
         if self.waiter is not None:
             self.watcher.remove_waiter(self.waiter)
             self.waiter = None
-        events: list[Fields] = []
+        events: list[Event] = []
         size = 0
         try:
             for _ in range(BATCH):
@@ -90,33 +104,36 @@ class Watch:
                 if found is None:
                     break
                 if isinstance(found, asyncio.Future):
-                    self.waiter, self.sent = found, self.complete
+                    self.waiter = found
+                    self.sent = self.complete
                     break
                 self.sent = found.revision
                 if found.revision + 1 >= self.first:
                     events += self.events(found.changes)
                 for key, before, after in found.changes:
-                    size += len(key) + len(before[1] if before else b"")
-                    size += len(after[1] if after else b"")
+                    size += len(key) + len(before[ROW_VALUE] if before else b"")
+                    size += len(after[ROW_VALUE] if after else b"")
                 if len(events) >= BATCH or size >= BATCH_BYTES:
                     break
         except CompactedError as error:
             self.close()
             self.end = {"canceled": True, "compact_revision": error.revision + 2}
-        self.idle &= not events
-        return {"events": events} if events else None
+        if not events:
+            return None
+        self.idle = False
+        return {"events": events}
 
-    def events(self, changes: Iterable[Any]) -> list[Fields]:
+    def events(self, changes: Iterable[RowChange]) -> list[Event]:
         """Convert (key, row before, row after) changes to etcd events."""
         found = []
-        before: Row | None
-        after: Row | None
         for key, before, after in changes:
             kind = PUT if after is not None else DELETE
             if kind in self.filters:
                 continue
-            kv = key_value(after) or {"key": key, "mod_revision": self.sent + 1}
-            event: Fields = {"type": kind, "kv": kv}
+            kv: KeyValue = (
+                {"key": key, "mod_revision": self.sent + 1} if after is None else key_value(after)
+            )
+            event: Event = {"type": kind, "kv": kv}
             if self.prev_kv and before is not None and self.sent + 1 > self.compacted:
                 event["prev_kv"] = key_value(before)
             found.append(event)
@@ -133,9 +150,9 @@ class Watch:
         self.watcher = self.waiter = self.end = None
 
 
-def fragments(response: Fields) -> Iterator[Fields]:
+def fragments(response: WatchResponse) -> Iterator[WatchResponse]:
     """Split the events of a response, which the client joins again."""
-    events: list[Fields] = []
+    events: list[Event] = []
     size = 0
     for event in response.get("events", ()):
         more = EVENT_BYTES + sum(
@@ -145,7 +162,8 @@ def fragments(response: Fields) -> Iterator[Fields]:
         )
         if events and size + more > FRAGMENT_BYTES:
             yield {"events": events, "fragment": True}
-            events, size = [], 0
+            events = []
+            size = 0
         events.append(event)
         size += more
     yield {"events": events} if events else response
@@ -169,7 +187,7 @@ class WatchStream:
         self,
         shared: Watches,
         caller: Caller,
-        receive: Callable[[], Any],
+        receive: Callable[[], WatchRequest | None],
         room: Callable[[], Awaitable[None]] = pace,
     ) -> None:
         self.shared = shared
@@ -192,7 +210,7 @@ class WatchStream:
         if self.idle is not None and not self.idle.done():
             self.idle.set_result(None)
 
-    async def responses(self) -> AsyncGenerator[Fields, None]:
+    async def responses(self) -> AsyncGenerator[WatchResponse, None]:
         """Yield responses until the generator is closed. Raise UnavailableError without quorum."""
         loop = asyncio.get_running_loop()
         lost = loop.create_future()
@@ -235,7 +253,7 @@ class WatchStream:
                 if self.watches:
                     await pace()
 
-    async def skip_unchanged(self, create: Any) -> None:
+    async def skip_unchanged(self, create: WatchCreateRequest) -> None:
         """If a watch starts before the history but has missed nothing, start it there instead."""
         span = bounds(create.key or b"\0", create.range_end)
         since = max(0, create.start_revision - 2)
@@ -245,21 +263,21 @@ class WatchStream:
         async with self.shared.checks:
             for _ in range(ATTEMPTS):
                 await pace()
-                base = history.position(self.engine)[3]
+                base = history_base(self.engine)
                 if self.shared.operations.deletions.may_have(span, since, base):
                     return
                 with suppress(CompactedError):
                     view = View(await self.engine._pin(consistency="eventual"), span)
                     await view.rewind(self.engine, base, None)
                     for rows in view.batches(None):
-                        if any(row[2] > since for row in rows):
+                        if any(row[ROW_MOD_REVISION] > since for row in rows):
                             return
                         await asyncio.sleep(0)
-                    if base == history.position(self.engine)[3]:
+                    if base == history_base(self.engine):
                         create.start_revision = base + 2
                         return
 
-    def respond(self, request: Any) -> Fields | None:
+    def respond(self, request: WatchRequest) -> WatchResponse | None:
         if request.create_request is not None:
             return self.create(request.create_request)
         if request.cancel_request is not None:
@@ -269,7 +287,7 @@ class WatchStream:
             self.wants_progress = True
         return None
 
-    def work(self) -> Iterator[Fields]:
+    def work(self) -> Iterator[WatchResponse]:
         """Yield some of the responses that are due."""
         loop = asyncio.get_running_loop()
         for _ in range(len(self.ready)):
@@ -289,7 +307,7 @@ class WatchStream:
         if self.timer_expired:
             yield from self.notifications()
 
-    def create(self, request: Any) -> Fields:
+    def create(self, request: WatchCreateRequest) -> WatchResponse:
         if reason := self.refusal(request):
             return self.response(
                 NO_WATCH, None, {"created": True, "canceled": True, "cancel_reason": reason}
@@ -302,7 +320,7 @@ class WatchStream:
             self.timer = asyncio.get_running_loop().call_later(PROGRESS_S, self.on_timer)
         return self.response(number, None, {"created": True})
 
-    def refusal(self, request: Any) -> str:
+    def refusal(self, request: WatchCreateRequest) -> str:
         """Return why the watch cannot be created, or ""."""
         try:
             authorize_watch(self.caller, request)
@@ -327,9 +345,9 @@ class WatchStream:
             self.ready[watch] = None
             self.wake()
 
-    def progress(self) -> Iterator[Fields]:
+    def progress(self) -> Iterator[WatchResponse]:
         """Report the store's revision, once every watch has sent all its events up to there."""
-        revision = history.position(self.engine)[0]
+        revision = current_revision(self.engine)
         watches = [watch for watch in self.watches.values() if watch.watcher is not None]
         self.ready.update((watch, None) for watch in watches if watch.complete < revision)
         if not self.ready:
@@ -342,7 +360,7 @@ class WatchStream:
         self.timer_expired = True
         self.wake()
 
-    def notifications(self) -> Iterator[Fields]:
+    def notifications(self) -> Iterator[WatchResponse]:
         """Tell the idle watches that asked for it how far they are."""
         self.timer_expired = False
         self.timer = asyncio.get_running_loop().call_later(PROGRESS_S, self.on_timer)
@@ -351,7 +369,11 @@ class WatchStream:
                 yield self.response(watch.number, watch.complete, {})
             watch.idle = True
 
-    def response(self, number: int, revision: int | None, fields: Fields) -> Fields:
+    def response(self, number: int, revision: int | None, fields: WatchResponse) -> WatchResponse:
         """Return a response that is complete up to `revision` (default: the store's)."""
-        header = {} if revision is None else {"header": {"revision": revision + 1}}
-        return self.shared.operations.with_header({**header, "watch_id": number, **fields})
+        response: WatchResponse = (
+            {"watch_id": number, **fields}
+            if revision is None
+            else {"header": {"revision": revision + 1}, "watch_id": number, **fields}
+        )
+        return self.shared.operations.with_header(response)

@@ -15,6 +15,7 @@ from dengine._server.http.respond import respond
 # without it, they get a 405 that lists the allowed ones.
 Table = Mapping[str, Mapping[str, Handler]]
 Respond = Callable[[ResponseWriter], Coroutine[None, None, None]]
+Find = Callable[[bytes, bytes, list[tuple[bytes, bytes]]], Respond | None]  # see `Routes.find`
 # Predefined 405 responses, by the methods that a path allows.
 WRONG_METHOD = {("GET",): Problem.METHOD_HEALTH, ("POST",): Problem.METHOD_ADMIN}
 
