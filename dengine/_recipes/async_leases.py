@@ -1,4 +1,4 @@
-"""Leases for asyncio. The logic that they share with blocking leases is in leases.py."""
+"""Leases for asyncio, which tasks renew. Their rules are in lease_state.py."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any, Protocol, Self
 
 from dengine._model.arguments import Duration
 from dengine._model.types import public
-from dengine._recipes.leases import (
+from dengine._recipes.lease_state import (
     ALREADY_USED,
     ENDED,
     ENDED_BLOCK,

@@ -43,16 +43,8 @@ from dengine._model.types import Bytes, public
 from dengine._recipes.backend import QueuePosition as QueuePosition
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.interfaces import Watch
-from dengine._recipes.leases import (
-    ENDED,
-    REVOKE_TIMEOUT_S,
-    SIDE_TIMEOUT_S,
-    BaseLease,
-    Block,
-    BlockExit,
-    Lease,
-    block_of,
-)
+from dengine._recipes.lease_state import ENDED, REVOKE_TIMEOUT_S, SIDE_TIMEOUT_S, BaseLease, Block
+from dengine._recipes.leases import BlockExit, Lease, block_of
 from dengine._recipes.transact import KeyValue
 from dengine._system.clock import monotonic
 from dengine._system.fork_hooks import call_after_fork

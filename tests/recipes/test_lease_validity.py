@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from dengine._recipes import leases
+from dengine._recipes import lease_state, leases
 from dengine._recipes.async_leases import AsyncLease
 from dengine.errors import LeaseLostError, NotProposedError
 from tests.support.cluster import eventually
@@ -36,7 +36,7 @@ class Clock:
 
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
-    monkeypatch.setattr(leases, "time", clock := Clock())
+    monkeypatch.setattr(lease_state, "time", clock := Clock())
     return clock
 
 
@@ -70,14 +70,14 @@ def test_lease_is_valid_for_a_fraction_of_its_ttl(clock: Clock) -> None:
     lease = lease_of(clock)
     with pytest.raises(LeaseLostError), lease:
         clock.advance(3)
-        sent = leases.now()
+        sent = lease_state.now()
         clock.advance(2)
         lease._confirm(sent)
         clock.advance(5.9)
         lease.check()
         clock.advance(0.2)
         assert lease.lost
-        lease._confirm(leases.now())  # too late
+        lease._confirm(lease_state.now())  # too late
         assert lease.lost
 
     lease = lease_of(clock)
@@ -105,7 +105,7 @@ def test_lease_is_renewed_after_a_first_attempt_to_enter_it_failed(clock: Clock)
         pass
     lease._backend._grant = grant
     with lease:
-        renewals = leases.Renewals()
+        renewals = lease_state.Renewals()
         renewals.add(lease.id, lease)
         clock.advance(4)
         assert renewals.due() == {7: lease}
@@ -134,13 +134,13 @@ def test_async_lease_counts_from_its_requests(clock: Clock) -> None:
 
 def test_renewals_overlap_on_a_slow_cluster(clock: Clock) -> None:
     """Each takes 4.2 s, so two in a row would outlast the 8 s for which the lease is valid."""
-    renewals, lease = leases.Renewals(), leases.BaseLease(10)
-    lease._begin(1, leases.now())
+    renewals, lease = lease_state.Renewals(), lease_state.BaseLease(10)
+    lease._begin(1, lease_state.now())
     renewals.add(1, lease)
     in_flight: list[float] = []
     for _ in range(300):
         clock.advance(0.1)
-        if in_flight and leases.now() >= in_flight[0] + 4.2:
+        if in_flight and lease_state.now() >= in_flight[0] + 4.2:
             renewals.confirm({1: lease}, [], in_flight[0])
             renewals.end({1: lease}, in_flight.pop(0))
         if renewals.wait() == 0:
@@ -151,7 +151,7 @@ def test_renewals_overlap_on_a_slow_cluster(clock: Clock) -> None:
         assert len(in_flight) <= 2
     renewals.failed()
     renewals.end({1: lease}, in_flight[-1])
-    assert renewals.wait() == pytest.approx(leases.RETRY_DELAY_S)
+    assert renewals.wait() == pytest.approx(lease_state.RETRY_DELAY_S)
 
 
 @pytest.mark.parametrize("can_start_threads", [True, False])
@@ -159,7 +159,7 @@ def test_stuck_renewal_does_not_hold_back_the_next(clock: Clock, can_start_threa
     """Without further threads, it renews one after another."""
 
     def send(*_: object) -> list[int]:
-        sent.append(leases.now())
+        sent.append(lease_state.now())
         if len(sent) == 1 and can_start_threads:
             assert released.wait(10)
         return []
@@ -190,7 +190,7 @@ def test_stuck_async_renewal_does_not_hold_back_the_next(clock: Clock) -> None:
         return response
 
     async def send(*_: object) -> list[int]:
-        sent.append(leases.now())
+        sent.append(lease_state.now())
         if len(sent) == 1:
             await asyncio.Event().wait()
         return []
@@ -235,11 +235,11 @@ def test_lock_is_lost_with_its_key(clock: Clock, entry: Any) -> None:
 
 def test_leases_are_renewed_together(clock: Clock) -> None:
     """A failed renewal is retried after a short delay."""
-    renewals = leases.Renewals()
+    renewals = lease_state.Renewals()
     held = {}
     for id in range(1, 4):
-        held[id] = leases.BaseLease(10)
-        held[id]._begin(id, leases.now())
+        held[id] = lease_state.BaseLease(10)
+        held[id]._begin(id, lease_state.now())
         renewals.add(id, held[id])
         clock.advance(1)
     assert renewals.wait() == pytest.approx(10 / 3 - 3)
@@ -247,9 +247,9 @@ def test_leases_are_renewed_together(clock: Clock) -> None:
     assert renewals.wait() == 0
     assert [*renewals.due()] == [1, 2], "the third is not due yet"
     renewals.failed()
-    assert renewals.wait() == pytest.approx(leases.RETRY_DELAY_S)
+    assert renewals.wait() == pytest.approx(lease_state.RETRY_DELAY_S)
     clock.advance(1)
-    sent, due_leases = leases.now(), renewals.due()
+    sent, due_leases = lease_state.now(), renewals.due()
     clock.advance(1)
     renewals.confirm(due_leases, [2], sent)
     assert held[2].lost

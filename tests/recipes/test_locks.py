@@ -22,7 +22,7 @@ import pytest
 
 import dengine
 from dengine import AsyncClient, Client, Engine, errors
-from dengine._recipes import leases, locks
+from dengine._recipes import lease_state, locks
 from dengine.errors import LeaseLostError, OutcomeUnknownError
 from tests.support.cluster import Cluster, eventually
 from tests.support.engines import run, until
@@ -187,7 +187,7 @@ def test_waiter_that_loses_its_lease_queues_again(
 ) -> None:
     """It does so after the next renewal, however much of the TTL is left."""
     for name in ("RENEW_FRACTION", "BATCH_FRACTION"):
-        monkeypatch.setattr(leases, name, getattr(leases, name) / ttl)
+        monkeypatch.setattr(lease_state, name, getattr(lease_state, name) / ttl)
     monkeypatch.setattr(locks, "RETRY_DELAY_S", 0.01)
 
     def work() -> None:

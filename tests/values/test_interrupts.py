@@ -16,7 +16,15 @@ from dengine._recipes import locks
 from tests.support.cluster import eventually
 from tests.support.interrupts import runs_handlers
 
-FILES = "locks.py", "leases.py", "once.py", "blocking.py", "_memoize.py", "contextlib.py"
+FILES = (
+    "locks.py",
+    "leases.py",
+    "lease_state.py",
+    "once.py",
+    "blocking.py",
+    "_memoize.py",
+    "contextlib.py",
+)
 
 
 def interrupt(call, step, files=FILES):
