@@ -30,8 +30,8 @@ SOURCES = {  # with further replacements, which are applied first
     "_api/_async.py": {
         r"`Engine`": "`Store`",
         r"-> type\[M\]": "-> M",
-        r"_recipes\.backend\._async import AsyncBackend": "_api.mapping import DictOperations",
-        r"AsyncBackend": "DictOperations",
+        r", AsyncLeaseBackend\n": "\nfrom dengine._api.mapping import DictOperations\n",
+        r"AsyncLeaseBackend": "DictOperations",
     },
     "_recipes/backend/_async.py": {
         r"return coroutine": "return run_blocking(coroutine)",

@@ -10,7 +10,7 @@ from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Self, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 
 from dengine._model.arguments import (
     MAX_KEYS,
@@ -35,9 +35,8 @@ from dengine._model.types import (
     Page,
     public,
 )
-from dengine._recipes.async_leases import AsyncLease
+from dengine._recipes.async_leases import AsyncLease, AsyncLeaseBackend
 from dengine._recipes.async_locks import AsyncLock, lead
-from dengine._recipes.backend._async import AsyncBackend
 from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch, MachineProxy
 from dengine._recipes.locks import fenced
 from dengine._recipes.many import fill_batch
@@ -61,7 +60,7 @@ M = TypeVar("M", bound="Machine")
 
 
 @public
-class AsyncDatabase(AsyncBackend):
+class AsyncDatabase(AsyncLeaseBackend):
     """What `connect_async` returns: the methods common to `Engine` and `AsyncClient`.
 
     Use it in annotations. Keys and values may be bytes or str (encoded as UTF-8), and are returned
@@ -450,7 +449,7 @@ class AsyncDatabase(AsyncBackend):
     # --------------------------------------------------------------------------- leases and locks
     def lease(self, ttl: Duration = 10, *, timeout: float | None = None) -> AsyncLease:
         """Return a self-renewing lease of `ttl` seconds, as a context manager."""
-        return AsyncLease(cast(Any, self), ttl, timeout)
+        return AsyncLease(self, ttl, timeout)
 
     def lock(self, name: Bytes, ttl: Duration = 10, timeout: float | None = None) -> AsyncLock:
         """Return a fair lock with a fencing token, as a context manager. See `AsyncLock`.

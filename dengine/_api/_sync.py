@@ -6,7 +6,7 @@ from abc import abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Self, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 
 from dengine._api.mapping import DictOperations
 from dengine._model.arguments import (
@@ -443,7 +443,7 @@ class Database(DictOperations):
     # --------------------------------------------------------------------------- leases and locks
     def lease(self, ttl: Duration = 10, *, timeout: float | None = None) -> Lease:
         """Return a self-renewing lease of `ttl` seconds, as a context manager."""
-        return Lease(cast(Any, self), ttl, timeout)
+        return Lease(self, ttl, timeout)
 
     def lock(self, name: Bytes, ttl: Duration = 10, timeout: float | None = None) -> Lock:
         """Return a fair lock with a fencing token, as a context manager. See `Lock`.

@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Any
 
 from dengine._model.arguments import MAX_KEYS
 from dengine._model.types import Bytes
-from dengine._recipes.backend._sync import Backend
+from dengine._recipes.leases import LeaseBackend
 from dengine._recipes.locks import WAITERS, is_lock_key
 from dengine._recipes.transact import after, backoff
 from dengine.errors import NoSpaceError
 
 
-class DictOperations(Backend):
+class DictOperations(LeaseBackend):
     """The base class of Database. A Store has compiled operators."""
 
     if TYPE_CHECKING:  # supplied by Database

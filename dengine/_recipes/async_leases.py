@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import Awaitable, Callable, Collection, Coroutine
+from abc import abstractmethod
+from collections.abc import Awaitable, Callable, Coroutine
 from types import TracebackType
-from typing import Any, Protocol, Self
+from typing import Any, Self
 
 from dengine._model.arguments import Duration
 from dengine._model.types import public
+from dengine._recipes.backend._async import AsyncBackend
 from dengine._recipes.lease_state import (
     ALREADY_USED,
     ENDED,
@@ -28,21 +30,13 @@ from dengine._recipes.lease_state import (
 from dengine.errors import ClosedError, Error
 
 
-class AsyncBackend(Protocol):
-    """What a lease needs from an Engine or AsyncClient. A `timeout` of None means the default."""
+class AsyncLeaseBackend(AsyncBackend):
+    """Adds what AsyncBackend cannot name without an import cycle. It is a base of AsyncDatabase."""
 
     _renewers: dict[asyncio.AbstractEventLoop, AsyncRenewer]
 
-    def _grant(self, ttl: float, timeout: float | None) -> Awaitable[int]: ...
-
-    def _renew(self, ids: Collection[int], timeout: float) -> Awaitable[Collection[int]]:
-        """Renew the leases, and return the ids of those that no longer exist."""
-
-    def _revoke(self, id: int, timeout: float | None) -> Awaitable[bool]: ...
-
-    def _keys_of(self, id: int, timeout: float | None) -> Awaitable[list[bytes]]: ...
-
-    def _lock_entry(self, key: bytes, timeout: float) -> Awaitable[Any]: ...
+    @abstractmethod
+    def lease(self, ttl: Duration = 10) -> AsyncLease: ...
 
 
 @public
@@ -56,7 +50,7 @@ class AsyncLease(BaseLease):
     renewed in time, the block is cancelled and LeaseLostError is raised instead of CancelledError.
     """
 
-    def __init__(self, backend: AsyncBackend, ttl: Duration, timeout: float | None) -> None:
+    def __init__(self, backend: AsyncLeaseBackend, ttl: Duration, timeout: float | None) -> None:
         super().__init__(ttl, timeout)
         self._backend = backend
         self._cancelled = False  # this lease has cancelled the block

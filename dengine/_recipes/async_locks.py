@@ -6,20 +6,18 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from types import TracebackType
-from typing import Any, Protocol, Self, TypeVar
+from typing import Self, TypeVar
 
 from dengine._model.arguments import Duration
 from dengine._model.interrupts import ignoring_watch_timeout
 from dengine._model.types import Bytes, public
-from dengine._recipes.async_leases import AsyncLease
-from dengine._recipes.interfaces import AsyncWatch
+from dengine._recipes.async_leases import AsyncLease, AsyncLeaseBackend
 from dengine._recipes.locks import (
     IN_USE,
     INTERRUPTIONS,
     LEADERSHIP_LOST,
     RETRY_DELAY_S,
     BaseLock,
-    QueuePosition,
     call_main,
     consists_of,
     log,
@@ -28,25 +26,6 @@ from dengine._system.clock import monotonic
 from dengine.errors import LeaseLostError
 
 T = TypeVar("T")
-
-
-class AsyncBackend(Protocol):
-    """What a lock needs from an Engine or AsyncClient."""
-
-    def lease(self, ttl: Duration = 10) -> AsyncLease: ...
-    def put(
-        self, key: Bytes, value: Bytes, *, if_revision: int | None = None, lease: Any = None
-    ) -> Awaitable[int]: ...
-    def delete(self, key: Bytes) -> Awaitable[bool]: ...
-    def _revoke(self, id: int, timeout: float | None) -> Awaitable[bool]: ...
-    def _join_lock(
-        self, key: bytes, value: str, lease: int, ttl: float, timeout: float | None
-    ) -> Awaitable[tuple[int, bool]]: ...
-    def _lock_entry(self, key: bytes, timeout: float) -> Awaitable[Any]: ...
-    def _lock_position(
-        self, prefix: bytes, key: bytes, token: int, timeout: float
-    ) -> Awaitable[QueuePosition]: ...
-    def _watch_key(self, key: bytes, since: int, timeout: float) -> AsyncWatch: ...
 
 
 @public
@@ -62,10 +41,11 @@ class AsyncLock(BaseLock):
     """
 
     _statement = "async with"
+    _backend: AsyncLeaseBackend
     _lease: AsyncLease
 
     def __init__(
-        self, backend: AsyncBackend, name: Bytes, ttl: Duration, timeout: float | None
+        self, backend: AsyncLeaseBackend, name: Bytes, ttl: Duration, timeout: float | None
     ) -> None:
         super().__init__(backend, name, ttl, timeout)
         self._in_use = False

@@ -7,12 +7,14 @@ import os
 import queue
 import threading
 import weakref
-from collections.abc import Callable, Collection
+from abc import abstractmethod
+from collections.abc import Callable
 from types import MethodType, TracebackType
-from typing import Any, Protocol, Self
+from typing import Any, Self
 
 from dengine._model.arguments import Duration
 from dengine._model.types import public
+from dengine._recipes.backend._sync import Backend
 from dengine._recipes.lease_state import (
     ALREADY_USED,
     ENDED,
@@ -60,21 +62,13 @@ def block_of(instance: Any) -> Block:
     return block if block is not None and block() else NO_BLOCK
 
 
-class Backend(Protocol):
-    """What a lease needs from a Store or Client. A `timeout` of None means the default."""
+class LeaseBackend(Backend):
+    """Adds what Backend cannot name without an import cycle. It is a base of Database."""
 
     _renewer: Renewer
 
-    def _grant(self, ttl: float, timeout: float | None) -> int: ...
-
-    def _renew(self, ids: Collection[int], timeout: float) -> Collection[int]:
-        """Renew the leases, and return the ids of those that no longer exist."""
-
-    def _revoke(self, id: int, timeout: float | None) -> bool: ...
-
-    def _keys_of(self, id: int, timeout: float | None) -> list[bytes]: ...
-
-    def _lock_entry(self, key: bytes, timeout: float) -> Any: ...
+    @abstractmethod
+    def lease(self, ttl: Duration = 10) -> Lease: ...
 
 
 @public
@@ -89,7 +83,7 @@ class Lease(BaseLease):
     including leaving the block.
     """
 
-    def __init__(self, backend: Backend, ttl: Duration, timeout: float | None) -> None:
+    def __init__(self, backend: LeaseBackend, ttl: Duration, timeout: float | None) -> None:
         super().__init__(ttl, timeout)
         self._backend = backend
 

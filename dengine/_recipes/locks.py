@@ -21,7 +21,7 @@ import threading
 import time
 from abc import ABC, abstractmethod
 from bisect import insort
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from inspect import (
@@ -33,7 +33,7 @@ from inspect import (
     signature,
 )
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar, cast
 
 from dengine._model.arguments import Duration, as_bytes, check_fence
 from dengine._model.interrupts import ignoring_watch_timeout
@@ -42,9 +42,8 @@ from dengine._model.outcomes import Operations, Outcome, fence_error
 from dengine._model.types import Bytes, public
 from dengine._recipes.backend import QueuePosition as QueuePosition
 from dengine._recipes.blocking import resolve, run_blocking
-from dengine._recipes.interfaces import Watch
 from dengine._recipes.lease_state import ENDED, REVOKE_TIMEOUT_S, SIDE_TIMEOUT_S, BaseLease, Block
-from dengine._recipes.leases import BlockExit, Lease, block_of
+from dengine._recipes.leases import BlockExit, Lease, LeaseBackend, block_of
 from dengine._recipes.transact import KeyValue
 from dengine._system.clock import monotonic
 from dengine._system.fork_hooks import call_after_fork
@@ -60,6 +59,8 @@ from dengine.errors import (
 if TYPE_CHECKING:
     import asyncio
 
+    from dengine._recipes.async_leases import AsyncLease, AsyncLeaseBackend
+
 log = logging.getLogger("dengine.locks")
 T = TypeVar("T")
 
@@ -74,30 +75,6 @@ MAX_WAIT_S = 1.0  # on Windows, Ctrl-C does not interrupt a thread's wait, and a
 IN_USE = "this lock object is already in use; call lock(name) in each thread, task and process"
 INTERRUPTIONS = LeaseLostError, UnavailableError  # errors after which `lead` may campaign again
 LEADERSHIP_LOST = "lost leadership, campaigning again: %s"
-
-
-class Backend(Protocol):
-    """What a lock needs from a Store or Client."""
-
-    def lease(self, ttl: Duration = 10) -> Lease: ...
-    def put(
-        self, key: Bytes, value: Bytes, *, if_revision: int | None = None, lease: Any = None
-    ) -> int: ...
-    def delete(self, key: Bytes) -> bool: ...
-    def _revoke(self, id: int, timeout: float | None) -> bool: ...
-    def _join_lock(
-        self, key: bytes, value: str, lease: int, ttl: float, timeout: float | None
-    ) -> tuple[int, bool]:
-        """Create the lease and its key. Return the token, and whether the key is surely the oldest.
-
-        Raise RequestError if the node or the cluster version is too old for that.
-        """
-
-    def _lock_entry(self, key: bytes, timeout: float) -> Any: ...
-    def _lock_position(
-        self, prefix: bytes, key: bytes, token: int, timeout: float
-    ) -> QueuePosition: ...
-    def _watch_key(self, key: bytes, since: int, timeout: float) -> Watch: ...
 
 
 class Name:
@@ -208,9 +185,17 @@ def wake_first(waiters: Queue) -> None:
 class BaseLock(ABC):
     """The locking protocol. Its coroutines suspend only in AsyncLock; see blocking.py."""
 
-    def __init__(self, backend: Any, name: Bytes, ttl: Duration, timeout: float | None) -> None:
-        self._backend, self._name, self._timeout = backend, Name(name), timeout
-        self._lease = backend.lease(ttl)
+    def __init__(
+        self,
+        backend: LeaseBackend | AsyncLeaseBackend,
+        name: Bytes,
+        ttl: Duration,
+        timeout: float | None,
+    ) -> None:
+        self._backend = backend
+        self._name = Name(name)
+        self._timeout = timeout
+        self._lease: Lease | AsyncLease = backend.lease(ttl)
         self._retry_unavailable = False  # keep waiting while the cluster is unavailable
         self._abandoned = 0  # an earlier lease of this contender that may still be in the queue
         self._queue: Queue = []  # this process's waiters
@@ -227,7 +212,7 @@ class BaseLock(ABC):
     @property
     def lost(self) -> bool:
         """Whether the lock is no longer safely held, so that it may have another holder."""
-        return bool(self._lease.lost) or not self._lease._lock_key
+        return self._lease.lost or not self._lease._lock_key
 
     @property
     def fence(self) -> tuple[bytes, int]:
@@ -293,7 +278,7 @@ class BaseLock(ABC):
 
     def _request_timeout(self, end: float) -> float | None:
         """Return the timeout for a request that must end near `end`, or None for the default."""
-        if not getattr(self._backend, "_waits_for_nodes", True):
+        if not self._backend._waits_for_nodes:
             return None
         left = end - monotonic()
         return max(left, MIN_REQUEST_S) if self._timeout and left < SHORT_TIMEOUT_S else None
@@ -311,7 +296,7 @@ class BaseLock(ABC):
             lease._forget_grant()
             if isinstance(error, NotProposedError):
                 raise
-        return lease._id or int(await resolve(self._backend._grant(ttl, seconds)))
+        return lease._id or await resolve(self._backend._grant(ttl, seconds))
 
     async def _wait(self, end: float, new_event: Callable[[], Any], loop: object = None) -> None:
         """Return once we hold the lock. The event is a thread's or a task's."""
@@ -343,7 +328,7 @@ class BaseLock(ABC):
                 else:
                     await self._wait_for_change(position.ahead, position.revision, end)
 
-    async def _retry(self, request: Callable[[float | None], Any], end: float) -> Any:
+    async def _retry(self, request: Callable[[float | None], Awaitable[T]], end: float) -> T:
         while True:
             try:
                 return await request(self._request_timeout(end))
@@ -352,9 +337,9 @@ class BaseLock(ABC):
                     raise
                 await self._sleep(RETRY_DELAY_S)
 
-    async def _enqueue(self, key: bytes, seconds: float | None) -> Any:
+    async def _enqueue(self, key: bytes, seconds: float | None) -> int:
         """Create our key and return its revision, the fencing token."""
-        put = self._backend.put
+        put: Callable[..., Awaitable[int] | int] = self._backend.put
         if seconds:
             put = partial(put, timeout=seconds)
         try:
@@ -364,7 +349,7 @@ class BaseLock(ABC):
 
     async def _position(self, seconds: float | None) -> QueuePosition:
         """Read our position, waiting no longer than the lease lasts. Raise LeaseLostError."""
-        position: QueuePosition = await resolve(
+        position = await resolve(
             self._backend._lock_position(
                 self._name.waiters,
                 self._name.key(self._lease.id),
@@ -447,9 +432,12 @@ class Lock(BaseLock):
     """
 
     _statement = "with"
+    _backend: LeaseBackend
     _lease: Lease
 
-    def __init__(self, backend: Backend, name: Bytes, ttl: Duration, timeout: float | None) -> None:
+    def __init__(
+        self, backend: LeaseBackend, name: Bytes, ttl: Duration, timeout: float | None
+    ) -> None:
         super().__init__(backend, name, ttl, timeout)
         # Empty unless the lock is in use. It is a dict because `setdefault` is atomic.
         self._claims: dict[str, Claim] = {}
