@@ -45,7 +45,8 @@ class Error(Exception):
     def again(self) -> Self:
         """Return a copy to raise. Re-raising one instance would accumulate traceback frames."""
         copy = type(self)(*self.args)
-        copy.outcome, copy._is_generic = self.outcome, self._is_generic
+        copy.outcome = self.outcome
+        copy._is_generic = self._is_generic
         copy.__cause__ = self.__cause__
         return copy
 

@@ -10,6 +10,7 @@ from functools import partial
 
 from dengine._system.readiness import is_readable
 from dengine.client._connection import Connection
+from dengine.client._endpoint import Address
 from dengine.client._poller import polled
 from dengine.client._retry import FIRST_WAIT_S
 
@@ -32,7 +33,8 @@ async def ready(readers: Collection[int], writers: Collection[int], seconds: flo
             for fd in readers:
                 loop.add_reader(fd, _set_result, future, True)
         except NotImplementedError:  # the default loop on Windows
-            watched, readers, writers = (readers, writers), (), ()
+            watched = readers, writers
+            readers = writers = ()  # the loop has none to remove
         else:
             for fd in writers:
                 loop.add_writer(fd, _set_result, future, True)
@@ -61,25 +63,28 @@ class Responses:
         self.alone = 0  # calls that wait without the selector
         self.selector: selectors.DefaultSelector | None = None  # open while it has waiters
         self.waiters: dict[int, asyncio.Future[bool]] = {}
-        self.registered: dict[int, Connection] = {}
+        self.registered: dict[int, Connection[Address]] = {}
 
-    async def wait(self, connection: Connection) -> bool:
+    async def wait(self, connection: Connection[Address]) -> bool:
         """Wait for at most FIRST_WAIT_S, and return whether the connection became readable."""
         fd = connection.fd
-        selector = self.selector or (self.alone and self.can_share and self.open())
-        if not selector:
+        selector = self.selector
+        if selector is None and self.alone > 0 and self.can_share:
+            selector = self.open()
+        if selector is None:
             self.alone += 1
             try:
                 return await ready((fd,), (), FIRST_WAIT_S)
             finally:
                 self.alone -= 1
-        future = self.waiters[fd] = self.loop.create_future()
+        future: asyncio.Future[bool] = self.loop.create_future()
+        self.waiters[fd] = future
         try:
             if self.registered.get(fd) is not connection:
                 self.unregister(selector, fd)  # a closed connection may have had this number
                 selector.register(fd, selectors.EVENT_READ)
                 self.registered[fd] = connection
-            return await future  # type: ignore[no-any-return]
+            return await future
         finally:
             del self.waiters[fd]
             if not self.waiters:
@@ -126,7 +131,8 @@ class Responses:
 
     def close_selector(self) -> None:
         """Close the descriptor without touching the loop, which is all that a forked child may."""
-        selector, self.selector, self.registered = self.selector, None, {}
+        selector, self.selector = self.selector, None
+        self.registered = {}
         if selector is not None:
             selector.close()
 

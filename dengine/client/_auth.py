@@ -40,20 +40,21 @@ class Credentials(NamedTuple):
         if self.token_file:
             latest = latest_token(self)
             with suppress(ConfigError):  # it is missing or empty while it is rewritten
-                latest[0] = read_token(self.token_file, stamp(self.token_file)) or latest[0]
-            token = latest[0]
+                latest.token = read_token(self.token_file, stamp(self.token_file)) or latest.token
+            token = latest.token
         return f"Authorization: Bearer {token}\r\n" if token else ""
 
     def secure(self, host: str) -> Callable[[socket], TlsSocket]:
         """Return a function that wraps a socket to `host` in TLS. Raises ConfigError."""
         from dengine.client._tls import TlsSocket
 
-        current = [context_of(self, *self.stamps())]
+        context = context_of(self, *self.stamps())
 
         def secured(sock: socket) -> TlsSocket:
+            nonlocal context
             with suppress(ConfigError):  # the files may be being rewritten; keep the last context
-                current[0] = context_of(self, *self.stamps())
-            return TlsSocket(sock, current[0], host)
+                context = context_of(self, *self.stamps())
+            return TlsSocket(sock, context, host)
 
         return secured
 
@@ -92,6 +93,13 @@ class Credentials(NamedTuple):
         )
 
 
+class LatestToken:
+    """The last token that was read from a client's token file."""
+
+    def __init__(self, token: str) -> None:
+        self.token = token
+
+
 @contextmanager
 def loading(what: str, advice: str, *files: str) -> Iterator[None]:
     """Turn OpenSSL's errors, which do not name the file, into a ConfigError that does."""
@@ -118,9 +126,8 @@ def context_of(credentials: Credentials, *_: int) -> ssl.SSLContext:
 
 
 @lru_cache(1024)
-def latest_token(credentials: Credentials) -> list[str]:
-    """Return a list that holds the last token that was read from the file."""
-    return [credentials.token]
+def latest_token(credentials: Credentials) -> LatestToken:
+    return LatestToken(credentials.token)
 
 
 def stamp(file: str) -> int:
@@ -143,7 +150,8 @@ def load_credentials(
     if token is None and (file := os.environ.get(TOKEN_FILE)):
         token = Path(file)
     if certificate is None:
-        own, key = os.environ.get(CERTIFICATE, ""), os.environ.get(KEY, "")
+        own = os.environ.get(CERTIFICATE, "")
+        key = os.environ.get(KEY, "")
     file = os.fspath(token) if isinstance(token, os.PathLike) else ""
     text = read_token(file, stamp(file)) if file else clean_token(str(token or ""))
     return Credentials(

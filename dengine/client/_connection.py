@@ -10,13 +10,14 @@ import os
 import socket
 import sys
 import weakref
+from collections.abc import Callable
 from contextlib import suppress
 from errno import ENOTCONN
 from functools import partial
 from itertools import repeat
 from operator import attrgetter
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Generic, Protocol, Self, TypeVar
 
 import httptools
 
@@ -25,8 +26,35 @@ from dengine.client._network import reason
 from dengine.errors import ForkedError
 
 if TYPE_CHECKING:
+    from dengine.client._auth import Credentials
+    from dengine.client._network import Network
+    from dengine.client._resolver import SocketAddress
     from dengine.client._tls import TlsSocket
 
+    class Host(Protocol):
+        """What a connection needs of an Endpoint."""
+
+        name: str
+        credentials: Credentials
+        secure: Callable[[socket.socket], TlsSocket] | None
+
+    class Pool(Protocol):
+        """What a connection and its stream need of an Address, which imports this module."""
+
+        network: Network
+        family: int
+        address: SocketAddress
+        url: str
+        idle: list[Connection[Self]]
+        busy: set[Connection[Self]]
+
+        @property
+        def endpoint(self) -> Host: ...
+        def mark_failed(self) -> None: ...
+        def release(self, connection: Connection[Self]) -> None: ...
+
+
+A = TypeVar("A", bound="Pool", covariant=True)
 CHUNK_BYTES = 1 << 16  # bytes per read
 # A struct linger that is on, with a time of 0. Its fields are shorts on Windows, and else ints.
 NO_LINGER = b"".join(n.to_bytes(2 if sys.platform == "win32" else 4, sys.byteorder) for n in (1, 0))
@@ -34,7 +62,8 @@ RAFT = b"not a dengine peer"  # a node's reply to HTTP on its Raft port
 # Header names as nodes spell them. A proxy may change their case.
 NAMES = b"""Cache-Control Content-Encoding Content-Length Content-Type Date Dengine-Revision ETag
     Idempotency-Key Location Retry-After Server Transfer-Encoding Vary X-Accel-Buffering""".split()
-SPELLED, SPELLING = frozenset(NAMES), {name.lower(): name for name in NAMES}
+SPELLED = frozenset(NAMES)
+SPELLING = {name.lower(): name for name in NAMES}
 
 Head = tuple[int, bool, dict[bytes, bytes]]  # the status, whether to keep alive, and the headers
 
@@ -77,22 +106,25 @@ class Response:
     stream: ResponseStream  # the body, if the request is streamed and has succeeded
 
     def __init__(self, status: int, headers: dict[bytes, bytes], body: bytes = b"") -> None:
-        self.status, self.headers, self.body = status, headers, body
+        self.status = status
+        self.headers = headers
+        self.body = body
 
     def header(self, name: bytes) -> str:
         return self.headers.get(name, b"").decode("latin-1").strip()
 
 
-class Connection:
+class Connection(Generic[A]):
     """A socket to one address, and the request in flight on it."""
 
     sock: socket.socket | TlsSocket
     response: Response | None  # once its headers have arrived
     started = last_activity = 0.0  # kept by the owner of the request, on its network's clock
 
-    def __init__(self, address: Any) -> None:
+    def __init__(self, address: A) -> None:
         """Start connecting to an Address, which has the pool. Raises TransportError."""
-        self.address, self.idle = address, address.idle
+        self.address = address
+        self.idle = address.idle  # its pool; closing the address replaces that list
         self.process = os.getpid()
         self.headers: dict[bytes, bytes] = {}
         self.body: list[bytes] = []
@@ -117,7 +149,8 @@ class Connection:
         self.request = request.encode(endpoint.name, endpoint.credentials.header)
         self.streamed = request.streamed
         self.started = self.last_activity = now
-        self.sent, self.response = 0, None
+        self.sent = 0  # bytes
+        self.response = None
         self.fully_sent = self.complete = False
 
     @property
@@ -132,7 +165,8 @@ class Connection:
         """
         broken = ""
         if not self.fully_sent:
-            request, sent = self.request, self.sent
+            request = self.request
+            sent = self.sent
             try:
                 self.sent += self.sock.send(memoryview(request)[sent:] if sent else request)
             except BlockingIOError:  # still connecting, or the send buffer is full
@@ -193,7 +227,8 @@ class Connection:
             if not self.response or framing & self.response.headers.keys():
                 when = "mid-response" if self.response else "without a response"
                 raise self.transport_error(broken or f"the server closed the connection {when}")
-            self.complete, self.keep_alive = True, False  # the body ends with the connection
+            self.complete = True  # the body ends with the connection
+            self.keep_alive = False
             return True
         try:
             self.parser.feed_data(data)
@@ -213,7 +248,7 @@ class Connection:
         return TransportError(why, sent=self.fully_sent and not getattr(error, "unread", False))
 
     # ------------------------------------------------------------------------------------ parsing
-    def callbacks(self) -> Any:
+    def callbacks(self) -> SimpleNamespace:
         """Return callbacks for httptools that only record what it has parsed.
 
         They run no Python code, and so no signal handler. Httptools passes on a callback's
@@ -270,10 +305,10 @@ class Connection:
 class ResponseStream:
     """A streamed response body. It owns its connection, and aborts it if garbage collected."""
 
-    connection: Connection | None = None
+    connection: Connection[Pool] | None = None
     rest = b""  # of a body that came with its headers
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: Connection[Pool]) -> None:
         self.address = connection.address
         if connection.complete:
             self.rest = connection.take_body()

@@ -36,23 +36,35 @@ class Address:
     responded = -inf  # time of its last response, unless a connection has failed or ended since
 
     def __init__(self, endpoint: Endpoint, family: int, address: SocketAddress) -> None:
-        self.endpoint, self.network = endpoint, endpoint.network
-        self.family, self.address = family, address
-        self.url = f"{endpoint.url} ({address[0]})" if endpoint.is_name else endpoint.url
-        self.idle: list[Connection] = []
-        self.busy: set[Connection] = set()
+        self.endpoint = endpoint
+        self.network = endpoint.network
+        self.family = family
+        self.address = address
+        self.url = f"{endpoint.url} ({address[0]!s})" if endpoint.is_name else endpoint.url
+        self.idle: list[Connection[Address]] = []
+        self.busy: set[Connection[Address]] = set()
 
     def mark_failed(self) -> None:
         """Prefer other addresses from now on, and look the host name up before using this one."""
-        self.failed, self.responded = self.network.now(), -inf
+        self.failed = self.network.now()
+        self.responded = -inf
 
-    def connect(self) -> Connection:
+    def mark_healthy(self) -> None:
+        """Forget its last failure."""
+        self.failed = 0.0
+
+    def mark_responded(self, now: float) -> None:
+        """Record a successful response, which shows that the address belongs to its host name."""
+        self.failed = 0.0
+        self.responded = now
+
+    def connect(self) -> Connection[Address]:
         """Return a new connection and mark it as busy. Raises TransportError."""
         connection = Connection(self)
         self.busy.add(connection)
         return connection
 
-    def reuse(self, now: float) -> Connection | None:
+    def reuse(self, now: float) -> Connection[Address] | None:
         """Mark as busy and return an idle connection that the server has not closed, if any."""
         while True:
             try:
@@ -73,7 +85,7 @@ class Address:
             self.responded = -inf
             connection.close()
 
-    def release(self, connection: Connection) -> None:
+    def release(self, connection: Connection[Address]) -> None:
         """End a request, and keep its connection if that is reusable.
 
         Reuse is LIFO, so surplus connections expire.
@@ -84,7 +96,9 @@ class Address:
             return
         self.busy.discard(connection)
         connection.body.clear()
-        now, connection.request, connection.response = connection.last_activity, b"", None
+        connection.request = b""
+        connection.response = None
+        now = connection.last_activity
         idle.append(connection)
         try:
             while now - idle[0].last_activity > MAX_IDLE_S:
@@ -116,10 +130,13 @@ class Endpoint:
 
     def __init__(self, url: str, credentials: Credentials, network: Network) -> None:
         """Raise ConfigError for an invalid URL."""
-        self.credentials, self.network = credentials, network
+        self.credentials = credentials
+        self.network = network
         self.addresses: list[Address] = []
         if re.match(UNIX, url.strip()):
-            self.host, self.port, self.name = socket_path_of(url), 0, "localhost"
+            self.host = socket_path_of(url)
+            self.port = 0
+            self.name = "localhost"
             self.url = f"unix:{self.host}"
             self.addresses = [Address(self, socket.AF_UNIX, self.host)]
             return
@@ -137,6 +154,10 @@ class Endpoint:
     def mark_failed(self) -> None:
         self.failed = self.network.now()
 
+    def prefer(self, address: Address) -> None:
+        """Move one of its addresses to the front. Other threads keep the list that they have."""
+        self.addresses = sorted(self.addresses, key=lambda each: each is not address)
+
     def is_resolving(self) -> bool:
         return (lookup := self.lookup) is not None and not lookup.has_ended
 
@@ -153,7 +174,8 @@ class Endpoint:
         """Apply the result of a lookup. Known addresses keep their order and their pools."""
         if isinstance(found, Exception):
             self.error = f"cannot resolve {self.host}: {getattr(found, 'strerror', None) or found}"
-            self.exists &= getattr(found, "errno", None) not in NO_SUCH_NAME
+            if getattr(found, "errno", None) in NO_SUCH_NAME:
+                self.exists = False
         else:
             known = {(each.family, each.address): each for each in self.addresses}
             self.addresses = [each for ip, each in known.items() if ip in found] + [
@@ -161,7 +183,9 @@ class Endpoint:
             ]
             for ip in known.keys() - found:
                 known[ip].close()
-            self.exists, self.resolved, self.error = True, self.network.now(), ""
+            self.resolved = self.network.now()
+            self.exists = True
+            self.error = ""
         self.lookup = None
 
     def close(self) -> None:
@@ -209,7 +233,8 @@ def parts_of(text: str, what: str = "endpoint") -> tuple[str, str, int]:
     Raises ConfigError, whose message calls the value `what`.
     """
     url = text.strip()
-    label, example = f"{what} {url!r}", "use http://HOST:PORT, and separate several with commas"
+    label = f"{what} {url!r}"
+    example = "use http://HOST:PORT, and separate several with commas"
     if url.startswith((".", "~", "/")) and not url.startswith("//"):
         raise errors.ConfigError(
             f"{label}: is a path, but clients connect to running nodes; "
@@ -230,7 +255,8 @@ def parts_of(text: str, what: str = "endpoint") -> tuple[str, str, int]:
         )
     try:
         parts = urlsplit(url if "://" in url else f"http://{url.removeprefix('//')}")
-        host, port = parts.hostname or "", parts.port
+        host = parts.hostname or ""
+        port = parts.port
     except ValueError:
         raise errors.ConfigError(f"{label}: port must be from 1 to 65535; {example}") from None
     if (

@@ -11,7 +11,7 @@ import json
 import os
 from collections.abc import Generator, Iterator
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, TypedDict, TypeVar
 
 from dengine._model.interrupts import ignoring
 from dengine.client._commands.kv import LEADER, Request
@@ -19,33 +19,52 @@ from dengine.client._connection import MALFORMED, Connection, Response, Transpor
 from dengine.client._endpoint import CURRENT_S, Address, Endpoint
 from dengine.client._network import Network
 
+if TYPE_CHECKING:
+
+    class Role(TypedDict):
+        """A node's response to GET /leader."""
+
+        is_leader: bool
+        leader_process: str  # the random ID of the leader's process
+        consistency: str  # the node's default for reads
+
+
+T = TypeVar("T")
 FIRST_CALLS = 16  # before the first search; a shorter program would gain nothing
-CALLS, INTERVAL_S = 64, 2.0  # the least between two searches, and the most that one lasts
+# Searches begin at least this many calls and seconds apart, and end once both have passed.
+CALLS = 64
+INTERVAL_S = 2.0
 
 
 class LeaderSearch:
     """Keeps the leader first in `endpoints`, which it replaces rather than changes."""
 
     def __init__(self, network: Network, endpoints: list[Endpoint]) -> None:
-        self.now, self.endpoints = network.now, endpoints
-        self.countdown, self.due = FIRST_CALLS, 0.0
+        self.now = network.now
+        self.endpoints = endpoints
+        self.countdown = FIRST_CALLS  # calls until a search may begin or advance
+        self.due = 0.0  # when the next search may begin
         self.search: Generator[bool, None, None] | None = None
         self.writes = False  # the request during which the search advances
-        self.chosen: tuple[str, Address | None] = "", None  # the leader's process and address
+        self.chosen_process = ""  # the leader that the client last moved to
+        self.chosen_address: Address | None = None
 
-    def before(self, request: Request[Any]) -> list[Endpoint]:
+    def before(self, request: Request[T]) -> list[Endpoint]:
         """Return the endpoints for a request.
 
         An eventual read never moves the client, as the next node might lack its last write.
         """
         self.countdown -= 1
         if self.countdown <= 0 and not request.is_eventual:
-            search, self.search, self.countdown = self.search, None, CALLS  # for other threads
+            search, self.search = self.search, None  # so that no other thread advances it
+            self.countdown = CALLS
             if search is None and self.now() >= self.due:
-                search, self.due = self.steps(), self.now() + INTERVAL_S
+                search = self.steps()
+                self.due = self.now() + INTERVAL_S
             self.writes = request.write
             if search is not None and next(search, False):
-                self.search, self.countdown = search, 0
+                self.search = search
+                self.countdown = 0
         return self.endpoints
 
     def steps(self) -> Generator[bool, None, None]:
@@ -58,9 +77,10 @@ class LeaderSearch:
             with ignoring(OSError, RuntimeError):  # too many files or threads
                 if endpoint.is_name:
                     endpoint.look_up()
-        probes: list[Connection] = []
+        probes: list[Connection[Address]] = []
         leaders: dict[str, Address] = {}  # by the ID of their process
-        process, calls = os.getpid(), 0
+        process = os.getpid()
+        calls = 0
         try:
             while (waiting or probes) and process == os.getpid():
                 for endpoint in [each for each in waiting if not each.is_resolving()]:
@@ -70,21 +90,22 @@ class LeaderSearch:
                             self.ask(address, endpoint.resolved, probes)
                 for address, response in responses(probes):
                     with ignoring(*MALFORMED):  # also for a node before 0.6, which names no leader
-                        node = json.loads(response.body)
+                        node: Role = json.loads(response.body)
                         if address is present:
                             if not node["is_leader"]:
                                 self.move(node["leader_process"], leaders[node["leader_process"]])
                         elif self.is_wanted(address, response, node):
                             leaders[node["leader_process"]] = address
                             self.ask(present, present.responded, probes)
-                if (calls := calls + 1) > CALLS and self.now() >= self.due:
+                calls += 1
+                if calls > CALLS and self.now() >= self.due:
                     break
                 yield True
         finally:
             for probe in probes:
                 probe.abort()
 
-    def ask(self, address: Address, confirmed: float, probes: list[Connection]) -> None:
+    def ask(self, address: Address, confirmed: float, probes: list[Connection[Address]]) -> None:
         """Send a probe. `confirmed` is when the address was last known to belong to its name."""
         now = self.now()
         if not address.endpoint.is_name or now < confirmed + CURRENT_S:
@@ -92,18 +113,21 @@ class LeaderSearch:
                 probes.append(probe := address.reuse(now) or address.connect())
                 probe.start(LEADER, now)
 
-    def is_wanted(self, address: Address, response: Response, node: dict[str, Any]) -> bool:
+    def is_wanted(self, address: Address, response: Response, node: Role) -> bool:
         """Return whether this is a leader to move to. A second address of one may be a proxy."""
         return bool(
             node["is_leader"]
             and b"Server" not in response.headers  # only a proxy sends that
             and (self.writes or node["consistency"] != "eventual")
-            and (node["leader_process"] != self.chosen[0] or address is self.chosen[1])
+            and (node["leader_process"] != self.chosen_process or address is self.chosen_address)
         )
 
     def move(self, leader: str, address: Address) -> None:
-        self.chosen, address.failed, endpoint = (leader, address), 0.0, address.endpoint
-        endpoint.addresses = sorted(endpoint.addresses, key=lambda each: each is not address)
+        self.chosen_process = leader
+        self.chosen_address = address
+        address.mark_healthy()
+        endpoint = address.endpoint
+        endpoint.prefer(address)
         self.endpoints = sorted(self.endpoints, key=lambda each: each is not endpoint)
 
     def close(self) -> None:
@@ -112,7 +136,7 @@ class LeaderSearch:
             search.close()
 
 
-def responses(probes: list[Connection]) -> Iterator[tuple[Address, Response]]:
+def responses(probes: list[Connection[Address]]) -> Iterator[tuple[Address, Response]]:
     """Advance the probes, and remove those that have ended."""
     for probe in [*probes]:
         try:

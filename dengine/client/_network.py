@@ -6,18 +6,18 @@ import socket
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any
 
 from dengine._model.interrupts import ignoring, pass_time_limit
 from dengine._system import readiness, stdio
 from dengine._system.clock import monotonic
 from dengine._system.unix import address_of
-from dengine.client._resolver import Resolved, SocketAddress, resolve
+from dengine.client._resolver import IpAddress, Resolved, SocketAddress, resolve
 
 # The kernel stops retransmitting unacknowledged data after this time, even if the socket was closed
 # or this process is paused.
 UNACKNOWLEDGED_MS = 10_000
-TCP_MAXRT, TCP_RXT_CONNDROPTIME = 5, 0x80  # the options on Windows and macOS, in seconds
+TCP_MAXRT = 5  # the option for that on Windows, in seconds
+TCP_RXT_CONNDROPTIME = 0x80  # on macOS
 
 Report = Callable[[Resolved | Exception], None]  # receives the result of a lookup
 
@@ -27,7 +27,8 @@ class Network:
 
     def __init__(self) -> None:
         self.now: Callable[[], float] = monotonic
-        self.wait, self.poller = readiness.wait, readiness.poller
+        self.wait = readiness.wait
+        self.poller = readiness.poller
 
     def connect(self, family: int, address: SocketAddress) -> socket.socket:
         """Return a non-blocking socket that has begun to connect. Raises OSError."""
@@ -94,7 +95,7 @@ class Lookup:
             notify.detach()
 
 
-def connect_tcp(sock: socket.socket, address: tuple[Any, ...]) -> None:
+def connect_tcp(sock: socket.socket, address: IpAddress) -> None:
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     with ignoring(OSError):  # not every kernel has it
         if hasattr(socket, "TCP_USER_TIMEOUT"):

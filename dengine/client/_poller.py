@@ -22,7 +22,9 @@ class Waiter:
         self, readers: Collection[int], writers: Collection[int], notify: Callable[[], object]
     ) -> None:
         """`writers` are among `readers`."""
-        self.readers, self.writers, self.notify = {*readers}, {*writers}, notify
+        self.readers = set(readers)
+        self.writers = set(writers)
+        self.notify = notify
 
 
 @contextmanager
@@ -97,9 +99,10 @@ class Poller:
             elif not (waiters or self.waiters):
                 _pollers.remove(self)
                 return False
-            due = [
-                each for each in waiters if not each.readers.isdisjoint(ready) and self.remove(each)
-            ]
+            due = []
+            for waiter in waiters:
+                if not waiter.readers.isdisjoint(ready) and self.remove(waiter):
+                    due.append(waiter)
         for waiter in due:
             with suppress(RuntimeError):  # its loop is closed
                 waiter.notify()
@@ -116,7 +119,8 @@ def is_ready(fd: int) -> bool:
 
 def _reset() -> None:
     global _lock, _pollers
-    _lock, _pollers = threading.RLock(), []
+    _lock = threading.RLock()
+    _pollers = []
 
 
 # Reentrant, because the garbage collector may end an abandoned task's wait in any thread.

@@ -9,13 +9,14 @@ from __future__ import annotations
 import socket
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Any
 
-NSSWITCH_FILE, HOSTS_FILE = "/etc/nsswitch.conf", "/etc/hosts"
+NSSWITCH_FILE = "/etc/nsswitch.conf"
+HOSTS_FILE = "/etc/hosts"
 DNS_SOURCES = {"dns", "resolve"}
 LOCAL_DOMAINS = ".localhost", ".localdomain", ".local"  # those of myhostname and of multicast DNS
 
-SocketAddress = tuple[Any, ...] | str  # an IP address and port, or the path of a Unix socket
+IpAddress = tuple[str | bytes | int, ...]  # with its port, as getaddrinfo returns it
+SocketAddress = IpAddress | str  # or the path of a Unix socket
 Resolved = list[tuple[int, SocketAddress]]  # with their families
 
 

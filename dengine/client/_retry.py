@@ -55,7 +55,7 @@ T = TypeVar("T")
 Target = Address | Endpoint  # the latter is a host name that has no address yet
 Wait = tuple[Collection[int], Collection[int], float]  # descriptors to read and to write; seconds
 # A connection stands for FIRST_WAIT_S of waiting for its response. Any wait may end early.
-Steps = Generator[Wait | Connection, None, T]
+Steps = Generator[Wait | Connection[Address], None, T]
 
 
 class Latency:
@@ -145,7 +145,7 @@ class RetryLoop(Generic[T]):
         self.failures = Failures(request.write)
         self.lookups = Lookups()
         self.probes = Probes()
-        self.in_flight: dict[int, Connection] = {}  # the attempts, by descriptor
+        self.in_flight: dict[int, Connection[Address]] = {}  # the attempts, by descriptor
         self.responded: tuple[Endpoint, int] | None = None  # last endpoint and its status
         self.fallback: Response | None = None  # it has the outcome, but not the results
 
@@ -258,7 +258,7 @@ class RetryLoop(Generic[T]):
         connection.start(self.request, now)
         return self.advance(connection)
 
-    def connection_to(self, target: Target, now: float) -> Connection | None:
+    def connection_to(self, target: Target, now: float) -> Connection[Address] | None:
         """Return a connection, or None if the host name must be resolved first."""
         if isinstance(target, Address):
             if not target.failed:
@@ -342,7 +342,7 @@ class RetryLoop(Generic[T]):
                 return response
         return None
 
-    def advance(self, connection: Connection) -> Response | None:
+    def advance(self, connection: Connection[Address]) -> Response | None:
         """Make progress on one connection, and return its response if that is final."""
         sent = connection.sent
         started = connection.started  # after `finish`, another thread may have the connection
@@ -361,13 +361,13 @@ class RetryLoop(Generic[T]):
         self.in_flight.pop(connection.fd).finish(response)
         return self.on_response(connection.address, response, started, now)
 
-    def on_sent(self, connection: Connection, bytes_before: int, now: float) -> None:
+    def on_sent(self, connection: Connection[Address], bytes_before: int, now: float) -> None:
         if connection.sent > bytes_before:
             self.schedule.postpone(now + self.schedule.hedge_s)
             if bytes_before == 0:
                 self.window.count_attempt(now)
 
-    def on_error(self, connection: Connection, error: TransportError) -> Response | None:
+    def on_error(self, connection: Connection[Address], error: TransportError) -> Response | None:
         self.in_flight.pop(connection.fd).abort()
         if isinstance(error, WrongPort):
             self.reject(errors.RequestError(f"{connection.address.url} is {error}: {HTTP_PORT}"))
@@ -393,8 +393,7 @@ class RetryLoop(Generic[T]):
             self.record_failure(address, Reason("the response has no results"))
             return None
         self.latency.seconds += (now - started - self.latency.seconds) / LATENCY_SAMPLES
-        address.failed = 0.0
-        address.responded = now
+        address.mark_responded(now)
         for slower in self.in_flight.values():
             if slower.started < started and slower.address is not address:
                 slower.address.mark_failed()
@@ -409,7 +408,7 @@ class RetryLoop(Generic[T]):
     ) -> None:
         """Raise the error that a node reported after `seconds`, keep it, or schedule a retry."""
         if problem.spec.action is Action.RAISE:
-            address.failed = 0.0
+            address.mark_healthy()
             raise problem.error
         if problem.spec.action is Action.GIVE_UP:
             self.reject(problem.error)
@@ -536,7 +535,7 @@ class RetryWindow:
         if self.is_write and self.attempts == 1:
             self.end = now + RETRY_WINDOW_S
 
-    def is_too_late(self, attempt: Connection, now: float) -> bool:
+    def is_too_late(self, attempt: Connection[Address], now: float) -> bool:
         """Return whether an attempt must send no more. The only one that has begun may finish."""
         return now > self.end and not (attempt.sent and self.attempts == 1)
 
@@ -649,10 +648,10 @@ class Probes:
     """Small requests that show whether the node of a silent attempt is alive."""
 
     def __init__(self) -> None:
-        self.in_flight: dict[int, Connection] = {}  # by descriptor
-        self.last_attempt: Connection | None = None  # whose node got a probe
+        self.in_flight: dict[int, Connection[Address]] = {}  # by descriptor
+        self.last_attempt: Connection[Address] | None = None  # whose node got a probe
 
-    def start(self, attempt: Connection, now: float) -> bool:
+    def start(self, attempt: Connection[Address], now: float) -> bool:
         """Probe the node of an attempt. Return False if that has been done, or is impossible."""
         if attempt is self.last_attempt:
             return False
@@ -665,7 +664,7 @@ class Probes:
         probe.start(LEADER, now)
         return True
 
-    def advance(self, probe: Connection) -> bool:
+    def advance(self, probe: Connection[Address]) -> bool:
         """Make progress on a probe, and return whether it has got its response."""
         try:
             if probe.advance() is None:

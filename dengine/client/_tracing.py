@@ -54,7 +54,8 @@ def traced(loop: RetryLoop[T], results: list[T]) -> Steps[None]:
     """Return the steps of a request, inside a span that is propagated to the node."""
     from opentelemetry import propagate, trace
 
-    request, route = loop.request, route_of(loop.request.path)
+    request = loop.request
+    route = route_of(request.path)
     span = trace.get_tracer("dengine.client", VERSION).start_span(
         f"{request.method} {route}",
         kind=trace.SpanKind.CLIENT,
