@@ -48,6 +48,7 @@ SOURCES = {  # with further replacements, which are applied first
         r"return (self\._record\.items\(.*\))": r"return iter(\1)",
     },
     "_shared/readers/_async.py": {},
+    "client/_backend/_async.py": {},
     "typed/_async.py": {},
     "cache/_async.py": {  # the methods of Entries are coroutines for both classes
         r"await (self\._entries\.[\w.]+\((?:[^()]|\([^()]*\))*\))": r"run_blocking(\1)",

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Awaitable, Callable
 
 from dengine._model.outcomes import partial_delete_error
 from dengine._recipes.blocking import resolve
@@ -12,7 +11,7 @@ from dengine.errors import Error
 DELETE_CHUNK = 10_000  # maximum keys that one log entry deletes
 
 
-async def delete_in_chunks(delete: Callable[[int], Any], limit: int | None) -> int:
+async def delete_in_chunks(delete: Callable[[int], int | Awaitable[int]], limit: int | None) -> int:
     """Delete up to `limit` keys, and return their number.
 
     `delete(n)` deletes the first n keys of the range, and returns their number or an awaitable of
@@ -21,11 +20,11 @@ async def delete_in_chunks(delete: Callable[[int], Any], limit: int | None) -> i
     deleted = 0
     try:
         while limit is None or (isinstance(limit, int) and limit - deleted > DELETE_CHUNK):
-            count = int(await resolve(delete(DELETE_CHUNK)))
+            count = await resolve(delete(DELETE_CHUNK))
             deleted += count
             if count < DELETE_CHUNK:
                 return deleted
-        return deleted + int(await resolve(delete(limit - deleted if deleted else limit)))
+        return deleted + await resolve(delete(limit - deleted if deleted else limit))
     except Error as error:
         if deleted:
             raise partial_delete_error(deleted) from error

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
 from dengine._model.arguments import check_keys
 from dengine._model.outcomes import failure
 from dengine._model.types import Bytes
-from dengine._recipes.blocking import resolve
 from dengine._recipes.interfaces import BaseBatch
 from dengine.errors import BatchFullError
 
@@ -23,18 +22,14 @@ def from_pin(pin: Pin, keys: Iterable[Bytes]) -> list[bytes | None]:
     values: list[bytes | None] = []
     size = 0
     for entry in map(pin.entry, check_keys(keys)):
-        values.append(None if entry is None else entry[1])
-        if entry is not None and (size := size + len(entry[1])) > MAX_BYTES:
+        if entry is None:
+            values.append(None)
+            continue
+        _, value, _ = entry
+        values.append(value)
+        size += len(value)
+        if size > MAX_BYTES:
             raise failure("TOO_MUCH_AT_ONCE")
-    return values
-
-
-async def from_txn(txn: Callable[..., Any], keys: Iterable[Bytes]) -> list[bytes | None]:
-    """Read the keys in one transaction. A deduplicated retry has no results, so it is repeated."""
-    reads = [{"get": {"key": key}} for key in check_keys(keys)]
-    values: list[bytes | None] | None = None if reads else []
-    while values is None:
-        values = (await resolve(txn(reads))).results
     return values
 
 

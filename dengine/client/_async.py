@@ -5,12 +5,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from dengine._model.arguments import Fence
 from dengine._model.types import (
     Bytes,
     Event,
+    Write,
     public,
 )
 from dengine._recipes.async_leases import AsyncRenewer
@@ -18,7 +19,8 @@ from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWat
 from dengine._system.clock import monotonic
 from dengine.client._async_wait import Responses, readable, ready
 from dengine.client._auth import File
-from dengine.client._base import BaseClient, BaseClientWatch
+from dengine.client._backend._async import AsyncHttpBackend
+from dengine.client._base import BaseClientWatch
 from dengine.client._commands.batch import DEFAULTS, LIMITS, AsyncClientBatch, Limits
 from dengine.client._commands.kv import Request
 from dengine.client._commands.ranges import Rows
@@ -34,7 +36,7 @@ T = TypeVar("T")
 
 
 @public
-class AsyncClient(BaseClient, Coroutines):
+class AsyncClient(AsyncHttpBackend, Coroutines):
     """An asyncio HTTP client for a cluster, for the tasks of one event loop at a time.
 
     It has the methods and arguments of `Client`, and likewise a pickle of it contains the token. At
@@ -106,7 +108,12 @@ class AsyncClient(BaseClient, Coroutines):
             self._limits_expire = monotonic() + LIMITS_CACHE_S
         return self._known_limits
 
-    def _open_watch(self, state: WatchState, send: Any, timeout: float | None) -> AsyncWatch:
+    def _open_watch(
+        self,
+        state: WatchState,
+        send: Callable[[Request[ResponseStream]], Awaitable[ResponseStream]],
+        timeout: float | None,
+    ) -> AsyncWatch:
         return AsyncClientWatch(state, send, timeout)
 
     def _stream(self, request: Request[Rows[T]], timeout: float | None) -> AsyncItems[T]:
@@ -134,7 +141,12 @@ class AsyncClient(BaseClient, Coroutines):
         finally:
             slots.release()
 
-    _commit: Any = _request
+    if TYPE_CHECKING:  # every write that `_writes` builds is a Request
+
+        def _commit(self, write: Write[T], timeout: float | None, /) -> Awaitable[T]: ...
+
+    else:
+        _commit = _request
 
     def _request_for_lease(self, request: Request[T], timeout: float | None) -> Awaitable[T]:
         return self._request(request, timeout, for_lease=True)

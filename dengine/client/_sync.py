@@ -1,6 +1,5 @@
 """Client, and how a thread waits for requests, range streams and watches."""
 
-# ruff: noqa: ASYNC109 - the coroutines here block; see _recipes/blocking.py
 from __future__ import annotations
 
 import threading
@@ -16,6 +15,7 @@ from dengine._model.types import (
     Consistency,
     Entry,
     Event,
+    Write,
     public,
 )
 from dengine._recipes.blocking import run_blocking
@@ -23,7 +23,8 @@ from dengine._recipes.interfaces import Batch, RangeIterator, Watch
 from dengine._recipes.leases import Renewer
 from dengine._system.readiness import is_readable, wait
 from dengine.client._auth import File
-from dengine.client._base import BaseClient, BaseClientWatch
+from dengine.client._backend._sync import HttpBackend
+from dengine.client._base import BaseClientWatch
 from dengine.client._commands import kv
 from dengine.client._commands.batch import ClientBatch
 from dengine.client._commands.kv import Request
@@ -37,7 +38,7 @@ T = TypeVar("T")
 
 
 @public
-class Client(BaseClient, Database):
+class Client(HttpBackend, Database):
     """A blocking HTTP client for a cluster. Thread-safe, and usable after a fork.
 
     `endpoints` are the HTTP URLs of the nodes or of proxies in front of them, or Unix sockets as
@@ -149,15 +150,18 @@ class Client(BaseClient, Database):
     ) -> Batch:
         return ClientBatch(lambda request: self._request(request, timeout), if_revisions, fence)
 
-    def _open_watch(self, state: WatchState, send: Any, timeout: float | None) -> Watch:
+    def _open_watch(
+        self,
+        state: WatchState,
+        send: Callable[[Request[ResponseStream]], ResponseStream],
+        timeout: float | None,
+    ) -> Watch:
         return ClientWatch(state, send, timeout)
 
     def _stream(self, request: Request[Rows[T]], timeout: float | None) -> Items[T]:
         return Items(lambda: self._request(request, timeout), self._seconds(timeout))
 
-    async def _read_all(
-        self, request: Request[Rows[T]], timeout: float | None
-    ) -> tuple[list[T], int]:
+    def _read_all(self, request: Request[Rows[T]], timeout: float | None) -> tuple[list[T], int]:
         stream = self._stream(request, timeout)
         return list(stream), stream._rows.revision
 
@@ -176,8 +180,14 @@ class Client(BaseClient, Database):
             raise
         return results[0]
 
-    _commit: Any = _request
     _drive = _request_for_lease = _request  # threads never queue
+
+    if TYPE_CHECKING:  # every write that `_writes` builds is a Request
+
+        def _commit(self, write: Write[T], timeout: float | None, /) -> T: ...
+
+    else:
+        _commit = _request
 
 
 copy_docstrings(Database, Client)

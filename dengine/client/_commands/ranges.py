@@ -11,7 +11,7 @@ from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from dengine import errors
-from dengine._model.arguments import check_consistency, check_range, is_empty_range
+from dengine._model.arguments import RangeArguments, check_consistency, check_range, is_empty_range
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.types import Bytes, Consistency, Page
 from dengine._recipes.transact import KeyValue
@@ -76,7 +76,11 @@ def bounds(
     consistency: Consistency | None,
 ) -> Bounds:
     """Validate the arguments of a range read and return its Bounds."""
-    checked = check_range(prefix, start, end, limit, reverse)
+    return bounds_of(check_range(prefix, start, end, limit, reverse), consistency)
+
+
+def bounds_of(checked: RangeArguments, consistency: Consistency | None) -> Bounds:
+    """The same for a range that has been validated already."""
     check_consistency(consistency)
     return Bounds(*checked, consistency)
 
@@ -116,6 +120,13 @@ def entries(selected: Bounds) -> Request[Rows[KeyValue]]:
         return [KeyValue(*pair, int(row.revision)) for pair, row in pairs]
 
     return _rows(selected, "", convert)
+
+
+STREAMS: dict[str, Callable[[Bounds], Request[Rows[Any]]]] = {
+    "items": items,
+    "keys": keys,
+    "values": values,
+}
 
 
 def _rows(selected: Bounds, more: str, convert: Callable[[list[Row]], list[T]]) -> Request[Rows[T]]:

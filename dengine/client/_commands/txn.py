@@ -17,6 +17,7 @@ from dengine._model.arguments import Duration, as_bytes, check_delete_limit, che
 from dengine._model.outcomes import Operations, Outcome, conflict, fence_error
 from dengine._model.types import Bytes, Entry
 from dengine._recipes.locks import WAITERS, failed_comparison
+from dengine.client._commands import kv
 from dengine.client._commands.kv import Request, idempotency_header
 from dengine.client._commands.ranges import bytes_in, messages
 from dengine.client._connection import Response
@@ -96,6 +97,15 @@ def add(key: Bytes, n: int, ttl: Duration | None) -> Request[int]:
 def added(response: Response) -> int:
     found = SUCCEEDED.match(response.body)
     return int(found[2] if found else json.loads(response.body)["number"])
+
+
+class HttpWrites:
+    """The `Writes` of the HTTP backend. The class itself is used, and has no instances."""
+
+    put = staticmethod(kv.put)
+    delete = staticmethod(kv.delete)
+    add = staticmethod(add)
+    txn = staticmethod(request)
 
 
 def clear(

@@ -1,0 +1,253 @@
+"""AsyncHttpBackend, and the source of HttpBackend. Run `make generate` after a change."""
+
+# ruff: noqa: ASYNC109 - `timeout` is passed on to the retry loop
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from dengine import errors
+from dengine._api._async import AsyncDatabase
+from dengine._model.arguments import RangeArguments, check_keys
+from dengine._model.outcomes import failure
+from dengine._model.types import Bytes, Consistency, Entry, Item, Page
+from dengine._recipes.backend import LOCK_VERSION, QueuePosition, RangePart, WatchedKeys, Writes
+from dengine._recipes.deletions import delete_in_chunks
+from dengine._recipes.interfaces import AsyncRangeIterator, AsyncWatch, MachineProxy
+from dengine._recipes.locks import RETRY_DELAY_S, key_ahead
+from dengine._recipes.mirrors import State
+from dengine._recipes.transact import Bounds, KeyValue, Read
+from dengine._recipes.transact._async import AsyncReader
+from dengine._system.clock import monotonic
+from dengine.client._base import BaseClient
+from dengine.client._commands import kv, leases, ranges, txn
+from dengine.client._commands.batch import LIMITS
+from dengine.client._commands.kv import Request
+from dengine.client._commands.machines import RemoteMachine
+from dengine.client._commands.watch import WatchState
+from dengine.client._connection import ResponseStream
+
+if TYPE_CHECKING:
+    from dengine._machines.base import Machine
+
+VERSION_CACHE_S = 60.0
+T = TypeVar("T")
+
+
+class AsyncHttpBackend(BaseClient, AsyncDatabase):
+    """The primitives of AsyncClient, which supplies the ways to send a request and wait for it."""
+
+    _writes: Writes = txn.HttpWrites
+    _version = 0  # the cached cluster version
+    _version_expires = float("-inf")
+
+    @abstractmethod
+    def _request(self, request: Request[T], timeout: float | None) -> Awaitable[T]:
+        """Send a request, with retries, and return its result."""
+
+    @abstractmethod
+    def _request_for_lease(self, request: Request[T], timeout: float | None) -> Awaitable[T]:
+        """The same, without waiting behind the application's other calls."""
+
+    @abstractmethod
+    def _drive(self, request: Request[T], timeout: float) -> Awaitable[T]:
+        """The same, without waiting behind any call."""
+
+    @abstractmethod
+    def _stream(
+        self, request: Request[ranges.Rows[T]], timeout: float | None
+    ) -> AsyncRangeIterator[T]:
+        """Return an iterator over a streamed range."""
+
+    @abstractmethod
+    async def _read_all(
+        self, request: Request[ranges.Rows[T]], timeout: float | None
+    ) -> tuple[list[T], int]:
+        """Return all items of a streamed range, and the revision at which they were read."""
+
+    @abstractmethod
+    def _open_watch(
+        self,
+        state: WatchState,
+        send: Callable[[Request[ResponseStream]], Awaitable[ResponseStream]],
+        timeout: float | None,
+    ) -> AsyncWatch:
+        """Return a watch that connects, and reconnects, with `send`."""
+
+    # ------------------------------------------------------------------------------------- writes
+    async def _delete_range(
+        self,
+        prefix: Bytes | None,
+        start: Bytes | None,
+        end: Bytes | None,
+        limit: int | None,
+        timeout: float | None,
+    ) -> int:
+        def delete(count: int | None) -> Awaitable[int]:
+            return self._request(txn.clear(prefix, start, end, count), timeout)
+
+        if timeout is not None:  # it covers the whole call, so the node makes the commits
+            return await delete(limit)
+        return await self._run(delete_in_chunks(delete, limit))
+
+    # -------------------------------------------------------------------------------------- reads
+    def _get(
+        self, key: Bytes, default: T, consistency: Consistency | None, timeout: float | None
+    ) -> Awaitable[bytes | T]:
+        return self._request(kv.get(key, default, consistency), timeout)
+
+    def _entry(
+        self, key: Bytes, consistency: Consistency | None, timeout: float | None
+    ) -> Awaitable[Entry | None]:
+        return self._request(kv.entry(key, consistency), timeout)
+
+    def _item(
+        self, key: Bytes, consistency: Consistency | None, timeout: float | None
+    ) -> Awaitable[Item | None]:
+        return self._request(leases.item(key, consistency), timeout)
+
+    def _get_many(
+        self, keys: Iterable[Bytes], timeout: float | None
+    ) -> Awaitable[list[bytes | None]]:
+        names = check_keys(keys)
+        if names and self.txn.__module__.startswith("dengine."):  # no subclass has overridden it
+            return self._request(txn.get_many(names), timeout)
+        return self._get_many_by_txn(names, timeout)
+
+    async def _get_many_by_txn(
+        self, keys: list[bytes], timeout: float | None
+    ) -> list[bytes | None]:
+        if not keys:
+            return []
+        reads = [{"get": {"key": key}} for key in keys]
+        while True:
+            outcome = await self.txn((), reads, timeout=timeout)
+            if outcome.results is not None:  # a deduplicated retry has none
+                return outcome.results
+
+    def _iterate(
+        self,
+        part: RangePart,
+        of: RangeArguments,
+        consistency: Consistency | None,
+        timeout: float | None,
+    ) -> AsyncRangeIterator[Any]:
+        return self._stream(ranges.STREAMS[part](ranges.bounds_of(of, consistency)), timeout)
+
+    def _count(
+        self, of: RangeArguments, consistency: Consistency | None, timeout: float | None
+    ) -> Awaitable[int]:
+        return self._request(ranges.count(ranges.bounds_of(of, consistency)), timeout)
+
+    def _scan(
+        self, of: RangeArguments, consistency: Consistency | None, timeout: float | None
+    ) -> Awaitable[Page]:
+        return self._request(ranges.page(ranges.bounds_of(of, consistency)), timeout)
+
+    async def _reader(self, timeout: float | None) -> tuple[AsyncReader, bool]:
+        return AsyncClientReader(self, timeout), False
+
+    async def _read_entries(
+        self, bounds: Bounds, limit: int | None, timeout: float | None
+    ) -> tuple[list[KeyValue], int]:
+        selected = ranges.bounds(*bounds, limit, False, "linearizable")
+        return await self._read_all(ranges.entries(selected), timeout)
+
+    # ------------------------------------------------------------------------------------ watches
+    def _watch(
+        self, keys: WatchedKeys, since: int | None, previous: bool, timeout: float | None
+    ) -> AsyncWatch:
+        state = WatchState(*keys, since, previous, self._silence)
+        return self._open_watch(state, lambda request: self._request(request, None), timeout)
+
+    async def _read_mirror(self, prefix: Bytes) -> State:
+        selected = ranges.bounds(prefix, b"", b"", None, False, "linearizable")
+        items, revision = await self._read_all(ranges.items(selected), None)
+        return State(dict(items), revision)
+
+    # ------------------------------------------------------------------ leases, locks and machines
+    def _grant(self, ttl: float, timeout: float | None) -> Awaitable[int]:
+        return self._request_for_lease(leases.grant(ttl), timeout)
+
+    def _renew(self, ids: Collection[int], timeout: float) -> Awaitable[list[int]]:
+        return self._drive(leases.renew(ids), min(timeout, self._timeout))
+
+    async def _revoke(self, id: int, timeout: float | None) -> bool:
+        # The lock's request may still be on its way. If this one uses its key first, that one will
+        # be refused. Otherwise this one is.
+        if header := self._unconfirmed.get(id):
+            with suppress(errors.RequestError):
+                await self._request_for_lease(leases.revoke(id, header), timeout)
+            self._unconfirmed.pop(id, None)
+        return await self._request_for_lease(leases.revoke(id), timeout)
+
+    async def _keys_of(self, id: int, timeout: float | None) -> list[bytes]:
+        return await self._request(leases.keys_of(id), timeout) or []
+
+    async def _join_lock(
+        self, key: bytes, value: str, lease: int, ttl: float, timeout: float | None
+    ) -> tuple[int, bool]:
+        if await self._cluster_version(timeout) < LOCK_VERSION:
+            raise failure("NOT_UPGRADED")
+        header = kv.idempotency_header()
+        try:
+            return await self._request_for_lease(leases.join_lock(key, value, ttl, header), timeout)
+        except errors.RequestError:
+            self._version = 0  # the cluster may have been restored, or a proxy may refuse it
+            raise
+        except BaseException as error:
+            if not isinstance(error, errors.NotProposedError):
+                self._unconfirmed[lease] = header
+            raise
+
+    async def _cluster_version(self, timeout: float | None) -> int:
+        """Return the cached cluster version, before a write. Raises NotProposedError."""
+        if monotonic() >= self._version_expires:
+            try:
+                limits = await self._request_for_lease(LIMITS, timeout)
+                self._version = limits.level
+            except errors.RequestError:  # an older node without /limits
+                self._version = 0
+            except errors.NotProposedError:
+                raise
+            except errors.UnavailableError as error:
+                raise errors.NotProposedError(f"nothing was changed, because {error}") from None
+            self._version_expires = monotonic() + VERSION_CACHE_S
+        return self._version
+
+    def _lock_entry(self, key: bytes, timeout: float) -> Awaitable[Entry | None]:
+        return self._drive(kv.entry(key, "linearizable"), timeout)
+
+    async def _lock_position(
+        self, prefix: bytes, key: bytes, token: int, timeout: float
+    ) -> QueuePosition:
+        seconds = min(timeout, self._timeout)
+        with suppress(errors.RequestError):  # a 0.2 node does not have this route
+            return await self._request_for_lease(leases.lock_position(key, token), seconds)
+        waiters, revision = await self._read_entries((prefix, b"", b""), None, seconds)
+        return QueuePosition(key_ahead(waiters, key, token), revision)
+
+    def _watch_key(self, key: bytes, since: int, timeout: float) -> AsyncWatch:
+        state = WatchState(key, None, None, None, since, False, self._silence)
+        return self._open_watch(state, lambda request: self._drive(request, RETRY_DELAY_S), timeout)
+
+    def _machine(self, name: str, kind: type[Machine] | None) -> MachineProxy:
+        return RemoteMachine(self._request, name, kind)
+
+
+class AsyncClientReader:
+    """Reads for `transact`. Each read sees the latest revision."""
+
+    def __init__(self, client: AsyncHttpBackend, timeout: float | None) -> None:
+        self._client = client
+        self._timeout = timeout
+
+    async def entry(self, key: bytes) -> Read | None:
+        found = await self._client._entry(key, "linearizable", self._timeout)
+        return None if found is None else (key, found.value, found.mod_revision)
+
+    async def range(self, bounds: Bounds, limit: int | None) -> list[KeyValue]:
+        entries, _ = await self._client._read_entries(bounds, limit, self._timeout)
+        return entries
