@@ -47,7 +47,9 @@ SOURCES = {  # with further replacements, which are applied first
         r"-> list\[": "-> Iterator[",
         r"return (self\._record\.items\(.*\))": r"return iter(\1)",
     },
-    "_shared/readers/_async.py": {},
+    "_local/backend/_async.py": {r"await resolve\((.*\))\)": r"\1"},
+    "_shared/backend/_async.py": {"EngineCalls": "StoreCalls"},
+    "_shared/readers/_async.py": {"EngineCalls": "StoreCalls"},
     "client/_backend/_async.py": {},
     "typed/_async.py": {},
     "cache/_async.py": {  # the methods of Entries are coroutines for both classes

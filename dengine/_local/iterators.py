@@ -12,8 +12,7 @@ from dengine._recipes.blocking import resolve
 from dengine._recipes.interfaces import AsyncRangeIterator
 
 if TYPE_CHECKING:
-    from dengine._core.store.kv import Pin
-    from dengine._core.store.scan import Scan
+    from dengine._local.interfaces import AsyncRangeScan, AsyncReadablePin
     from dengine._local.ranges import Range
 
 T = TypeVar("T")
@@ -23,11 +22,16 @@ class EngineRangeIterator(AsyncRangeIterator[T]):
     """Iterates over a pinned revision. Copies a page at a time and yields to the loop between."""
 
     def __init__(
-        self, of: Range, part: int, pinned: Awaitable[Pin] | None, rows: Iterable[T] = ()
+        self,
+        of: Range,
+        part: int,
+        pinned: Awaitable[AsyncReadablePin] | None,
+        rows: Iterable[T] = (),
     ) -> None:
         self._pinned = pinned  # None once it has been awaited, or if `rows` is the whole range
-        self._range, self._part = of, part
-        self._scan: Scan[T] | None = None
+        self._range = of
+        self._part = part
+        self._scan: AsyncRangeScan | None = None
         self._buffer: deque[T] = deque(rows)  # not returned yet
         self._lock = asyncio.Lock()
 

@@ -4,18 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import starmap
+from typing import TYPE_CHECKING
 
-from dengine._core.store.kv import Pin
 from dengine._core.store.scan import Part
 from dengine._model.types import PAGE_BYTES, PAGE_ITEMS
 from dengine._recipes.blocking import resolve
 from dengine._recipes.transact import Bounds, KeyValue, Read
 
+if TYPE_CHECKING:
+    from dengine._local.interfaces import AsyncReadablePin, ReadablePin
+
 
 class PinReader:
     """Reads from a pinned revision."""
 
-    def __init__(self, pin: Pin) -> None:
+    def __init__(self, pin: ReadablePin) -> None:
         self.pin = pin
 
     def entry(self, key: bytes) -> Read | None:
@@ -28,15 +31,15 @@ class PinReader:
 class AsyncPinReader:
     """Reads from a pinned revision, for Engine."""
 
-    def __init__(self, pin: Pin) -> None:
+    def __init__(self, pin: AsyncReadablePin) -> None:
         self.pin = pin
 
     async def entry(self, key: bytes) -> Read | None:
-        found: Read | None = await resolve(self.pin.entry(key))
-        return found
+        return await resolve(self.pin.entry(key))
 
     async def range(self, bounds: Bounds, limit: int | None) -> Iterable[KeyValue]:
-        scan, found = self.pin.scan(*bounds, limit=limit, part=Part.ENTRIES), []
+        scan = self.pin.scan(*bounds, limit=limit, part=Part.ENTRIES)
+        found: list[Read] = []
         while not scan.ended:
             found += await resolve(scan.take(PAGE_ITEMS, PAGE_BYTES))
         return starmap(KeyValue, found)

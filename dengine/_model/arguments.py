@@ -41,7 +41,7 @@ LeaseOrId = HeldLease | int
 Fence = HeldLock | tuple[Bytes, int]  # the pair is a lock's name and fencing token
 
 
-def as_bytes(data: Bytes) -> bytes:
+def as_bytes(data: object) -> bytes:
     """Return a key or value as bytes. Raise TypeError if it is neither bytes-like nor str."""
     if type(data) is bytes:
         return data

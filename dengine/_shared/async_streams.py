@@ -5,30 +5,34 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from dengine._core.shared.link import Link
 from dengine._model.types import Event
+from dengine._recipes.backend import WatchedKeys
 from dengine._recipes.interfaces import AsyncWatch
 from dengine._shared.attachment import in_thread
+from dengine._shared.messages import StoreState
 from dengine._shared.streams import BaseWatch, Stream
 from dengine._system.clock import monotonic
 
 if TYPE_CHECKING:
-    from dengine._core.shared.calls import SharedCalls
+    from dengine._core.shared.calls import EngineCalls
+
+T = TypeVar("T")
 
 
 class AsyncStream(Stream):
     """The messages of a call, for a task."""
 
     async def _connect(self, seconds: float) -> Link:
-        link: Link = await to_thread(lambda: self._calls._attachment.connect(seconds))
-        return link
+        return await to_thread(lambda: self._calls._attachment.connect(seconds))
 
     async def _receive(self, link: Link, seconds: float) -> Any:
         if (message := link.receive(0)) is not None:
             return message
-        loop, readable = asyncio.get_running_loop(), asyncio.Event()
+        loop = asyncio.get_running_loop()
+        readable = asyncio.Event()
         loop.add_reader(link.fd, readable.set)
         try:
             with suppress(TimeoutError):
@@ -44,8 +48,8 @@ class AsyncSharedWatch(BaseWatch, AsyncWatch):
 
     def __init__(
         self,
-        calls: SharedCalls,
-        keys: tuple[Any, ...],
+        calls: EngineCalls,
+        keys: WatchedKeys,
         since: int | None,
         previous: bool,
         timeout: float | None,
@@ -55,7 +59,8 @@ class AsyncSharedWatch(BaseWatch, AsyncWatch):
         self._fresh: list[bool] = []
         if since is None:
             since = attachment.node.revision
-            since = calls._call("state", blocking=True)[0] if since is None else since
+            if since is None:
+                since = calls._call("state", convert=StoreState._make, blocking=True).revision
             if (loop := asyncio._get_running_loop()) is not None:
                 self._fresh.append(True)
                 loop.call_soon(self._fresh.clear)
@@ -81,13 +86,17 @@ class AsyncSharedWatch(BaseWatch, AsyncWatch):
         self._stream.close()
 
 
-async def to_thread(work: Callable[[], Any]) -> Any:
+async def to_thread(work: Callable[[], T]) -> T:
     """Await `work` in a new thread."""
 
     def done(result: Any, error: Exception | None) -> None:
-        if not future.done():
-            future.set_result(result) if error is None else future.set_exception(error)
+        if future.done():  # cancelled
+            return
+        if error is None:
+            future.set_result(result)
+        else:
+            future.set_exception(error)
 
-    future = asyncio.get_running_loop().create_future()
+    future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
     in_thread(future.get_loop(), work, done)
     return await future

@@ -18,6 +18,7 @@ from dengine._core.shared.link import Disconnected, Link
 from dengine._core.shared.pool import start_stream
 from dengine._model.interrupts import watch_timeout
 from dengine._model.types import Change, Event
+from dengine._recipes.backend import WatchedKeys
 from dengine._recipes.blocking import run_blocking
 from dengine._recipes.interfaces import Watch
 from dengine._shared.attachment import CONNECT_S
@@ -33,7 +34,9 @@ MIN_START_S = 5.0  # time allowed for establishing a watch, however short its ti
 class Stream:
     """The messages of a call, for a thread. `call` returns its name and current arguments."""
 
-    def __init__(self, calls: SharedCalls, call: Callable[[], tuple[str, Any]]) -> None:
+    def __init__(
+        self, calls: SharedCalls, call: Callable[[], tuple[str, tuple[object, ...]]]
+    ) -> None:
         self._calls = calls  # keeps the handle open
         self._call = call
         self._link: Link | None = None
@@ -41,7 +44,8 @@ class Stream:
 
     async def next(self, seconds: float) -> Any:
         """Return the next message, or None if the stream is closed or `seconds` have passed."""
-        attachment, end = self._calls._attachment, monotonic() + seconds
+        attachment = self._calls._attachment
+        end = monotonic() + seconds
         while True:
             attachment.check()
             if self.closed:
@@ -69,8 +73,7 @@ class Stream:
             link.shutdown()
 
     async def _connect(self, seconds: float) -> Link:
-        link: Link = self._calls._attachment.connect(seconds)
-        return link
+        return self._calls._attachment.connect(seconds)
 
     async def _receive(self, link: Link, seconds: float) -> Any:
         return link.receive(seconds)
@@ -83,7 +86,7 @@ class BaseWatch:
         self,
         kind: type[Stream],
         calls: SharedCalls,
-        keys: tuple[Any, ...],
+        keys: WatchedKeys,
         since: int | None,
         previous: bool,
         timeout: float | None,
@@ -133,7 +136,7 @@ class SharedWatch(BaseWatch, Watch):
     def __init__(
         self,
         calls: SharedCalls,
-        keys: tuple[Any, ...],
+        keys: WatchedKeys,
         since: int | None,
         previous: bool,
         timeout: float | None,

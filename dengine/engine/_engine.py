@@ -1,5 +1,6 @@
 """Engine: opens and closes a node in this process, and follows its leadership."""
 
+# ruff: noqa: ASYNC109 - `timeout` is passed on to the node
 from __future__ import annotations
 
 import asyncio
@@ -12,6 +13,7 @@ from collections.abc import (
     Awaitable,
     Collection,
     Coroutine,
+    Iterable,
     Mapping,
 )
 from pathlib import Path
@@ -23,22 +25,27 @@ from dengine._api.docstrings import copy_docstrings
 from dengine._core.calls import leases
 from dengine._core.calls.engine import EngineBase
 from dengine._core.node import status
+from dengine._local.iterators import EngineRangeIterator
+from dengine._local.ranges import Range
 from dengine._local.watches import EngineWatch
+from dengine._model.arguments import RangeArguments
 from dengine._model.types import (
     Item,
+    Page,
     awaited_item,
     public,
 )
 from dengine._node import ports
-from dengine._recipes.backend import WatchedKeys
-from dengine._recipes.interfaces import AsyncWatch, MachineProxy
+from dengine._recipes import many
+from dengine._recipes.backend import MachineCalls, RangePart, WatchedKeys
+from dengine._recipes.interfaces import AsyncRangeIterator, AsyncWatch, MachineProxy
 from dengine._recipes.locks import RECHECK_S, QueuePosition
 from dengine._shared.attachment import attachment_for
 from dengine._system.dirlock import LockTimeout, printable
 from dengine._system.paths import user_path
 from dengine.config._load import checked
 from dengine.config._schema import STRATEGY
-from dengine.engine._base import BaseEngine, Leadership
+from dengine.engine._base import PARTS, BaseEngine, Leadership, read_pinned
 from dengine.engine._shared import SharedEngine
 from dengine.engine._thread import EngineThread
 from dengine.errors import (
@@ -265,7 +272,7 @@ class Engine(EngineBase, BaseEngine):
         return ClosedError(CLOSED)
 
     # ---------------------------------------------------------------------------------- backend
-    def _machine(self, name: str, kind: Any) -> Any:
+    def _machine(self, name: str, kind: type[Machine] | None) -> MachineCalls:
         if self._runner is None:
             if self._machines is not None:
                 raise self._closed_error()
@@ -278,6 +285,24 @@ class Engine(EngineBase, BaseEngine):
         self, key: Bytes, consistency: Consistency | None, timeout: float | None
     ) -> Awaitable[Item | None]:
         return awaited_item(leases.item(self, key, consistency=consistency, timeout=timeout))
+
+    async def _get_many(self, keys: Iterable[Bytes], timeout: float | None) -> list[bytes | None]:
+        return many.from_pin(await self._pin(consistency="linearizable", timeout=timeout), keys)
+
+    def _iterate(
+        self,
+        part: RangePart,
+        of: RangeArguments,
+        consistency: Consistency | None,
+        timeout: float | None,
+    ) -> AsyncRangeIterator[Any]:
+        pinned = self._pin(consistency=consistency, timeout=timeout)
+        return EngineRangeIterator(Range(*of), PARTS[part], pinned)
+
+    def _scan(
+        self, of: RangeArguments, consistency: Consistency | None, timeout: float | None
+    ) -> Awaitable[Page]:
+        return read_pinned(Range(*of).page, self._pin(consistency=consistency, timeout=timeout))
 
     def _grant(self, ttl: float, timeout: float | None) -> Awaitable[int]:
         return leases.grant(self, round(ttl * 1000), timeout=timeout)
@@ -297,11 +322,7 @@ class Engine(EngineBase, BaseEngine):
         return EngineWatch(self, *keys, since, previous, timeout)
 
     async def _lock_position(
-        self,
-        prefix: bytes,
-        key: bytes,
-        token: int,
-        timeout: float,  # noqa: ASYNC109
+        self, prefix: bytes, key: bytes, token: int, timeout: float
     ) -> QueuePosition:
         pin = await self._pin(consistency="linearizable", timeout=min(timeout, RECHECK_S))
         return QueuePosition(*leases.predecessor(self._driver, pin, prefix, key, token))

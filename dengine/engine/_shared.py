@@ -7,7 +7,6 @@ from collections.abc import AsyncIterator, Iterable
 from copy import copy
 from typing import Any
 
-from dengine._core.shared import calls
 from dengine._local.iterators import EngineRangeIterator
 from dengine._local.ranges import Range
 from dengine._model.arguments import RangeArguments
@@ -16,9 +15,9 @@ from dengine._recipes.backend import RangePart, WatchedKeys
 from dengine._recipes.interfaces import AsyncRangeIterator, AsyncWatch
 from dengine._shared.async_streams import AsyncSharedWatch, AsyncStream, to_thread
 from dengine._shared.attachment import TIMEOUT_S, Attachment
-from dengine._shared.calls import NodeCalls
-from dengine._shared.pins import RemotePin
-from dengine._shared.readers._async import AsyncSharedReader
+from dengine._shared.backend._async import AsyncSharedBackend
+from dengine._shared.messages import Role
+from dengine._shared.pins import AsyncRemotePin
 from dengine.config._load import from_table
 from dengine.engine._base import PARTS, BaseEngine, Leadership
 from dengine.errors import CLOSED, ClosedError, Error
@@ -27,10 +26,8 @@ NOT_STARTED = "the engine is not started; use `async with`"
 ADMIN_S = 60.0  # for a transfer or a membership change, which have shorter timeouts in the node
 
 
-class SharedEngine(NodeCalls, calls.EngineCalls, BaseEngine):
+class SharedEngine(AsyncSharedBackend, BaseEngine):
     """What `Engine.open(where, shared=True)` returns. See `Engine` for its methods."""
-
-    _lazy_reader = AsyncSharedReader
 
     def __init__(self, attachment: Attachment) -> None:
         attachment.closed = NOT_STARTED
@@ -43,7 +40,8 @@ class SharedEngine(NodeCalls, calls.EngineCalls, BaseEngine):
 
     def _set_defaults(self, attachment: Attachment) -> None:
         consistency = self.config.raft.read_consistency.default_consistency
-        self._attach(attachment, False, self._default_timeout(attachment), consistency)
+        timeout = self._default_timeout(attachment)
+        self._attach(attachment, blocking=False, timeout=timeout, policy=consistency)
 
     def _default_timeout(self, attachment: Attachment) -> float:
         return self.config.http.request_timeout_ms / 1000
@@ -55,7 +53,8 @@ class SharedEngine(NodeCalls, calls.EngineCalls, BaseEngine):
             attachment = copy(attachment)  # without its connections
             attachment.cluster = ""  # the directory may hold a new store by now
             self._bind(attachment)
-        attachment.usable, attachment.closed = True, CLOSED  # not in the thread, after a `close`
+        attachment.usable = True  # not in the thread, after a `close`
+        attachment.closed = CLOSED
         try:
             await to_thread(attachment.open)
             self._set_defaults(attachment)  # it now has the options of the running node
@@ -72,13 +71,10 @@ class SharedEngine(NodeCalls, calls.EngineCalls, BaseEngine):
             await to_thread(self._attachment.close)
 
     def __repr__(self) -> str:
-        state = (
-            "shared"
-            if self.is_open
-            else "not started"
-            if self._attachment.closed == NOT_STARTED
-            else "closed"
-        )
+        if self.is_open:
+            state = "shared"
+        else:
+            state = "not started" if self._attachment.closed == NOT_STARTED else "closed"
         return (
             f"<dengine.Engine {self._attachment.directory!r}: node "
             f"{self.config.cluster.node_id}, {state}>"
@@ -102,8 +98,9 @@ class SharedEngine(NodeCalls, calls.EngineCalls, BaseEngine):
         timeout: float | None,
     ) -> AsyncRangeIterator[Any]:
         if found := self._direct_range(of, PARTS[part], consistency, timeout):
-            return EngineRangeIterator(Range(*of), PARTS[part], None, found[0])
-        pinned = RemotePin(self, timeout).take_with_page(of, PARTS[part], consistency)
+            rows, _ = found
+            return EngineRangeIterator(Range(*of), PARTS[part], None, rows)
+        pinned = AsyncRemotePin(self, timeout).take_with_page(of, PARTS[part], consistency)
         return EngineRangeIterator(Range(*of), PARTS[part], pinned)
 
     def _watch(
@@ -112,34 +109,35 @@ class SharedEngine(NodeCalls, calls.EngineCalls, BaseEngine):
         return AsyncSharedWatch(self, keys, since, previous, timeout)
 
     # -------------------------------------------------------------------------------- the cluster
-    def _role(self) -> list[Any]:
+    def _role(self) -> Role:
         try:
-            role: list[Any] = self._call("role", blocking=True)
+            return self._call("role", convert=Role._make, blocking=True)
         except Error:
-            return [None, False]
-        return role
+            return Role(leader=0, is_leader=False)
 
     @property
     def leader(self) -> int | None:
-        return self._role()[0] or None
+        return self._role().leader or None
 
     @property
     def is_leader(self) -> bool:
-        return bool(self._role()[1])
+        return self._role().is_leader
 
     def status(self) -> dict[str, Any]:
-        return dict(self._call("status", blocking=True))
+        return self._call("status", convert=dict, blocking=True)
 
     async def wait_leader(self, timeout: float | None = None) -> int:  # noqa: ASYNC109
-        if timeout is not None and timeout <= 0 and (role := await to_thread(self._role))[0]:
-            return int(role[0])  # the round trip does not count as waiting for a leader
+        if timeout is not None and timeout <= 0:  # the round trip does not count as waiting
+            role = await to_thread(self._role)
+            if role.leader:
+                return role.leader
         return await super().wait_leader(timeout)
 
     async def members(self) -> list[dict[str, object]]:
         return list((await self._call("overview"))["members"])
 
     async def transfer(self, to: int | None = None) -> int:
-        return int(await self._call("transfer", to or 0, retry="never", timeout=ADMIN_S))
+        return await self._call("transfer", to or 0, convert=int, retry="never", timeout=ADMIN_S)
 
     async def change_members(
         self, what: str, node: int, address: str = "", *, promote: bool = False

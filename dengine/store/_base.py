@@ -14,23 +14,20 @@ from typing import TYPE_CHECKING, Any, Self
 from dengine._api._sync import Database
 from dengine._core.calls.store import as_bytes
 from dengine._core.store.scan import Part
-from dengine._local.backend import CoreBackend
+from dengine._local.backend._sync import CoreBackend
 from dengine._local.ranges import Range
-from dengine._local.read_view import PinReader
 from dengine._model.arguments import RangeArguments
-from dengine._model.types import PAGE_BYTES, PAGE_ITEMS, Consistency, Page
+from dengine._model.types import Consistency
 from dengine._recipes.backend import RangePart
-from dengine._recipes.blocking import run_blocking
 from dengine._recipes.leases import Renewer
-from dengine._recipes.mirrors import State
-from dengine.store._views import Items, Keys, PinnedRange, Values
+from dengine.store._views import Items, Keys, PinnedRange, Values, View
 
 if TYPE_CHECKING:
     from dengine._core.store.batch import _Bytes as Bytes
 else:
     Bytes = bytes
 
-VIEWS: dict[str, Any] = {"items": Items, "keys": Keys, "values": Values}
+VIEWS: dict[str, type[View[Any]]] = {"items": Items, "keys": Keys, "values": Values}
 
 
 class BaseStore(CoreBackend, Database, MutableMapping[Any, bytes]):
@@ -85,7 +82,7 @@ class BaseStore(CoreBackend, Database, MutableMapping[Any, bytes]):
         of: RangeArguments,
         consistency: Consistency | None,
         timeout: float | None,
-    ) -> Any:
+    ) -> View[Any]:
         pin = self._pin(consistency=consistency, timeout=timeout)
         return VIEWS[part](PinnedRange(pin, tuple.__new__(Range, of)))
 
@@ -94,23 +91,8 @@ class BaseStore(CoreBackend, Database, MutableMapping[Any, bytes]):
     ) -> int:
         return Range(*of).count(self._pin(consistency=consistency, timeout=timeout))
 
-    def _scan(
-        self, of: RangeArguments, consistency: Consistency | None, timeout: float | None
-    ) -> Page:
-        return run_blocking(Range(*of).page(self._pin(consistency=consistency, timeout=timeout)))
-
-    def _reader(self, timeout: float | None) -> tuple[Any, bool]:
-        return PinReader(self._pin(timeout=timeout)), True
-
     def _transact_timeout(self, timeout: float | None) -> None:
         """Limit only the retries, so that `transact(timeout=0)` still waits for the disk."""
-
-    def _read_mirror(self, prefix: Bytes) -> State:
-        pin = self._pin()
-        scan, items = pin.scan(as_bytes(prefix)), dict[bytes, bytes]()
-        while page := scan.take(PAGE_ITEMS, PAGE_BYTES):  # lets other threads run between pages
-            items.update(page)
-        return State(items, pin.revision)
 
     # ------------------------------------------------------------------------------------ mapping
     def __iter__(self) -> Iterator[bytes]:

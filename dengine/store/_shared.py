@@ -6,7 +6,6 @@ import os
 from typing import Any
 
 from dengine._api.docstrings import copy_docstrings
-from dengine._core.shared import calls
 from dengine._local.ranges import Range
 from dengine._model.arguments import RangeArguments
 from dengine._model.types import Consistency
@@ -14,37 +13,31 @@ from dengine._recipes.backend import RangePart, WatchedKeys
 from dengine._recipes.interfaces import Watch
 from dengine._recipes.leases import Renewer
 from dengine._shared.attachment import TIMEOUT_S, Attachment
-from dengine._shared.calls import NodeCalls
+from dengine._shared.backend._sync import SharedBackend
+from dengine._shared.messages import StoreState
 from dengine._shared.pins import RemotePin, WholeRange
-from dengine._shared.readers._sync import SharedReader
 from dengine._shared.streams import SharedWatch
 from dengine.store._base import VIEWS, BaseStore
 from dengine.store._unshared import Store
-from dengine.store._views import PinnedRange
+from dengine.store._views import PinnedRange, View
 
 SNAPSHOT_S = 86_400.0
 
 
-class SharedStore(NodeCalls, calls.StoreCalls, BaseStore):
+class SharedStore(SharedBackend, BaseStore):
     """What `dengine.open(directory, shared=True)` returns. See `Store` for its methods."""
 
-    _lazy_reader = SharedReader
-
     def __init__(self, attachment: Attachment) -> None:
-        attachment.usable, attachment.closed = True, "the store is closed"
+        attachment.usable = True
+        attachment.closed = "the store is closed"
         attachment.open()
         self._bind(attachment)
 
     def _bind(self, attachment: Attachment) -> None:
         options = attachment.options
-        self._attach(
-            attachment,
-            True,
-            TIMEOUT_S
-            if options.from_directory
-            else options.settings["http"]["request_timeout_ms"] / 1000,
-            "linearizable",
-        )
+        configured_s = options.settings["http"]["request_timeout_ms"] / 1000
+        timeout = TIMEOUT_S if options.from_directory else configured_s
+        self._attach(attachment, blocking=True, timeout=timeout, policy="linearizable")
         self._renewer = Renewer()
 
     def __repr__(self) -> str:
@@ -55,11 +48,11 @@ class SharedStore(NodeCalls, calls.StoreCalls, BaseStore):
         self._attachment.check()
 
     def __len__(self) -> int:
-        return int(self._call("state")[1])
+        return self._call("state", convert=StoreState._make).keys
 
     @property
     def revision(self) -> int:
-        return int(self._call("state")[0])
+        return self._call("state", convert=StoreState._make).revision
 
     def _iterate(
         self,
@@ -67,13 +60,15 @@ class SharedStore(NodeCalls, calls.StoreCalls, BaseStore):
         of: RangeArguments,
         consistency: Consistency | None,
         timeout: float | None,
-    ) -> Any:
+    ) -> View[Any]:
         view = VIEWS[part]
         if found := self._direct_range(of, view._part, consistency, timeout):
-            return view(WholeRange(found[0]))
+            rows, _ = found
+            return view(WholeRange(rows))
         pin = RemotePin(self, timeout).take_with_page(of, view._part, consistency)
-        is_whole = pin.page is not None and pin.page[2]
-        return view(WholeRange(pin.page[0]) if is_whole else PinnedRange(pin, Range(*of)))
+        if pin.page is not None and pin.page.is_last:
+            return view(WholeRange(pin.page.rows))
+        return view(PinnedRange(pin, Range(*of)))
 
     def _watch(
         self, keys: WatchedKeys, since: int | None, previous: bool, timeout: float | None
@@ -81,7 +76,7 @@ class SharedStore(NodeCalls, calls.StoreCalls, BaseStore):
         return SharedWatch(self, keys, since, previous, timeout)
 
     def snapshot(self) -> str:
-        name = self._call("snapshot", timeout=SNAPSHOT_S)
+        name = self._call("snapshot", convert=str, timeout=SNAPSHOT_S)
         self._attachment.check_directory()
         return os.path.join(self._attachment.directory, "snapshot", name)
 

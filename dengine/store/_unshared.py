@@ -20,9 +20,11 @@ from dengine._core.calls.machines import get_machine_log
 from dengine._core.calls.store import LocalStore
 from dengine._core.calls.watch import ThreadWatcher
 from dengine._core.node import control, status
-from dengine._model.types import Consistency, Item, item_of, public
+from dengine._local.ranges import Range
+from dengine._model.arguments import RangeArguments
+from dengine._model.types import Consistency, Item, Page, item_of, public
 from dengine._node.datadir import Directory, SnapshotRequest, setup_of, upgrade_warning
-from dengine._recipes.backend import WatchedKeys
+from dengine._recipes.backend import MachineCalls, WatchedKeys
 from dengine._recipes.interfaces import MachineProxy, Watch
 from dengine._recipes.leases import Renewer
 from dengine._recipes.locks import QueuePosition
@@ -142,6 +144,11 @@ class Store(LocalStore, BaseStore):
     ) -> Item | None:
         return item_of(leases.item_sync(self, key, consistency, timeout))
 
+    def _scan(
+        self, of: RangeArguments, consistency: Consistency | None, timeout: float | None
+    ) -> Page:
+        return Range(*of).page(self._pin(consistency=consistency, timeout=timeout))
+
     def _grant(self, ttl: float, timeout: float | None) -> int:
         return leases.grant_sync(self, round(ttl * 1000), timeout=timeout)
 
@@ -153,7 +160,10 @@ class Store(LocalStore, BaseStore):
 
     def _keys_of(self, id: int, timeout: float | None) -> list[bytes]:
         found = leases.lease_sync(self, id)
-        return [] if found is None else found[3]
+        if found is None:
+            return []
+        _id, _ttl_ms, _remaining_ms, keys = found
+        return keys
 
     def _watch(
         self, keys: WatchedKeys, since: int | None, previous: bool, timeout: float | None
@@ -166,7 +176,7 @@ class Store(LocalStore, BaseStore):
         self._warn_of_version()
         return QueuePosition(*leases.predecessor(self._driver, self._pin(), prefix, key, token))
 
-    def _machine(self, name: str, kind: Any) -> Any:
+    def _machine(self, name: str, kind: type[Machine] | None) -> MachineCalls:
         if self._runner is None:
             raise RequestError("this store has no machines; open it with machines={name: object}")
         from dengine._machines.sync_runner import ThreadCalls

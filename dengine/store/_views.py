@@ -17,7 +17,8 @@ from dengine._recipes.sets import TextSet
 
 if TYPE_CHECKING:
     from dengine._core.store.batch import _Bytes as Bytes
-    from dengine._core.store.kv import Pin
+    from dengine._local.interfaces import RangeScan, ReadablePin, RowIterator
+    from dengine._shared.pins import WholeRange
 else:
     Bytes = bytes
 
@@ -29,18 +30,19 @@ class PinnedRange:
 
     __slots__ = ("_pin", "_range")
 
-    def __init__(self, pin: Pin, of: Range) -> None:
-        self._pin, self._range = pin, of
+    def __init__(self, pin: ReadablePin, of: Range) -> None:
+        self._pin = pin
+        self._range = of
 
-    def scan(self, part: int) -> Scan[Any]:
+    def scan(self, part: int) -> RangeScan:
         return self._range.scan(self._pin, part)
 
-    def count(self, scan: Scan[Any]) -> int:
+    def count(self, scan: object) -> int:
         """Return the number of keys. A local scan of the range saves searching for its ends."""
-        is_bounded = any(self._range[:3])
-        return (
-            scan.count(True) if is_bounded and type(scan) is Scan else self._range.count(self._pin)
-        )
+        of = self._range
+        if (of.prefix or of.start or of.end) and type(scan) is Scan:
+            return scan.count(True)
+        return of.count(self._pin)
 
     def get(self, key: object) -> bytes | None:
         """Return the key's value if it is in the range. Raise TypeError for an invalid key."""
@@ -50,8 +52,8 @@ class PinnedRange:
         if not target:
             return None
         only = Range(self._range.prefix, max(self._range.start, target), self._range.end, 1)
-        found = next(only.scan(self._pin), None)
-        return found[1] if found is not None and found[0] == target else None
+        first_key, value = next(only.scan(self._pin), (None, None))
+        return value if first_key == target else None
 
 
 class View(RangeIterator[T]):
@@ -60,11 +62,12 @@ class View(RangeIterator[T]):
     __slots__ = ()
     _part: int  # what the scan yields
     _noun: str  # for the repr
-    _range: PinnedRange | None  # None once it is closed
-    _iterator: Scan[T]
+    _range: PinnedRange | WholeRange | None  # None once it is closed
+    _iterator: RowIterator[T]
 
-    def __init__(self, of: PinnedRange) -> None:
-        self._range, self._iterator = of, of.scan(self._part)
+    def __init__(self, of: PinnedRange | WholeRange) -> None:
+        self._range = of
+        self._iterator = of.scan(self._part)
 
     def __iter__(self) -> Iterator[T]:
         return iter(self._iterator)
@@ -92,7 +95,8 @@ class Keys(View[bytes], TextSet[Any], KeysView[Bytes]):
     """The keys of a range."""
 
     __slots__ = ("_iterator", "_range")
-    _part, _noun = int(Part.KEYS), "keys"
+    _part = int(Part.KEYS)
+    _noun = "keys"
 
     def __contains__(self, key: object) -> bool:
         return self._range is not None and self._range.get(key) is not None
@@ -102,7 +106,8 @@ class Values(View[bytes], ValuesView[bytes]):
     """The values of a range, in key order."""
 
     __slots__ = ("_iterator", "_range")
-    _part, _noun = int(Part.VALUES), "values"
+    _part = int(Part.VALUES)
+    _noun = "values"
 
     def __contains__(self, value: object) -> bool:
         return self._range is not None and as_bytes(value) in self._range.scan(Part.VALUES)
@@ -112,9 +117,11 @@ class Items(View[tuple[bytes, bytes]], TextSet[Any], ItemsView[Bytes, bytes]):
     """The (key, value) pairs of a range."""
 
     __slots__ = ("_iterator", "_range")
-    _part, _noun = int(Part.PAIRS), "items"
+    _part = int(Part.PAIRS)
+    _noun = "items"
 
     def __contains__(self, item: object) -> bool:
         if not isinstance(item, tuple) or len(item) != 2:
             return False
-        return self._range is not None and self._range.get(item[0]) == as_bytes(item[1])
+        key, value = item
+        return self._range is not None and self._range.get(key) == as_bytes(value)

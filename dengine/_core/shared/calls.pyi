@@ -1,60 +1,101 @@
+from asyncio import Future
 from collections.abc import Callable, Iterable
-from typing import Any, Literal
+from typing import Any, Literal, TypeAlias, overload
+
+from typing_extensions import TypeVar
+
+from dengine._core.shared.pool import Pool
+from dengine._model.arguments import RangeArguments
+from dengine._model.types import Bytes, Write
+
+T = TypeVar("T", default=Any)  # a response that nothing converts is any MessagePack value
+_Found: TypeAlias = tuple[bytes | None, int, int]  # a value, its mod_revision, the store's revision
 
 class SharedCalls:
-    """The calls that a shared Store and a shared Engine have in common.
+    """The calls of a shared Store or Engine that never wait.
 
+    This class implements the others too. They are declared below, as their result types differ.
     `Database` and `AsyncDatabase` declare the public ones.
     """
 
-    _attachment: Any
-    def _attach(self, attachment: Any, blocking: bool, timeout: float, policy: str) -> None:
+    @property
+    def _attachment(self) -> Pool: ...
+    def _attach(self, attachment: Pool, blocking: bool, timeout: float, policy: str) -> None:
         """Set the attachment, whether calls block, and the default timeout and consistency."""
-    def _finished(self, result: Any) -> Any:
-        """Return the result or, for an Engine, a future that has it."""
-    def _get_many(self, keys: Iterable[Any], timeout: float | None) -> Any: ...
-    def _commit(self, write: Any, timeout: float | None = None) -> Any: ...
-    def _grant(self, ttl: float, timeout: float | None) -> Any: ...
-    def _revoke(self, id: int, timeout: float | None) -> Any: ...
-    def _read(self, key: bytes, pin: int, timeout: float | None) -> Any:
-        """Return a key's value or None, its mod_revision, and the store's revision.
-
-        The node pins that revision under the ID `pin`. With 0, the read is eventual instead.
-        """
-    def _direct_read(self, key: bytes, eventual: bool) -> tuple[bytes | None, int, int] | None:
-        """Return the same from the node's memory, or None if the node has to be asked."""
+    def _direct_read(self, key: bytes, eventual: bool) -> _Found | None:
+        """Read a key from the node's memory, or return None if the node has to be asked."""
     def _direct_range(
-        self, of: tuple[Any, ...], part: int, consistency: str | None, timeout: float | None
+        self, of: RangeArguments, part: int, consistency: str | None, timeout: float | None
     ) -> tuple[list[Any], int] | None:
         """Likewise, return a range of at most one page and its revision."""
+
+class StoreCalls(SharedCalls):
+    """Calls that block."""
+
+    def __getitem__(self, key: Bytes) -> bytes: ...
+    def __setitem__(self, key: Bytes, value: Bytes) -> None: ...
+    def __delitem__(self, key: Bytes) -> None: ...
+    def _finished(self, result: T) -> T:
+        """Return a result that is known already."""
+    def _get_many(self, keys: Iterable[Bytes], timeout: float | None) -> list[bytes | None]: ...
+    def _commit(self, write: Write[T], timeout: float | None = None) -> T: ...
+    def _grant(self, ttl: float, timeout: float | None) -> int: ...
+    def _revoke(self, id: int, timeout: float | None) -> bool: ...
+    def _read(self, key: bytes, pin: int, timeout: float | None) -> _Found:
+        """Read a key, and pin that revision under the ID `pin`. With 0, the read is eventual."""
     def _read_page(
         self,
         name: str,
-        args: tuple[Any, ...],
-        decode: Callable[[bytes], Any],
+        args: tuple[object, ...],
+        decode: Callable[[bytes], T],
         consistency: str | None,
         timeout: float | None,
-        fallback: tuple[str, tuple[Any, ...]] | None = None,
-    ) -> Any:
+        fallback: tuple[str, tuple[object, ...]] | None = None,
+    ) -> T:
         """Like `_call`, but `decode` gets MessagePack. A node of 0.4 gets the call `fallback`."""
     def _call(
         self,
         name: str,
-        *args: Any,
-        convert: Callable[[Any], Any] | None = None,
+        *args: object,
+        convert: Callable[[Any], T] | None = None,
         consistency: str | None = None,
         timeout: float | None = None,
         retry: Literal["always", "in_session", "never"] = "always",
-        blocking: bool = False,
-    ) -> Any:
+    ) -> T:
         """Make a call of dengine/_server/shared/calls.py, and pass its result to `convert`.
 
-        Returns a future for an Engine, unless `blocking`. `retry` applies if the node is restarted.
+        `retry` applies if the node is restarted.
         """
 
-class StoreCalls(SharedCalls):
-    def __getitem__(self, key: Any) -> bytes: ...
-    def __setitem__(self, key: Any, value: Any) -> None: ...
-    def __delitem__(self, key: Any) -> None: ...
+class EngineCalls(SharedCalls):
+    """The calls of StoreCalls, which return futures here, unless they are `blocking`."""
 
-class EngineCalls(SharedCalls): ...
+    def _finished(self, result: T) -> Future[T]: ...
+    def _get_many(
+        self, keys: Iterable[Bytes], timeout: float | None
+    ) -> Future[list[bytes | None]]: ...
+    def _commit(self, write: Write[T], timeout: float | None = None) -> Future[T]: ...
+    def _grant(self, ttl: float, timeout: float | None) -> Future[int]: ...
+    def _revoke(self, id: int, timeout: float | None) -> Future[bool]: ...
+    def _read(self, key: bytes, pin: int, timeout: float | None) -> Future[_Found]: ...
+    def _read_page(
+        self,
+        name: str,
+        args: tuple[object, ...],
+        decode: Callable[[bytes], T],
+        consistency: str | None,
+        timeout: float | None,
+        fallback: tuple[str, tuple[object, ...]] | None = None,
+    ) -> Future[T]: ...
+    @overload
+    def _call(
+        self,
+        name: str,
+        *args: object,
+        convert: Callable[[Any], T] | None = None,
+        consistency: str | None = None,
+        timeout: float | None = None,
+        retry: Literal["always", "in_session", "never"] = "always",
+    ) -> Future[T]: ...
+    @overload
+    def _call(self, name: str, *, convert: Callable[[Any], T], blocking: Literal[True]) -> T: ...

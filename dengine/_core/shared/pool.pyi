@@ -1,10 +1,12 @@
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Self
+from typing import Any, Generic, Self, TypeVar
 
 from dengine._core.shared.direct import NodeMemory
 from dengine._core.shared.link import Link
+
+T = TypeVar("T")
 
 class Pool:
     """Base class of Attachment, which supplies `connect` and the errors."""
@@ -17,6 +19,7 @@ class Pool:
     channels: dict[asyncio.AbstractEventLoop, Any]
     usable: bool
     read_only: bool
+    def connect(self, timeout: float) -> Link: ...
     def check(self) -> None:
         """Raise ClosedError unless the handle is open."""
 
@@ -27,12 +30,12 @@ class PinId:
     def __init__(self, pool: Pool, flags: int = 0) -> None: ...
     def cancel(self) -> None: ...
 
-class Buffered:
+class Buffered(Generic[T]):
     """An iterator that empties a deque. `refill` may add to it, and returns False at the end."""
 
-    def __init__(self, buffer: deque[Any], refill: Callable[[], bool] = ...) -> None: ...
+    def __init__(self, buffer: deque[T], refill: Callable[[], bool] = ...) -> None: ...
     def __iter__(self) -> Self: ...
-    def __next__(self) -> Any: ...
+    def __next__(self) -> T: ...
     def close(self) -> None: ...
 
 def start_stream(link: Link, body: bytes, timeout: float) -> None:

@@ -58,7 +58,7 @@ class Pin:
         *,
         limit: int | None = None,
         reverse: bool = False,
-        part: int,
+        part: int = ...,
     ) -> Scan[Any]: ...
     def digest(self) -> int:
         """Return the store's digest at the time it was pinned. Releases the GIL."""

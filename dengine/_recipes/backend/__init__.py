@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol
+from collections.abc import Callable
+from typing import Any, Literal, NamedTuple, Protocol
 
 from dengine._model.arguments import Duration, Fence, LeaseOrId
 from dengine._model.outcomes import Operations, Outcome
@@ -40,14 +41,7 @@ class Writes(Protocol):
     ) -> Write[Outcome]: ...
 
 
-class TwinBackend:
-    """The base of primitives that serve both a blocking and an async class.
+class MachineCalls(Protocol):
+    """A MachineProxy, or one of the classes that are registered as one."""
 
-    Each returns its result in the one, and an awaitable of it in the other.
-    """
-
-    if TYPE_CHECKING:  # supplied by those classes
-        _run: Any
-        _commit: Any
-        _item: Any
-        _watch: Any
+    def __getattr__(self, name: str) -> Callable[..., Any]: ...

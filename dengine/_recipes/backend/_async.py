@@ -8,8 +8,8 @@ from typing import Any, TypeVar
 
 from dengine._model.arguments import Fence, LeaseOrId, RangeArguments
 from dengine._model.types import Bytes, Consistency, Entry, Item, Page, Write
-from dengine._recipes.backend import QueuePosition, RangePart, WatchedKeys, Writes
-from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch, MachineProxy
+from dengine._recipes.backend import MachineCalls, QueuePosition, RangePart, WatchedKeys, Writes
+from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch
 from dengine._recipes.mirrors import State
 from dengine._recipes.transact._async import AsyncReader
 
@@ -134,7 +134,7 @@ class AsyncBackend(ABC):
         """Watch the key of the waiter ahead in the queue of a lock."""
 
     @abstractmethod
-    def _machine(self, name: str, kind: Any) -> MachineProxy: ...
+    def _machine(self, name: str, kind: type[Any] | None) -> MachineCalls: ...
 
     # ------------------------------------- the public methods that a lock calls, with its arguments
     @abstractmethod

@@ -8,9 +8,9 @@ from typing import Any, TypeVar
 
 from dengine._model.arguments import Fence, LeaseOrId, RangeArguments
 from dengine._model.types import Bytes, Consistency, Entry, Item, Page, Write
-from dengine._recipes.backend import QueuePosition, RangePart, WatchedKeys, Writes
+from dengine._recipes.backend import MachineCalls, QueuePosition, RangePart, WatchedKeys, Writes
 from dengine._recipes.blocking import run_blocking
-from dengine._recipes.interfaces import Batch, MachineProxy, RangeIterator, Watch
+from dengine._recipes.interfaces import Batch, RangeIterator, Watch
 from dengine._recipes.mirrors import State
 from dengine._recipes.transact._sync import Reader
 
@@ -133,7 +133,7 @@ class Backend(ABC):
         """Watch the key of the waiter ahead in the queue of a lock."""
 
     @abstractmethod
-    def _machine(self, name: str, kind: Any) -> MachineProxy: ...
+    def _machine(self, name: str, kind: type[Any] | None) -> MachineCalls: ...
 
     # ------------------------------------- the public methods that a lock calls, with its arguments
     @abstractmethod

@@ -4,37 +4,43 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import starmap
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 from dengine._core.store.scan import Part
 from dengine._recipes.transact import Bounds, KeyValue
 from dengine._shared.handshake import OPTIONAL_PIN
-from dengine._shared.pins import RemotePin
+from dengine._shared.pins import BaseRemotePin
 
 if TYPE_CHECKING:
     from dengine._core.shared.calls import SharedCalls
 
 Found = tuple[bytes | None, int, int]  # a value, its mod_revision, and the store's revision
+P = TypeVar("P", bound=BaseRemotePin)
 
 
-class LazyReader:
+class LazyReader(Generic[P]):
     """Reads at the revision of the first read. Only a changed key needs a pin.
 
     The first read takes one, unless the reader is `optimistic` and can read the node's memory. The
     node then rebuilds the pin from its history when it is needed, unless much has changed.
     """
 
+    _pin_class: type[P]
+
     def __init__(self, calls: SharedCalls, timeout: float | None, optimistic: bool) -> None:
-        self._calls, self._timeout, self._optimistic = calls, timeout, optimistic
+        self._calls = calls
+        self._timeout = timeout
+        self._optimistic = optimistic
         # Revision and pin. Of concurrent first reads, the one that ended first counts.
-        self._first: list[tuple[int, Any]] = []
+        self._first: list[tuple[int, P | None]] = []
 
     def _read_directly(self, key: bytes) -> Found | None:
         if self._first:
             return self._calls._direct_read(key, True)
         found = self._calls._direct_read(key, False) if self._optimistic else None
         if found is not None:
-            self._first.append((found[2], None))
+            _, _, revision = found
+            self._first.append((revision, None))
         return found
 
     def _range_directly(self, bounds: Bounds, limit: int | None) -> Iterable[KeyValue] | None:
@@ -43,28 +49,30 @@ class LazyReader:
             if found := self._calls._direct_range(
                 (*bounds, limit, False), Part.ENTRIES, policy, self._timeout
             ):
-                self._first.append((found[1], None))
-                if found[1] == self._first[0][0]:
-                    return starmap(KeyValue, found[0])
+                rows, revision = found
+                self._first.append((revision, None))
+                first, _ = self._first[0]
+                if revision == first:
+                    return starmap(KeyValue, rows)
         return None
 
-    def _new_pin(self) -> RemotePin | None:
-        return None if self._first else RemotePin(self._calls, self._timeout)
+    def _new_pin(self) -> P | None:
+        return None if self._first else self._pin_class(self._calls, self._timeout)
 
-    def _keep(self, pin: RemotePin | None, revision: int) -> None:
+    def _keep(self, pin: P | None, revision: int) -> None:
         if pin is not None:
             pin.revision = revision
             self._first.append((revision, pin))
 
     def _is_unchanged(self, changed: int, revision: int) -> bool:
         """Return whether a key that was read at `revision` was the same at the first read's."""
-        first = self._first[0][0]
+        first, _ = self._first[0]
         return revision == first or 0 < changed <= first < revision
 
-    def _pin(self) -> Any:
+    def _pin(self) -> P:
         revision, pin = self._first[0]
         if pin is None:
-            pin = RemotePin(self._calls, self._timeout, OPTIONAL_PIN)
+            pin = self._pin_class(self._calls, self._timeout, OPTIONAL_PIN)
             pin.revision = revision
             self._first[0] = revision, pin
         return pin

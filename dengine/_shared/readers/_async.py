@@ -4,17 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from dengine._core.shared.calls import EngineCalls
 from dengine._local.read_view import AsyncPinReader
 from dengine._recipes.transact import Bounds, KeyValue, Read
+from dengine._shared.pins import AsyncRemotePin
 from dengine._shared.readers import LazyReader
 
 
-class AsyncSharedReader(LazyReader):
+class AsyncSharedReader(LazyReader[AsyncRemotePin]):
+    _calls: EngineCalls
+    _pin_class = AsyncRemotePin
+
     async def entry(self, key: bytes) -> Read | None:
         if (found := self._read_directly(key)) is None:
             pin = self._new_pin()
             found = await self._calls._read(key, 0 if pin is None else pin.id, self._timeout)
-            self._keep(pin, found[2])
+            _, _, revision = found
+            self._keep(pin, revision)
         value, changed, revision = found
         if self._is_unchanged(changed, revision):
             return None if value is None else (key, value, changed)

@@ -1,0 +1,74 @@
+"""AsyncCoreBackend, and the source of CoreBackend. Run `make generate` after a change."""
+
+# ruff: noqa: ASYNC109 - `timeout` is passed on to the node
+from __future__ import annotations
+
+import asyncio
+from abc import abstractmethod
+from collections.abc import Awaitable
+from typing import TYPE_CHECKING
+
+from dengine._core.calls import writes
+from dengine._core.calls.store import as_bytes
+from dengine._local.read_view import AsyncPinReader
+from dengine._model.types import PAGE_BYTES, PAGE_ITEMS, Bytes, Consistency, Item
+from dengine._recipes.backend import Writes
+from dengine._recipes.backend._async import AsyncBackend
+from dengine._recipes.blocking import resolve
+from dengine._recipes.deletions import delete_in_chunks
+from dengine._recipes.interfaces import AsyncBatch, AsyncWatch
+from dengine._recipes.mirrors import State
+from dengine._recipes.transact._async import AsyncReader
+
+if TYPE_CHECKING:
+    from dengine._local.interfaces import AsyncReadablePin
+
+AsyncBatch.register(writes.AsyncBatch)
+
+
+class AsyncCoreBackend(AsyncBackend):
+    """A backend that writes the core's commands, and reads ranges from a pinned revision."""
+
+    _writes: Writes = writes
+
+    @abstractmethod
+    def _pin(
+        self, *, consistency: Consistency | None = None, timeout: float | None = None
+    ) -> Awaitable[AsyncReadablePin]:
+        """Wait like `get`, then return an immutable view of the store."""
+
+    def _delete_range(
+        self,
+        prefix: Bytes | None,
+        start: Bytes | None,
+        end: Bytes | None,
+        limit: int | None,
+        timeout: float | None,
+    ) -> Awaitable[int]:
+        def delete(count: int) -> Awaitable[int]:
+            return self._commit(writes.clear(prefix, start, end, count), timeout)
+
+        return self._run(delete_in_chunks(delete, limit))
+
+    async def _reader(self, timeout: float | None) -> tuple[AsyncReader, bool]:
+        return AsyncPinReader(await self._pin(consistency="linearizable", timeout=timeout)), True
+
+    async def _read_mirror(self, prefix: Bytes) -> State:
+        pin = await self._pin(consistency="linearizable")
+        scan = pin.scan(as_bytes(prefix))
+        items: dict[bytes, bytes] = {}
+        while page := await resolve(scan.take(PAGE_ITEMS, PAGE_BYTES)):  # others run between pages
+            items.update(page)
+            await asyncio.sleep(0)  # async only
+        return State(items, pin.revision)
+
+    def _watch_key(self, key: bytes, since: int, timeout: float) -> AsyncWatch:
+        return self._watch((key, None, None, None), since, False, timeout)
+
+    def _join_lock(
+        self, key: bytes, value: str, lease: int, ttl: float, timeout: float | None
+    ) -> Awaitable[tuple[int, bool]]:
+        return self._commit(writes.lock(key, value, lease, ttl), timeout)
+
+    def _lock_entry(self, key: bytes, timeout: float) -> Awaitable[Item | None]:
+        return self._item(key, "linearizable", timeout)

@@ -1,0 +1,100 @@
+"""AsyncSharedBackend, and the source of SharedBackend. Run `make generate` after a change."""
+
+# ruff: noqa: ASYNC109 - `timeout` is passed on to the node
+from __future__ import annotations
+
+from collections.abc import Awaitable, Collection
+from typing import TYPE_CHECKING
+
+from dengine._core.calls import writes
+from dengine._core.calls.store import as_bytes
+from dengine._core.shared.calls import EngineCalls
+from dengine._core.store.scan import Part
+from dengine._local.backend._async import AsyncCoreBackend
+from dengine._model.arguments import RangeArguments
+from dengine._model.outcomes import failure
+from dengine._model.types import PAGE_ITEMS, Bytes, Consistency, Item, Page, item_of
+from dengine._recipes.backend import LOCK_VERSION, QueuePosition
+from dengine._recipes.interfaces import MachineProxy
+from dengine._recipes.transact._async import AsyncReader
+from dengine._shared.calls import SharedHandle, SharedMachine, machine_class
+from dengine._shared.messages import page_of
+from dengine._shared.pins import AsyncRemotePin
+from dengine._shared.readers._async import AsyncSharedReader
+
+if TYPE_CHECKING:
+    from dengine._machines.base import Machine
+
+MAX_POSITION_S = 60  # for reading the position in a lock's queue, however long the lock may wait
+
+
+class AsyncSharedBackend(SharedHandle, EngineCalls, AsyncCoreBackend):
+    """The primitives that are not compiled in EngineCalls, nor the same as without sharing."""
+
+    def _pin(
+        self, *, consistency: Consistency | None = None, timeout: float | None = None
+    ) -> Awaitable[AsyncRemotePin]:
+        return AsyncRemotePin(self, timeout).take(consistency)
+
+    def _item(
+        self, key: Bytes, consistency: Consistency | None, timeout: float | None
+    ) -> Awaitable[Item | None]:
+        return self._call(
+            "item", as_bytes(key), convert=item_of, consistency=consistency, timeout=timeout
+        )
+
+    def _scan(
+        self, of: RangeArguments, consistency: Consistency | None, timeout: float | None
+    ) -> Awaitable[Page]:
+        prefix, start, end, limit, reverse = of
+        size = PAGE_ITEMS if limit is None else limit
+        one_more = (prefix, start, end, size + 1, reverse)  # shows whether another page follows
+        if size and (found := self._direct_range(one_more, Part.PAIRS, consistency, timeout)):
+            rows, revision = found
+            bound = None
+            if len(rows) > size:
+                # The next page starts at the extra key. In reverse it ends before this one's last.
+                bound, _ = rows[size - 1] if reverse else rows[size]
+            return self._finished(Page(rows[:size], revision, bound))
+        return self._call("scan", of, convert=page_of, consistency=consistency, timeout=timeout)
+
+    async def _reader(self, timeout: float | None) -> tuple[AsyncReader, bool]:
+        if not self._attachment.node.pins_with_reads:
+            return await super()._reader(timeout)
+        return AsyncSharedReader(self, timeout, False), True
+
+    def _first_reader(self, timeout: float | None) -> Awaitable[tuple[AsyncReader, bool]]:
+        if not self._attachment.node.is_mapped:
+            return self._reader(timeout)
+        reader = AsyncSharedReader(self, timeout, self._attachment.has_history)
+        return self._finished((reader, True))
+
+    def _renew(self, ids: Collection[int], timeout: float) -> Awaitable[list[int]]:
+        return self._call("renew", list(ids), convert=list, timeout=timeout)
+
+    def _keys_of(self, id: int, timeout: float | None) -> Awaitable[list[bytes]]:
+        return self._call(
+            "lease_keys", id, convert=list, consistency="linearizable", timeout=timeout
+        )
+
+    def _join_lock(
+        self, key: bytes, value: str, lease: int, ttl: float, timeout: float | None
+    ) -> Awaitable[tuple[int, bool]]:
+        if self._attachment.level < LOCK_VERSION:  # a node of 0.5 would close the connection
+            raise failure("NOT_UPGRADED")
+        return self._commit(writes.lock(key, value, lease, ttl), timeout)
+
+    def _lock_position(
+        self, prefix: bytes, key: bytes, token: int, timeout: float
+    ) -> Awaitable[QueuePosition]:
+        return self._call(
+            "lock_position",
+            prefix,
+            key,
+            token,
+            convert=lambda fields: QueuePosition(*fields),
+            timeout=min(timeout, MAX_POSITION_S),
+        )
+
+    def _machine(self, name: str, kind: type[Machine] | None) -> MachineProxy:
+        return SharedMachine(self, name, machine_class(self._attachment, name, kind))

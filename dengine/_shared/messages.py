@@ -1,0 +1,47 @@
+"""The responses of a node to the calls of an attached process, where they have several fields."""
+
+from __future__ import annotations
+
+from typing import Any, Generic, NamedTuple, TypeVar
+
+from msgspec import Struct
+
+from dengine._model.types import Page
+
+T = TypeVar("T")
+
+
+class StoreState(NamedTuple):
+    """The response to "state"."""
+
+    revision: int
+    keys: int
+
+
+class Role(NamedTuple):
+    """The response to "role"."""
+
+    leader: int  # 0 while none is known
+    is_leader: bool
+
+
+class RowPage(Struct, Generic[T], array_like=True):
+    """The response to "page"."""
+
+    rows: list[T]
+    bound: bytes | None  # where the rest of the range starts, or in reverse ends
+    is_last: bool
+
+
+class FirstPage(Struct, Generic[T], array_like=True):
+    """The response to "first_page"."""
+
+    revision: int
+    count: int
+    page: RowPage[T] | None = None  # a node of 0.4 only takes the pin
+
+
+def page_of(message: list[Any]) -> Page:
+    """Convert the response to "scan", whose pairs arrive as lists."""
+    rows, revision, bound = message
+    return Page([*map(tuple, rows)], revision, bound)
