@@ -33,6 +33,7 @@ SOURCES = {  # with further replacements, which are applied first
         r", AsyncLeaseBackend\n": "\nfrom dengine._api.mapping import DictOperations\n",
         r"AsyncLeaseBackend": "DictOperations",
     },
+    "_recipes/async_lease_requests.py": {},
     "_recipes/backend/_async.py": {
         r"return coroutine": "return run_blocking(coroutine)",
         r"(?=from dengine\._recipes\.int)": "from dengine._recipes.blocking import run_blocking\n",
@@ -57,6 +58,11 @@ SOURCES = {  # with further replacements, which are applied first
         r"(?=from dengine\.errors)": "from dengine._recipes.blocking import run_blocking\n",
     },
 }
+
+
+def twin_of(source: str) -> str:
+    """Return the path of the blocking module: _sync.py for _async.py, and x.py for async_x.py."""
+    return "dengine/" + source.replace("/_async.py", "/_sync.py").replace("/async_", "/")
 
 
 def with_notice(source: str) -> str:
@@ -116,7 +122,7 @@ def formatted(path: str, code: str) -> str:
 
 
 def main(check: bool) -> None:
-    files = {f"dengine/{source.replace('_async', '_sync')}": blocking(source) for source in SOURCES}
+    files = {twin_of(source): blocking(source) for source in SOURCES}
     files |= {"dengine/client/_coroutines.py": coroutines(), STUB: stub()}
     files = {path: formatted(path, code) for path, code in files.items()}
     for name in ("nginx.conf", "haproxy.cfg"):  # a Windows checkout has no symbolic links

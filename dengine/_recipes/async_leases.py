@@ -6,12 +6,17 @@ import asyncio
 import contextlib
 import os
 from abc import abstractmethod
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Coroutine
 from types import TracebackType
-from typing import Any, Self
+from typing import Self
 
 from dengine._model.arguments import Duration
 from dengine._model.types import public
+from dengine._recipes.async_lease_requests import (
+    AsyncGrant,
+    AsyncLeaseRequests,
+    AsyncRenewerRequests,
+)
 from dengine._recipes.backend._async import AsyncBackend
 from dengine._recipes.lease_state import (
     ALREADY_USED,
@@ -20,14 +25,10 @@ from dengine._recipes.lease_state import (
     RECHECK_S,
     RENEW_FRACTION,
     REVOKE_TIMEOUT_S,
-    SIDE_TIMEOUT_S,
-    BaseLease,
     Renewals,
-    log,
     now,
-    to_verify,
 )
-from dengine.errors import ClosedError, Error
+from dengine.errors import Error
 
 
 class AsyncLeaseBackend(AsyncBackend):
@@ -40,7 +41,7 @@ class AsyncLeaseBackend(AsyncBackend):
 
 
 @public
-class AsyncLease(BaseLease):
+class AsyncLease(AsyncLeaseRequests):
     """A lease whose keys are deleted when its holder exits or dies. Returned by `lease`.
 
         async with client.lease(10) as lease:
@@ -49,6 +50,8 @@ class AsyncLease(BaseLease):
     A background task renews it. Leaving the block revokes it and deletes its keys. If it cannot be
     renewed in time, the block is cancelled and LeaseLostError is raised instead of CancelledError.
     """
+
+    _backend: AsyncLeaseBackend
 
     def __init__(self, backend: AsyncLeaseBackend, ttl: Duration, timeout: float | None) -> None:
         super().__init__(ttl, timeout)
@@ -60,16 +63,14 @@ class AsyncLease(BaseLease):
     async def __aenter__(self) -> Self:
         return await self._enter(self._backend._grant)
 
-    async def _enter(self, grant: Callable[[float, float | None], Awaitable[int]]) -> Self:
+    async def _enter(self, grant: AsyncGrant) -> Self:
         if self._id:
             raise RuntimeError(ALREADY_USED)
         task = asyncio.current_task()
         assert task is not None
         self._task, self._loop = task, asyncio.get_running_loop()
         self._cancelling = task.cancelling()  # cancellations that were already pending
-        sent = now()
-        self._begin(await grant(self.ttl, self._timeout), sent)
-        self._current_renewer().hold(self._id, self)
+        await self._create(grant)
         self._timer = self._loop.call_soon(self._check_lost)  # it may already be lost
         return self
 
@@ -108,23 +109,18 @@ class AsyncLease(BaseLease):
             raise self._lost_error() from error
 
     async def _release(self, lost: bool) -> None:
-        await self._current_renewer().drop(self._id)
+        await self._stop_renewing()
         try:
             await self._backend._revoke(self._id, REVOKE_TIMEOUT_S if lost else self._timeout)
         except Error as error:
             if not lost:
                 await self._current_renewer().release_later(self._id, self, error)
 
-    async def keys(self) -> list[bytes]:
-        """Return the keys that are attached to the lease."""
-        return await self._backend._keys_of(self.id, self._timeout)
+    def _start_renewing(self) -> None:
+        self._current_renewer().hold(self._id, self)
 
-    async def revoke(self) -> None:
-        """End the lease now and delete its keys."""
-        id = self.id
-        await self._current_renewer().drop(id)
-        await self._backend._revoke(id, self._timeout)
-        self._lose(ENDED)
+    async def _stop_renewing(self) -> None:
+        await self._current_renewer().drop(self._id)
 
 
 async def _shielded(work: Coroutine[None, None, None]) -> None:
@@ -137,7 +133,7 @@ async def _shielded(work: Coroutine[None, None, None]) -> None:
         raise
 
 
-class AsyncRenewer:
+class AsyncRenewer(AsyncRenewerRequests[AsyncLease]):
     """Renews one backend's leases in one event loop, in a task that runs while any is held.
 
     Each renewal gets a further task, so that a slow one does not delay the next.
@@ -147,7 +143,7 @@ class AsyncRenewer:
         self, all: dict[asyncio.AbstractEventLoop, AsyncRenewer], loop: asyncio.AbstractEventLoop
     ) -> None:
         self._all, self._loop = all, loop
-        self._renewals = Renewals()
+        self.renewals = Renewals()
         self._changed = asyncio.Event()
         self._wakes_at = 0.0
         self._tasks: set[asyncio.Task[None]] = set()
@@ -159,14 +155,14 @@ class AsyncRenewer:
         task.add_done_callback(self._tasks.discard)
 
     def hold(self, id: int, lease: AsyncLease) -> None:
-        self._renewals.add(id, lease)
+        self.renewals.add(id, lease)
         if lease._sent + RENEW_FRACTION * lease.ttl < self._wakes_at:
             self._changed.set()
 
     async def drop(self, id: int) -> None:
         """Stop renewing a lease. The tasks end with the last one."""
-        self._renewals.discard(id)
-        if not self._renewals and self._tasks:
+        self.renewals.discard(id)
+        if not self.renewals and self._tasks:
             self._unregister()
             for task in self._tasks:
                 task.cancel()
@@ -177,13 +173,13 @@ class AsyncRenewer:
             del self._all[self._loop]
 
     async def release_later(self, id: int, lease: AsyncLease, error: Error) -> None:
-        self._renewals.release_later(id, lease, error)
+        self.renewals.release_later(id, lease, error)
         self._changed.set()
         await self.drop(id)
 
     async def _run(self) -> None:
         try:
-            while (wait := self._renewals.wait()) is not None:
+            while (wait := self.renewals.wait()) is not None:
                 self._changed.clear()
                 self._wakes_at = now() + min(wait, RECHECK_S)
                 if wait == 0:
@@ -196,40 +192,13 @@ class AsyncRenewer:
             self._unregister()
 
     async def _work(self) -> None:
-        if due := self._renewals.due():
-            self._start(self._renew(due, *self._renewals.begin(due)))
+        if due := self.renewals.due():
+            self._start(self._renew(due, *self.renewals.begin(due)))
         else:
-            await self._release()
+            await self._retry_release()
 
-    async def _release(self) -> None:
-        if (found := self._renewals.next_release()) is None:
-            self._renewals.failed()
-            return
-        id, lease = found
-        try:
-            await lease._backend._revoke(id, SIDE_TIMEOUT_S)
-        except Exception as error:
-            self._renewals.released(id, error)
-        else:
-            self._renewals.released(id, None)
-
-    async def _renew(self, due: dict[int, Any], sent: float, seconds: float) -> None:
-        backend = next(iter(due.values()))._backend
-        try:
-            gone = await backend._renew(due.keys(), seconds)
-        except ClosedError as error:
-            for lease in due.values():
-                lease._lose(str(error))
-            self._renewals.failed()
-        except Exception as error:  # the next attempt may succeed
-            log.warning("failed to renew %d leases: %s", len(due), error)
-            self._renewals.failed()
-        else:
-            self._renewals.confirm(due, gone, sent)
-            with contextlib.suppress(Error):
-                for lease in to_verify(due.values()):
-                    lease._verify(await backend._lock_entry(lease._lock_key, SIDE_TIMEOUT_S))
-        self._renewals.end(due, sent)
+    async def _renew(self, due: dict[int, AsyncLease], sent: float, seconds: float) -> None:
+        await self._send_renewal(due, sent, seconds)
         self._changed.set()
         for lease in due.values():
             if lease.lost:

@@ -11,9 +11,10 @@ import logging
 import os
 import time
 from collections.abc import Callable, Collection, Iterable
-from typing import Any
+from typing import Generic, TypeVar
 
 from dengine._model.arguments import Duration, check_ttl
+from dengine._model.types import Entry, Item
 from dengine.errors import (
     ClosedError,
     Error,
@@ -24,6 +25,7 @@ from dengine.errors import (
 )
 
 log = logging.getLogger("dengine.leases")
+L = TypeVar("L", bound="BaseLease")
 Block = Callable[[], object]  # returns a true value until a `with` block has ended
 
 # Fractions of the TTL, counted from when the last confirmed renewal was sent.
@@ -122,7 +124,7 @@ class BaseLease:
         """Return whether the cluster is failing to renew the lease, or was until a moment ago."""
         return self._is_overdue() or now() < self._late_at + 2 * LATE_S
 
-    def _verify(self, entry: Any) -> None:
+    def _verify(self, entry: Entry | Item | None) -> None:
         """Check the lock's key, which any write can remove below cluster version 3."""
         self._verified = now()
         if (
@@ -180,19 +182,19 @@ class BaseLease:
         return f"<{type(self).__name__} {self._id}, {self.remaining:.1f} of {self.ttl:g} s left>"
 
 
-class Renewals:
+class Renewals(Generic[L]):
     """Schedules the renewals of held leases, in batches, and the retries of failed releases."""
 
     def __init__(self) -> None:
-        self._held: dict[int, BaseLease] = {}
-        self._unreleased: dict[int, BaseLease] = {}  # leases whose release failed
+        self._held: dict[int, L] = {}
+        self._unreleased: dict[int, L] = {}  # leases whose release failed
         self._in_flight: dict[int, float] = {}  # when a lease's latest unfinished renewal was sent
         self._retry_at = 0.0  # earliest time of the next attempt
 
     def __bool__(self) -> bool:
         return bool(self._held or self._unreleased)
 
-    def add(self, id: int, lease: BaseLease) -> None:
+    def add(self, id: int, lease: L) -> None:
         self._held[id] = lease
 
     def discard(self, id: int) -> None:
@@ -204,7 +206,7 @@ class Renewals:
         times += [0.0] if self._unreleased else []
         return max(0.0, max(min(times), self._retry_at) - now()) if times else None
 
-    def due(self) -> dict[int, BaseLease]:
+    def due(self) -> dict[int, L]:
         at = now()
         return {
             id: lease
@@ -212,11 +214,11 @@ class Renewals:
             if at >= self._after(lease, BATCH_FRACTION) and not (lease.lost or lease._exiting)
         }
 
-    def _after(self, lease: BaseLease, fraction: float) -> float:
+    def _after(self, lease: L, fraction: float) -> float:
         """Return when that much of the TTL will have passed since the latest renewal was sent."""
         return max(lease._sent, self._in_flight.get(lease._id, 0.0)) + fraction * lease.ttl
 
-    def begin(self, due: dict[int, BaseLease]) -> tuple[float, float]:
+    def begin(self, due: dict[int, L]) -> tuple[float, float]:
         """Record a renewal, and return its start and its timeout.
 
         It may take until the first of the leases would be lost, if earlier renewals succeed.
@@ -226,13 +228,13 @@ class Renewals:
         self._in_flight.update(dict.fromkeys(due, sent))
         return sent, max(0.1, timeout)
 
-    def end(self, due: dict[int, BaseLease], sent: float) -> None:
+    def end(self, due: dict[int, L], sent: float) -> None:
         """Record that a renewal is over, after `confirm` or `failed`."""
         for id in due:
             if self._in_flight.get(id) == sent:
                 self._in_flight.pop(id, None)
 
-    def confirm(self, due: dict[int, BaseLease], gone: Collection[int], sent: float) -> None:
+    def confirm(self, due: dict[int, L], gone: Collection[int], sent: float) -> None:
         gone = set(gone)
         for id, lease in due.items():
             if id not in self._held:  # released meanwhile, so not a loss
@@ -251,7 +253,7 @@ class Renewals:
         for id in [id for id, lease in list(self._held.items()) if lease.lost]:
             self.discard(id)
 
-    def release_later(self, id: int, lease: BaseLease, error: Error) -> bool:
+    def release_later(self, id: int, lease: L, error: Error) -> bool:
         """Record a failed release, and return whether it will be retried."""
         if isinstance(error, (ClosedError, FatalError)) or now() > lease._sent + lease.ttl:
             return False
@@ -264,7 +266,7 @@ class Renewals:
         self._unreleased[id] = lease
         return True
 
-    def next_release(self) -> tuple[int, Any] | None:
+    def next_release(self) -> tuple[int, L] | None:
         return next(iter(list(self._unreleased.items())), None)
 
     def released(self, id: int, error: Exception | None) -> None:
@@ -275,7 +277,7 @@ class Renewals:
                 self._unreleased[id] = lease
 
 
-def to_verify(leases: Iterable[Any]) -> list[Any]:
+def to_verify(leases: Iterable[L]) -> list[L]:
     """Return the leases whose lock keys should be checked next."""
     return sorted(
         (each for each in leases if each._lock_key and not each.lost),

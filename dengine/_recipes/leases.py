@@ -15,6 +15,7 @@ from typing import Any, Self
 from dengine._model.arguments import Duration
 from dengine._model.types import public
 from dengine._recipes.backend._sync import Backend
+from dengine._recipes.lease_requests import Grant, LeaseRequests, RenewerRequests
 from dengine._recipes.lease_state import (
     ALREADY_USED,
     ENDED,
@@ -23,17 +24,12 @@ from dengine._recipes.lease_state import (
     RECHECK_S,
     RENEW_FRACTION,
     REVOKE_TIMEOUT_S,
-    SIDE_TIMEOUT_S,
-    BaseLease,
     Block,
     Renewals,
-    log,
     now,
-    to_verify,
 )
 from dengine._system.fork_hooks import check_fork, register
 from dengine.errors import (
-    ClosedError,
     Error,
 )
 
@@ -72,7 +68,7 @@ class LeaseBackend(Backend):
 
 
 @public
-class Lease(BaseLease):
+class Lease(LeaseRequests):
     """A lease whose keys are deleted when its holder exits or dies. Returned by `lease`.
 
         with store.lease(10) as lease:
@@ -83,6 +79,8 @@ class Lease(BaseLease):
     including leaving the block.
     """
 
+    _backend: LeaseBackend
+
     def __init__(self, backend: LeaseBackend, ttl: Duration, timeout: float | None) -> None:
         super().__init__(ttl, timeout)
         self._backend = backend
@@ -90,14 +88,12 @@ class Lease(BaseLease):
     def __enter__(self) -> Self:
         return self._enter(self._backend._grant, block_of(self))
 
-    def _enter(self, grant: Callable[[float, float | None], int], block: Block) -> Self:
+    def _enter(self, grant: Grant, block: Block) -> Self:
         """Create the lease with `grant`, and renew it until `block` has ended."""
         if self._id:
             raise RuntimeError(ALREADY_USED)
-        sent = now()
         self._block = block
-        self._begin(grant(self.ttl, self._timeout), sent)
-        self._backend._renewer.hold(self._id, self)
+        self._create(grant)
         return self
 
     @BlockExit
@@ -122,19 +118,14 @@ class Lease(BaseLease):
             raise self._lost_error()
         self._lose(ENDED)
 
-    def keys(self) -> list[bytes]:
-        """Return the keys that are attached to the lease."""
-        return self._backend._keys_of(self.id, self._timeout)
+    def _start_renewing(self) -> None:
+        self._backend._renewer.hold(self._id, self)
 
-    def revoke(self) -> None:
-        """End the lease now and delete its keys."""
-        id = self.id
-        self._backend._renewer.drop(id)
-        self._backend._revoke(id, self._timeout)
-        self._lose(ENDED)
+    def _stop_renewing(self) -> None:
+        self._backend._renewer.drop(self._id)
 
 
-class Renewer:
+class Renewer(RenewerRequests[Lease]):
     """Renews the leases of a Store or Client, in a thread that ends a second after the last one.
 
     Each renewal gets a further thread, so that a slow one does not delay the next. The renewer
@@ -209,7 +200,7 @@ class Renewer:
 
     def _work(self) -> None:
         if not (due := self.renewals.due()):
-            self._release()
+            self._retry_release()
             return
         sent, timeout = self.renewals.begin(due)
         try:
@@ -217,33 +208,7 @@ class Renewer:
         except RuntimeError:  # the process has too many threads, or is exiting
             self._renew(due, sent, timeout)
 
-    def _renew(self, due: dict[int, Any], sent: float, timeout: float) -> None:
-        backend = next(iter(due.values()))._backend
-        try:
-            self.renewals.confirm(due, backend._renew(due.keys(), timeout), sent)
-        except ClosedError as error:
-            for lease in due.values():
-                lease._lose(str(error))
-            self.renewals.failed()
-        except Exception as error:  # the next attempt may succeed
-            log.warning("failed to renew %d leases: %s", len(due), error)
-            self.renewals.failed()
-        else:
-            with contextlib.suppress(Error):
-                for lease in to_verify(due.values()):
-                    lease._verify(backend._lock_entry(lease._lock_key, SIDE_TIMEOUT_S))
-        self.renewals.end(due, sent)
+    def _renew(self, due: dict[int, Lease], sent: float, timeout: float) -> None:
+        self._send_renewal(due, sent, timeout)
         if (inbox := self._inbox) is not None:
             inbox.put(None)
-
-    def _release(self) -> None:
-        if (found := self.renewals.next_release()) is None:
-            self.renewals.failed()
-            return
-        id, lease = found
-        try:
-            lease._backend._revoke(id, SIDE_TIMEOUT_S)
-        except Exception as error:
-            self.renewals.released(id, error)
-        else:
-            self.renewals.released(id, None)

@@ -19,6 +19,7 @@ from tests.support.interrupts import runs_handlers
 FILES = (
     "locks.py",
     "leases.py",
+    "lease_requests.py",
     "lease_state.py",
     "once.py",
     "blocking.py",
