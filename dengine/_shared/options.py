@@ -64,7 +64,7 @@ class Options(NamedTuple):
     cwd: str  # for relative paths in the settings
     user: list[int] | None = None  # uid and gid of the node that the options were taken from
 
-    def values(self) -> dict[str, Any]:
+    def values(self) -> dict[str, object]:
         """Return the settings by their dotted names, and the health port."""
         return dict(flattened(self.settings), health_port=self.health)
 
@@ -73,15 +73,16 @@ class Options(NamedTuple):
         return {
             name: os.path.join(self.cwd, value)
             for name, value in flattened(self.settings)
-            if value and FIELDS[name].range == "path"
+            if value and isinstance(value, str) and FIELDS[name].range == "path"
         }
 
 
-def flattened(table: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
+def flattened(table: Mapping[str, object], prefix: str = "") -> Iterator[tuple[str, object]]:
     for name, value in table.items():
         if prefix + name in FIELDS:
             yield prefix + name, value
         else:
+            assert isinstance(value, dict), f"unknown setting {prefix}{name}"
             yield from flattened(value, f"{prefix}{name}.")
 
 
@@ -134,10 +135,10 @@ def import_path(name: str, machine: object) -> str:
     return machine
 
 
-def required(options: Options, given: tuple[str, ...] = ()) -> dict[str, Any]:
+def required(options: Options, given: tuple[str, ...] = ()) -> dict[str, object]:
     """Return the settings that the caller chose: all of a file, or those that are not defaults."""
     values = options.values()
-    defaults: dict[str, Any] = {"health_port": None, "machines": {}}
+    defaults: dict[str, object] = {"health_port": None, "machines": {}}
     if options.from_directory:
         defaults |= flattened(as_table(configuration.single(".")))
     return {
@@ -148,12 +149,16 @@ def required(options: Options, given: tuple[str, ...] = ()) -> dict[str, Any]:
     }
 
 
-def check_agreement(directory: str, wanted: Mapping[str, Any], running: Options) -> None:
+def is_subset(part: object, whole: object) -> bool:
+    return isinstance(part, dict) and isinstance(whole, dict) and part.items() <= whole.items()
+
+
+def check_agreement(directory: str, wanted: Mapping[str, object], running: Options) -> None:
     """Raise ConfigError if the running node cannot stand in for the wanted one."""
     values = running.values()
     for name, value in wanted.items():
         found = values.get(name)
-        if found == value or (name == "machines" and value.items() <= values[name].items()):
+        if found == value or (name == "machines" and is_subset(value, found)):
             continue
         problem = (
             f"{printable(directory)} is already open with {name} = {show(found)}, not {show(value)}"

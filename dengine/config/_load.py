@@ -43,9 +43,12 @@ def load(
 ) -> Config:
     """Load a TOML configuration file. Raise `ConfigError` if it is unreadable or invalid.
 
-    The `.toml` suffix of `path` is optional. `DENGINE__SECTION__KEY` variables in `environ` (by
-    default `os.environ`) override the file. `overrides`, such as `{"http.port": 8081}`, override
-    both; entries whose value is None are ignored.
+    Args:
+        path: The file. Its `.toml` suffix is optional.
+        overrides: Settings by their dotted names, such as `{"http.port": 8081}`. They override the
+            file and the environment. Entries whose value is None are ignored.
+        environ: The environment, whose `DENGINE__SECTION__KEY` variables override the file.
+            Defaults to `os.environ`.
     """
     from dengine.config._toml import read_file
 
@@ -56,9 +59,13 @@ def load(
 def loads(
     text: str, name: str, overrides: Mapping[str, object] = {}, environ: Mapping[str, str] = {}
 ) -> Config:
-    """Like `load`, but parse a string. `name` is the file name to use in error messages.
+    """Like `load`, but parse a string.
 
-    Environment variables apply only if `environ` is passed.
+    Args:
+        text: The configuration, in TOML.
+        name: The file name to use in error messages.
+        overrides: As in `load`.
+        environ: As in `load`, but by default no environment variables apply.
     """
     from dengine.config._toml import parse_toml
 
@@ -77,8 +84,12 @@ def single(
 ) -> Config:
     """Return the configuration of an embedded single-node cluster with its data in `directory`.
 
-    `strategy` and `flush_policy` are the settings of `[raft.persistence]`. By default, MemFirst
-    syncs every 20 ms or 10,000 entries. `overrides` sets other keys, as in `load`.
+    Args:
+        directory: The data directory.
+        strategy: The setting `raft.persistence.strategy`: "DiskFirst", the default, or "MemFirst".
+        flush_policy: The setting `raft.persistence.flush_policy`. By default, MemFirst syncs every
+            20 ms or 10,000 entries.
+        overrides: Other settings, as in `load`.
     """
     # With a lower threshold, a single writer would sync continuously and its writes would block on
     # pages under writeback: a put takes 3.0 us with a threshold of 100, and 1.8 us with this one.

@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Iterable
-from typing import Any
 
 KINDS = {
     "int": "an integer",
@@ -20,8 +19,11 @@ def closest(word: str, known: Iterable[str], cutoff: float = 0.6) -> list[str]:
     return get_close_matches(word, known, 1, cutoff)
 
 
-def explain(what: str, value: Any) -> str:
-    """Rephrase a msgspec validation error in TOML's terms instead of Python's."""
+def explain(what: str, value: object) -> str:
+    """Rephrase a msgspec validation error in TOML's terms instead of Python's.
+
+    msgspec describes the violated constraint only in its message.
+    """
     if found := re.fullmatch("Expected `(.+)`, got `(.+)`", what):
         wanted = " or ".join(
             KINDS.get(kind, kind) for kind in found[1].split(" | ") if kind != "null"
@@ -32,7 +34,8 @@ def explain(what: str, value: Any) -> str:
     if found := re.fullmatch("Expected `array` of length ([<>])= (.+)", what):
         return "must not be empty" if found[1] == ">" else f"has more than {found[2]} items"
     if found := re.fullmatch("Expected `str` matching regex '(.+)'", what):
-        return explain_address(value) if "{1,5}" in found[1] else explain_text(value, found[1])
+        text, pattern = str(value), found[1]
+        return explain_address(text) if "{1,5}" in pattern else explain_text(text, pattern)
     return (
         what.replace("Invalid enum value", "invalid choice")
         .replace("Object missing required field", "missing key")

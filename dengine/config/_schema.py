@@ -788,9 +788,19 @@ def split_address(address: str) -> tuple[str, int]:
     return host.strip("[]"), int(port)
 
 
+def _host(address: str) -> str:
+    host, _ = split_address(address)
+    return host
+
+
+def _port(address: str) -> int:
+    _, port = split_address(address)
+    return port
+
+
 def is_address(text: str) -> bool:
     """Return whether the text is host:port with a valid port number."""
-    return re.fullmatch(ADDRESS, text) is not None and 0 < split_address(text)[1] < 65536
+    return re.fullmatch(ADDRESS, text) is not None and 0 < _port(text) < 65536
 
 
 def _only_with(key: str, other: str, fix: str) -> Rule:
@@ -804,12 +814,11 @@ def _distinct(values: list[object]) -> bool:
 
 
 MIN_ELECTION = "raft.election.election_timeout_min_ms"
-LEASE, HEARTBEAT = "raft.read_consistency.lease_duration_ms", "raft.replication.heartbeat_ms"
-MEMBERS, LISTEN, FLUSH = (
-    "cluster.initial_cluster",
-    "cluster.listen_address",
-    "raft.persistence.flush_policy",
-)
+LEASE = "raft.read_consistency.lease_duration_ms"
+HEARTBEAT = "raft.replication.heartbeat_ms"
+MEMBERS = "cluster.initial_cluster"
+LISTEN = "cluster.listen_address"
+FLUSH = "raft.persistence.flush_policy"
 STRATEGY = "raft.persistence.strategy"
 NO_TLS = "the node serves plain HTTP without a certificate; set tls.certificate or remove this key"
 RULES = (
@@ -839,7 +848,7 @@ RULES = (
         "use ports from 1 to 65535",
         "",
         "correct the port",
-        lambda members, _: all(0 < split_address(m.address)[1] < 65536 for m in members),
+        lambda members, _: all(0 < _port(m.address) < 65536 for m in members),
     ),
     Rule(
         MEMBERS,
@@ -860,7 +869,7 @@ RULES = (
         "use a port from 1 to 65535",
         "",
         "correct the port",
-        lambda listen, _: 0 < split_address(listen)[1] < 65536,
+        lambda listen, _: 0 < _port(listen) < 65536,
     ),
     Rule(
         LISTEN,
@@ -874,7 +883,7 @@ RULES = (
         "have the same port if it has the same host as",
         "cluster.me.address",
         "change that address too, on every node",  # same host but another port is likely a typo
-        lambda listen, own: listen == own or split_address(listen)[0] != split_address(own)[0],
+        lambda listen, own: listen == own or _host(listen) != _host(own),
     ),
     Rule(
         "http.host",
@@ -919,14 +928,14 @@ RULES = (
         "not use the same port as",
         "http.port",
         "change one of them",
-        lambda listen, port: split_address(listen)[1] != port,
+        lambda listen, port: _port(listen) != port,
     ),
     Rule(
         LISTEN,
         "not use the same port as",
         "http.health_port",
         "change one of them",
-        lambda listen, port: split_address(listen)[1] != port,
+        lambda listen, port: _port(listen) != port,
     ),
     Rule(
         STRATEGY,
@@ -1052,7 +1061,7 @@ RULES = (
 class Field(NamedTuple):
     """The definition of one setting."""
 
-    type: Any
+    type: object  # with its annotation
     default: object  # msgspec.NODEFAULT if the setting is required
     meta: msgspec.Meta
 

@@ -7,7 +7,6 @@ import codecs
 import re
 import tomllib
 from pathlib import Path
-from typing import Any
 
 from dengine.errors import ConfigError
 
@@ -44,9 +43,9 @@ def _example(directory: Path) -> str:
 
 def decode_file(data: bytes, name: str) -> str:
     """Decode the contents of the file `name` as UTF-8, dropping any byte order mark."""
-    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) or 0 < 2 * data.count(
-        b"\0", 0, 64
-    ) == len(data[:64]):
+    start = data[:64]
+    is_half_zeros = bool(start) and 2 * start.count(0) == len(start)  # ASCII text in UTF-16
+    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) or is_half_zeros:
         raise ConfigError(f'{name}: saved as UTF-16 ("Unicode" in Notepad); save it as UTF-8')
     if b"\0" in data[:4096]:
         raise ConfigError(
@@ -61,7 +60,7 @@ def decode_file(data: bytes, name: str) -> str:
         ) from None
 
 
-def parse_toml(text: str, name: str) -> dict[str, Any]:
+def parse_toml(text: str, name: str) -> dict[str, object]:
     """Parse the text of the file `name`. Raise ConfigError if it is not valid TOML."""
     text = text.removeprefix("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
     try:
@@ -89,11 +88,16 @@ def _join_inline_tables(text: str) -> str:
     def token(match: re.Match[str]) -> str:
         nonlocal depth, lines
         found = match[0]
-        depth += (found == "{") - (found == "}" and depth > 0)
+        if found == "{":
+            depth += 1
+        elif found == "}" and depth > 0:
+            depth -= 1
         if found == "}" and depth == 0:  # preserve the numbers of the following lines
-            found, lines = found + "\n" * lines, 0
+            found += "\n" * lines
+            lines = 0
         elif depth and found == "\n":
-            found, lines = " ", lines + 1
+            found = " "
+            lines += 1
         elif depth and found[0] in "#,":
             found = ""
         return found
