@@ -368,6 +368,11 @@ class Directory:
                 if remove and self.has_socket():
                     self.files.remove(SOCKET_FILE)
 
+    @property
+    def is_closed(self) -> bool:
+        """Whether `close` has been called, or this process is a fork of the one that opened it."""
+        return self._closing
+
     def mark_closing(self) -> None:
         """Make other openers in this process wait for the lock instead of failing."""
         self._lock.releasing = True
@@ -417,7 +422,9 @@ class Directory:
 
     def _progress(self) -> Callable[[int], None]:
         """Announce a long recovery, and return a callback that logs its progress every second."""
-        total, done, logged_at = self._total_bytes(), 0, time.monotonic()
+        total = self._total_bytes()
+        done = 0
+        logged_at = time.monotonic()
         if total >= LONG_LOAD_BYTES:
             log.info(
                 "loading %s (%d MiB on disk); any ports refuse connections until that is done",
@@ -573,7 +580,7 @@ class SnapshotRequest:
 
 def all_closed() -> bool:
     """Return whether this process has closed every directory that it opened."""
-    return all(directory._closing for directory in registered(Directory))
+    return all(directory.is_closed for directory in registered(Directory))
 
 
 def upgrade_warning(driver: Driver) -> str:

@@ -48,7 +48,8 @@ class Downtime:
         self, driver: Driver, files: Files, boot_id: bytes, counts: bool | None, default: bool
     ) -> None:
         """If `counts` is None, keep the store's choice, or take `default` for a new store."""
-        self._files, self._boot = files, boot_clock_id(boot_id)
+        self._files = files
+        self._boot = boot_clock_id(boot_id)
         self._counts = files.stat(CLOCK_FILE) is not None
         self._saved = saved = read_offsets(files)
         self._warned = False
@@ -101,7 +102,8 @@ class Downtime:
             self._counts = False
             return
         wall_ms, boot_ms = downtime.system_clocks(driver)  # last, so a delay only prolongs TTLs
-        now, saved = Offsets(wall_ms - now_ms), self._saved
+        now = Offsets(wall_ms - now_ms)
+        saved = self._saved
         if self._boot and (cluster_version(driver) >= BOOT_VERSION or downtime.is_new(driver)):
             now = Offsets(now.wall_ms, self._boot, boot_ms - now_ms)
         downtime.set_wall_offset(driver, now.wall_ms)
@@ -124,7 +126,8 @@ def read_offsets(files: Files) -> Offsets | None:
     """Return None for a missing or damaged file, so that no key expires early."""
     with suppress(OSError), files.opened(CLOCK_FILE, os.O_RDONLY | os.O_NONBLOCK) as fd:
         if found := CONTENT.fullmatch(os.read(fd, 4096)):
-            return Offsets(int(found[1]), found[2] or b"", int(found[3] or 0))
+            wall_ms, boot, boot_ms = found.groups()
+            return Offsets(int(wall_ms), boot or b"", int(boot_ms or 0))
     return None
 
 

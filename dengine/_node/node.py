@@ -10,7 +10,7 @@ import contextlib
 import logging
 import random
 import re
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from dengine._core.calls.machines import get_machine_log
 from dengine._core.node import change, control, status
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
     from dengine._core.node.driver import Driver
     from dengine._model.node_status import MemberStatus, NodeStatus, Overview
-    from dengine._node.transport import Listener
+    from dengine._node.transport import Listener, TlsOptions
     from dengine._security.tls import Identity
     from dengine.config import Config
 
@@ -104,7 +104,7 @@ class Node:
         self._wakeup: Wakeup | None = None
         self._closed = False
         self._snapshot_requests: list[tuple[SnapshotRequest, asyncio.Future[None]]] = []
-        self._last_role = (0, 0, "")
+        self._last_role = (0, 0, "")  # term, leader and role
         self._min_timeout_s = config.raft.election.election_timeout_min_ms / 1000
         self._lost: dict[Peer, asyncio.Event] = {}  # set when a dialled connection ends
         self._refused: set[Peer] = set()  # dialled connections whose refusal has been logged
@@ -233,7 +233,8 @@ class Node:
     def _check(self) -> None:
         """Close silent connections, ping idle ones, and report problems."""
         self._timers["check"] = self.loop.call_later(CHECK_S, self._check)
-        ping_us, silent_us = int(self._min_timeout_s * 5e5), int(self._min_timeout_s * 3e6)
+        ping_us = int(self._min_timeout_s * 5e5)  # half of the minimum election timeout
+        silent_us = int(self._min_timeout_s * 3e6)  # three of them
         for peer in list(self._peers.values()):
             peer.keep_alive(ping_us, silent_us)
         for peer in list(self._pending):
@@ -302,9 +303,10 @@ class Node:
         current = (state["term"], state["leader"], state["role"])
         logs.set_term(state["term"])
         if current != self._last_role:
-            before, self._last_role = self._last_role[1], current
+            _, previous_leader, _ = self._last_role
+            self._last_role = current
             leader = f"node {state['leader']} leads" if state["leader"] else "no leader known"
-            if state["leader"] or before:
+            if state["leader"] or previous_leader:
                 self.diagnostics.change(
                     f"{state['role']}, {leader}",
                     "leader",
@@ -330,10 +332,11 @@ class Node:
             for bulk in (False, True):
                 if (node, bulk) not in self._dialling:
                     self._dialling[node, bulk] = self.loop.create_task(self._dial(node, bulk))
-        for key in [key for key in self._dialling if key[0] not in others]:
-            self._dialling.pop(key).cancel()
-            self._reached.pop(key[0], None)
-            self.diagnostics.reached(key[0])
+        for node, bulk in list(self._dialling):
+            if node not in others:
+                self._dialling.pop((node, bulk)).cancel()
+                self._reached.pop(node, None)
+                self.diagnostics.reached(node)
         if others and not self._servers and self._listening is None:
             self._listening = self.loop.create_task(self._listen_now())
 
@@ -402,7 +405,8 @@ class Node:
         """
         replication = self.config.raft.replication
         low, high = replication.reconnect_min_ms / 1000, replication.reconnect_max_ms / 1000
-        wait, attempt = low, 0
+        wait = low
+        attempt = 0
         while True:
             if node < self.id and not (bulk and self._has_two_addresses(node)):
                 await self._wait_disconnected(node, bulk)
@@ -443,7 +447,7 @@ class Node:
             self.diagnostics.report(logging.WARNING, warning, NUMBER.sub("0", warning))
 
     async def _connect(self, peer: Peer, host: str, port: int) -> None:
-        async def begin(connection: socket.socket, tls: dict[str, Any]) -> None:
+        async def begin(connection: socket.socket, tls: TlsOptions) -> None:
             timeout.reschedule(self.loop.time() + HANDSHAKE_S)
             await self.loop.create_connection(lambda: peer, sock=connection, **tls)
 
@@ -536,7 +540,7 @@ class Node:
         A learner is promoted later, once it has caught up. RequestError and UnavailableError mean
         that nothing was changed, and OutcomeUnknownError that the change may still take effect.
         """
-        if what == "remove" and [*self.members] == [node] == [self.id]:
+        if what == "remove" and node == self.id and self.members.keys() == {node}:
             raise RequestError(f"cannot remove node {node}, the only member of its cluster")
         if what == "remove" and node == self.id and status.report(self.driver)["role"] == "leader":
             leader = await self.transfer()

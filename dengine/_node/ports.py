@@ -88,7 +88,8 @@ def engine_port(config: Config, host: object, number: object) -> Port:
 
 def http_ports(config: Config) -> list[Port]:
     """Return the ports for clients, for health checks and, if enabled, for the etcd API."""
-    http, node = config.http, config.cluster.node_id
+    http = config.http
+    node = config.cluster.node_id
     found = [
         ("http.port", "--port", http.port),
         ("http.health_port", "--health-port", http.health_port),
@@ -171,10 +172,12 @@ def bind(port: Port, addresses: list[str], *, one: bool = False) -> list[socket.
                 break
         if reserved and (one or port.host in ANY):
             break
-    if refused and (not reserved or refused[1].errno not in NOT_HERE):
-        for each in reserved:
-            each.close()
-        raise _bind_error(port, *refused)
+    if refused:
+        number, last_error = refused
+        if not reserved or last_error.errno not in NOT_HERE:
+            for each in reserved:
+                each.close()
+            raise _bind_error(port, number, last_error)
     return reserved
 
 

@@ -93,7 +93,7 @@ def _resolve(loop: asyncio.AbstractEventLoop, host: str) -> None:
     failed = None
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-        addresses = list(dict.fromkeys(str(a[4][0]) for a in found))
+        addresses = list(dict.fromkeys(str(address) for *_, (address, *_) in found))
     except OSError as error:
         failed = error
     try:

@@ -13,7 +13,7 @@ import socket
 import ssl
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, TypedDict, TypeVar
 
 from dengine._node.resolver import connect
 from dengine._system.logs import LogRateLimiter, with_count
@@ -42,6 +42,13 @@ USE_HTTPS = (
 
 Factory = Callable[[], asyncio.BaseProtocol]
 T = TypeVar("T")
+
+
+class TlsOptions(TypedDict, total=False):
+    """The keyword arguments that make an asyncio connection use TLS. Empty for plaintext."""
+
+    ssl: ssl.SSLContext
+    server_hostname: str
 
 
 async def listen(
@@ -74,8 +81,12 @@ class Listener:
         backlog: int,
         http2: bool = False,
     ) -> None:
-        self._loop, self._port, self._factory = loop, port, factory
-        self._identity, self._peers, self._http2 = identity, peers, http2
+        self._loop = loop
+        self._port = port
+        self._factory = factory
+        self._identity = identity
+        self._peers = peers
+        self._http2 = http2
         self._limiter = LogRateLimiter()
         # Handshakes in progress, oldest first.
         self._handshakes: dict[asyncio.Task[None], socket.socket] = {}
@@ -217,7 +228,7 @@ async def dial(
     identity: Identity | None,
     host: str,
     port: int,
-    begin: Callable[[socket.socket, dict[str, Any]], Awaitable[T]],
+    begin: Callable[[socket.socket, TlsOptions], Awaitable[T]],
 ) -> T:
     """Connect and return `await begin(socket, tls_kwargs)`, where the kwargs are for asyncio.
 
@@ -226,7 +237,7 @@ async def dial(
     """
     if identity is None:
         return await _begin_or_close(begin, await connect(host, port), {})
-    tls = {"ssl": identity.contexts.outgoing, "server_hostname": host}
+    tls: TlsOptions = {"ssl": identity.contexts.outgoing, "server_hostname": host}
     try:
         return await _begin_or_close(begin, await connect(host, port), tls)
     except ssl.SSLError as error:
@@ -239,9 +250,9 @@ async def dial(
 
 
 async def _begin_or_close(
-    begin: Callable[[socket.socket, dict[str, Any]], Awaitable[T]],
+    begin: Callable[[socket.socket, TlsOptions], Awaitable[T]],
     connection: socket.socket,
-    tls: dict[str, Any],
+    tls: TlsOptions,
 ) -> T:
     try:
         return await begin(connection, tls)

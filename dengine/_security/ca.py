@@ -24,7 +24,6 @@ DAY = datetime.timedelta(days=1)
 AUTHORITY_DAYS = 3650
 RENEW_DAYS = 30  # a certificate is due this long before it expires, which is before nodes warn
 LOOPBACK = ("localhost", "127.0.0.1", "::1")  # included in every node certificate
-BOTH = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
 
 
 class CertSpec(NamedTuple):
@@ -78,7 +77,9 @@ def is_usable(directory: Path, spec: CertSpec) -> bool:
     try:
         own = x509.load_pem_x509_certificate(path.read_bytes())
         key = serialization.load_pem_private_key(key_path.read_bytes(), None)
-        issuers = x509.load_pem_x509_certificates(files(directory, AUTHORITY)[0].read_bytes())
+        issuers = x509.load_pem_x509_certificates(
+            certificate_file(directory, AUTHORITY).read_bytes()
+        )
         hosts = own.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except (OSError, TypeError, ValueError, x509.ExtensionNotFound):
         return False
@@ -92,7 +93,7 @@ def is_usable(directory: Path, spec: CertSpec) -> bool:
 
 def existing(directory: Path, name: str) -> x509.Certificate | None:
     try:
-        return x509.load_pem_x509_certificate(files(directory, name)[0].read_bytes())
+        return x509.load_pem_x509_certificate(certificate_file(directory, name).read_bytes())
     except (OSError, ValueError):
         return None
 
@@ -125,26 +126,31 @@ def warnings_for(directory: Path, specs: list[CertSpec]) -> list[str]:
     """Return what the operator must know about issuing these. Call it before writing them."""
     found = []
     for spec in specs:
-        kept = [str(host(each).value) for each in spec.hosts + LOOPBACK * bool(spec.hosts)]
+        hosts = spec.hosts + LOOPBACK if spec.hosts else ()
+        kept = [str(host(each).value) for each in hosts]
         if lost := [
             each
             for each in with_existing_hosts(directory, CertSpec(spec.name)).hosts
             if not covers(kept, each)
         ]:
             found.append(
-                f"{files(directory, spec.name)[0]} is no longer valid for "
+                f"{certificate_file(directory, spec.name)} is no longer valid for "
                 f"{', '.join(lost)}; if that is a mistake, issue it again with all hosts"
             )
     if is_due(directory, AUTHORITY):
         found.append(
-            f"the CA in {files(directory, AUTHORITY)[0]} expires within {RENEW_DAYS} "
+            f"the CA in {certificate_file(directory, AUTHORITY)} expires within {RENEW_DAYS} "
             "days, and all certificates with it; create a new CA in another directory"
         )
     return found
 
 
+def certificate_file(directory: Path, name: str) -> Path:
+    return directory / f"{name}.crt"
+
+
 def files(directory: Path, name: str) -> tuple[Path, Path]:
-    return directory / f"{name}.crt", directory / f"{name}.key"
+    return certificate_file(directory, name), directory / f"{name}.key"
 
 
 def authority(directory: Path, texts: dict[str, str]) -> Signer:
@@ -196,7 +202,11 @@ def sign_certificate(
     builder = new_builder(
         common_name(spec.name), signer.certificate.subject, key.public_key(), days
     )
-    purposes = BOTH[1:] if not spec.hosts else BOTH if spec.peer else BOTH[:1]
+    purposes = []
+    if spec.hosts:
+        purposes.append(ExtendedKeyUsageOID.SERVER_AUTH)
+    if spec.peer or not spec.hosts:
+        purposes.append(ExtendedKeyUsageOID.CLIENT_AUTH)
     builder = (
         builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), True)
         .add_extension(usage(signs=False), critical=True)

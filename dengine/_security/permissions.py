@@ -6,7 +6,7 @@ caller has all permissions.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from dengine._core.calls import leases
 from dengine._core.http.access import Caller, Permission, prefix_end, quoted
@@ -15,6 +15,8 @@ from dengine.errors import Error, LeaseLostError
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
+    from dengine._model.outcomes import Operations
+    from dengine._model.types import Consistency
 
 READ, WRITE, WATCH, ADMIN = Permission.READ, Permission.WRITE, Permission.WATCH, Permission.ADMIN
 # An operation needs all of its permissions. One that is missing here needs ADMIN.
@@ -56,7 +58,10 @@ def authorize(
 
 
 def authorize_txn(
-    caller: Caller, compare: Any = None, then: Any = None, otherwise: Any = None
+    caller: Caller,
+    compare: Operations | None = None,
+    then: Operations | None = None,
+    otherwise: Operations | None = None,
 ) -> None:
     """Authorize every comparison and both branches of a valid transaction, except for leases."""
     if caller.permissions & ADMIN:
@@ -121,13 +126,15 @@ async def renew_leases(
 
 
 async def read_lease(
-    engine: EngineBase, caller: Caller, id: int, consistency: Any
+    engine: EngineBase, caller: Caller, id: int, consistency: Consistency | None
 ) -> tuple[int, int, int, list[bytes]] | None:
     """Return what `leases.lease` does, or raise AccessError."""
     await engine._pin(consistency=consistency)
     found = await leases.lease(engine, id, consistency="eventual")
-    if found is not None and not all(caller.may(READ, key) for key in found[3]):
-        raise forbidden_lease(caller, READ, id)
+    if found is not None:
+        _, _, _, keys = found
+        if not all(caller.may(READ, key) for key in keys):
+            raise forbidden_lease(caller, READ, id)
     return found
 
 

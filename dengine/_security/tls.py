@@ -14,7 +14,7 @@ import time
 from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
 from dengine._system.logs import LogRateLimiter, with_count
 from dengine.config._schema import split_address
@@ -50,7 +50,7 @@ class AlertKeepingSSLObject(RecordSSLObject):
 
     @classmethod
     def _create(
-        cls, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, *more: Any, **named: Any
+        cls, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, *more: object, **named: object
     ) -> AlertKeepingSSLObject:
         instance: AlertKeepingSSLObject = super()._create(  # type: ignore[misc]
             incoming, outgoing, *more, **named
@@ -66,6 +66,13 @@ class AlertKeepingSSLObject(RecordSSLObject):
         except ssl.SSLError as error:
             error.alert = self._outgoing.read()  # type: ignore[attr-defined]
             raise
+
+
+class PeerCertificate(TypedDict, total=False):
+    """The fields of `getpeercert` that are used. Each name is a pair of its kind and its value."""
+
+    subject: tuple[tuple[tuple[str, str], ...], ...]
+    subjectAltName: tuple[tuple[str, str], ...]
 
 
 class Contexts(NamedTuple):
@@ -348,7 +355,8 @@ def expiries(found: Mapping[str, list[Certificate]]) -> dict[str, float]:
         if name.endswith("certificate")
         for each in chain(own[0], [*own[1:], *found["authority"]])
     }
-    now, expires = time.time(), {}
+    now = time.time()
+    expires = {}
     for name, certificates in found.items():
         ends = sorted(map(expiry_of, certificates))
         in_use = [
@@ -360,7 +368,8 @@ def expiries(found: Mapping[str, list[Certificate]]) -> dict[str, float]:
 
 def chain(own: Certificate, pool: Iterable[Certificate]) -> list[Certificate]:
     """Return the certificate and its issuers, choosing the longest-lived copy of a renewed one."""
-    found, pool = [own], sorted(pool, key=expiry_of, reverse=True)
+    found = [own]
+    pool = sorted(pool, key=expiry_of, reverse=True)
     while (issuer := next((c for c in pool if is_issued_by(found[-1], c)), own)) not in found:
         found.append(issuer)
     return found
@@ -398,7 +407,7 @@ def hosts_of(certificate: Certificate) -> list[str]:
 
 
 # ----------------------------------------------------------------------------------- other nodes
-def hosts_in(certificate: Mapping[str, Any]) -> Iterator[str]:
+def hosts_in(certificate: PeerCertificate) -> Iterator[str]:
     """Yield the host names and addresses of a certificate returned by `getpeercert`."""
     yield from (
         value
@@ -407,7 +416,7 @@ def hosts_in(certificate: Mapping[str, Any]) -> Iterator[str]:
     )
 
 
-def is_for(certificate: Mapping[str, Any], host: str) -> bool:
+def is_for(certificate: PeerCertificate, host: str) -> bool:
     """Return whether a certificate returned by `getpeercert` covers the host."""
     return covers(hosts_in(certificate), host)
 

@@ -79,9 +79,8 @@ def check_name(name: str) -> str:
     """Return the name if it is a valid token name, else raise RequestError."""
     if not NAME.fullmatch(name):
         head, dot, _ = name.partition(".")  # a secret may follow the dot
-        raise RequestError(
-            f"invalid token name {head + '.…' * len(dot)!r}; use 1 to 64 letters, digits, - and _"
-        )
+        shown = f"{head}.…" if dot else head
+        raise RequestError(f"invalid token name {shown!r}; use 1 to 64 letters, digits, - and _")
     return name
 
 
@@ -115,8 +114,8 @@ def token_error(token: str) -> str:
         data = b64decode(secret, b"-_", validate=True)
     except ValueError:
         data = b""
-    parts = data[:SECRET_BYTES], data[SECRET_BYTES:]
-    if len(data) != SECRET_BYTES + CHECK_BYTES or checksum(name, parts[0]) != parts[1]:
+    random_part, check = data[:SECRET_BYTES], data[SECRET_BYTES:]
+    if len(data) != SECRET_BYTES + CHECK_BYTES or checksum(name, random_part) != check:
         return f"the token {name} is incomplete or was copied incorrectly"
     return ""
 
@@ -150,16 +149,15 @@ def owners(records: Mapping[bytes, bytes]) -> dict[str, str]:
     all nodes agree regardless of the order in which they learned of the tokens.
     """
     global _owners
-    if _owners[0] is not records:
-        _owners = (
-            records,
-            {
-                fields.certificate: name.decode()
-                for name in sorted(records)
-                if (fields := decode_record(records[name])).certificate
-            },
-        )
-    return _owners[1]
+    cached_for, found = _owners
+    if cached_for is not records:
+        found = {
+            fields.certificate: name.decode()
+            for name in sorted(records)
+            if (fields := decode_record(records[name])).certificate
+        }
+        _owners = records, found
+    return found
 
 
 @lru_cache(MAX_TOKENS)
