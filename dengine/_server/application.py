@@ -5,7 +5,7 @@ import socket
 from contextlib import suppress
 from functools import partial
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from dengine._core.http.access import Guard
 from dengine._core.http.server import HttpServer
@@ -16,7 +16,7 @@ from dengine._node.node import Node
 from dengine._security.tokens import create_operator_token
 from dengine._server.http.admission import Admission
 from dengine._server.http.idempotency import safe_timeouts
-from dengine._server.http.routes import Routes
+from dengine._server.http.routes import Find, Routes
 from dengine._server.response_memory import response_memory
 from dengine._server.route_table import client_routes
 from dengine.config import Config, split_address
@@ -54,7 +54,7 @@ def application_server(
 def http_server(
     config: Config,
     limit: int,
-    find: Any,
+    find: Find,
     driver: Driver | None = None,
     guard: Guard | None = None,
     spans: "Spans | None" = None,

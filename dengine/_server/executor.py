@@ -2,16 +2,17 @@
 
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Any, TypeVar
+from typing import ParamSpec, TypeVar
 
 from dengine._system.threads import require_thread_memory
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 
 class Executor(ThreadPoolExecutor):
     """Refuses work at the address space limit, where starting a thread could block the loop."""
 
-    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         require_thread_memory()
         return super().submit(fn, *args, **kwargs)

@@ -14,7 +14,7 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Self, TypeVar
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from dengine._core.store.txn import estimate_results, results_size
@@ -69,7 +69,8 @@ class ResponseMemory:
             await self.wait_in(self.streams, own)
 
     async def wait_in(self, queue: dict[asyncio.Future[None], T], entry: T) -> None:
-        queue[waiter := asyncio.get_running_loop().create_future()] = entry
+        waiter = asyncio.get_running_loop().create_future()
+        queue[waiter] = entry
         self.schedule()
         try:
             await waiter
@@ -149,7 +150,10 @@ def response_memory() -> ResponseMemory:
 
 
 class NoRoom(Exception):
-    """The request must be repeated once it has `args[0]` bytes; see `Hold.run`."""
+    """The request must be repeated once it has `size` bytes; see `Hold.run`."""
+
+    def __init__(self, size: int) -> None:
+        self.size = size
 
 
 class Hold:
@@ -177,7 +181,8 @@ class Hold:
         """Count memory that is in use, whether or not there is room for it."""
         self.release()
         if size > self.small:
-            self.memory, self.size = response_memory(), size
+            self.memory = response_memory()
+            self.size = size
             self.memory.held += size
 
     def reserve(self, size: int) -> None:
@@ -196,7 +201,7 @@ class Hold:
             try:
                 return await request()
             except NoRoom as error:
-                size = error.args[0]
+                size = error.size
             await self.wait(size, timeout_s)
 
     async def wait(self, size: int, timeout_s: float) -> None:
@@ -213,10 +218,11 @@ class Hold:
                 what="this node has too many responses that their clients have not read yet",
             ) from None
 
-    def keep(self, results: list[Any] | None) -> list[Any] | None:
+    def keep(self, results: list[T] | None) -> list[T] | None:
         """Count the results of a write that has just been applied. Drop them, as for a retry, if
         they have outgrown their reservation and the bound is reached."""
-        size, self.is_final = results_size(results), True
+        size = results_size(results)
+        self.is_final = True
         if size <= self.small:
             return results
         if size > self.size + self.small and response_memory().is_full():
@@ -253,8 +259,11 @@ class Backlog:
     `resume` continues to serve it."""
 
     def __init__(self, transport: asyncio.Transport, resume: Callable[[], object]) -> None:
-        self.transport, self.resume = transport, resume
-        self.loop, self.memory, self.unsent = asyncio.get_running_loop(), response_memory(), Hold()
+        self.transport = transport
+        self.resume = resume
+        self.loop = asyncio.get_running_loop()
+        self.memory = response_memory()
+        self.unsent = Hold()
         self.retry: asyncio.TimerHandle | None = None
         self.timer: asyncio.TimerHandle | None = None
 
@@ -268,7 +277,8 @@ class Backlog:
         return True
 
     def hold(self, size: int) -> Hold:
-        (hold := Hold()).set(size)
+        hold = Hold()
+        hold.set(size)
         return hold
 
     def count(self) -> None:

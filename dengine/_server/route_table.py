@@ -31,8 +31,8 @@ from dengine._server.http.openapi import (
     NAME,
     NUMBER,
     OBJECT,
-    PARAMETERS,
     TEXT,
+    TTL,
     TXN_OPERATIONS,
     WRITTEN,
     Operation,
@@ -84,8 +84,16 @@ def describe(_: Request) -> Response:
 
 
 STRUCTS = (
-    *(Post, LeaseInfo, LeasePage, Renewal, Revocation, NodeLimits, NodeRole),
-    *(Holder, QueuePosition, Waiter),
+    Post,
+    LeaseInfo,
+    LeasePage,
+    Renewal,
+    Revocation,
+    NodeLimits,
+    NodeRole,
+    Holder,
+    QueuePosition,
+    Waiter,
 )
 WAIT = {"type": "number", "minimum": 0, "description": "Seconds, below the request timeout."}
 NO_KEY, NO_MACHINES = "The key does not exist.", "This node has no state machines."
@@ -359,7 +367,7 @@ ROUTES: tuple[Route, ...] = (
             errors=[412],
             overrides={
                 "key": (TEXT, "The waiter's key, `NAME/lock@ID`, with the ID for the new lease."),
-                "ttl": (PARAMETERS["ttl"][0], "The lease's TTL, in seconds."),
+                "ttl": (TTL, "The lease's TTL, in seconds."),
             },
         ),
     ),

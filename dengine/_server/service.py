@@ -106,7 +106,8 @@ class Service:
     spans: "Spans | None" = None  # set if tracing is enabled
 
     def __init__(self, config: Config, before_open: Callable[[], object]) -> None:
-        self.config, self.before_open = config, before_open
+        self.config = config
+        self.before_open = before_open
         self.loop = asyncio.get_running_loop()
         self.loop.set_default_executor(Executor())
         self.loop.set_exception_handler(logs.log_loop_error)
@@ -204,11 +205,13 @@ class Service:
             )
         )
         if owner := self.node.directory.owner:
+            uid, gid = owner
             logger.warning(
                 "running as root in a directory of user %d; if this process is killed, "
                 "run `chown -R %d:%d %s`",
-                owner[0],
-                *owner,
+                uid,
+                uid,
+                gid,
                 directory,
             )
         return serving
@@ -234,7 +237,7 @@ class Service:
             self.runner.start(engine, self.config.cluster.node_id)
         admission = create_admission(remote, self.node, self.config)
         guard = None if admission is None else admission.guard
-        engine._driver.requests.value_bytes = self.config.limits.value_bytes
+        self.node.driver.requests.value_bytes = self.config.limits.value_bytes
         http = application_server(
             self.config, remote, self.runner, admission, limit, max_watches, self.spans
         )

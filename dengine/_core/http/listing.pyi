@@ -1,10 +1,8 @@
-from typing import Any
-
 from dengine._core.node.driver import Driver
 from dengine._core.store.scan import Scan
 
 def listing(
-    scan: Scan[Any],
+    scan: Scan[object],
     max_items: int,
     max_bytes: int,
     lines: bool = False,

@@ -1,21 +1,25 @@
+from collections.abc import Sequence
 from typing import Any
+
+from dengine._model.outcomes import Operations
 
 EXAMPLE: str
 PUTS: bytes  # how a client's batch begins
 
-def read_txn(body: bytes) -> tuple[Any, Any, Any]:
+def read_txn(body: bytes) -> tuple[Operations, Operations, Operations]:
     """Return `compare`, `then` and `otherwise`, with their base64 fields decoded.
+    Their contents are valid only once `build_txn` has accepted them.
 
     Raises RequestError, and ValueError or RecursionError if the body is not JSON.
     """
 
 def response_parts(
-    then: Any,
-    otherwise: Any,
+    then: Operations,
+    otherwise: Operations,
     succeeded: bool,
     revision: int,
     number: int,
-    results: list[Any] | None,
+    results: Sequence[object] | None,
 ) -> list[Any]:
     """Return the response to a transaction, given its branches and its TxnResult. Pieces of JSON
     alternate with the rows that were read, which may be large and are left to be encoded later."""

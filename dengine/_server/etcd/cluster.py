@@ -102,7 +102,8 @@ class Members:
 def configured_urls(config: Config, members: list[int], scheme: str) -> dict[int, str]:
     """Assign etcd.client_urls to node IDs. The setting may be older than a change of members, or
     than TLS. Only this node's own URL is known not to be a proxy's, so it decides the scheme."""
-    urls, port = config.etcd.client_urls, f":{config.etcd.port}"
+    urls = config.etcd.client_urls
+    port = f":{config.etcd.port}"
     hosts = config.cluster.me.address.rpartition(":")[0], config.http.host
     if any(
         url.endswith(f"//{host}{port}") and not url.startswith(f"{scheme}:")

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import hmac
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from inspect import isawaitable
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
@@ -33,6 +33,7 @@ from dengine.errors import AccessError, Error
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
     from dengine._core.http.server import ResponseWriter
+    from dengine._security.tls import PeerCertificate
 
 BARRIER_S = 1.0  # timeout of the read that refreshes the token records
 
@@ -198,7 +199,9 @@ def unauthorized(why: str) -> Response:
 
 def names_of(transport: asyncio.BaseTransport) -> tuple[str, ...]:
     """Return the common names and alternative names in the client's certificate."""
-    certificate: Mapping[str, Any] = transport.get_extra_info("peercert") or {}
+    certificate: PeerCertificate | None = transport.get_extra_info("peercert")
+    if not certificate:
+        return ()
     common = [
         value
         for part in certificate.get("subject", ())

@@ -22,7 +22,7 @@ time limit, so handlers must set their own deadlines.
 import asyncio
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping
-from typing import Any, TypeVar
+from typing import TypeVar, TypeVarTuple
 
 import msgspec
 
@@ -36,6 +36,7 @@ KEY = re.compile(r"[!-~]{1,255}")
 MAX_JSON_VALUES = 250_000  # per body: 25 for each operation of the largest transaction
 INLINE_BYTES = 64 << 10  # JSON up to this size is processed on the event loop, in a few ms
 T = TypeVar("T")
+Arguments = TypeVarTuple("Arguments")
 
 
 class Request(msgspec.Struct, frozen=True):
@@ -102,7 +103,7 @@ def check_json_size(body: bytes) -> None:
         raise TooLargeError(f"the JSON has more than {MAX_JSON_VALUES} values; split the request")
 
 
-async def offload(size: int, work: Callable[..., T], *arguments: Any) -> T:
+async def offload(size: int, work: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
     """Run `work` on `size` bytes of JSON, in a thread if it would block the event loop."""
     if size > INLINE_BYTES:
         return await asyncio.to_thread(work, *arguments)

@@ -29,5 +29,6 @@ class NodeRole(msgspec.Struct):
 
 def role(engine: EngineBase, config: Config, _: Request) -> Response:
     consistency = config.raft.read_consistency.default_consistency
-    is_leader, leader = status.is_primary(engine._driver), status.leader_process(engine._driver)
+    is_leader = status.is_primary(engine._driver)
+    leader = status.leader_process(engine._driver)
     return as_json(NodeRole(config.cluster.node_id, is_leader, consistency, leader))

@@ -124,15 +124,11 @@ class Leases:
         found = await leases.leases(
             self.engine, start - 1, limit + 1, consistency=consistency(params)
         )
-        return self.respond(
-            LeasePage(
-                [
-                    LeaseSummary(id, seconds(ttl), seconds(left), count)
-                    for id, ttl, left, count in found[:limit]
-                ],
-                found[limit][0] if len(found) > limit else None,
-            )
-        )
+        summaries = [
+            LeaseSummary(id, seconds(ttl), seconds(left), count) for id, ttl, left, count in found
+        ]
+        next_id = summaries[limit].id if len(summaries) > limit else None
+        return self.respond(LeasePage(summaries[:limit], next_id))
 
     async def item(self, request: Request) -> Response:
         params = request.raw_parameters("consistency")
@@ -192,7 +188,7 @@ def lease_id(value: object) -> int:
     return id if type(id) is int and 0 < id < 2**63 else 0
 
 
-def fields(request: Request, *names: str, **defaults: Any) -> dict[str, Any]:
+def fields(request: Request, *names: str, **defaults: object) -> dict[str, Any]:
     """Parse the body as a JSON object with exactly these fields, or raise RequestError."""
     names += (*defaults,)
     expected = "{" + ", ".join(f'"{name}": …' for name in names) + "}"

@@ -81,9 +81,11 @@ class Locks:
                 f"wait must be a number of seconds below {self.deadline_s:g}, the request "
                 "timeout; to wait longer, repeat the request"
             )
-        key, owner = name.key(lease), request.peer.encode()
+        key = name.key(lease)
+        owner = request.peer.encode()
         now = asyncio.get_running_loop().time
-        end, deadline = now() + wait, now() + self.deadline_s
+        end = now() + wait
+        deadline = now() + self.deadline_s
         while True:
             left = max(deadline - now(), LAST_READ_S)
             token, (ahead, since, is_orphan) = await self.find(name, key, lease, left)
@@ -112,8 +114,11 @@ class Locks:
     ) -> tuple[int, locks.QueuePosition]:
         """Return the token and the position of the lease's key."""
         pin = await self.engine._pin(consistency="linearizable", timeout=seconds)
-        row = next(pin.scan(b"", key, key + b"\0", part=Part.ROWS), None)
-        token = row[2] if row is not None and row[5] == lease else 0
+        token = 0
+        if row := next(pin.scan(b"", key, key + b"\0", part=Part.ROWS), None):
+            _, _, mod_revision, _, _, key_lease = row
+            if key_lease == lease:
+                token = mod_revision
         position = predecessor(self.engine._driver, pin, name.waiters, key, token)
         return token, locks.QueuePosition(*position)
 
@@ -135,9 +140,11 @@ class Locks:
     async def join(self, request: Request) -> Response:
         """Create a waiter's key and the lease that it names, in one commit."""
         query = request.raw_parameters("key", "ttl")
-        raw, _, id = (key := query.get("key", b"")).partition(WAITERS)
+        key = query.get("key", b"")
+        raw, _, id = key.partition(WAITERS)
         try:
-            lease, ttl = int(id, 16), check_ttl(float(query["ttl"]))
+            lease = int(id, 16)
+            ttl = check_ttl(float(query["ttl"]))
         except (KeyError, ValueError):
             lease = 0
         if not (0 < lease < locks.CHOSEN_IDS and key == (name := locks.Name(raw)).key(lease)):
@@ -155,7 +162,8 @@ class Locks:
     async def position(self, request: Request) -> Response:
         """Read a key's position, so that waiters need not read the whole queue."""
         query = request.raw_parameters("key", "token")
-        key, token = query.get("key", b""), number("token", query, 2**63 - 1)
+        key = query.get("key", b"")
+        token = number("token", query, 2**63 - 1)
         name, separator, _ = key.partition(WAITERS)
         if not (name and separator and token):
             raise RequestError("key and token are required; send ?key=NAME/lock@ID&token=N")

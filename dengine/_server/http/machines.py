@@ -6,7 +6,7 @@ under the name `*`. With an Idempotency-Key, a command runs once and every retry
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 from urllib.parse import unquote
 
 import msgspec
@@ -117,7 +117,7 @@ def method_of(request: Request) -> tuple[str, str]:
     return machine, name
 
 
-def arguments(body: bytes, is_msgpack: bool) -> tuple[list[Any], dict[str, Any]]:
+def arguments(body: bytes, is_msgpack: bool) -> tuple[list[object], dict[str, object]]:
     try:
         decoded = (
             msgspec.msgpack.decode(body)

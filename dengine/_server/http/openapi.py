@@ -10,7 +10,6 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
 
 import msgspec
 
@@ -18,7 +17,7 @@ from dengine._model.arguments import CONSISTENCIES
 from dengine._model.outcomes import OUTCOMES
 from dengine.version import VERSION
 
-Spec = dict[str, Any]
+Spec = dict[str, object]
 JSON, BYTES, PROBLEM = "application/json", "application/octet-stream", "application/problem+json"
 REF = "#/components/schemas/{name}"
 ANY_REQUEST = (400, 401, 403, 405, 408, 413, 414, 431)  # statuses below 500 that all routes share
@@ -41,10 +40,14 @@ def ref(name: str) -> Spec:
     return {"$ref": REF.format(name=name)}
 
 
-TEXT, BOOL, OBJECT = {"type": "string"}, {"type": "boolean"}, {"type": "object"}
-NAME, FLAG = TEXT | {"minLength": 1}, TEXT | {"enum": ["1", "0"]}
+TEXT: Spec = {"type": "string"}
+BOOL: Spec = {"type": "boolean"}
+OBJECT: Spec = {"type": "object"}
+NAME = TEXT | {"minLength": 1}
+FLAG = TEXT | {"enum": ["1", "0"]}
 NUMBER: Spec = {"type": "integer", "minimum": 0, "maximum": 2**63 - 1}
 LEASE = NUMBER | {"minimum": 1}
+TTL: Spec = {"type": "number", "minimum": 0.001, "maximum": 3.1e9}
 TXN_OPERATIONS = array(
     OBJECT | {"minProperties": 1, "maxProperties": 1, "additionalProperties": OBJECT}
 )
@@ -91,10 +94,7 @@ PARAMETERS: dict[str, tuple[Spec, str]] = {
         TEXT | {"enum": CONSISTENCIES},
         "The read consistency. Defaults to the node's configured policy.",
     ),
-    "ttl": (
-        {"type": "number", "minimum": 0.001, "maximum": 3.1e9},
-        "Delete the key after this many seconds.",
-    ),
+    "ttl": (TTL, "Delete the key after this many seconds."),
     "lease": (LEASE, "Attach the key to this lease."),
     "lock": (TEXT, "Apply the write only while this lock is held with `token`."),
     "token": (NUMBER, "The fencing token of `lock`."),
@@ -139,7 +139,7 @@ class Operation:
 
 def document(operations: Mapping[str, Operation], types: Sequence[type]) -> bytes:
     """Return the OpenAPI 3.1 document for operations by route, and the structs that they name."""
-    paths: Spec = {}
+    paths: dict[str, Spec] = {}
     for route, operation in operations.items():
         method, path = route.split()
         paths.setdefault(path, {})[method.lower()] = render(route, operation)
@@ -180,13 +180,7 @@ def render(route: str, operation: Operation) -> Spec:
         "operationId": operation.name,
         "summary": operation.summary,
         "parameters": [
-            {
-                "name": name,
-                "in": location,
-                "required": location == "path",
-                "schema": known[name][0],
-                "description": known[name][1],
-            }
+            parameter(name, location, *known[name])
             for location, names in locations.items()
             for name in names
         ],
@@ -199,6 +193,16 @@ def render(route: str, operation: Operation) -> Spec:
     if operation.body:
         spec["requestBody"] = {"required": not operation.optional_body, **content(operation.body)}
     return spec
+
+
+def parameter(name: str, location: str, schema: Spec, description: str) -> Spec:
+    return {
+        "name": name,
+        "in": location,
+        "required": location == "path",
+        "schema": schema,
+        "description": description,
+    }
 
 
 def content(schemas: Mapping[str, Spec]) -> Spec:

@@ -119,7 +119,8 @@ class PinnedScan:
     can also happen while the client is not reading."""
 
     def __init__(self, scan: Scan[object], seconds: float, export: Export | None = None) -> None:
-        self.scan, self.export = scan, export
+        self.scan = scan
+        self.export = export
         self.released = False
         self.ended_early = False  # released before the end of the range
         self.rest: bytes | None = None  # first key not read

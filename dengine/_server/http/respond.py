@@ -60,7 +60,8 @@ async def respond(handler: Handler, request: Request, writer: ResponseWriter) ->
                     hold.reserve(len(response.body))
                 break
             except NoRoom as error:
-                size, response = error.args[0], Problem.TOO_BUSY  # frees the body
+                size = error.size
+                response = Problem.TOO_BUSY  # frees the body
             await hold.wait(size, WAIT_S)
         await send_long(writer, response)
     except AbortResponse:
@@ -137,7 +138,9 @@ async def write_pieces(
 ) -> int:
     """Write the pieces as the client reads them and return their total size. The head is sent with
     the first piece, so that an earlier failure can still produce an error response."""
-    sent, memory, hold = 0, response_memory(), current_hold()
+    sent = 0
+    memory = response_memory()
+    hold = current_hold()
     async for piece in pieces:
         if piece:  # an empty chunk would end the response
             sent += len(piece)
@@ -158,7 +161,8 @@ async def write_pieces(
 
 
 async def write_counted(writer: ResponseWriter, piece: bytes) -> None:
-    (hold := Hold()).set(len(piece))
+    hold = Hold()
+    hold.set(len(piece))
     try:
         await write_large(writer, piece)
     except asyncio.CancelledError:  # the stream cannot end in the middle of a chunk

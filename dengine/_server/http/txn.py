@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 from urllib.parse import parse_qs
 
 from msgspec.json import encode
@@ -39,6 +39,7 @@ from dengine._server.response_memory import current_hold, reserve_results
 from dengine.errors import Error, RequestError, TooLargeError
 
 if TYPE_CHECKING:
+    from dengine._model.outcomes import Operations
     from dengine.config._schema import Limits
 
 BOUNDS = ("prefix", "start", "end", "limit")
@@ -73,7 +74,7 @@ class Transactions:
             headers={"Dengine-Revision": str(result.revision)},
         )
 
-    def parse(self, request: Request) -> tuple[Any, Any, bytes]:
+    def parse(self, request: Request) -> tuple[Operations, Operations, bytes]:
         """Validate and authorize the transaction. Return its two branches and its command."""
         try:
             check_json_size(body := without_bom(request.body))
@@ -113,8 +114,9 @@ class Deletions:
             authorize(
                 request.caller,
                 "delete_range",
-                None,
-                *(fields.get(name, b"") for name in BOUNDS[:3]),
+                prefix=fields.get("prefix", b""),
+                start=fields.get("start", b""),
+                end=fields.get("end", b""),
             )
             deleted = await delete_in_chunks(delete, number("limit", fields, 10**18))
         except Error as error:
@@ -150,7 +152,8 @@ async def read(engine: EngineBase, request: Request, command: bytes) -> TxnResul
     """Run a read-only transaction. Unlike a write, it can wait for memory when its turn comes."""
     idempotency_key(request)  # a retry reads again, but the key must be valid
     await engine._pin(consistency="linearizable")
-    kv, hold = engine._driver.core.kv, current_hold()
+    kv = engine._driver.core.kv
+    hold = current_hold()
     hold.reserve(estimate_results(kv, command))
     hold.is_final = True
     return writes.txn_result(*evaluate(kv, command))

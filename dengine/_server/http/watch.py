@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import AsyncGenerator
 from contextlib import suppress
 from math import inf
-from typing import TypedDict
+from typing import NamedTuple, TypedDict
 
 import msgspec
 
@@ -96,7 +96,9 @@ class WatchHandler:
         self, watch: EngineWatch, previous: bool, query: str
     ) -> AsyncGenerator[bytes, None]:
         """Yield events as the client reads. A slow client costs only a position in the history."""
-        sent, waits, memory = watch.revision, False, response_memory()
+        sent = watch.revision
+        waits = False
+        memory = response_memory()
         try:
             yield b"id: %d\n\n" % sent
             while True:
@@ -104,7 +106,8 @@ class WatchHandler:
                     await memory.room()
                 found = watch.step()
                 if isinstance(found, Event):
-                    sent, text = found.revision, self.text(found, previous)
+                    sent = found.revision
+                    text = self.text(found, previous)
                     hold = memory.share(id(text), len(text)) if len(text) > PIECE else None
                     del found
                     for at in range(0, len(text), PIECE):
@@ -138,9 +141,18 @@ class WatchHandler:
             watch.close()
 
     def text(self, event: Event, previous: bool) -> bytes:
-        if self.last[0] is not event or self.last[1] != previous:
-            self.last = event, previous, event_text(event, previous)
-        return self.last[2]
+        last_event, last_previous, text = self.last
+        if last_event is not event or last_previous != previous:
+            text = event_text(event, previous)
+            self.last = event, previous, text
+        return text
+
+
+class Round(NamedTuple):
+    """The streams that began to wait between two ticks."""
+
+    due: float  # in the loop's time
+    changes: list[asyncio.Future[bool | None]]
 
 
 class Heartbeats:
@@ -151,9 +163,10 @@ class Heartbeats:
     """
 
     def __init__(self, engine: EngineBase, seconds: float) -> None:
-        self.engine, self.seconds = engine, seconds
+        self.engine = engine
+        self.seconds = seconds
         self.newest: list[asyncio.Future[bool | None]] = []  # since the last tick
-        self.rounds: deque[tuple[float, list[asyncio.Future[bool | None]]]] = deque()  # by due time
+        self.rounds: deque[Round] = deque()  # by due time
         self.reported = 0  # the revision at which all streams were last woken
         self.timer: asyncio.TimerHandle | None = None
 
@@ -165,16 +178,18 @@ class Heartbeats:
         return change
 
     def tick(self) -> None:
-        loop, self.timer = asyncio.get_running_loop(), None
+        loop = asyncio.get_running_loop()
+        self.timer = None
         until = loop.time()
         if self.newest:
-            self.rounds.append((until + self.seconds - 2 * TICK_S, self.newest))
+            self.rounds.append(Round(until + self.seconds - 2 * TICK_S, self.newest))
             self.newest = []
         with suppress(Error):  # the node has stopped, which ends the streams
             if history.fraction_after(self.engine, self.reported) >= HISTORY_FRACTION:
-                self.reported, until = history.position(self.engine)[0], inf
-        while self.rounds and self.rounds[0][0] <= until:
-            for change in self.rounds.popleft()[1]:
+                self.reported, _, _, _ = history.position(self.engine)
+                until = inf
+        while self.rounds and self.rounds[0].due <= until:
+            for change in self.rounds.popleft().changes:
                 if not change.done():
                     change.set_result(True)
         if self.rounds:
@@ -188,7 +203,7 @@ def parse_query(request: Request) -> WatchQuery:
     given = request.raw_parameters(*PARAMETERS)
     fields = {name: value for name, value in given.items() if value}
     fields |= dict.fromkeys({"previous"} & {*request.query.split("&")}, b"1")
-    key, prefix, start, end = (fields.get(name) for name in PARAMETERS[:4])
+    key, prefix, start, end = map(fields.get, ("key", "prefix", "start", "end"))
     if key and (prefix or start or end):
         raise RequestError("key cannot be combined with prefix, start or end")
     if "key" in given and not (key or prefix or start or end):

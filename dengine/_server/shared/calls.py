@@ -6,7 +6,7 @@ import asyncio
 import fcntl
 import os
 import termios
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from dengine._core.store.kv import Pin
     from dengine._machines.async_runner import AsyncRunner
     from dengine._model.node_status import CoreStatus
+    from dengine._model.types import Consistency
     from dengine._node.node import Node
 
 EVENTS_PER_STEP = 100  # that a watch sends before other work gets to run
@@ -62,7 +63,7 @@ class ServerState:
 
 class Call(NamedTuple):
     id: int
-    consistency: Any
+    consistency: Consistency
     timeout: float
     session: bytes
 
@@ -71,18 +72,27 @@ class Calls:
     """Serves the calls on one connection. The method `do_NAME` serves the call NAME."""
 
     def __init__(self, server: ServerState, connection: Connection, handle: Handle) -> None:
-        self.server, self.connection, self.handle = server, connection, handle
-        self.node, self.engine = server.node, server.engine
+        self.server = server
+        self.connection = connection
+        self.handle = handle
+        self.node = server.node
+        self.engine = server.engine
         self.transport = connection.transport
         self.backlog = Backlog(self.transport, connection.resume)
-        self.tasks: set[asyncio.Future[Any]] = set()
+        self.tasks: set[asyncio.Future[object]] = set()
         self.on_resume: Callable[[], object] = lambda: None  # these two are for a stream
         self.on_close: Callable[[], object] = lambda: None
         handle.connections += 1
         server.served += 1
 
     def start(
-        self, id: int, name: str, args: tuple[Any, ...], policy: int, timeout: float, session: bytes
+        self,
+        id: int,
+        name: str,
+        args: tuple[object, ...],
+        policy: int,
+        timeout: float,
+        session: bytes,
     ) -> None:
         try:
             result = getattr(self, f"do_{name}")(
@@ -97,7 +107,7 @@ class Calls:
         elif result is not STREAM:
             self.connection.respond(id, result)
 
-    def finish(self, id: int, task: asyncio.Future[Any]) -> None:
+    def finish(self, id: int, task: asyncio.Future[object]) -> None:
         self.tasks.discard(task)
         if not task.cancelled() and (result := task.exception() or task.result()) is not STREAM:
             try:
@@ -128,7 +138,7 @@ class Calls:
         return True
 
     # -------------------------------------------------------------------------------------- reads
-    def read_pin(self, call: Call, id: int, revision: int, read: Callable[[Pin], Any]) -> Any:
+    def read_pin(self, call: Call, id: int, revision: int, read: Callable[[Pin], object]) -> object:
         """Read from a pin. Rebuild it first if this process does not have it."""
         pins = self.handle.pins
 
@@ -150,22 +160,31 @@ class Calls:
             return read_later(None)
         return read_later(pin) if self.backlog.memory.is_full() else read(pin)
 
-    def do_pinned_entry(self, call: Call, id: int, revision: int, key: bytes) -> Any:
+    def do_pinned_entry(self, call: Call, id: int, revision: int, key: bytes) -> object:
         return self.read_pin(call, id, revision, lambda pin: pin.entry(key))
 
-    def do_count(self, call: Call, id: int, revision: int, of: list[Any]) -> Any:
+    def do_count(self, call: Call, id: int, revision: int, of: list[Any]) -> object:
         return self.read_pin(call, id, revision, Range(*of).count)
 
-    def do_page(self, call: Call, id: int, revision: int, *arguments: Any) -> Any:
-        return self.read_pin(call, id, revision, lambda pin: page(pin, *arguments))
+    def do_page(
+        self,
+        call: Call,
+        id: int,
+        revision: int,
+        of: list[Any],
+        part: int,
+        limit: int,
+        max_bytes: int,
+    ) -> object:
+        return self.read_pin(call, id, revision, lambda pin: page(pin, of, part, limit, max_bytes))
 
     # ------------------------------------------------------------------ leases, locks and machines
-    def do_renew(self, call: Call, ids: list[int]) -> Any:
+    def do_renew(self, call: Call, ids: list[int]) -> Awaitable[list[int]]:
         return leases.renew(self.engine, ids, timeout=call.timeout)
 
     def do_machine(
-        self, call: Call, machine: str, name: str, args: list[Any], named: dict[str, Any]
-    ) -> Any:
+        self, call: Call, machine: str, name: str, args: list[object], named: dict[str, object]
+    ) -> object:
         if self.server.runner is None:
             raise RequestError("this store has no machines")
         return self.server.runner.call(
@@ -195,7 +214,8 @@ class Calls:
         self.on_close = watch.close
         await watch.begin()
         stream = WatchStream(self.connection, call.id, watch, self.server.watches)
-        self.on_resume, self.on_close = stream.send_events, stream.close
+        self.on_resume = stream.send_events
+        self.on_close = stream.close
         return STREAM
 
     def do_leadership(self, call: Call) -> object:
@@ -208,7 +228,8 @@ class Calls:
 
         self.on_close()
         self.node.on_role.append(send)
-        self.on_resume, self.on_close = send, partial(self.node.on_role.remove, send)
+        self.on_resume = send
+        self.on_close = partial(self.node.on_role.remove, send)
         send()
         return STREAM
 
@@ -226,10 +247,12 @@ class Calls:
         await self.node.take_snapshot()
         return os.path.basename(self.node.newest_snapshot())
 
-    def do_transfer(self, _: Call, to: int) -> Any:
+    def do_transfer(self, _: Call, to: int) -> Awaitable[int]:
         return self.node.transfer(to)
 
-    def do_change_members(self, _: Call, what: str, node: int, address: str, promote: bool) -> Any:
+    def do_change_members(
+        self, _: Call, what: str, node: int, address: str, promote: bool
+    ) -> Awaitable[None]:
         return self.node.change_members(what, node, address, promote=promote)
 
 
@@ -242,8 +265,13 @@ class WatchStream:
     def __init__(
         self, connection: Connection, id: int, watch: EngineWatch, streams: set[WatchStream]
     ) -> None:
-        self.connection, self.id, self.watch, self.streams = connection, id, watch, streams
-        self.waiter: Any = None  # the future that announces the next event
+        self.connection = connection
+        self.id = id
+        self.watch = watch
+        self.streams = streams
+        self.waiter: asyncio.Future[bool | None] | None = (
+            None  # the future that announces the next event
+        )
         self.sent = watch.revision
         connection.respond(id, (self.sent, None), False)
         streams.add(self)

@@ -19,7 +19,7 @@ import sys
 from contextlib import ExitStack, suppress
 from functools import cached_property
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, NoReturn
 
 import uvloop
 
@@ -68,7 +68,9 @@ class Helper:
     admission: Admission | None = None
 
     def __init__(self, files: Files, options: Options, starter: socket.socket) -> None:
-        self.files, self.options, self.starter = files, options, starter
+        self.files = files
+        self.options = options
+        self.starter = starter
         self.config = from_table(
             options.settings, {**options.absolute_paths(), "cluster.db_root_dir": files.path}
         )
@@ -315,7 +317,7 @@ async def serve(files: Files, options: Options, starter: socket.socket) -> int:
     return 0
 
 
-def main(directory: str) -> Any:
+def main(directory: str) -> NoReturn:
     options, starter = detach()
     preload(options)
     files = Files(directory)

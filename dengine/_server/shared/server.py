@@ -29,6 +29,7 @@ from dengine._system.backend import peer_user
 from dengine.version import VERSION
 
 if TYPE_CHECKING:
+    from dengine._core.base.interfaces import Work
     from dengine._machines.async_runner import AsyncRunner
     from dengine._node.node import Node
     from dengine._shared.options import Options
@@ -54,7 +55,7 @@ class SharedServer(ServerState):
         engine: EngineBase,
         runner: AsyncRunner | None,
         options: Options,
-        http: Callable[[], Any],
+        http: Callable[[], asyncio.Protocol],
         on_last_close: Callable[[], object] | None = None,
     ) -> None:
         super().__init__(node, engine, runner, on_last_close)
@@ -72,7 +73,8 @@ class SharedServer(ServerState):
             "pins_with_reads": True,
             "layout": layout(),
         }
-        self._start_snapshot: Any = node.driver.snapshots.on_snapshot
+        assert node.driver.snapshots.on_snapshot is not None  # set by its Directory
+        self._start_snapshot = node.driver.snapshots.on_snapshot
         node.driver.snapshots.on_snapshot = self._before_snapshot
         self._timer = node.loop.call_soon(self._report_progress)
 
@@ -134,7 +136,7 @@ class SharedServer(ServerState):
         for watch in list(self.watches):
             watch.report_progress(only_if_read=True)
 
-    def _before_snapshot(self, work: Any) -> None:
+    def _before_snapshot(self, work: Work) -> None:
         """Bring the watches up to date, since a restarted node's history begins at its snapshot."""
         for watch in list(self.watches):
             watch.report_progress()
@@ -149,7 +151,10 @@ class SharedServer(ServerState):
         for transport in list(self.transports):
             if isinstance(connection := transport.get_protocol(), Connection):
                 connection.flush()
-            transport.abort() if transport.get_write_buffer_size() else transport.close()
+            if transport.get_write_buffer_size():
+                transport.abort()
+            else:
+                transport.close()
         self._table.close()
 
 
@@ -157,7 +162,8 @@ class Greeter(asyncio.Protocol):
     """Reads the first bytes of a connection, and hands it to the right protocol."""
 
     def __init__(self, server: SharedServer) -> None:
-        self.server, self.received = server, b""
+        self.server = server
+        self.received = b""
 
     def connection_made(self, transport: Any) -> None:
         self.transport: asyncio.Transport = transport
@@ -184,4 +190,5 @@ class Greeter(asyncio.Protocol):
             self.transport.abort()
         elif len(self.received) == GREETING.size:
             self.timer.cancel()
-            self.server.attach(self.transport, GREETING.unpack(self.received)[2])
+            _magic, _protocol, handle_id = GREETING.unpack(self.received)
+            self.server.attach(self.transport, handle_id)

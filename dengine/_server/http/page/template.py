@@ -49,7 +49,8 @@ def fill_placeholders(part: str, view: View) -> str:
         return escape(value)
 
     def fill(found: re.Match[str]) -> str:
-        tag, names = found[0], dict(NAMED.findall(found[0]))
+        tag = found[0]
+        names = dict(NAMED.findall(tag))
         if "mark" in names:
             tag = f'{tag[:-1]} data-is="{text(names["mark"])}">'
         if "path" in names:

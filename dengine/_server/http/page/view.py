@@ -115,7 +115,8 @@ def is_joining(state: AdminStatus) -> bool:
 
 def describe_role(state: AdminStatus) -> str:
     """Describe this node's role and connectivity."""
-    node, term = f"This page is from node {state['node_id']}", state["term"]
+    node = f"This page is from node {state['node_id']}"
+    term = state["term"]
     members = state["members"]
     voters = [member for member in members if member["role"] != "learner"]
     reached = sum(member["connected"] for member in voters)
@@ -345,7 +346,8 @@ def line(samples: list[Sample], values: Sequence[float | None], top: float) -> s
     def x(sample: Sample) -> str:
         return f"{WIDTH * (1 - (samples[-1].at - sample.at) / HISTORY_S):.1f}"
 
-    parts, drawing = [], False
+    parts = []
+    drawing = False
     for (before, after), value in zip(pairwise(samples), values, strict=False):
         if value is not None:
             y = f"{HEIGHT - 1 - (HEIGHT - 2) * value / (top or 1):.1f}"
