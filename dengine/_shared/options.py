@@ -155,7 +155,7 @@ def is_subset(part: object, whole: object) -> bool:
 
 def check_agreement(directory: str, wanted: Mapping[str, object], running: Options) -> None:
     """Raise ConfigError if the running node cannot stand in for the wanted one."""
-    values = running.values()
+    values = {name: FIELDS[name].default for name in NEWER} | running.values()
     for name, value in wanted.items():
         found = values.get(name)
         if found == value or (name == "machines" and is_subset(value, found)):

@@ -9,7 +9,7 @@ import dengine
 from dengine import errors
 from dengine._model.remote_errors import pack_error, unpack_error
 from dengine._shared.launch import claim
-from dengine._shared.options import flattened, leave_out, options_of
+from dengine._shared.options import check_agreement, flattened, leave_out, options_of
 from dengine.config import single
 from tests.shared.ledger import Ledger
 from tests.shared.processes import helpers
@@ -200,3 +200,9 @@ os.pin, sys.kept = os.store._pin(), list(sys.modules.values())""",
         )
         == ""
     )
+
+
+def test_disagreement_on_a_setting_that_is_not_sent_names_its_default(path, caplog):
+    running = options_of(single(path), True, None)
+    check_agreement(str(path), {"etcd.max_txn_ops": 5}, running)
+    assert "is already open with etcd.max_txn_ops = 128, not 5" in caplog.text
