@@ -1,8 +1,8 @@
 import asyncio
 from collections.abc import Callable, Coroutine, Set
 from enum import IntFlag
+from typing import Any
 
-from dengine._core.http.server import ResponseWriter
 from dengine._core.node.driver import Driver
 
 class Permission(IntFlag):
@@ -71,7 +71,7 @@ class Guard:
         driver: Driver,
         find: Callable[[dict[bytes, bytes], bytes | None, tuple[str, ...]], Caller],
         names_of: Callable[[asyncio.BaseTransport], tuple[str, ...]],
-        on_unknown: Callable[[ResponseWriter], Coroutine[None, None, None]],
+        on_unknown: Callable[[Any], Coroutine[None, None, None]],
     ) -> None: ...
     @property
     def is_current(self) -> bool:
