@@ -51,6 +51,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 R = TypeVar("R", bound="ResponseFields")
+KV = "/etcdserverpb.KV"
+LEASE = "/etcdserverpb.Lease"
+ELECTION = "/v3electionpb.Election"
 # How many calls that may read many keys run at once. Further ones wait, which bounds the memory.
 AT_ONCE = {"Range": 16, "Txn": 256, "DeleteRange": 256, "LeaseLeases": 4, "LeaseTimeToLive": 64}
 REPEATABLE = frozenset(("Range", "Leader", "LeaseLeases", "LeaseTimeToLive"))  # they only read
@@ -112,45 +115,42 @@ class Operations:
         locks = Locks(engine, self.quorum, config.limits)
         self.elections = elections = Elections(engine, keys, locks)
         members = Members(node, config)
-        kv = "/etcdserverpb.KV"
-        lease = "/etcdserverpb.Lease"
-        election = "/v3electionpb.Election"
         self.methods = [
-            Method(f"{kv}/Range", "kv/range", "Range", keys.range),
-            Method(f"{kv}/Put", "kv/put", "Put", keys.put),
-            Method(f"{kv}/DeleteRange", "kv/deleterange", "DeleteRange", keys.delete),
-            Method(f"{kv}/Txn", "kv/txn", "Txn", keys.txn),
-            Method(f"{kv}/Compact", "kv/compaction", "Compaction", keys.compact),
+            Method(f"{KV}/Range", "kv/range", "Range", keys.range),
+            Method(f"{KV}/Put", "kv/put", "Put", keys.put),
+            Method(f"{KV}/DeleteRange", "kv/deleterange", "DeleteRange", keys.delete),
+            Method(f"{KV}/Txn", "kv/txn", "Txn", keys.txn),
+            Method(f"{KV}/Compact", "kv/compaction", "Compaction", keys.compact),
             Method("/etcdserverpb.Watch/Watch", "watch", "Watch", kind=Kind.WATCH),
-            Method(f"{lease}/LeaseGrant", "lease/grant", "LeaseGrant", leases.grant),
-            Method(f"{lease}/LeaseRevoke", "lease/revoke", "LeaseRevoke", leases.revoke),
+            Method(f"{LEASE}/LeaseGrant", "lease/grant", "LeaseGrant", leases.grant),
+            Method(f"{LEASE}/LeaseRevoke", "lease/revoke", "LeaseRevoke", leases.revoke),
             Method(
-                f"{lease}/LeaseKeepAlive",
+                f"{LEASE}/LeaseKeepAlive",
                 "lease/keepalive",
                 "LeaseKeepAlive",
                 leases.keep_alive,
                 Kind.REPEATED,
             ),
             Method(
-                f"{lease}/LeaseTimeToLive",
+                f"{LEASE}/LeaseTimeToLive",
                 "lease/timetolive",
                 "LeaseTimeToLive",
                 leases.time_to_live,
             ),
-            Method(f"{lease}/LeaseLeases", "lease/leases", "LeaseLeases", leases.all),
+            Method(f"{LEASE}/LeaseLeases", "lease/leases", "LeaseLeases", leases.all),
             Method("/v3lockpb.Lock/Lock", "lock/lock", "Lock", locks.lock, Kind.BLOCKING),
             Method("/v3lockpb.Lock/Unlock", "lock/unlock", "Unlock", locks.unlock),
             Method(
-                f"{election}/Campaign",
+                f"{ELECTION}/Campaign",
                 "election/campaign",
                 "Campaign",
                 elections.campaign,
                 Kind.BLOCKING,
             ),
-            Method(f"{election}/Proclaim", "election/proclaim", "Proclaim", elections.proclaim),
-            Method(f"{election}/Leader", "election/leader", "Leader", elections.leader),
-            Method(f"{election}/Observe", "election/observe", "Leader", kind=Kind.OBSERVE),
-            Method(f"{election}/Resign", "election/resign", "Resign", elections.resign),
+            Method(f"{ELECTION}/Proclaim", "election/proclaim", "Proclaim", elections.proclaim),
+            Method(f"{ELECTION}/Leader", "election/leader", "Leader", elections.leader),
+            Method(f"{ELECTION}/Observe", "election/observe", "Leader", kind=Kind.OBSERVE),
+            Method(f"{ELECTION}/Resign", "election/resign", "Resign", elections.resign),
             Method(
                 "/etcdserverpb.Cluster/MemberList", "cluster/member/list", "MemberList", members.all
             ),
