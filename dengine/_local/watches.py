@@ -8,12 +8,11 @@ from typing import TYPE_CHECKING, Self
 
 from dengine._core.calls.watch import TaskWatcher
 from dengine._model.interrupts import watch_timeout
-from dengine._model.types import Event
+from dengine._model.types import Bytes, Event
 from dengine._recipes.interfaces import AsyncWatch
 
 if TYPE_CHECKING:
     from dengine._core.calls.engine import EngineBase
-    from dengine._core.store.batch import _Bytes as Bytes
 
 
 class EngineWatch(TaskWatcher, AsyncWatch):
@@ -35,17 +34,14 @@ class EngineWatch(TaskWatcher, AsyncWatch):
         timeout: float | None = None,
     ) -> None:
         super().__init__(engine, key, prefix, start, end, since, previous)
-        self._engine, self._timeout = engine, timeout
+        self._engine = engine
+        self._timeout = timeout
         self._started = since is None
-        # Until the creating task yields, it cannot have made a write that the watch must deliver.
-        self._fresh: list[bool] = []
-        if since is None and (loop := asyncio._get_running_loop()) is not None:
-            self._fresh.append(True)
-            loop.call_soon(self._fresh.clear)
+        self._freshness = Freshness(starts_now=since is None)
 
     async def begin(self) -> Self:
         """Wait for the start revision. Raise RequestError if it is in the future."""
-        if self._fresh:
+        if self._freshness.is_fresh:
             self.skip_to((await self._engine._pin(consistency="linearizable")).revision)
         if not self._started and self.is_pending():
             await self._engine._pin(consistency="linearizable")
@@ -89,3 +85,19 @@ class EngineWatch(TaskWatcher, AsyncWatch):
 
     async def __aenter__(self) -> Self:
         return await self.begin()
+
+
+class Freshness:
+    """Whether a watch that starts now may still move its start to a later revision.
+
+    Until the task that created it yields, it cannot have made a write that the watch must deliver.
+    """
+
+    def __init__(self, starts_now: bool) -> None:
+        self.is_fresh = False
+        if starts_now and (loop := asyncio._get_running_loop()) is not None:
+            self.is_fresh = True
+            loop.call_soon(self._expire)
+
+    def _expire(self) -> None:
+        self.is_fresh = False

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from dengine._core.shared.link import Link
+from dengine._local.watches import Freshness
 from dengine._model.types import Event
 from dengine._recipes.backend import WatchedKeys
 from dengine._recipes.interfaces import AsyncWatch
@@ -56,21 +57,20 @@ class AsyncSharedWatch(BaseWatch, AsyncWatch):
     ) -> None:
         attachment = calls._attachment
         attachment.check()
-        self._fresh: list[bool] = []
+        self._freshness = Freshness(starts_now=since is None)
         if since is None:
             since = attachment.node.revision
             if since is None:
                 since = calls._call("state", convert=StoreState._make, blocking=True).revision
-            if (loop := asyncio._get_running_loop()) is not None:
-                self._fresh.append(True)
-                loop.call_soon(self._fresh.clear)
         super().__init__(AsyncStream, calls, keys, since, previous, timeout)
         self._lock = asyncio.Lock()
 
     async def __aenter__(self) -> Self:
         async with self._lock:
-            if self._fresh and not self._started:  # start after all acknowledged writes
-                self._received[0] = None
+            if (
+                self._freshness.is_fresh and not self._started
+            ):  # start after all acknowledged writes
+                self._received.revision = None
             await self._begin()
         return self
 

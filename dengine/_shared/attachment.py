@@ -9,7 +9,7 @@ import time
 import weakref
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, TypeVar
 
 from msgspec import msgpack
 
@@ -57,9 +57,11 @@ LEAVE_S = 5.0  # for the node to confirm that a handle has closed
 EXIT_S = 60.0  # for a helper to sync its log and exit
 # Between attempts to connect, a quarter of the wait so far. At a fixed rate, hundreds of processes
 # would starve the helper that they are waiting for.
-MIN_DELAY_S, MAX_DELAY_S = 0.005, 1.0
+MIN_DELAY_S = 0.005
+MAX_DELAY_S = 1.0
 LOCKED_DELAY_S = 0.25  # between helpers while an unshared store has the directory open
 MAX_DEATHS = 3  # of helpers in a row, before their cause is reported
+T = TypeVar("T")
 
 
 class HelperDied(StorageError):
@@ -80,7 +82,7 @@ class Attachment(Pool):
         self,
         directory: str,
         options: Options,
-        wanted: dict[str, Any],
+        wanted: dict[str, object],
         lock_timeout: float,
         cache_bytes: int | None,
         closed: str,
@@ -89,7 +91,9 @@ class Attachment(Pool):
         if cache_bytes is not None and (type(cache_bytes) is not int or cache_bytes < 0):
             raise ArgumentError(f"cache_bytes must be a number of bytes, not {cache_bytes!r}")
         self.directory = os.path.abspath(directory)
-        self.options, self.wanted, self.lock_timeout = options, wanted, lock_timeout
+        self.options = options
+        self.wanted = wanted
+        self.lock_timeout = lock_timeout
         self.closed = closed  # the message of ClosedError, which the handle sets
         self.cluster = ""  # the ID of the store, once attached
         self.is_served = False  # it first attached to `dengine serve`, which others restart
@@ -106,9 +110,10 @@ class Attachment(Pool):
         self.level = 0  # the cluster version when it met the node's process; 0 before release 0.6
         # Not a WeakSet, whose callback is Python code and would swallow Ctrl-C.
         self._links: set[weakref.ref[Link]] = set()
-        self.channels, self.latest = {}, None
+        self.channels: dict[asyncio.AbstractEventLoop, Channel] = {}
+        self.latest = None
 
-    def __reduce__(self) -> tuple[Any, ...]:
+    def __reduce__(self) -> tuple[object, ...]:
         return (
             Attachment,
             (self.directory, self.options, self.wanted, self.lock_timeout, None, self.closed),
@@ -147,7 +152,9 @@ class Attachment(Pool):
 
     def connect(self, timeout: float, opening: bool = False) -> Link:
         """Return a new connection. When `opening`, our own helper may take any time to start."""
-        began, deaths, locked = monotonic(), 0, False
+        began = monotonic()
+        deaths = 0
+        locked = False
         lock_wait = LockTimeout(self.lock_timeout)
 
         def check() -> None:
@@ -165,17 +172,21 @@ class Attachment(Pool):
             except NotListening:
                 try:
                     if self._start(monotonic() - began, self.check if opening else check):
-                        began = monotonic() if opening else began
+                        if opening:
+                            began = monotonic()
                         continue
                 except HelperDied as error:
-                    if (deaths := deaths + 1) == MAX_DEATHS:
+                    deaths += 1
+                    if deaths == MAX_DEATHS:
                         raise StorageError(str(error)) from None
                 except LockedError as error:  # at first, it may be a helper that is just starting
                     if error.here or not may_be_busy(self.directory):
                         if locked or error.here:
                             lock_wait.next_delay(error)
                             time.sleep(LOCKED_DELAY_S)
-                        locked, began = True, monotonic() if opening else began
+                        locked = True
+                        if opening:
+                            began = monotonic()
             except OSError as error:
                 pass_time_limit(error)
                 raise unusable(self.directory, error) from None
@@ -266,7 +277,8 @@ class Attachment(Pool):
         if store:
             memory.map(*store)
         if not self.cluster:
-            self.cluster, self.is_served = node["cluster"], node["served"]
+            self.cluster = node["cluster"]
+            self.is_served = node["served"]
         if self.is_served == node["served"]:
             self.options = options
         self.level = node.get("level", 0)
@@ -274,7 +286,9 @@ class Attachment(Pool):
             self._replace_node(memory, welcome.process)
 
     def _replace_node(self, memory: NodeMemory, process: bytes = b"") -> None:
-        old, self.node, self.process = self.node, memory, process
+        old = self.node
+        self.node = memory
+        self.process = process
         old.unmap()  # its connections may live on
 
     def _replaced_error(self) -> StorageError:
@@ -332,7 +346,9 @@ class Attachment(Pool):
         """Drop the parent's connections, sessions and mapping."""
         for link in self.links:
             link.close()
-        self.idle, self.sessions, self.notices = [], [], []
+        self.idle = []
+        self.sessions = []
+        self.notices = []
         self._begin()
         self._replace_node(NodeMemory())
 
@@ -392,8 +408,8 @@ def leave(directory: str, handle: bytes) -> None:
 
 def in_thread(
     loop: asyncio.AbstractEventLoop,
-    work: Callable[[], Any],
-    done: Callable[[Any, Exception | None], object],
+    work: Callable[[], T],
+    done: Callable[[T | None, Exception | None], object],
 ) -> None:
     """Run `work` in a new thread, then `done(result, error)` in the loop.
 
@@ -401,7 +417,7 @@ def in_thread(
     """
 
     def run() -> None:
-        outcome: tuple[Any, Exception | None]
+        outcome: tuple[T | None, Exception | None]
         try:
             outcome = work(), None
         except Exception as error:

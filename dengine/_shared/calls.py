@@ -97,7 +97,7 @@ class SharedMachine(MachineProxy):
             consistency: str | None = None,
             timeout: float | None = None,
             **named: object,
-        ) -> Any:
+        ) -> object:
             given = (args, named) if method is None else method.for_node(args, named)
             return self._calls._call(
                 "machine",

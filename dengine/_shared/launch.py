@@ -107,7 +107,8 @@ def claim(directory: str, waited_s: float) -> Iterator[bool]:
     The claim is a lock on one byte of DIR/start. Callers move on to the next byte whenever their
     wait has doubled, so a process that is stopped while it holds a claim delays the others briefly.
     """
-    key = directory, 1 + int(waited_s / CLAIM_S).bit_length()
+    byte = 1 + int(waited_s / CLAIM_S).bit_length()
+    key = directory, byte
     if key in _claims:
         yield False
         return
@@ -123,7 +124,7 @@ def claim(directory: str, waited_s: float) -> Iterator[bool]:
                 os.fchown(fd, *owner)
             try:
                 os.lockf(fd, os.F_TEST, 1)  # see `reserve`
-                fcntl.lockf(fd, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, key[1])
+                fcntl.lockf(fd, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, byte)
             except (BlockingIOError, PermissionError):
                 claimed = False
         except OSError as error:  # the helper explains other errors, or may not mind them

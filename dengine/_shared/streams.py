@@ -79,6 +79,13 @@ class Stream:
         return link.receive(seconds)
 
 
+class Received:
+    """The last revision that a watch has received. Its stream refers to this, and not to it."""
+
+    def __init__(self, revision: int | None) -> None:
+        self.revision = revision
+
+
 class BaseWatch:
     """The position of a watch. A message is a revision, with its changes or None for progress."""
 
@@ -92,9 +99,8 @@ class BaseWatch:
         timeout: float | None,
     ) -> None:
         bounds = [None if each is None else as_bytes(each) for each in keys]
-        # The last revision received. The stream refers to this list, and not to the watch.
-        self._received = received = [None if since is None else int(since)]
-        self._stream = kind(calls, lambda: ("watch", (*bounds, received[0], bool(previous))))
+        self._received = received = Received(None if since is None else int(since))
+        self._stream = kind(calls, lambda: ("watch", (*bounds, received.revision, bool(previous))))
         self._timeout = math.inf if timeout is None else timeout
         self._revision = since or 0
         self._started = False
@@ -110,21 +116,22 @@ class BaseWatch:
             if message is None and not self._stream.closed:
                 raise UnavailableError("the process that runs the store did not respond in time")
             if message is not None:
-                self._revision = self._received[0] = message[0]
+                revision, _ = message
+                self._revision = self._received.revision = revision
             self._started = True
 
     async def _next(self, end: float) -> Event | None:
         """Return the next event, or None if the watch is closed."""
         await self._begin()
         while True:
-            self._revision = self._received[0] or 0
+            self._revision = self._received.revision or 0
             message = await self._stream.next(max(end - monotonic(), 0))
             if message is None:
                 if self._stream.closed:
                     return None
                 raise watch_timeout()
             revision, changes = message
-            self._received[0] = revision
+            self._received.revision = revision
             if changes is not None:
                 self._revision = revision - 1
                 return Event(revision, tuple(Change(*change) for change in changes))

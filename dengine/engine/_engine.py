@@ -30,6 +30,7 @@ from dengine._local.ranges import Range
 from dengine._local.watches import EngineWatch
 from dengine._model.arguments import RangeArguments
 from dengine._model.types import (
+    Bytes,
     Item,
     Page,
     awaited_item,
@@ -59,7 +60,6 @@ from dengine.errors import (
 )
 
 if TYPE_CHECKING:
-    from dengine._core.store.batch import _Bytes as Bytes
     from dengine._machines.async_runner import AsyncRunner
     from dengine._machines.base import Machine
     from dengine._model.types import Consistency
@@ -247,7 +247,12 @@ class Engine(EngineBase, BaseEngine):
         if not hasattr(self, "config"):  # __init__ rejected its arguments
             return super().__repr__()
         cluster = self.config.cluster
-        state = "open" if self.is_open else "closed" if self._started else "not started"
+        if self.is_open:
+            state = "open"
+        elif self._started:
+            state = "closed"
+        else:
+            state = "not started"
         return f"<dengine.Engine {cluster.db_root_dir!r}: node {cluster.node_id}, {state}>"
 
     def __del__(self) -> None:
@@ -368,16 +373,16 @@ class Engine(EngineBase, BaseEngine):
                 "it may still be applied; check on another node"
             ) from None
 
-    async def _overview(self, what: str) -> Any:
-        return dict(self._node.overview())[what] if self._node is not None else None
-
     async def members(self) -> list[dict[str, object]]:
         """Return the members in id order, each with its address, role and connection state.
 
         On the leader, each also shows its replication progress.
         """
-        members: list[dict[str, object]] = await self._in_node(self._overview("members"))
-        return members
+        return await self._in_node(self._members())
+
+    async def _members(self) -> list[dict[str, object]]:
+        assert self._node is not None
+        return [dict(member) for member in self._node.overview()["members"]]
 
     async def change_members(
         self,

@@ -22,6 +22,7 @@ from dengine.config._load import from_table
 from dengine.engine._base import PARTS, BaseEngine, Leadership
 from dengine.errors import CLOSED, ClosedError, Error
 
+# An attachment has no other record of this state than this message, also in its pickles.
 NOT_STARTED = "the engine is not started; use `async with`"
 ADMIN_S = 60.0  # for a transfer or a membership change, which have shorter timeouts in the node
 
@@ -73,8 +74,10 @@ class SharedEngine(AsyncSharedBackend, BaseEngine):
     def __repr__(self) -> str:
         if self.is_open:
             state = "shared"
+        elif self._attachment.closed == NOT_STARTED:
+            state = "not started"
         else:
-            state = "not started" if self._attachment.closed == NOT_STARTED else "closed"
+            state = "closed"
         return (
             f"<dengine.Engine {self._attachment.directory!r}: node "
             f"{self.config.cluster.node_id}, {state}>"

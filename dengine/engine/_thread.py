@@ -13,7 +13,7 @@ import sys
 import threading
 import weakref
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import uvloop
 
@@ -196,7 +196,8 @@ class EngineThread:
 
     async def _unless_closed(self, work: Coroutine[None, None, T]) -> T:
         """Return the result of `work`, or raise ClosedError if the engine is closed first."""
-        task, stop = asyncio.ensure_future(work), asyncio.ensure_future(self._stop.wait())
+        task = asyncio.ensure_future(work)
+        stop = asyncio.ensure_future(self._stop.wait())
         try:
             if not self.closed:
                 await asyncio.wait([task, stop], return_when=asyncio.FIRST_COMPLETED)
@@ -283,7 +284,7 @@ def weak_callback(method: Callable[..., None]) -> Callable[..., None]:
     """Return a function that calls `method` while its object exists, without keeping it alive."""
     reference = weakref.WeakMethod(method)
 
-    def call(*arguments: Any) -> None:
+    def call(*arguments: object) -> None:
         if (found := reference()) is not None:
             found(*arguments)
 

@@ -17,15 +17,10 @@ from dengine._core.store.scan import Part
 from dengine._local.backend._sync import CoreBackend
 from dengine._local.ranges import Range
 from dengine._model.arguments import RangeArguments
-from dengine._model.types import Consistency
+from dengine._model.types import Bytes, Consistency
 from dengine._recipes.backend import RangePart
 from dengine._recipes.leases import Renewer
 from dengine.store._views import Items, Keys, PinnedRange, Values, View
-
-if TYPE_CHECKING:
-    from dengine._core.store.batch import _Bytes as Bytes
-else:
-    Bytes = bytes
 
 VIEWS: dict[str, type[View[Any]]] = {"items": Items, "keys": Keys, "values": Values}
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import time
-from typing import TYPE_CHECKING, Any, NoReturn, Self
+from typing import TYPE_CHECKING, NoReturn, Self
 
 from dengine import config as configuration
 from dengine._core.calls.store import LocalStore
@@ -42,13 +42,14 @@ class ReadOnlyStore(Store):
     def _of(cls, driver: Driver, path: str) -> Self:
         self = LocalStore.__new__(cls)
         self._take_loaded(driver)
-        self._path, self._renewer = path, Renewer()
+        self._path = path
+        self._renewer = Renewer()
         return self
 
     def __init__(self, path: str, lock_timeout: float) -> None:
         """Do nothing: `__new__` has loaded the store."""
 
-    def __reduce__(self) -> tuple[Any, ...]:
+    def __reduce__(self) -> tuple[object, ...]:
         self.check()
         return ReadOnlyStore, (self._path, 0)
 
@@ -77,7 +78,8 @@ class ReadOnlyStore(Store):
 
 def load(path: str, lock_timeout: float) -> Driver:
     """Load a store under a shared lock. Raise LockedError, or another StorageError."""
-    lock_wait, is_first = LockTimeout(lock_timeout), True
+    lock_wait = LockTimeout(lock_timeout)
+    is_first = True
     while True:
         try:
             with Files(os.path.abspath(path)) as files, shared_lock(files):
@@ -104,7 +106,8 @@ def load(path: str, lock_timeout: float) -> Driver:
 def load_locked(files: Files) -> Driver:
     os.close(files.open("meta", os.O_RDONLY | os.O_NONBLOCK))
     setup = setup_of(configuration.single(files.path), from_directory=True)
-    setup.history_bytes, setup.progress = 0, lambda _: None
+    setup.history_bytes = 0
+    setup.progress = lambda _: None
     # Git and some archives drop an empty directory.
     segments, snapshots = (files.names(each) if files.stat(each) else [] for each in SUBDIRECTORIES)
     driver = readonly.load(files, segments, snapshots, setup)
@@ -113,6 +116,7 @@ def load_locked(files: Files) -> Driver:
         return driver
     Downtime(driver, files, setup.boot_id, None, default=False)
     if (now_ms := downtime.clock_ms(driver)) is not None:
-        downtime.set_wall_offset(driver, downtime.system_clocks(driver)[0] - now_ms)  # for backups
+        wall_ms, _ = downtime.system_clocks(driver)
+        downtime.set_wall_offset(driver, wall_ms - now_ms)  # for backups
     readonly.expire(driver, now_ms or 0)
     return driver

@@ -22,7 +22,7 @@ from dengine._core.calls.watch import ThreadWatcher
 from dengine._core.node import control, status
 from dengine._local.ranges import Range
 from dengine._model.arguments import RangeArguments
-from dengine._model.types import Consistency, Item, Page, item_of, public
+from dengine._model.types import Bytes, Consistency, Item, Page, item_of, public
 from dengine._node.datadir import Directory, SnapshotRequest, setup_of, upgrade_warning
 from dengine._recipes.backend import MachineCalls, WatchedKeys
 from dengine._recipes.interfaces import MachineProxy, Watch
@@ -42,11 +42,8 @@ from dengine.store._base import BaseStore
 from dengine.store._ticker import Ticker, start_ticker
 
 if TYPE_CHECKING:
-    from dengine._core.store.batch import _Bytes as Bytes
     from dengine._machines.base import Machine
     from dengine._machines.sync_runner import ThreadRunner
-else:
-    Bytes = bytes
 
 log = logging.getLogger("dengine.store")
 SNAPSHOT_POLL_S = 0.005  # polling interval while a snapshot is being written
@@ -95,7 +92,8 @@ class Store(LocalStore, BaseStore):
                 raise without_machines(settings.cluster.db_root_dir)
             control.start(driver, -1)
             self = super().__new__(cls)
-            self._ticker, self._directory = None, directory
+            self._ticker = None
+            self._directory = directory
             LocalStore.__init__(self, driver)
             while status.is_starting(driver):
                 time.sleep(0.001)
@@ -109,7 +107,8 @@ class Store(LocalStore, BaseStore):
                 runner.close()
             control.close(driver)
             raise
-        self._renewer, self._runner = Renewer(), runner
+        self._renewer = Renewer()
+        self._runner = runner
         register(self)
         self._closed = False
         _open.add(self)
@@ -204,7 +203,8 @@ class Store(LocalStore, BaseStore):
 
     def _start_ticking(self) -> None:
         """Start the thread that runs steps while there are no calls. Called by the core."""
-        self._ticking, ticker = True, None
+        self._ticking = True
+        ticker = None
         try:
             self._ticker = ticker = start_ticker(self, self._directory.downtime)
         finally:

@@ -12,15 +12,13 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from dengine._core.calls.store import as_bytes
 from dengine._core.store.scan import Part, Scan
 from dengine._local.ranges import Range
+from dengine._model.types import Bytes
 from dengine._recipes.interfaces import RangeIterator
 from dengine._recipes.sets import TextSet
 
 if TYPE_CHECKING:
-    from dengine._core.store.batch import _Bytes as Bytes
     from dengine._local.interfaces import RangeScan, ReadablePin, RowIterator
     from dengine._shared.pins import WholeRange
-else:
-    Bytes = bytes
 
 T = TypeVar("T")
 

@@ -4,11 +4,8 @@ from collections.abc import Iterable
 from dengine._core.calls.engine import Consistency, EngineBase
 from dengine._core.calls.store import LocalStore
 from dengine._core.node.driver import Driver
-from dengine._core.store.batch import _Bytes
 from dengine._core.store.kv import Pin
-
-# value, create_revision, mod_revision, version, lease, remaining TTL in ms
-_Item = tuple[bytes, int, int, int, int | None, int | None]
+from dengine._model.types import Bytes, RawItem
 
 def grant(
     engine: EngineBase,
@@ -57,11 +54,11 @@ def leases(
 
 def item(
     engine: EngineBase,
-    key: _Bytes,
+    key: Bytes,
     *,
     consistency: Consistency | None = None,
     timeout: float | None = None,
-) -> asyncio.Future[_Item | None]:
+) -> asyncio.Future[RawItem | None]:
     """Resolve to the value and metadata of `key`, or to None if it is missing."""
 
 def grant_sync(
@@ -72,12 +69,12 @@ def renew_sync(store: LocalStore, ids: Iterable[int]) -> list[int]: ...
 def lease_sync(store: LocalStore, id: int) -> tuple[int, int, int, list[bytes]] | None: ...
 def item_sync(
     store: LocalStore,
-    key: _Bytes,
+    key: Bytes,
     consistency: Consistency | None = None,
     timeout: float | None = None,
-) -> _Item | None: ...
+) -> RawItem | None: ...
 def is_expiring(store: LocalStore) -> bool: ...
 def predecessor(
     driver: Driver, pin: Pin, prefix: bytes, key: bytes, token: int
 ) -> tuple[bytes | None, int, bool]:
-    """Return the fields of a QueuePosition (_recipes/locks.py) for `key` in a lock's queue."""
+    """Return the fields of a QueuePosition (_recipes/backend/) for `key` in a lock's queue."""

@@ -3,8 +3,7 @@ from typing import Self
 
 from dengine._core.calls.engine import EngineBase
 from dengine._core.calls.store import LocalStore
-from dengine._core.store.batch import _Bytes
-from dengine._model.types import Event
+from dengine._model.types import Bytes, Event
 
 class ThreadWatcher:
     """A blocking iterator over the changes of a store, with one `Event` per revision."""
@@ -12,10 +11,10 @@ class ThreadWatcher:
     def __init__(
         self,
         store: LocalStore,
-        key: _Bytes | None,
-        prefix: _Bytes | None,
-        start: _Bytes | None,
-        end: _Bytes | None,
+        key: Bytes | None,
+        prefix: Bytes | None,
+        start: Bytes | None,
+        end: Bytes | None,
         since: int | None,
         previous: bool,
         timeout: float | None,
@@ -43,10 +42,10 @@ class TaskWatcher:
     def __init__(
         self,
         engine: EngineBase,
-        key: _Bytes | None,
-        prefix: _Bytes | None,
-        start: _Bytes | None,
-        end: _Bytes | None,
+        key: Bytes | None,
+        prefix: Bytes | None,
+        start: Bytes | None,
+        end: Bytes | None,
         since: int | None,
         detail: int,
     ) -> None:

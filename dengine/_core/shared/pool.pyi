@@ -1,7 +1,6 @@
-import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Generic, Self, TypeVar
+from typing import Generic, Self, TypeVar
 
 from dengine._core.shared.direct import NodeMemory
 from dengine._core.shared.link import Link
@@ -16,7 +15,6 @@ class Pool:
     latest: Link | None
     sessions: list[object]
     notices: list[bytes]
-    channels: dict[asyncio.AbstractEventLoop, Any]
     usable: bool
     read_only: bool
     def connect(self, timeout: float) -> Link: ...

@@ -1,5 +1,6 @@
 """Read-only transactions, which bypass the log, and the size of results."""
 
+from collections.abc import Sequence
 from typing import Any
 
 from dengine._core.store.kv import KV
@@ -20,5 +21,5 @@ def evaluate(kv: KV, command: bytes) -> tuple[bool, int, int, list[Any]]:
 def estimate_results(kv: KV, command: bytes) -> int:
     """Return the memory that the results of both branches would take in this state."""
 
-def results_size(results: list[Any] | None) -> int:
+def results_size(results: Sequence[object] | None) -> int:
     """Return the memory that a transaction's results, or a list of rows, take."""
