@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar
 
 from dengine._model.arguments import Fence
 from dengine._model.types import (
@@ -35,6 +35,13 @@ LIMITS_CACHE_S = 60.0  # how long the nodes' size limits are cached
 T = TypeVar("T")
 
 
+class Slots(NamedTuple):
+    """Limits the concurrent requests of one event loop."""
+
+    calls: asyncio.Semaphore
+    leases: asyncio.Semaphore  # for leases and locks, which must not wait behind slow calls
+
+
 @public
 class AsyncClient(AsyncHttpBackend, Coroutines):
     """An asyncio HTTP client for a cluster, for the tasks of one event loop at a time.
@@ -61,11 +68,12 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
         self._renewers: dict[asyncio.AbstractEventLoop, AsyncRenewer] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
         self._responses: Responses | None = None
-        self._known_limits, self._limits_expire = DEFAULTS, 0.0
+        self._known_limits = DEFAULTS
+        self._limits_expire = 0.0
         # Last, because this registers the client with the fork handler.
         super().__init__(endpoints, timeout, silence, token, ca, certificate)
 
-    def __init_subclass__(cls, **named: Any) -> None:
+    def __init_subclass__(cls, **named: object) -> None:
         super().__init_subclass__(**named)
         prefer_mixins(cls, AsyncClient)
 
@@ -131,7 +139,8 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
     ) -> T:
         """Send a request within `max_calls`. Leases have their own quota; renewals bypass both."""
         seconds = self._timeout if timeout is None else self._seconds(timeout)
-        slots = self._loop_slots()[for_lease]
+        quotas = self._loop_slots()
+        slots = quotas.leases if for_lease else quotas.calls
         if slots.locked():
             seconds -= await self._wait_for_slot(slots, seconds)
         else:
@@ -151,11 +160,14 @@ class AsyncClient(AsyncHttpBackend, Coroutines):
     def _request_for_lease(self, request: Request[T], timeout: float | None) -> Awaitable[T]:
         return self._request(request, timeout, for_lease=True)
 
-    def _loop_slots(self) -> list[asyncio.Semaphore]:
+    def _loop_slots(self) -> Slots:
         """Return the semaphores for the running loop, creating new ones if the loop has changed."""
         loop = asyncio.get_running_loop()
         if self._loop is not loop:
-            self._loop, self._slots = loop, [asyncio.Semaphore(self._max_calls) for _ in range(2)]
+            calls = asyncio.Semaphore(self._max_calls)
+            leases = asyncio.Semaphore(self._max_calls)
+            self._slots = Slots(calls, leases)
+            self._loop = loop
         return self._slots
 
     async def _wait_for_slot(self, slots: asyncio.Semaphore, seconds: float) -> float:
@@ -190,7 +202,8 @@ class AsyncItems(AsyncRangeIterator[T]):
     """A streamed range. The request is sent when the first item is needed."""
 
     def __init__(self, send: Callable[[], Awaitable[Rows[T]]], timeout: float) -> None:
-        self._request, self._timeout = send, timeout
+        self._request = send
+        self._timeout = timeout
         self._rows: Rows[T] | None = None
         self._lock = asyncio.Lock()  # tasks may share the iterator, but only one can wait for data
 

@@ -3,7 +3,7 @@
 # ruff: noqa: ASYNC109 - unlike asyncio.timeout, `timeout` reports whether a write was sent
 from __future__ import annotations
 
-from typing import Any, TypeVar, overload
+from typing import TypeVar, overload
 
 from dengine._api._async import AsyncDatabase
 from dengine._model.arguments import (
@@ -48,11 +48,11 @@ class Coroutines(AsyncDatabase):
     async def get(
         self,
         key: Bytes,
-        default: Any = None,
+        default: T | None = None,
         *,
         consistency: Consistency | None = None,
         timeout: float | None = None,
-    ) -> Any:
+    ) -> bytes | T | None:
         """Return the key's value as bytes, or `default` if the key does not exist.
 
         `consistency` is "linearizable", "lease" or "eventual". It defaults to "linearizable" for a

@@ -8,7 +8,6 @@ key of the cluster.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
 
 DICT_OPERATIONS = (
     *("__getitem__", "__setitem__", "__delitem__", "__contains__", "__iter__", "__reversed__"),
@@ -37,9 +36,9 @@ def prefer_mixins(subclass: type, client: type) -> None:
         subclass.__bases__ = tuple(base for base in bases if base is not client)
 
 
-def dict_operations(classes: Iterable[type]) -> dict[str, Any]:
+def dict_operations(classes: Iterable[type]) -> dict[str, object]:
     """Return the first definition of each dict operation that these classes have."""
-    found: dict[str, Any] = {}
+    found: dict[str, object] = {}
     for each in classes:
         found = {name: vars(each)[name] for name in DICT_OPERATIONS if name in vars(each)} | found
     return found

@@ -26,7 +26,7 @@ from dengine.client._auth import File
 from dengine.client._backend._sync import HttpBackend
 from dengine.client._base import BaseClientWatch
 from dengine.client._commands import kv
-from dengine.client._commands.batch import ClientBatch
+from dengine.client._commands.batch import LIMITS, ClientBatch
 from dengine.client._commands.kv import Request
 from dengine.client._commands.ranges import Rows
 from dengine.client._commands.watch import WatchState
@@ -75,7 +75,7 @@ class Client(HttpBackend, Database):
         self._renewer = Renewer()
         super().__init__(endpoints, timeout, silence, token, ca, certificate)
 
-    def __init_subclass__(cls, **named: Any) -> None:
+    def __init_subclass__(cls, **named: object) -> None:
         super().__init_subclass__(**named)
         prefer_mixins(cls, Client)
 
@@ -117,11 +117,11 @@ class Client(HttpBackend, Database):
         def get(
             self,
             key: Bytes,
-            default: Any = None,
+            default: T | None = None,
             *,
             consistency: Consistency | None = None,
             timeout: float | None = None,
-        ) -> Any:
+        ) -> bytes | T | None:
             if isinstance(default, str):
                 default, consistency = compat.split_default(default, consistency)
             return self._request(kv.get(key, default, consistency), timeout)
@@ -148,7 +148,12 @@ class Client(HttpBackend, Database):
     def _batch(
         self, if_revisions: Mapping[Bytes, int] | None, fence: Fence | None, timeout: float | None
     ) -> Batch:
-        return ClientBatch(lambda request: self._request(request, timeout), if_revisions, fence)
+        return ClientBatch(
+            lambda request: self._request(request, timeout),
+            lambda: self._request(LIMITS, timeout),
+            if_revisions,
+            fence,
+        )
 
     def _open_watch(
         self,
@@ -197,7 +202,9 @@ class Items(RangeIterator[T]):
     """A streamed range."""
 
     def __init__(self, send: Callable[[], Rows[T]], timeout: float) -> None:
-        self._rows, self._send, self._timeout = send(), send, timeout
+        self._rows = send()
+        self._send = send
+        self._timeout = timeout
         self._lock = threading.RLock()  # for reading from the connection
         self._begun = False
         self._members: set[T] | None = None  # the whole range, once `in` has read it
@@ -221,11 +228,15 @@ class Items(RangeIterator[T]):
                 self._wait()
         return self._rows.has_items
 
-    def __contains__(self, item: Any) -> bool:
-        if self._rows.has_pairs and not (isinstance(item, tuple) and len(item) == 2):
-            return False
+    def __contains__(self, item: object) -> bool:
+        member: bytes | tuple[bytes, ...]
         try:
-            item = tuple(map(as_bytes, item)) if self._rows.has_pairs else as_bytes(item)
+            if not self._rows.has_pairs:
+                member = as_bytes(item)
+            elif isinstance(item, tuple) and len(item) == 2:
+                member = tuple(map(as_bytes, item))
+            else:
+                return False
         except (TypeError, ValueError):  # it cannot be a key or value
             return False
         with self._lock:
@@ -233,7 +244,7 @@ class Items(RangeIterator[T]):
                 whole = Items(self._send, self._timeout) if self._begun else self
                 whole._rows.put_back(items := list(whole))
                 self._members = set(items)
-        return item in self._members
+        return member in self._members
 
     def _wait(self) -> None:
         if not is_readable(self._rows.fileno(), self._timeout):

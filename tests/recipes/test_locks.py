@@ -609,7 +609,7 @@ def test_lock_requests_grow_linearly_with_the_waiters(tmp_path, monkeypatch):
 def test_renewals_do_not_wait_for_other_calls(url):
     async def main():
         async with AsyncClient(url, max_calls=1) as client:
-            await client._loop_slots()[0].acquire()  # simulate a slow call
+            await client._loop_slots().calls.acquire()  # simulate a slow call
             async with client.lease(1) as lease:
                 granted = lease._sent
                 await until("the lease is renewed", lambda: lease._sent > granted)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import json
 from collections.abc import Awaitable, Callable, Mapping
-from typing import TYPE_CHECKING, Any, NamedTuple, Self
+from typing import TYPE_CHECKING, NamedTuple, Self
 
-from dengine._model.arguments import as_bytes
+from dengine._model.arguments import Fence, as_bytes
 from dengine._model.outcomes import Outcome
 from dengine._model.types import Bytes
 from dengine._recipes.blocking import resolve, run_blocking
@@ -55,22 +55,27 @@ class Changes(BaseBatch):
 
     def __init__(
         self,
-        send: Callable[[Request[Any]], Any],
+        send: Callable[[Request[Outcome]], Outcome | Awaitable[Outcome]],
         if_revisions: Mapping[Bytes, int] | None,
-        fence: Any,
+        fence: Fence | None,
     ) -> None:
-        self._request, self._revision = send, 0
+        self._request = send
+        self._revision = 0
         self._json = messages()
         self._changes: list[Change] = []
         self._data = 0  # the size of their keys and values
-        self._measured = 0, 0  # a number of changes, and the size of their shortest JSON
+        self._measured_count = 0  # of the first changes, which are measured only near a limit
+        self._measured_size = 0  # of their shortest JSON
         self._limits: Limits | None = None  # fetched only once the defaults are exceeded
         self._large = False  # it has a value above 1 MiB
         self._open: bool | None = None  # None before the `with` block
-        self._if_revisions, self._fence = if_revisions, fence
+        self._if_revisions = if_revisions
+        self._fence = fence
         # The node counts comparisons too, and the read that explains a failed one.
         conditions = len(if_revisions) if isinstance(if_revisions, Mapping) else 0
-        self._max_changes = MAX_CHANGES - 2 * conditions - (fence is not None)
+        self._max_changes = MAX_CHANGES - 2 * conditions
+        if fence is not None:
+            self._max_changes -= 1
 
     @property
     def revision(self) -> int:
@@ -88,7 +93,8 @@ class Changes(BaseBatch):
         return len(self._changes)
 
     def _add(self, change: Change, key: int, value: int) -> None:
-        count, data, measured = len(self._changes), self._data + key + value, self._measured
+        count = len(self._changes)
+        data = self._data + key + value
         if not (
             self._open
             and 0 < key <= MAX_KEY_BYTES
@@ -96,8 +102,9 @@ class Changes(BaseBatch):
             and count < self._max_changes
             and data * 4 // 3 + (count + 1) * CHANGE_BYTES <= ROOM
         ):
-            measured = count + 1, self._checked_size(change, key, value)
-        self._data, self._measured = data, measured
+            self._measured_size = self._checked_size(change, key, value)
+            self._measured_count = count + 1
+        self._data = data
         self._changes.append(change)
 
     def _checked_size(self, change: Change, key: int, value: int) -> int:
@@ -112,8 +119,9 @@ class Changes(BaseBatch):
             raise RuntimeError(
                 "a batch accepts changes only inside its `with` block; this change was not written"
             )
-        (count, size), large = self._measured, self._large or value > MIB
-        rest = [*self._changes[count:], change]
+        large = self._large or value > MIB
+        size = self._measured_size
+        rest = [*self._changes[self._measured_count :], change]
         if (
             len(self._changes) >= self._max_changes
             or self._data + key + value > MAX_DATA_BYTES
@@ -151,7 +159,7 @@ class Changes(BaseBatch):
         self._open = False
         if failed or not self._changes:
             return
-        encode = self._json.shortest if self._measured[0] else self._json.encode
+        encode = self._json.shortest if self._measured_count else self._json.encode
         request = txn.batch(encode(self._changes), self._if_revisions, self._fence)
         if_revisions = dict(self._if_revisions or {})  # the caller may change its own
         try:
@@ -169,10 +177,20 @@ class Changes(BaseBatch):
 class ClientBatch(Changes, Batch):
     """The batch that `Client.batch` returns."""
 
+    def __init__(
+        self,
+        send: Callable[[Request[Outcome]], Outcome],
+        limits: Callable[[], Limits],
+        if_revisions: Mapping[Bytes, int] | None,
+        fence: Fence | None,
+    ) -> None:
+        super().__init__(send, if_revisions, fence)
+        self._get_limits = limits
+
     def _node_limits(self) -> Limits:
         if self._limits is None:
             try:
-                self._limits = self._request(LIMITS)
+                self._limits = self._get_limits()
             except RequestError:  # an older node without /limits
                 self._limits = DEFAULTS
         return self._limits
@@ -193,7 +211,7 @@ class AsyncClientBatch(Changes, AsyncBatch):
         send: Callable[[Request[Outcome]], Awaitable[Outcome]],
         limits: Callable[[], Awaitable[Limits]],
         if_revisions: Mapping[Bytes, int] | None,
-        fence: Any,
+        fence: Fence | None,
     ) -> None:
         super().__init__(send, if_revisions, fence)
         self._get_limits = limits

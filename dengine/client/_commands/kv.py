@@ -13,6 +13,8 @@ from urllib.parse import quote, unquote
 from dengine import errors
 from dengine._model.arguments import (
     Duration,
+    Fence,
+    LeaseOrId,
     as_bytes,
     check_consistency,
     check_fence,
@@ -76,18 +78,16 @@ class Request(Generic[T]):
             return fence_error(*self.fence)
         if type(error) is errors.RequestError and error.outcome == NOT_FROM_NODE:
             path = unquote(self.path.partition("?")[0])
-            what = (
-                "a NUL byte (%00 in the path)"
-                if "\0" in path
-                else "'..', which it resolves as in a path"
-                if ".." in path.split("/")
-                else ""
+            if "\0" in path:
+                what = "a NUL byte (%00 in the path)"
+            elif ".." in path.split("/"):
+                what = "'..', which it resolves as in a path"
+            else:
+                return error
+            return errors.RequestError(
+                f"a proxy has refused the key because it contains {what}: nothing was "
+                "changed; use txn() for such keys, or connect to the nodes directly"
             )
-            if what:
-                return errors.RequestError(
-                    f"a proxy has refused the key because it contains {what}: nothing was "
-                    "changed; use txn() for such keys, or connect to the nodes directly"
-                )
         return error
 
 
@@ -112,15 +112,10 @@ def _value(response: Response, default: Any = None) -> Any:
 
 def entry(key: Bytes, consistency: Consistency | None) -> Request[Entry | None]:
     def found(response: Response) -> Entry | None:
-        return (
-            None
-            if response.status == 404
-            else Entry(
-                response.body,
-                revision_in(response.headers[b"ETag"].decode()),
-                int(response.headers[b"Dengine-Revision"]),
-            )
-        )
+        if response.status == 404:
+            return None
+        mod_revision = revision_in(response.headers[b"ETag"].decode())
+        return Entry(response.body, mod_revision, int(response.headers[b"Dengine-Revision"]))
 
     return _read(key, consistency, found)
 
@@ -143,8 +138,8 @@ def put(
     value: Bytes,
     if_revision: int | None,
     ttl: Duration | None = None,
-    lease: Any = None,
-    fence: Any = None,
+    lease: LeaseOrId | None = None,
+    fence: Fence | None = None,
 ) -> Request[int]:
     if if_revision is None and ttl is None and lease is None and fence is None:
         body = value if type(value) is bytes else as_bytes(value)
@@ -155,31 +150,16 @@ def put(
             body,
             _revision,
         )
-    params = _fenced(fence)
+    params: dict[str, object] = {}
     if ttl is not None:
         params["ttl"] = seconds(ttl)
     if lease is not None:
         params["lease"] = getattr(lease, "id", lease)
-    return _write("PUT", key, as_bytes(value), if_revision, _revision, params)
+    return _write("PUT", key, as_bytes(value), if_revision, _revision, fence, params)
 
 
-def delete(key: Bytes, if_revision: int | None, fence: Any = None) -> Request[bool]:
-    return _write(
-        "DELETE",
-        key,
-        None,
-        if_revision,
-        lambda response: bool(_json(response)["deleted"]),
-        _fenced(fence),
-    )
-
-
-def _fenced(fence: Any) -> dict[str, Any]:
-    """Return the query parameters of a fenced write."""
-    if fence is None:
-        return {}
-    name, token = check_fence(fence)
-    return {"lock": name, "token": token}
+def delete(key: Bytes, if_revision: int | None, fence: Fence | None = None) -> Request[bool]:
+    return _write("DELETE", key, None, if_revision, _deleted, fence, {})
 
 
 def _write(
@@ -188,26 +168,29 @@ def _write(
     body: bytes | None,
     if_revision: int | None,
     result: Callable[[Response], T],
-    params: dict[str, Any],
+    fence: Fence | None,
+    params: dict[str, object],
 ) -> Request[T]:
+    lock = None
+    if fence is not None:
+        name, token = lock = check_fence(fence)
+        params = {"lock": name, "token": token, **params}
     headers = "" if body is None else f"Content-Length: {len(body)}\r\n"
     headers += idempotency_header()
     condition = None
     if if_revision is not None:
         condition = Condition(as_bytes(key), check_revision(if_revision))
-        headers += (
-            f'If-Match: "{condition.revision}"\r\n'
-            if condition.revision
-            else ("If-None-Match: *\r\n")
-        )
+        if condition.revision:
+            headers += f'If-Match: "{condition.revision}"\r\n'
+        else:
+            headers += "If-None-Match: *\r\n"
     query = "&".join(
         f"{name}={escaped(value if isinstance(value, bytes) else str(value).encode())}"
         for name, value in params.items()
     )
     path = _path(key) + (query and f"?{query}")
-    is_fenced = "lock" in params and "lease" not in params
-    fence = (params["lock"], params["token"]) if is_fenced else None
-    return Request(method, path, headers, body or b"", result, condition, fence)
+    to_blame = None if "lease" in params else lock  # for a LeaseLostError
+    return Request(method, path, headers, body or b"", result, condition, to_blame)
 
 
 def _revision(response: Response) -> int:
@@ -215,11 +198,11 @@ def _revision(response: Response) -> int:
     digits = body[len(WRITTEN) : -1]
     if digits.isdigit() and body == WRITTEN + digits + b"}":
         return int(digits)
-    return int(_json(response)["revision"])
+    return int(json.loads(body)["revision"])
 
 
-def _json(response: Response) -> Any:
-    return json.loads(response.body)
+def _deleted(response: Response) -> bool:
+    return bool(json.loads(response.body)["deleted"])
 
 
 def escaped(data: bytes) -> str:

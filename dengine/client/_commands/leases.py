@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 from binascii import a2b_base64
-from collections.abc import Collection
-from typing import Any
+from collections.abc import Callable, Collection
+from typing import Any, TypeVar
 from urllib.parse import unquote_to_bytes
 
 from dengine._model.arguments import check_consistency, check_key
@@ -15,11 +15,16 @@ from dengine.client._commands.kv import Request, escaped, idempotency_header
 from dengine.client._connection import Response
 
 PATIENT = "Prefer: wait=6\r\n"
+T = TypeVar("T")
 
 
 def grant(ttl: float) -> Request[int]:
     """Create a lease. The result is its id."""
-    return _post("/leases", {"ttl": ttl}, lambda data: int(data["id"]), idempotency_header())
+
+    def granted(response: Response) -> int:
+        return int(json.loads(response.body)["id"])
+
+    return _post("/leases", {"ttl": ttl}, granted, idempotency_header())
 
 
 def renew(ids: Collection[int]) -> Request[list[int]]:
@@ -28,7 +33,11 @@ def renew(ids: Collection[int]) -> Request[list[int]]:
     A proxy that gave up on a slow renewal would waste the lease's time, so it is asked to wait. The
     retry loop sends another attempt beside a silent one.
     """
-    return _post("/leases/renew", {"ids": list(ids)}, lambda data: list(data["gone"]), PATIENT)
+
+    def gone(response: Response) -> list[int]:
+        return list(json.loads(response.body)["gone"])
+
+    return _post("/leases/renew", {"ids": list(ids)}, gone, PATIENT)
 
 
 def revoke(id: int, header: str = "") -> Request[bool]:
@@ -50,14 +59,12 @@ def keys_of(id: int) -> Request[list[bytes] | None]:
 
     def keys(response: Response) -> list[bytes] | None:
         data = json.loads(response.body)
-        return (
-            None
-            if response.status == 404
-            else [
-                each.encode() if isinstance(each, str) else a2b_base64(each["base64"])
-                for each in data["keys"]
-            ]
-        )
+        if response.status == 404:
+            return None
+        return [
+            each.encode() if isinstance(each, str) else a2b_base64(each["base64"])
+            for each in data["keys"]
+        ]
 
     return Request("GET", f"/leases/{id}?consistency=linearizable", "", b"", keys)
 
@@ -82,15 +89,14 @@ def lock_position(key: bytes, token: int) -> Request[QueuePosition]:
 
     def found(response: Response) -> QueuePosition:
         data = json.loads(response.body)
-        name = key[: -len("0123456789abcdef")]
+        if not data["queued"]:
+            ahead = None
+        elif data["ahead"] is None:
+            ahead = b""
+        else:  # the node sends only the end of that key, in place of our lease's id
+            ahead = key[: -len("0123456789abcdef")] + unquote_to_bytes(data["ahead"])
         return QueuePosition(
-            None
-            if not data["queued"]
-            else b""
-            if data["ahead"] is None
-            else name + unquote_to_bytes(data["ahead"]),
-            int(response.headers[b"Dengine-Revision"]),
-            bool(data["orphan"]),
+            ahead, int(response.headers[b"Dengine-Revision"]), bool(data["orphan"])
         )
 
     return Request("GET", f"/waiter?key={escaped(key)}&token={token}", "", b"", found)
@@ -129,7 +135,8 @@ def item(key: Bytes, consistency: Consistency | None) -> Request[Item | None]:
     return Request("GET", path, "", b"", found, is_eventual=consistency == "eventual")
 
 
-def _post(path: str, data: dict[str, Any], result: Any, header: str) -> Request[Any]:
+def _post(
+    path: str, data: dict[str, object], result: Callable[[Response], T], header: str
+) -> Request[T]:
     body = json.dumps(data).encode()
-    headers = f"Content-Length: {len(body)}\r\n{header}"
-    return Request("POST", path, headers, body, lambda response: result(json.loads(response.body)))
+    return Request("POST", path, f"Content-Length: {len(body)}\r\n{header}", body, result)

@@ -19,20 +19,20 @@ from dengine.errors import RequestError
 if TYPE_CHECKING:
     from dengine._machines.base import Machine, Method
 
-Send = Callable[[Request[Any], float | None], Any]
+Send = Callable[[Request[object], float | None], object]
 
 
 def call(
     machine: str,
     name: str,
-    args: Sequence[Any],
-    named: Mapping[str, Any],
+    args: Sequence[object],
+    named: Mapping[str, object],
     consistency: Consistency | None,
     method: Method | None = None,
-) -> Request[Any]:
+) -> Request[object]:
     """Build POST /machines/MACHINE/NAME. With `method`, the arguments and result are typed."""
 
-    def result(response: Response) -> Any:
+    def result(response: Response) -> object:
         if method is None:
             return json.loads(response.body)["result"]
         import msgspec  # lazy: untyped JSON calls do not need it
@@ -59,7 +59,8 @@ def call(
         ):
             raise ValueError  # JSON turns the keys of dicts into text
     except (TypeError, ValueError, RecursionError):  # a Decimal, a dataclass, bytes, a date
-        body, headers = encode_msgpack(arguments), f"{headers}Content-Type: {MSGPACK}\r\n"
+        body = encode_msgpack(arguments)
+        headers += f"Content-Type: {MSGPACK}\r\n"
     query = f"?consistency={consistency}" if consistency else ""
     return Request(
         "POST",
@@ -71,7 +72,7 @@ def call(
     )
 
 
-def encode_msgpack(arguments: Any) -> bytes:
+def encode_msgpack(arguments: object) -> bytes:
     import msgspec
 
     from dengine._values.models import encode_argument
@@ -88,7 +89,8 @@ class RemoteMachine(MachineProxy):
     """The proxy of both clients. Calls return what `send` returns: a result or an awaitable."""
 
     def __init__(self, send: Send, name: str, kind: type[Machine] | None = None) -> None:
-        self._request, self._name = send, name
+        self._request = send
+        self._name = name
         self._methods: dict[str, Method] = {}
         if kind is not None:
             from dengine._machines.base import methods_of
@@ -100,11 +102,11 @@ class RemoteMachine(MachineProxy):
             raise AttributeError(name)
 
         def invoke(
-            *args: Any,
+            *args: object,
             consistency: Consistency | None = None,
             timeout: float | None = None,
-            **named: Any,
-        ) -> Any:
+            **named: object,
+        ) -> object:
             return self._request(
                 call(self._name, name, args, named, consistency, self._methods.get(name)), timeout
             )

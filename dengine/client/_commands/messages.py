@@ -13,15 +13,19 @@ encode = msgspec.json.Encoder().encode
 
 
 class Row(msgspec.Struct, gc=False):
-    """A key with its value or, without a key, the last line of a streamed range."""
+    """A key with its value or, without a key, the last line of a streamed range.
+
+    Decoding does not check the fields of type Any. Using one that is missing or of the wrong type
+    raises, which the client reports as a malformed response.
+    """
 
     key: Any = None
     key_base64: bytes = b""
     value: Any = None
     value_base64: bytes = b""
     revision: Any = None
-    code: Any = None
-    detail: Any = None
+    code: object = None
+    detail: object = None
 
 
 class Page(msgspec.Struct):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from binascii import a2b_base64
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
@@ -52,7 +52,8 @@ class Bounds(NamedTuple):
         """Return the request path. `more` adds query parameters, such as &count=1."""
         prefix, start, end, limit, reverse, consistency = self
         if (start or end) and is_empty_range(prefix, start, end):  # a node would reject them
-            prefix, start, end = b"", b"-", b"-"
+            prefix = b""
+            start = end = b"-"
         query = "".join(
             (
                 f"&prefix={escaped(prefix)}" if prefix else "",
@@ -145,6 +146,7 @@ def _rows(selected: Bounds, more: str, convert: Callable[[list[Row]], list[T]]) 
 # ------------------------------------------------------------------------------------ responses
 @cache
 def messages() -> Any:
+    """Return the module `messages`, faster than an import statement would."""
     from dengine.client._commands import messages
 
     return messages
@@ -160,7 +162,7 @@ def _pairs(rows: list[Row]) -> list[Pair]:
     return [(r.key_base64 or r.key.encode(), r.value_base64 or r.value.encode()) for r in rows]
 
 
-def bytes_in(item: Any, name: str) -> bytes:
+def bytes_in(item: Mapping[str, str], name: str) -> bytes:
     """Return the field `name` as bytes. It is sent as text if it is UTF-8, otherwise as base64."""
     text = item.get(name)
     return a2b_base64(item[f"{name}_base64"]) if text is None else text.encode()
@@ -170,7 +172,8 @@ class Rows(Generic[T]):
     """Decodes a streamed range without blocking: one line per key, then one with the revision."""
 
     def __init__(self, convert: Callable[[list[Row]], list[T]], response: Response) -> None:
-        self._stream, self._convert = response.stream, convert
+        self._stream = response.stream
+        self._convert = convert
         self._items: deque[T] = deque()
         self._partial: list[bytes] = []  # the start of an incomplete line
         self._complete = False  # the last line has arrived
@@ -178,7 +181,8 @@ class Rows(Generic[T]):
         self.revision = 0  # known once the stream is complete
         self._refusal = ""  # why the node ended the stream early
         self._aborted = ""  # why no more rows can be read
-        self.fileno, self.put_back = self._stream.fileno, self._items.extend
+        self.fileno = self._stream.fileno
+        self.put_back = self._items.extend
         self.take = self._items.popleft
         self.has_pairs = convert is _pairs
 
@@ -222,11 +226,13 @@ class Rows(Generic[T]):
             self._partial.clear()
             last = rows.pop() if rows[-1].key is None and not rows[-1].key_base64 else None
             self._items.extend(self._convert(rows))
-            self.has_items |= bool(rows)
+            if rows:
+                self.has_items = True
             if last is not None and last.code is not None:  # the node no longer keeps this revision
                 self._refusal = str(last.detail or last.code).partition(". ")[0]
             elif last is not None:
-                self.revision, self._complete = int(last.revision), True
+                self.revision = int(last.revision)
+                self._complete = True
         self._partial.append(rest)
 
     def fail(self, why: str, advice: str = "read it again") -> errors.UnavailableError:
@@ -244,6 +250,7 @@ class Rows(Generic[T]):
     def close(self) -> None:
         """End the iteration. The connection is aborted unless the response was read in full."""
         self._items.clear()
-        self.has_items |= not self._complete  # it is not known to be empty
+        if not self._complete:
+            self.has_items = True  # it is not known to be empty
         self._complete = True
         self._stream.close()

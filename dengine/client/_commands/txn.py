@@ -13,7 +13,14 @@ from reprlib import repr as shortened
 from typing import Any, TypeVar
 from urllib.parse import quote
 
-from dengine._model.arguments import Duration, as_bytes, check_delete_limit, check_fence, seconds
+from dengine._model.arguments import (
+    Duration,
+    Fence,
+    as_bytes,
+    check_delete_limit,
+    check_fence,
+    seconds,
+)
 from dengine._model.outcomes import Operations, Outcome, conflict, fence_error
 from dengine._model.types import Bytes, Entry
 from dengine._recipes.locks import WAITERS, failed_comparison
@@ -25,7 +32,9 @@ from dengine.errors import ConflictError, RequestError
 
 T = TypeVar("T")
 READS = {"get", "entry", "items", "keys", "count", "txn"}  # the last if its branches are
-SUCCEEDED = re.compile(rb'\{"succeeded":true,"revision":([0-9]+),"number":(-?[0-9]+),')
+SUCCEEDED = re.compile(
+    rb'\{"succeeded":true,"revision":(?P<revision>[0-9]+),"number":(?P<number>-?[0-9]+),'
+)
 LONG_VALUE_BYTES = 4096  # longer values may be more compact in base64; keys are never longer
 
 
@@ -45,7 +54,8 @@ def request(compare: Operations, then: Operations, otherwise: Operations) -> Req
     try:
         # Copies, as the caller may reuse its lists before the response.
         sent = {name: to_json(part) for name, part in parts.items() if part}
-        body, names = json.dumps(sent).encode(), operation_names(sent)
+        body = json.dumps(sent).encode()
+        names = operation_names(sent)
     except (TypeError, ValueError, RecursionError) as error:
         raise RequestError(
             f"the transaction cannot be encoded as JSON ({error}); use only numbers, str and bytes"
@@ -62,9 +72,9 @@ def post(
     )
 
 
-def operation_names(txn: Any) -> set[str]:
+def operation_names(txn: object) -> set[str]:
     """Return the kinds of operations in all branches. The node reports malformed ones."""
-    names = set()
+    names: set[str] = set()
     for branch in (txn.get("then"), txn.get("otherwise")) if type(txn) is dict else ():
         for operation in branch if type(branch) is list else ():
             for name in operation if type(operation) is dict else ():
@@ -96,7 +106,7 @@ def add(key: Bytes, n: int, ttl: Duration | None) -> Request[int]:
 
 def added(response: Response) -> int:
     found = SUCCEEDED.match(response.body)
-    return int(found[2] if found else json.loads(response.body)["number"])
+    return int(found["number"] if found else json.loads(response.body)["number"])
 
 
 class HttpWrites:
@@ -136,10 +146,10 @@ def clear(
 
 
 # ----------------------------------------------------------------------------------------- to JSON
-def to_json(x: Any) -> Any:
+def to_json(x: object) -> Any:
     """Return `x` in a form that JSON can encode: bytes as text or base64, leases as their ids."""
     if type(x) is dict or isinstance(x, Mapping):
-        found: dict[str, Any] = {}
+        found: dict[str, object] = {}
         for name, value in x.items():
             if type(value) is int:
                 found[name] = value
@@ -166,7 +176,8 @@ def field(name: str, value: bytes) -> dict[str, str]:
 
 # --------------------------------------------------------------------------------------- from JSON
 def outcome(data: Any, revision: int, then: Operations, otherwise: Operations) -> Outcome:
-    results, ran = data["results"], then if data["succeeded"] else otherwise
+    results = data["results"]
+    ran = then if data["succeeded"] else otherwise
     if {name for operation in ran for name in operation} <= {"put"}:  # known even after a retry
         results = [revision] * len(ran)
     elif results is not None:
@@ -177,7 +188,7 @@ def outcome(data: Any, revision: int, then: Operations, otherwise: Operations) -
     return Outcome(data["succeeded"], revision, results)
 
 
-def operation_result(name: str, fields: Any, data: Any, revision: int) -> Any:
+def operation_result(name: str, fields: Any, data: Any, revision: int) -> object:
     """Convert the result of one operation to what the method of the same name returns."""
     if name == "put":
         return revision
@@ -186,13 +197,10 @@ def operation_result(name: str, fields: Any, data: Any, revision: int) -> Any:
         if name == "get":
             return value
         return Entry(value, data["revision"], revision)
-    if name in ("items", "keys"):
-        return [
-            (bytes_in(each, "key"), bytes_in(each, "value"))
-            if name == "items"
-            else bytes_in(each, "key")
-            for each in data["items"]
-        ]
+    if name == "items":
+        return [(bytes_in(each, "key"), bytes_in(each, "value")) for each in data["items"]]
+    if name == "keys":
+        return [bytes_in(each, "key") for each in data["items"]]
     if name == "txn":
         return outcome(data, revision, fields.get("then") or (), fields.get("otherwise") or ())
     return None if data is None else next(iter(data.values()))
@@ -200,11 +208,11 @@ def operation_result(name: str, fields: Any, data: Any, revision: int) -> Any:
 
 # ----------------------------------------------------------------------------------------- batches
 def batch(
-    operations: bytes, if_revisions: Mapping[Bytes, int] | None, fence: Any
+    operations: bytes, if_revisions: Mapping[Bytes, int] | None, fence: Fence | None
 ) -> Request[Outcome]:
     """Build the transaction of a batch. Its `otherwise` reads the revisions for a ConflictError."""
-    compare: list[Mapping[str, Any]] = []
-    otherwise: list[Mapping[str, Any]] = []
+    compare: list[Mapping[str, object]] = []
+    otherwise: list[Mapping[str, object]] = []
     if if_revisions is not None and not isinstance(if_revisions, Mapping):
         raise RequestError(
             f"if_revisions must be a dict of keys and revisions, not {shortened(if_revisions)}"
@@ -220,7 +228,7 @@ def batch(
 
     def result(response: Response) -> Outcome:
         if written := SUCCEEDED.match(response.body):  # its results say nothing more
-            return Outcome(True, int(written[1]), None)
+            return Outcome(True, int(written["revision"]), None)
         found = conditions.result(response)
         if not found.succeeded and fence is not None and failed_comparison(response) == 0:
             raise fence_error(name, token)

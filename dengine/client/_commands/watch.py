@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 from collections import deque
-from typing import Any
 from urllib.parse import quote
 
 from dengine import errors
@@ -47,7 +46,8 @@ class WatchState:
             for name, value in bounds.items()
             if value is not None and len(value)
         ]
-        self.query += ["previous=1"] if previous else []
+        if previous:
+            self.query.append("previous=1")
         self.silence = silence
         self.revision = since  # None until a node has reported it
         self.delivered = since or 0  # revision of the last event that was returned
@@ -88,14 +88,17 @@ class WatchState:
     def begin(self, stream: ResponseStream) -> None:
         """Start reading from a new stream. Raises CompactedError."""
         self.last_data = monotonic()
-        self.stream, self._partial, self._fields = stream, [], {}
+        self.stream = stream
+        self._partial = []
+        self._fields = {}
         self.read()  # poll does not report data that arrived with the headers
 
     # ------------------------------------------------------------------------------------- events
     def has_started(self) -> bool:
         """Return whether the start revision is known. It is the first thing that a node sends."""
         if self.revision is None and self._events:
-            self.revision = self.delivered = self._events.popleft()[0]
+            self.revision, _ = self._events.popleft()
+            self.delivered = self.revision
         return self.revision is not None
 
     def next(self) -> Event | None:
@@ -106,7 +109,8 @@ class WatchState:
             if changes is None:
                 self.revision = self.delivered = revision
                 continue
-            self.revision, self.delivered = revision - 1, revision
+            self.revision = revision - 1
+            self.delivered = revision
             return changes
         return None
 
@@ -184,7 +188,9 @@ class WatchState:
             revision = int(fields[b"id"])
             changes = _event(revision, json.loads(fields[b"data"])) if b"data" in fields else None
             if self.revision is not None and revision > self.revision:
-                self._oldest, self._compactions, self._backoff = {}, 0, 0.0
+                self._oldest = {}
+                self._compactions = 0
+                self._backoff = 0.0
             self._events.append((revision, changes))
 
     def _compacted(self, oldest: int) -> None:
@@ -196,7 +202,9 @@ class WatchState:
         self._oldest[address] = min(oldest, self._oldest.get(address, oldest))
         self.disconnect()
         if known and self._compactions >= COMPACTED_ATTEMPTS:
-            revision, self._oldest, self._compactions = min(self._oldest.values()), {}, 0
+            revision = min(self._oldest.values())
+            self._oldest = {}
+            self._compactions = 0
             raise errors.CompactedError(
                 f"the changes after revision {self.revision} have been compacted, and the nodes "
                 f"keep only those after {revision}; read the keys again and watch from the "
@@ -210,7 +218,7 @@ def _stream(response: Response) -> ResponseStream:
     return response.stream
 
 
-def _event(revision: int, changes: list[Any]) -> Event:
+def _event(revision: int, changes: list[dict[str, str]]) -> Event:
     return Event(
         revision,
         tuple(
@@ -225,7 +233,7 @@ def _event(revision: int, changes: list[Any]) -> Event:
     )
 
 
-def _bytes(item: Any, name: str) -> bytes | None:
+def _bytes(item: dict[str, str], name: str) -> bytes | None:
     """Return the field `name`, sent as text or base64, as bytes, or None if it is absent."""
     is_present = item.get(name) is not None or f"{name}_base64" in item
     return bytes_in(item, name) if is_present else None
