@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from urllib.parse import parse_qsl, unquote
 
@@ -17,17 +18,18 @@ if TYPE_CHECKING:
     from dengine.store import Store
 
 Url = str | os.PathLike[str]
+Parser = Callable[[str], object]  # of the value of an option; raises KeyError or ValueError
 FORMS = (
     "use a path such as ./data, file:./data, file:///var/lib/app?strategy=MemFirst, "
     "unix:SOCKET, or http://HOST:PORT or https://HOST:PORT with commas between several nodes"
 )
-SCHEME = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*):(.*)", re.DOTALL)
+SCHEME = re.compile(r"(?P<scheme>[A-Za-z][A-Za-z0-9+.-]*):(?P<rest>.*)", re.DOTALL)
 BOOLEANS = {"true": True, "false": False}
-DIRECTORY_OPTIONS: dict[str, Any] = {
+DIRECTORY_OPTIONS: dict[str, Parser] = {
     "strategy": {"DiskFirst": "DiskFirst", "MemFirst": "MemFirst"}.__getitem__,
     "count_downtime": BOOLEANS.__getitem__,
 }
-CLIENT_OPTIONS: dict[str, Any] = {"timeout": float}
+CLIENT_OPTIONS: dict[str, Parser] = {"timeout": float}
 
 
 class Target(NamedTuple):
@@ -35,7 +37,7 @@ class Target(NamedTuple):
 
     directory: str
     endpoints: list[str]
-    options: dict[str, Any]
+    options: dict[str, Any]  # keyword arguments of `open` or `Client`
 
 
 def connect(url: Url) -> Store | Client:
@@ -98,7 +100,8 @@ def parse(url: Url) -> Target:
         if re.match(r"[^/]*:(\d+(,|$)|//)", url):
             raise ConfigError(f"the URL has no valid scheme; {FORMS}")
         return Target(url, [], {})
-    scheme, (rest, _, query) = match[1].lower(), match[2].partition("?")
+    scheme = match["scheme"].lower()
+    rest, _, query = match["rest"].partition("?")
     if scheme == "file":
         path = re.sub(r"^//(localhost)?(?=/)", "", rest)
         if not path or path.startswith("//"):
@@ -118,7 +121,7 @@ def parse(url: Url) -> Target:
     )
 
 
-def options_in(query: str, parsers: dict[str, Any]) -> dict[str, Any]:
+def options_in(query: str, parsers: dict[str, Parser]) -> dict[str, object]:
     options = {}
     for name, text in parse_qsl(query, keep_blank_values=True):
         try:

@@ -86,11 +86,11 @@ class Database(DictOperations):
     def get(
         self,
         key: Bytes,
-        default: Any = None,
+        default: T | None = None,
         *,
         consistency: Consistency | None = None,
         timeout: float | None = None,
-    ) -> Any:
+    ) -> bytes | T | None:
         """Return the key's value as bytes, or `default` if the key does not exist.
 
         `consistency` is "linearizable", "lease" or "eventual". It defaults to "linearizable" for a
@@ -179,7 +179,7 @@ class Database(DictOperations):
     def pop(self, key: Bytes) -> bytes: ...
     @overload
     def pop(self, key: Bytes, default: T) -> bytes | T: ...
-    def pop(self, key: Bytes, default: Any = NO_DEFAULT) -> Any:
+    def pop(self, key: Bytes, default: object = NO_DEFAULT) -> object:
         """Delete a key and return its value. Only one of several concurrent callers gets it.
 
         If the key does not exist, return `default`, or raise KeyError if none was given.
@@ -216,7 +216,8 @@ class Database(DictOperations):
 
     def _write(self, changes: Sequence[tuple[bytes, bytes | None]]) -> None:
         """Write the changes in batches. A value of None deletes the key."""
-        done, most = 0, MAX_KEYS
+        done = 0
+        most = MAX_KEYS
         while done < len(changes):
             count = 0
             try:
@@ -522,7 +523,7 @@ class Database(DictOperations):
     def machine(self, name: str) -> MachineProxy: ...
     @overload
     def machine(self, name: str, kind: type[M]) -> M: ...
-    def machine(self, name: str, kind: type[Machine] | None = None) -> Any:
+    def machine(self, name: str, kind: type[Machine] | None = None) -> object:
         """Return a proxy for a state machine: `db.machine("ledger").transfer(a, b, 5)`.
 
         A command is as durable as a put. It raises Refused if the machine rejects it, and otherwise

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import chain, filterfalse
 from typing import TYPE_CHECKING, Any
 
@@ -19,17 +19,15 @@ class DictOperations(LeaseBackend):
     """The base class of Database. A Store has compiled operators."""
 
     if TYPE_CHECKING:  # supplied by Database
-        get: Any
-        put: Any
-        delete: Any
-        delete_range: Any
-        pop: Any
-        _write: Any
 
+        def get(self, key: Bytes) -> bytes | None: ...
+        def delete_range(self, *, start: Bytes | None = None) -> int: ...
+        def pop(self, key: Bytes, default: None) -> bytes | None: ...
+        def _write(self, changes: Sequence[tuple[bytes, bytes | None]]) -> None: ...
         def __len__(self) -> int: ...  # by its subclasses, or a mock of Database would be false
 
     def __getitem__(self, key: Bytes) -> bytes:
-        value: bytes | None = self.get(key)
+        value = self.get(key)
         if value is None:
             raise KeyError(key)
         return value
@@ -41,7 +39,7 @@ class DictOperations(LeaseBackend):
         if not self.delete(key):
             raise KeyError(key)
 
-    def __contains__(self, key: object) -> bool:
+    def __contains__(self, key: Any) -> bool:  # `get` raises TypeError if it is no key
         return self.get(key) is not None
 
     def __iter__(self) -> Iterator[bytes]:
@@ -51,7 +49,8 @@ class DictOperations(LeaseBackend):
 
     def popitem(self) -> tuple[bytes, bytes]:
         """Delete the first key and return it with its value. Raise KeyError if there is none."""
-        conflicts, began = 0, time.monotonic()
+        conflicts = 0
+        began = time.monotonic()
         while key := next(filterfalse(self._is_lock, chain.from_iterable(self._pages(1))), None):
             if (value := self.pop(key, None)) is not None:
                 return key, value

@@ -16,7 +16,8 @@ from dengine._model.types import Bytes, Consistency
 from dengine.errors import ArgumentError, RequestError, RevisionError, TooLargeError
 
 CONSISTENCIES = get_args(Consistency)
-MIN_TTL_S, MAX_TTL_S = 1.0, 1e9  # of a lease that is kept alive
+MIN_TTL_S = 1.0  # of a lease that is kept alive
+MAX_TTL_S = 1e9
 MAX_KEYS = 10_000  # in `get_many`, as in a transaction
 Duration = float | timedelta  # a number is in seconds
 RangeArguments = tuple[bytes, bytes, bytes, int | None, bool]  # prefix, start, end, limit, reverse
@@ -133,7 +134,7 @@ def check_revision(if_revision: int) -> int:
     return revision
 
 
-def check_fence(fence: Any) -> tuple[bytes, int]:
+def check_fence(fence: object) -> tuple[bytes, int]:
     """Return the lock name and fencing token of a `fence` argument, or raise RequestError."""
     match getattr(fence, "fence", fence):
         case name, int(token) if token > 0 and not isinstance(token, bool):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 import warnings
-from typing import Any
 
 from dengine._model import outcomes, types
 from dengine._model.arguments import CONSISTENCIES
@@ -29,7 +28,7 @@ def merge_conditions(
     return given[0] if given else None
 
 
-def split_default(default: str, consistency: Any) -> tuple[str | None, Any]:
+def split_default(default: str, consistency: str | None) -> tuple[str | None, str | None]:
     """Return (default, consistency) for `Client.get`, whose second argument was the consistency."""
     if default not in CONSISTENCIES:
         return default, consistency

@@ -9,8 +9,7 @@ from __future__ import annotations
 from contextlib import suppress
 from inspect import CO_VARARGS
 from traceback import walk_tb
-from types import FrameType
-from typing import Any
+from types import FrameType, TracebackType
 
 
 def pass_interrupt(error: BaseException) -> None:
@@ -34,7 +33,12 @@ def pass_time_limit(error: BaseException) -> None:
 class ignoring(suppress):
     """Like `contextlib.suppress`, but never for the exception of a signal handler."""
 
-    def __exit__(self, kind: Any, error: Any, trace: Any) -> bool:
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> bool:
         if error is not None:
             pass_interrupt(error)
         return super().__exit__(kind, error, trace)
@@ -50,15 +54,22 @@ def watch_timeout() -> TimeoutError:
 class ignoring_watch_timeout(suppress):
     """Suppresses that error and the given ones, but no caller's time limit of whatever origin."""
 
-    def __exit__(self, kind: Any, error: Any, trace: Any) -> bool:
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> bool:
         return hasattr(error, "_of_watch") or super().__exit__(kind, error, trace)
 
 
 def _is_handler(frame: FrameType) -> bool:
     """Python passes a handler the frame that it has interrupted, which no ordinary call does."""
     code = frame.f_code
-    has_varargs = bool(code.co_flags & CO_VARARGS)
-    names = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount + has_varargs]
+    count = code.co_argcount + code.co_kwonlyargcount
+    if code.co_flags & CO_VARARGS:
+        count += 1
+    names = code.co_varnames[:count]
     return frame.f_back is not None and any(
         each is frame.f_back
         for value in map(frame.f_locals.get, names)

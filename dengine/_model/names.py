@@ -11,5 +11,8 @@ DELETIONS_FILE = "deletions"  # lets etcd watches resume after a restart
 WAITERS = b"/lock@"
 MSGPACK = "application/msgpack"
 # The environment variables with a client's credentials.
-TOKEN, TOKEN_FILE = "DENGINE_ACCESS_TOKEN", "DENGINE_TOKEN_FILE"
-CA, CERTIFICATE, KEY = "DENGINE_CA", "DENGINE_CERTIFICATE", "DENGINE_KEY"
+TOKEN = "DENGINE_ACCESS_TOKEN"
+TOKEN_FILE = "DENGINE_TOKEN_FILE"
+CA = "DENGINE_CA"
+CERTIFICATE = "DENGINE_CERTIFICATE"
+KEY = "DENGINE_KEY"

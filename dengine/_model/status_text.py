@@ -8,7 +8,8 @@ from typing import Any
 
 def describe_transfer(transfer: Mapping[str, int]) -> str:
     """Describe an element of `snapshot_transfers`, as a predicate for the node that receives it."""
-    done, total = transfer["bytes"], transfer["total_bytes"]
+    done = transfer["bytes"]
+    total = transfer["total_bytes"]
     source = f"from node {transfer['from']}" if transfer["from"] else "from the last leader"
     if done == total:
         return f"is loading a snapshot of {size(total)} {source}"
@@ -19,7 +20,8 @@ def describe_transfer(transfer: Mapping[str, int]) -> str:
 
 def describe_memory(status: Mapping[str, Any]) -> str | None:
     """Return a node's memory in use and its limit, or None if the node does not measure it."""
-    used, limit = status.get("memory_bytes"), status.get("memory_limit_bytes")
+    used = status.get("memory_bytes")
+    limit = status.get("memory_limit_bytes")
     if not used:
         return None
     return f"{size(used)} of {size(limit)}" if limit else size(used)

@@ -101,8 +101,9 @@ def item_of(raw: RawItem | None) -> Item | None:
     """Convert the core's tuple, whose remaining time is in milliseconds, to an Item."""
     if raw is None:
         return None
-    ms = raw[-1]
-    return Item(*raw[:5], None if ms is None else ms / 1000)
+    value, create_revision, mod_revision, version, lease, remaining_ms = raw
+    remaining = None if remaining_ms is None else remaining_ms / 1000
+    return Item(value, create_revision, mod_revision, version, lease, remaining)
 
 
 async def awaited_item(raw: Awaitable[RawItem | None]) -> Item | None:

@@ -5,7 +5,7 @@ The names can be imported, so a program that also runs on Linux can use them in 
 """
 
 import sys
-from typing import Any, NoReturn
+from typing import NoReturn
 
 from dengine._model.types import public
 from dengine.errors import ConfigError
@@ -37,13 +37,13 @@ def require_core(what: str) -> None:
         raise unavailable(what)
 
 
-def open_store(*_: Any, **__: Any) -> NoReturn:
+def open_store(*_: object, **__: object) -> NoReturn:
     """Raise ConfigError: this installation has only the clients."""
     raise unavailable("dengine.open")
 
 
 class Unavailable:
-    def __init__(self, *_: Any, **__: Any) -> None:
+    def __init__(self, *_: object, **__: object) -> None:
         raise unavailable(f"dengine.{type(self).__name__}")
 
 
@@ -57,7 +57,7 @@ class Engine(Unavailable):
     """Not available: this installation has only the clients."""
 
     @classmethod
-    def open(cls, *_: Any, **__: Any) -> NoReturn:
+    def open(cls, *_: object, **__: object) -> NoReturn:
         raise unavailable("dengine.Engine")
 
 

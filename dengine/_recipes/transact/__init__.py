@@ -11,9 +11,19 @@ import random
 import weakref
 from collections.abc import Awaitable, Callable, Iterable
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, TypeVar
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Generic,
+    NamedTuple,
+    NoReturn,
+    NotRequired,
+    TypedDict,
+    TypeVar,
+)
 
 from dengine._model.arguments import Duration, LeaseOrId, as_bytes, is_empty_range
+from dengine._model.outcomes import Operations
 from dengine._model.types import Bytes
 from dengine._system.clock import monotonic
 from dengine._system.fork_hooks import call_after_fork
@@ -40,6 +50,15 @@ class KeyValue(NamedTuple):
     revision: int  # its mod_revision
 
 
+class Fields(TypedDict):
+    """The arguments of a put or a delete, as `txn` takes them."""
+
+    key: bytes
+    value: NotRequired[bytes]
+    ttl: NotRequired[Duration]
+    lease: NotRequired[LeaseOrId]
+
+
 class Record:
     """The read set, the write set and the outcome of one run of the function.
 
@@ -49,7 +68,7 @@ class Record:
     def __init__(self) -> None:
         self.reads: dict[bytes, Read | None] = {}
         self.ranges: dict[Bounds, list[KeyValue]] = {}
-        self.writes: dict[bytes, dict[str, Any]] = {}  # the last operation on each key
+        self.writes: dict[bytes, dict[str, Fields]] = {}  # the last operation on each key
         self.in_ranges: dict[bytes, KeyValue] = {}  # these need no comparisons of their own
         self.is_closed = False  # the function has returned
         self.result: Any = None  # this or its exception counts only if the reads are still valid
@@ -63,12 +82,13 @@ class Record:
     def add_range(self, bounds: Bounds, found: Iterable[KeyValue], limit: int | None) -> Bounds:
         """Record a range that was read with `limit`, and return the part of it that is known."""
         if len(items := list(found)) == limit:
-            bounds = *bounds[:2], after(items[-1].key)
+            prefix, start, _ = bounds
+            bounds = prefix, start, after(items[-1].key)
         for item in self.ranges.setdefault(bounds, items):
             self.in_ranges.setdefault(item.key, item)
         return bounds
 
-    def add_write(self, operation: str, fields: dict[str, Any]) -> None:
+    def add_write(self, operation: str, fields: Fields) -> None:
         if self.is_closed:
             raise RuntimeError(
                 "a transaction accepts changes only until its function returns; this change was "
@@ -76,15 +96,17 @@ class Record:
             )
         self.writes[fields["key"]] = {operation: fields}
 
-    def compare(self) -> list[dict[str, Any]]:
+    def compare(self) -> Operations:
         """Return the comparisons that validate the read set.
 
         A range needs both its count and its newest revision to detect added and deleted keys.
         """
-        comparisons: list[dict[str, Any]] = [
-            {"key": key, "revision": 0 if read is None else read[2]}
-            for key, read in self.reads.items()
-        ]
+        comparisons: list[dict[str, object]] = []
+        for key, read in self.reads.items():
+            revision = 0
+            if read is not None:
+                _, _, revision = read
+            comparisons.append({"key": key, "revision": revision})
         for (prefix, start, end), items in self.ranges.items():
             bounds = {"prefix": prefix, "start": start, "end": end}
             comparisons += [
@@ -97,12 +119,15 @@ class Record:
         """Return whether the key has already been read or written."""
         return key in self.writes or key in self.reads or key in self.in_ranges
 
-    def value(self, key: bytes, default: Any) -> Any:
+    def value(self, key: bytes, default: T) -> bytes | T:
         """Return the value of a recorded key, as the transaction sees it."""
         if (write := self.writes.get(key)) is not None:
             return write["put"]["value"] if "put" in write else default
         read = self.reads[key] if key in self.reads else self.in_ranges[key]
-        return default if read is None else read[1]
+        if read is None:
+            return default
+        _, value, _ = read
+        return value
 
     def needs_range(self, bounds: Bounds, limit: int | None) -> bool:
         """Return whether the range has yet to be read."""
@@ -119,7 +144,7 @@ class Record:
                     found[key] = write["put"]["value"]
         return sorted(found.items())[:limit]
 
-    def txn(self, one_revision: bool) -> tuple[list[Any], list[Any]] | None:
+    def txn(self, one_revision: bool) -> tuple[Operations, Operations] | None:
         """Return the comparisons and operations to commit, if any.
 
         A run that raised writes nothing. Reads need comparing unless they were of one revision.
@@ -129,6 +154,13 @@ class Record:
         if not one_revision and len(self.reads) + len(self.ranges) > 1:
             return self.compare(), []
         return None
+
+    def contested(self) -> object:
+        """Guess what conflicted: a key that was read and written, or else the first read."""
+        if key := min(self.reads.keys() & self.writes, default=None):
+            return key
+        ranges = [(prefix, start) for prefix, start, _ in self.ranges]
+        return next(iter([*self.reads, *ranges]), None)
 
     def fail_read(self, error: RevisionGoneError) -> NoReturn:
         self.is_outdated = True
@@ -146,8 +178,7 @@ class Record:
 class AsyncTransactionBase:
     """The buffered writes of AsyncTransaction and Transaction."""
 
-    def __init__(self, store: object, reader: Any, record: Record) -> None:
-        self._store, self._reader, self._record = store, reader, record
+    _record: Record
 
     def put(
         self,
@@ -158,7 +189,7 @@ class AsyncTransactionBase:
         lease: LeaseOrId | None = None,
     ) -> None:
         """Set a key when the transaction commits. `ttl` and `lease` are as in `Database.put`."""
-        fields: dict[str, Any] = {"key": as_bytes(key), "value": as_bytes(value)}
+        fields: Fields = {"key": as_bytes(key), "value": as_bytes(value)}
         if ttl is not None:
             fields["ttl"] = ttl
         if lease is not None:
@@ -177,10 +208,11 @@ class TransactionBase(AsyncTransactionBase):
     """The operators that only Transaction has."""
 
     if TYPE_CHECKING:
-        get: Any
+
+        def get(self, key: Bytes) -> bytes | None: ...
 
     def __getitem__(self, key: Bytes) -> bytes:
-        value: bytes | None = self.get(key)
+        value = self.get(key)
         if value is None:
             raise KeyError(key)
         return value
@@ -197,21 +229,20 @@ class Retries:
     """
 
     def __init__(self, backend: object, timeout: float | None) -> None:
-        self.backend, self.seconds = backend, RETRY_TIMEOUT_S if timeout is None else timeout
+        self.backend = backend
+        self.seconds = RETRY_TIMEOUT_S if timeout is None else timeout
         self.conflicts = 0
         self.started = self.ran_at = 0.0
 
     def on_conflict(
-        self, record: Record, new_lock: Callable[[], Any], scope: object
-    ) -> KeyLock | None:
+        self, record: Record, new_lock: Callable[[], T], scope: object
+    ) -> KeyLock[T] | None:
         """Count a conflict. On the first one, return the lock to hold during the retries."""
         self.conflicts += 1
         if self.conflicts > 1 or retrying.get():  # a nested call must not wait for its caller
             return None
-        contested = min(record.reads.keys() & record.writes, default=None) or next(
-            iter([*record.reads, *(bounds[:2] for bounds in record.ranges)]), None
-        )
-        return _key_locks.setdefault((id(self.backend), scope, contested), KeyLock(new_lock()))
+        name = id(self.backend), scope, record.contested()
+        return _key_locks.setdefault(name, KeyLock(new_lock()))
 
     def pause(self) -> float:
         """Return the seconds to wait before the next run. Raise ConflictError once time is up."""
@@ -241,14 +272,14 @@ def backoff(attempt_s: float, conflicts: int) -> float:
     return _random.uniform(0, min(attempt_s * 2 ** min(conflicts, 20), MAX_BACKOFF_S))
 
 
-class KeyLock:
+class KeyLock(Generic[T]):
     """Wraps a lock so that it can be referenced weakly."""
 
-    def __init__(self, lock: Any) -> None:
+    def __init__(self, lock: T) -> None:
         self.lock = lock
 
 
-_key_locks: weakref.WeakValueDictionary[object, KeyLock] = weakref.WeakValueDictionary()
+_key_locks: weakref.WeakValueDictionary[object, KeyLock[Any]] = weakref.WeakValueDictionary()
 retrying = ContextVar("retrying", default=False)
 _random = random.SystemRandom()  # a forked or seeded generator would back off in lockstep
 call_after_fork(_key_locks.clear)

@@ -9,6 +9,7 @@ from typing import Any, Protocol, TypeVar
 
 from dengine._model.arguments import as_bytes, check_range
 from dengine._model.interrupts import pass_interrupt
+from dengine._model.outcomes import Operations
 from dengine._model.types import Bytes, public
 from dengine._recipes.transact import (
     AsyncTransactionBase,
@@ -42,7 +43,10 @@ class AsyncTransaction(AsyncTransactionBase):
     has changed.
     """
 
-    _reader: AsyncReader
+    def __init__(self, store: object, reader: AsyncReader, record: Record) -> None:
+        self._store = store
+        self._reader = reader
+        self._record = record
 
     async def get(self, key: Bytes, default: Any = None) -> Any:
         """Return the key's value as bytes, or `default` if the key does not exist."""
@@ -66,7 +70,8 @@ class AsyncTransaction(AsyncTransactionBase):
 
         With `limit`, changes after the last of those keys cause no conflict.
         """
-        bounds = check_range(prefix, start, end or b"", limit, False)[:3]
+        prefix, start, end, _, _ = check_range(prefix, start, end or b"", limit, False)
+        bounds = prefix, start, end
         if self._record.needs_range(bounds, limit):
             count = self._record.to_read(limit)
             try:
@@ -80,7 +85,7 @@ class AsyncTransaction(AsyncTransactionBase):
 async def run_async(
     function: Callable[[AsyncTransaction], Awaitable[T]],
     begin: Callable[[], Awaitable[tuple[AsyncReader, bool]]],
-    commit: Callable[[list[dict[str, Any]], list[dict[str, Any]]], Awaitable[bool]],
+    commit: Callable[[Operations, Operations], Awaitable[bool]],
     retries: Retries,
 ) -> T:
     """Run `function` until it commits, and return its result.
@@ -93,7 +98,8 @@ async def run_async(
     held = None
     try:
         while True:
-            retries.ran_at, record = monotonic(), Record()
+            retries.ran_at = monotonic()
+            record = Record()
             reader, one_revision = await begin()
             try:
                 record.result = await function(AsyncTransaction(retries.backend, reader, record))
@@ -108,8 +114,9 @@ async def run_async(
                 result: T = record.finish()
                 return result
             if key_lock := retries.on_conflict(record, asyncio.Lock, asyncio.get_running_loop()):
-                await (held := AsyncExitStack()).enter_async_context(key_lock.lock)
-                held.callback(lambda _: retrying.set(False), key_lock)
+                held = AsyncExitStack()
+                await held.enter_async_context(key_lock.lock)
+                held.callback(lambda _: retrying.set(False), key_lock)  # keeps the lock alive
                 retrying.set(True)
             await asyncio.sleep(retries.pause())
     finally:

@@ -10,6 +10,7 @@ from typing import Any, Protocol, TypeVar
 
 from dengine._model.arguments import as_bytes, check_range
 from dengine._model.interrupts import pass_interrupt
+from dengine._model.outcomes import Operations
 from dengine._model.types import Bytes, public
 from dengine._recipes.transact import (
     Bounds,
@@ -44,7 +45,10 @@ class Transaction(TransactionBase):
     has changed.
     """
 
-    _reader: Reader
+    def __init__(self, store: object, reader: Reader, record: Record) -> None:
+        self._store = store
+        self._reader = reader
+        self._record = record
 
     def get(self, key: Bytes, default: Any = None) -> Any:
         """Return the key's value as bytes, or `default` if the key does not exist."""
@@ -68,7 +72,8 @@ class Transaction(TransactionBase):
 
         With `limit`, changes after the last of those keys cause no conflict.
         """
-        bounds = check_range(prefix, start, end or b"", limit, False)[:3]
+        prefix, start, end, _, _ = check_range(prefix, start, end or b"", limit, False)
+        bounds = prefix, start, end
         if self._record.needs_range(bounds, limit):
             count = self._record.to_read(limit)
             try:
@@ -82,7 +87,7 @@ class Transaction(TransactionBase):
 def run(
     function: Callable[[Transaction], T],
     begin: Callable[[], tuple[Reader, bool]],
-    commit: Callable[[list[dict[str, Any]], list[dict[str, Any]]], bool],
+    commit: Callable[[Operations, Operations], bool],
     retries: Retries,
 ) -> T:
     """Run `function` until it commits, and return its result.
@@ -95,7 +100,8 @@ def run(
     held = None
     try:
         while True:
-            retries.ran_at, record = monotonic(), Record()
+            retries.ran_at = monotonic()
+            record = Record()
             reader, one_revision = begin()
             try:
                 record.result = not_awaitable(
@@ -112,8 +118,9 @@ def run(
                 result: T = record.finish()
                 return result
             if key_lock := retries.on_conflict(record, threading.Lock, None):
-                (held := ExitStack()).enter_context(key_lock.lock)
-                held.callback(lambda _: retrying.set(False), key_lock)
+                held = ExitStack()
+                held.enter_context(key_lock.lock)
+                held.callback(lambda _: retrying.set(False), key_lock)  # keeps the lock alive
                 retrying.set(True)
             time.sleep(retries.pause())
     finally:
