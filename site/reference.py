@@ -39,6 +39,7 @@ PUBLIC_TYPES = {
     r"\b_(?=[A-Z])|\bconfiguration\.": "",
     r"str \| bytes \| os\.PathLike\[str\] \| os\.PathLike\[bytes\]|\bFile\b": "StrPath",
 }
+ARGS = re.compile(r"^Args:\n(?P<entries>(?:    .*\n?)+)", re.MULTILINE)
 CONSTRUCTED = {"Client", "AsyncClient", "Cache", "AsyncCache"}  # the others come from methods
 DATABASES = {
     "Store": "Database",
@@ -128,9 +129,20 @@ def members(module: str, cls: ast.ClassDef) -> dict[str, list[Function]]:
         own.setdefault(node.name, []).append(node)
     for base in cls.bases:
         found = resolve(module, ast.unparse(base).partition("[")[0])
-        if found and isinstance(found[1], ast.ClassDef):
-            own = members(found[0], found[1]) | own
+        match found:
+            case source, ast.ClassDef() as parent:
+                own = members(source, parent) | own
     return own
+
+
+def markdown(docstring: str | None) -> str:
+    """Return a docstring with its `Args:` section as a list, one item for each entry."""
+
+    def as_list(section: re.Match[str]) -> str:
+        entries = re.sub(r"(?m)^    (\*{0,2}\w+):", r"- `\1`:", section["entries"])
+        return re.sub(r"(?m)^ +", "  ", entries)
+
+    return ARGS.sub(as_list, docstring or "")
 
 
 def is_decorated(function: Function, decorator: str) -> bool:
@@ -144,7 +156,7 @@ def signature(name: str, function: Function) -> str:
     is_awaited = isinstance(function, ast.AsyncFunctionDef) and not any(
         isinstance(node, ast.Yield) for node in ast.walk(function)
     )
-    text = f"{'async ' * is_awaited}{name}({arguments.replace('=', ' = ')})"
+    text = f"{'async ' if is_awaited else ''}{name}({arguments.replace('=', ' = ')})"
     if is_decorated(function, "property"):
         text = f"{name}: {returns}"
     elif function.name != "__init__":
@@ -163,7 +175,7 @@ def describe_function(name: str, overloads: list[Function]) -> list[str]:
     text = next(filter(None, map(ast.get_docstring, reversed(overloads))), "")
     typed = [each for each in overloads if is_decorated(each, "overload")]
     lines = "\n".join(signature(name, each) for each in typed or overloads[:1])
-    return [f"```python\n{lines}\n```", text]
+    return [f"```python\n{lines}\n```", markdown(text)]
 
 
 def describe(module: str, name: str) -> Iterator[str]:
@@ -174,9 +186,10 @@ def describe(module: str, name: str) -> Iterator[str]:
     source, node = found
     yield f"## {module}.{name}"
     if isinstance(node, Function):
-        yield from describe_function(f"{module}.{name}", [node])
+        overloads = [each for each in functions(parse(source).body) if each.name == node.name]
+        yield from describe_function(f"{module}.{name}", overloads)
     elif isinstance(node, ast.ClassDef):
-        yield ast.get_docstring(node) or ""
+        yield markdown(ast.get_docstring(node))
         if "NamedTuple" in map(ast.unparse, node.bases):
             fields = [ast.unparse(field) for field in node.body if isinstance(field, ast.AnnAssign)]
             yield f"A named tuple of {codes(fields)}."
