@@ -48,8 +48,17 @@ def connect(url: Url) -> Store | Client:
         dengine.connect("file:///var/lib/app?strategy=MemFirst&count_downtime=false")
         dengine.connect("http://a:8081,b:8081,c:8081?timeout=10")
 
-    The options shown are those of `open` and `Client`. A client takes its token and certificates
-    from the environment. Raises ConfigError for any other URL. Annotate the result as `Database`.
+    A client takes its token and certificates from the environment. Raises ConfigError for any other
+    URL. Annotate the result as `Database`.
+
+    All options but `url` are given in the URL's query.
+
+    Args:
+        url: A path, the .toml file of a cluster member, a `file:` URL, `unix:SOCKET`, or an `http:`
+            or `https:` URL with commas between several nodes.
+        strategy: For a `file:` URL: `DiskFirst` or `MemFirst`, as in `open`.
+        count_downtime: For a `file:` URL: `true` or `false`, as in `open`.
+        timeout: For a client: seconds, as in `Client`.
     """
     directory, endpoints, options = parse(url)
     if endpoints:

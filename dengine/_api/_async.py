@@ -97,22 +97,35 @@ class AsyncDatabase(AsyncLeaseBackend):
     ) -> Awaitable[bytes | T | None]:
         """Return the key's value as bytes, or `default` if the key does not exist.
 
-        `consistency` is "linearizable", "lease" or "eventual". It defaults to "linearizable" for a
-        Store, and otherwise to the node's setting. Raises UnavailableError if the read cannot be
-        served within `timeout` seconds.
+        Raises UnavailableError if the read cannot be served in time.
+
+        Args:
+            consistency: "linearizable", "lease" or "eventual". It defaults to "linearizable" for a
+                Store, and otherwise to the node's setting.
+            timeout: How many seconds to wait. The default is that of the store, engine or client.
         """
         return self._get(key, default, consistency, timeout)
 
     def entry(
         self, key: Bytes, *, consistency: Consistency | None = None, timeout: float | None = None
     ) -> Awaitable[Entry | None]:
-        """Return the key's value with the `mod_revision` that `if_revision` needs, or None."""
+        """Return the key's value with the `mod_revision` that `if_revision` needs, or None.
+
+        Args:
+            consistency: As in `get`.
+            timeout: As in `get`.
+        """
         return self._entry(key, consistency, timeout)
 
     def item(
         self, key: Bytes, *, consistency: Consistency | None = None, timeout: float | None = None
     ) -> Awaitable[Item | None]:
-        """Return the key's value and metadata, or None if it does not exist."""
+        """Return the key's value and metadata, or None if it does not exist.
+
+        Args:
+            consistency: As in `get`.
+            timeout: As in `get`.
+        """
         return self._item(key, consistency, timeout)
 
     async def get_many(
@@ -121,6 +134,9 @@ class AsyncDatabase(AsyncLeaseBackend):
         """Return the values of several keys at one revision, with None for a missing key.
 
         The limits of a transaction apply: 10,000 keys and 33 MiB.
+
+        Args:
+            timeout: As in `get`.
         """
         return await self._get_many(keys, timeout)
 
@@ -137,13 +153,18 @@ class AsyncDatabase(AsyncLeaseBackend):
     ) -> Awaitable[int]:
         """Set a key, and return the revision of the write once it is committed and applied.
 
-        With `if_revision`, raise ConflictError unless that is the key's `mod_revision`; 0 means
-        that the key must not exist. The key expires after `ttl` seconds, or with `lease`. With
-        `fence`, write only while that lock is held.
-
         Raises LeaseLostError if the lease or lock is gone, and TooLargeError if the key or value
         exceeds its limit. On a timeout, raises NotProposedError if nothing was changed, and
         OutcomeUnknownError if the write may still be applied.
+
+        Args:
+            if_revision: Raise ConflictError unless this is the key's `mod_revision`. 0 means that
+                the key must not exist.
+            ttl: The key expires after this many seconds, or this timedelta. By default it does not
+                expire.
+            lease: A lease or its id. The key expires with it.
+            fence: A lock, or its (name, token) pair. Write only while that lock is held.
+            timeout: How many seconds to wait. The default is that of the store, engine or client.
         """
         return self._commit(self._writes.put(key, value, if_revision, ttl, lease, fence), timeout)
 
@@ -155,7 +176,13 @@ class AsyncDatabase(AsyncLeaseBackend):
         fence: Fence | None = None,
         timeout: float | None = None,
     ) -> Awaitable[bool]:
-        """Delete a key and return whether it existed. Conditions and errors are as in `put`."""
+        """Delete a key and return whether it existed. The errors are those of `put`.
+
+        Args:
+            if_revision: As in `put`.
+            fence: As in `put`.
+            timeout: As in `put`.
+        """
         return self._commit(self._writes.delete(key, if_revision, fence), timeout)
 
     def add(
@@ -163,8 +190,13 @@ class AsyncDatabase(AsyncLeaseBackend):
     ) -> Awaitable[int]:
         """Atomically add `n` to a counter and return its new value.
 
-        The value is stored as decimal text, and a missing key counts as 0. `ttl` counts from the
-        creation of the key.
+        The value is stored as decimal text, and a missing key counts as 0.
+
+        Args:
+            n: The integer to add, 1 by default. It may be negative.
+            ttl: The key expires this many seconds after its creation. By default it does not
+                expire.
+            timeout: As in `put`.
         """
         return self._commit(self._writes.add(key, n, ttl), timeout)
 
@@ -174,6 +206,10 @@ class AsyncDatabase(AsyncLeaseBackend):
         """Replace the key's TTL or lease with `ttl`, or remove it. Return whether the key exists.
 
         This counts as a put of the same value, so it creates a revision and notifies watches.
+
+        Args:
+            ttl: The seconds from now until the key expires, or None to keep the key indefinitely.
+            timeout: As in `put`.
         """
         key = check_key(key)
         exists = {"key": key, "exists": True}  # a deduplicated retry reports only comparisons
@@ -249,9 +285,16 @@ class AsyncDatabase(AsyncLeaseBackend):
     ) -> AsyncRangeIterator[tuple[bytes, bytes]]:
         """Return an iterator over the (key, value) pairs of a range, in key order.
 
-        The range has the keys that begin with `prefix` and satisfy `start <= key < end`, up to
-        `limit` of them. `reverse` begins with the last key. All pairs are read at one revision.
-        `timeout` applies to each wait for the node. See `AsyncRangeIterator`.
+        All pairs are read at one revision. See `AsyncRangeIterator`.
+
+        Args:
+            prefix: Only keys that begin with it.
+            start: Only keys that are at least this one.
+            end: Only keys below this one.
+            limit: At most this many keys. By default there is no limit.
+            reverse: Begin with the last key.
+            consistency: As in `get`.
+            timeout: How many seconds each wait for the node may take.
         """
         of = check_range(prefix, start, end, limit, reverse)
         return self._iterate("items", of, consistency, timeout)
@@ -267,7 +310,7 @@ class AsyncDatabase(AsyncLeaseBackend):
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> AsyncRangeIterator[bytes]:
-        """Return an iterator over the keys of a range, in order. See `items`."""
+        """Return an iterator over the keys of a range, in order. See `items` for the options."""
         of = check_range(prefix, start, end, limit, reverse)
         return self._iterate("keys", of, consistency, timeout)
 
@@ -282,7 +325,7 @@ class AsyncDatabase(AsyncLeaseBackend):
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> AsyncRangeIterator[bytes]:
-        """Return an iterator over the values of a range, in key order. See `items`."""
+        """Return an iterator over the values of a range, in key order. See `items` for options."""
         of = check_range(prefix, start, end, limit, reverse)
         return self._iterate("values", of, consistency, timeout)
 
@@ -297,7 +340,7 @@ class AsyncDatabase(AsyncLeaseBackend):
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> Awaitable[int]:
-        """Return the number of keys in a range. See `items`."""
+        """Return the number of keys in a range. See `items` for the options."""
         return self._count(check_range(prefix, start, end, limit, reverse), consistency, timeout)
 
     def scan(
@@ -311,10 +354,11 @@ class AsyncDatabase(AsyncLeaseBackend):
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> Awaitable[Page]:
-        """Return one page of a range. See `items` for the arguments, and `Page` for continuing.
+        """Return one page of a range. See `items` for the other options, and `Page` for continuing.
 
-        A page has up to `limit` items (1,000 by default, 10,000 at most), and ends early once it
-        reaches 1 MiB.
+        Args:
+            limit: The most items in the page: 1,000 by default, and 10,000 at most. A page ends
+                early once it reaches 1 MiB.
         """
         of = check_range(prefix, start, end, limit, reverse, MAX_PAGE_ITEMS)
         return self._scan(of, consistency, timeout)
@@ -333,8 +377,13 @@ class AsyncDatabase(AsyncLeaseBackend):
         At least one bound is required. Keys are deleted in atomic groups of up to 10,000. If a
         later group fails, raises OutcomeUnknownError, and the earlier groups stay deleted.
 
-        Without a `timeout`, each group gets the default one. A client applies an explicit `timeout`
-        to the whole call, and a store or engine to each group.
+        Args:
+            prefix: Only keys that begin with it.
+            start: Only keys that are at least this one.
+            end: Only keys below this one.
+            limit: At most this many keys. By default there is no limit.
+            timeout: A client applies it to the whole call, and a store or engine to each group.
+                Without it, each group gets the default timeout.
         """
         return await self._delete_range(prefix, start, end, limit, timeout)
 
@@ -349,9 +398,13 @@ class AsyncDatabase(AsyncLeaseBackend):
         """Return a batch, whose changes are written atomically when its block ends. See `Batch`.
 
         It holds up to 10,000 changes and 16 MiB. Reads do not see them until then, and the last
-        change to a key wins. Committing raises ConflictError unless every key in `if_revisions` is
-        at its given revision (0: must not exist). `fence` and the other errors are as in `put`.
-        An empty batch checks nothing.
+        change to a key wins. Committing raises the errors of `put`. An empty batch checks nothing.
+
+        Args:
+            if_revisions: Maps keys to revisions. Committing raises ConflictError unless every key
+                is at its revision. 0 means that the key must not exist.
+            fence: As in `put`.
+            timeout: As in `put`, for the commit.
         """
         return self._batch(if_revisions, fence, timeout)
 
@@ -372,7 +425,9 @@ class AsyncDatabase(AsyncLeaseBackend):
             then=[{"put": {"key": "a", "value": "1"}}],
             otherwise=[{"get": {"key": "a"}}]
 
-        With `fence`, raise LeaseLostError unless that lock is still held.
+        Args:
+            fence: A lock, or its (name, token) pair. Raise LeaseLostError unless it is still held.
+            timeout: As in `put`.
         """
         if fence is None:
             return self._commit(self._writes.txn(compare, then, otherwise), timeout)
@@ -388,9 +443,12 @@ class AsyncDatabase(AsyncLeaseBackend):
         """Run `function(t)` as a transaction and return its result. See `AsyncTransaction`.
 
         Its writes are committed atomically if nothing that it read has changed. Otherwise it runs
-        again, so it should have no side effects. Raises ConflictError after retrying for `timeout`
-        seconds (60 by default). Except in a Store, `timeout` also applies to each request. `fence`
-        is as in `put`.
+        again, so it should have no side effects.
+
+        Args:
+            fence: As in `put`.
+            timeout: Raise ConflictError after retrying for this many seconds, 60 by default. Except
+                in a Store, it also applies to each request.
         """
         each = self._transact_timeout(timeout)
 
@@ -418,12 +476,22 @@ class AsyncDatabase(AsyncLeaseBackend):
     ) -> AsyncWatch:
         """Return an iterator over the changes to a key or a range, one Event per revision.
 
-        It starts now, or after the revision `since`, which must not be in the future. With
-        `previous`, changes include the old value. Iterating raises TimeoutError after `timeout`
-        seconds without an event, and CompactedError if the history that it needs is no longer kept.
+        Iterating raises CompactedError if the history that it needs is no longer kept.
 
         A client fails over between nodes without gaps or duplicates. While an embedded node has no
         leader, iterating raises UnavailableError and can be retried. See `AsyncWatch`.
+
+        Args:
+            key: Watch only this key. It cannot be combined with `prefix`, `start` or `end`. Without
+                any of them, all keys are watched.
+            prefix: As in `items`.
+            start: As in `items`.
+            end: As in `items`.
+            since: Start after this revision, which must not be in the future. By default the watch
+                starts now.
+            previous: Include the old value in each change.
+            timeout: Iterating raises TimeoutError after this many seconds without an event. By
+                default it waits indefinitely.
         """
         check_watch(key, prefix, start, end, since, timeout)
         return self._watch((key, prefix, start, end), since, previous, timeout)
@@ -436,10 +504,12 @@ class AsyncDatabase(AsyncLeaseBackend):
             async with db.mirror("users/") as users:
                 users[b"users/1"]
 
-        `on_change` is called with each Event after the dict is updated, in the mirror's thread or
-        task. In a task it may be a coroutine function. If it falls so far behind that the history
-        is compacted, it gets the difference as one event. While the cluster is unreachable, the
-        mirror keeps its last contents.
+        While the cluster is unreachable, the mirror keeps its last contents.
+
+        Args:
+            on_change: Called with each Event after the dict is updated, in the mirror's thread or
+                task. In a task it may be a coroutine function. If it falls so far behind that the
+                history is compacted, it gets the difference as one event.
         """
         return AsyncMirror(
             lambda: self._read_mirror(prefix),
@@ -449,14 +519,23 @@ class AsyncDatabase(AsyncLeaseBackend):
 
     # --------------------------------------------------------------------------- leases and locks
     def lease(self, ttl: Duration = 10, *, timeout: float | None = None) -> AsyncLease:
-        """Return a self-renewing lease of `ttl` seconds, as a context manager."""
+        """Return a self-renewing lease, as a context manager.
+
+        Args:
+            ttl: The lease ends if it is not renewed for this many seconds, 10 by default.
+            timeout: How many seconds to wait for creating or revoking the lease, or for listing its
+                keys.
+        """
         return AsyncLease(self, ttl, timeout)
 
     def lock(self, name: Bytes, ttl: Duration = 10, timeout: float | None = None) -> AsyncLock:
         """Return a fair lock with a fencing token, as a context manager. See `AsyncLock`.
 
-        The lock passes to the next waiter if its holder fails to renew it for `ttl` seconds.
-        Entering the block raises TimeoutError after waiting for `timeout` seconds.
+        Args:
+            ttl: The lock passes to the next waiter if its holder fails to renew it for this many
+                seconds, 10 by default.
+            timeout: Entering the block raises TimeoutError after waiting for this many seconds. By
+                default it waits indefinitely.
         """
         return AsyncLock(self, name, ttl, timeout)
 
@@ -466,9 +545,12 @@ class AsyncDatabase(AsyncLeaseBackend):
         """Win the leader election `name`, then run `main(lock)` or `main()` and return its result.
 
         If leadership is lost, a coroutine is cancelled, and a blocking `main` must return once
-        `lock.lost` is true. This then campaigns again and reruns it. If the leader dies, another
-        candidate takes over after about `ttl` seconds. This election is among your own processes,
-        and unrelated to the Raft leader.
+        `lock.lost` is true. This then campaigns again and reruns it. This election is among your
+        own processes, and unrelated to the Raft leader.
+
+        Args:
+            ttl: If the leader dies, another candidate takes over after about this many seconds, 10
+                by default.
         """
         return await lead(lambda: self.lock(name, ttl), main)
 
@@ -488,9 +570,12 @@ class AsyncDatabase(AsyncLeaseBackend):
     ) -> AsyncTyped[Any]:
         """Return a view of the keys under `prefix`, with values of the type `kind`.
 
-        `kind` is a pydantic model or any type that msgspec supports, such as a dataclass. Without
-        it, values are plain JSON values. `codec` is "json", "msgpack" or "pickle", or "npy" for
-        numpy arrays. See `AsyncTyped`.
+        See `AsyncTyped`.
+
+        Args:
+            kind: A pydantic model or any type that msgspec supports, such as a dataclass. Without
+                it, values are plain JSON values.
+            codec: "json" (the default), "msgpack" or "pickle", or "npy" for numpy arrays.
         """
         return AsyncTyped(self, prefix, kind, codec)
 
@@ -525,9 +610,14 @@ class AsyncDatabase(AsyncLeaseBackend):
     ) -> Any:
         """Run `function()` in only one process, and return its result to every caller.
 
-        The result stays at the key `name` until you delete it; `kind` and `codec` are as in
-        `typed`. If the function raises, the next caller runs it. If its process dies, another takes
-        over after `ttl` seconds, so the function runs at least once, not exactly once.
+        The result stays at the key `name` until you delete it. If the function raises, the next
+        caller runs it. If its process dies, another takes over, so the function runs at least once,
+        not exactly once.
+
+        Args:
+            kind: The type of the result, as in `typed`.
+            codec: As in `typed`.
+            ttl: If the process dies, another takes over after this many seconds, 10 by default.
         """
         return await once_async(self, name, function, checked_codec(codec, kind), ttl)
 
@@ -539,8 +629,11 @@ class AsyncDatabase(AsyncLeaseBackend):
         """Return a proxy for a state machine: `await db.machine("ledger").transfer(a, b, 5)`.
 
         A command is as durable as a put. It raises Refused if the machine rejects it, and otherwise
-        the errors of `put`. An unknown name raises RequestError. `kind` is the machine's class. It
-        informs type checkers, and a client needs it to return annotated types instead of JSON.
+        the errors of `put`. An unknown name raises RequestError.
+
+        Args:
+            kind: The machine's class. It informs type checkers, and a client needs it to return
+                annotated types instead of JSON.
         """
         return self._machine(name, kind)
 

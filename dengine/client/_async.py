@@ -46,9 +46,12 @@ class Slots(NamedTuple):
 class AsyncClient(AsyncHttpBackend, Coroutines):
     """An asyncio HTTP client for a cluster, for the tasks of one event loop at a time.
 
-    It has the methods and arguments of `Client`, and likewise a pickle of it contains the token. At
-    most `max_calls` calls run concurrently; others wait, which counts towards their timeout.
+    It has the methods and arguments of `Client`, and likewise a pickle of it contains the token.
     Cancelling a call aborts its connection, but a write may still be applied.
+
+    Args:
+        max_calls: How many calls run concurrently, 100 by default. Others wait, which counts
+            towards their timeout.
     """
 
     def __init__(

@@ -55,22 +55,35 @@ class Coroutines(AsyncDatabase):
     ) -> bytes | T | None:
         """Return the key's value as bytes, or `default` if the key does not exist.
 
-        `consistency` is "linearizable", "lease" or "eventual". It defaults to "linearizable" for a
-        Store, and otherwise to the node's setting. Raises UnavailableError if the read cannot be
-        served within `timeout` seconds.
+        Raises UnavailableError if the read cannot be served in time.
+
+        Args:
+            consistency: "linearizable", "lease" or "eventual". It defaults to "linearizable" for a
+                Store, and otherwise to the node's setting.
+            timeout: How many seconds to wait. The default is that of the store, engine or client.
         """
         return await self._get(key, default, consistency, timeout)
 
     async def entry(
         self, key: Bytes, *, consistency: Consistency | None = None, timeout: float | None = None
     ) -> Entry | None:
-        """Return the key's value with the `mod_revision` that `if_revision` needs, or None."""
+        """Return the key's value with the `mod_revision` that `if_revision` needs, or None.
+
+        Args:
+            consistency: As in `get`.
+            timeout: As in `get`.
+        """
         return await self._entry(key, consistency, timeout)
 
     async def item(
         self, key: Bytes, *, consistency: Consistency | None = None, timeout: float | None = None
     ) -> Item | None:
-        """Return the key's value and metadata, or None if it does not exist."""
+        """Return the key's value and metadata, or None if it does not exist.
+
+        Args:
+            consistency: As in `get`.
+            timeout: As in `get`.
+        """
         return await self._item(key, consistency, timeout)
 
     async def put(
@@ -86,13 +99,18 @@ class Coroutines(AsyncDatabase):
     ) -> int:
         """Set a key, and return the revision of the write once it is committed and applied.
 
-        With `if_revision`, raise ConflictError unless that is the key's `mod_revision`; 0 means
-        that the key must not exist. The key expires after `ttl` seconds, or with `lease`. With
-        `fence`, write only while that lock is held.
-
         Raises LeaseLostError if the lease or lock is gone, and TooLargeError if the key or value
         exceeds its limit. On a timeout, raises NotProposedError if nothing was changed, and
         OutcomeUnknownError if the write may still be applied.
+
+        Args:
+            if_revision: Raise ConflictError unless this is the key's `mod_revision`. 0 means that
+                the key must not exist.
+            ttl: The key expires after this many seconds, or this timedelta. By default it does not
+                expire.
+            lease: A lease or its id. The key expires with it.
+            fence: A lock, or its (name, token) pair. Write only while that lock is held.
+            timeout: How many seconds to wait. The default is that of the store, engine or client.
         """
         return await self._commit(
             self._writes.put(key, value, if_revision, ttl, lease, fence), timeout
@@ -106,7 +124,13 @@ class Coroutines(AsyncDatabase):
         fence: Fence | None = None,
         timeout: float | None = None,
     ) -> bool:
-        """Delete a key and return whether it existed. Conditions and errors are as in `put`."""
+        """Delete a key and return whether it existed. The errors are those of `put`.
+
+        Args:
+            if_revision: As in `put`.
+            fence: As in `put`.
+            timeout: As in `put`.
+        """
         return await self._commit(self._writes.delete(key, if_revision, fence), timeout)
 
     async def add(
@@ -114,8 +138,13 @@ class Coroutines(AsyncDatabase):
     ) -> int:
         """Atomically add `n` to a counter and return its new value.
 
-        The value is stored as decimal text, and a missing key counts as 0. `ttl` counts from the
-        creation of the key.
+        The value is stored as decimal text, and a missing key counts as 0.
+
+        Args:
+            n: The integer to add, 1 by default. It may be negative.
+            ttl: The key expires this many seconds after its creation. By default it does not
+                expire.
+            timeout: As in `put`.
         """
         return await self._commit(self._writes.add(key, n, ttl), timeout)
 
@@ -130,7 +159,7 @@ class Coroutines(AsyncDatabase):
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> int:
-        """Return the number of keys in a range. See `items`."""
+        """Return the number of keys in a range. See `items` for the options."""
         return await self._count(
             check_range(prefix, start, end, limit, reverse), consistency, timeout
         )
@@ -146,10 +175,11 @@ class Coroutines(AsyncDatabase):
         consistency: Consistency | None = None,
         timeout: float | None = None,
     ) -> Page:
-        """Return one page of a range. See `items` for the arguments, and `Page` for continuing.
+        """Return one page of a range. See `items` for the other options, and `Page` for continuing.
 
-        A page has up to `limit` items (1,000 by default, 10,000 at most), and ends early once it
-        reaches 1 MiB.
+        Args:
+            limit: The most items in the page: 1,000 by default, and 10,000 at most. A page ends
+                early once it reaches 1 MiB.
         """
         of = check_range(prefix, start, end, limit, reverse, MAX_PAGE_ITEMS)
         return await self._scan(of, consistency, timeout)
@@ -171,7 +201,9 @@ class Coroutines(AsyncDatabase):
             then=[{"put": {"key": "a", "value": "1"}}],
             otherwise=[{"get": {"key": "a"}}]
 
-        With `fence`, raise LeaseLostError unless that lock is still held.
+        Args:
+            fence: A lock, or its (name, token) pair. Raise LeaseLostError unless it is still held.
+            timeout: As in `put`.
         """
         if fence is None:
             return await self._commit(self._writes.txn(compare, then, otherwise), timeout)

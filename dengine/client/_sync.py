@@ -41,17 +41,8 @@ T = TypeVar("T")
 class Client(HttpBackend, Database):
     """A blocking HTTP client for a cluster. Thread-safe, and usable after a fork.
 
-    `endpoints` are the HTTP URLs of the nodes or of proxies in front of them, or Unix sockets as
-    `unix:PATH`. Requests fail over between them and are retried until `timeout` seconds have
-    passed; a retried write is applied at most once. The default is longer than the nodes' own
-    deadline of 5 s, so that a node can still report whether a write was proposed. Most methods
-    accept a `timeout` that overrides it. A watch switches to another node after `silence` seconds
-    without data.
-
-    `token` is an access token from `dengine token new`, or a Path to a file that contains one. For
-    https, `ca` is the file of the CA that signed the nodes' certificates, and `certificate` is the
-    client's certificate file or a (certificate, key) pair. They default to `$DENGINE_ACCESS_TOKEN`
-    or `$DENGINE_TOKEN_FILE`, `$DENGINE_CA`, and `$DENGINE_CERTIFICATE` with `$DENGINE_KEY`.
+    Requests fail over between the endpoints and are retried; a retried write is applied at most
+    once. Connections are opened on demand and pooled.
 
     A client can be pickled. The pickle holds its settings and no connections. It contains the
     token, unless that comes from a file, so keep it secret.
@@ -59,7 +50,22 @@ class Client(HttpBackend, Database):
     The spellings of version 0.1 still work: `if_match` and `if_none_match` for `if_revision`, and a
     consistency as the second argument of `get` and `entry`.
 
-    Raises ConfigError for invalid arguments. Connections are opened on demand and pooled.
+    Raises ConfigError for invalid arguments.
+
+    Args:
+        endpoints: The HTTP URLs of the nodes or of proxies in front of them, or Unix sockets as
+            `unix:PATH`.
+        timeout: For how many seconds a request is retried. The default of 6 is longer than the
+            nodes' own deadline of 5 s, so that a node can still report whether a write was
+            proposed. Most methods accept a `timeout` that overrides it.
+        silence: A watch switches to another node after this many seconds without data, 5 by
+            default.
+        token: An access token from `dengine token new`, or a Path to a file that contains one. The
+            default is `$DENGINE_ACCESS_TOKEN` or `$DENGINE_TOKEN_FILE`.
+        ca: For https, the file of the CA that signed the nodes' certificates. The default is
+            `$DENGINE_CA`.
+        certificate: For https, the client's certificate file or a (certificate, key) pair. The
+            default is `$DENGINE_CERTIFICATE` with `$DENGINE_KEY`.
     """
 
     def __init__(

@@ -59,7 +59,11 @@ class BaseEngine(AsyncCoreBackend, AsyncDatabase):
         return self
 
     async def wait_leader(self, timeout: float | None = None) -> int:
-        """Wait for a Raft leader and return its id. Raise TimeoutError after `timeout` seconds."""
+        """Wait for a Raft leader and return its id.
+
+        Args:
+            timeout: Raise TimeoutError after this many seconds. By default it waits indefinitely.
+        """
         async with asyncio.timeout(timeout):
             async for change in self.leadership():
                 if change.leader is not None:

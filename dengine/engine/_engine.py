@@ -157,27 +157,29 @@ class Engine(EngineBase, BaseEngine):
     ) -> Self:
         """Return an engine, to be started with `async with`.
 
-        `where` is a .toml file, a Config, or the data directory of a single-node cluster.
-        `overrides` maps setting names to values, and applies to a file or directory. So does
-        `strategy`, which is as in `dengine.open`.
-
-        The node runs in its own thread. With `loop="current"` it runs in the caller's event loop,
-        which lowers latency, but a handler that blocks for longer than the leader lease then costs
-        the node its leadership.
-
-        `lock_timeout` is how many seconds to wait if another process has the directory open
-        (default: cluster.lock_timeout_ms, 10 s). `machines` maps names to replicated state
-        machines; see `machine`.
-
-        `health_port` serves health checks, metrics, the status page and the `dengine` command, like
-        the health port of `dengine serve`. Anyone who can reach it can read all data, so choose
-        `health_host` with care.
-
-        With `shared=True`, any number of processes on this machine share one node, as described for
-        `dengine.open`, and `loop` has no effect. The properties and `status` then block for a round
-        trip to the node's process, as does a `get_eventual` that cannot read its memory.
-
         Raises ConfigError. Starting the engine may raise LockedError, FormatError or StorageError.
+
+        Args:
+            where: A .toml file, a Config, or the data directory of a single-node cluster.
+            loop: With "own", the default, the node runs in its own thread. With "current" it runs
+                in the caller's event loop, which lowers latency, but a handler that blocks for
+                longer than the leader lease then costs the node its leadership.
+            strategy: "DiskFirst" or "MemFirst", as in `dengine.open`. It applies to a file or
+                directory, and not to a Config.
+            overrides: Maps setting names to values. It applies to a file or directory, and not to a
+                Config.
+            lock_timeout: How many seconds to wait if another process has the directory open. The
+                default is the setting cluster.lock_timeout_ms, 10 s.
+            machines: Maps names to replicated state machines; see `machine`.
+            health_port: Serves health checks, metrics, the status page and the `dengine` command,
+                like the health port of `dengine serve`. By default there is none.
+            health_host: The address of that port, 127.0.0.1 by default. Anyone who can reach the
+                port can read all data, so choose it with care.
+            shared: Let any number of processes on this machine share one node, as described for
+                `dengine.open`. `loop` then has no effect. The properties and `status` block for a
+                round trip to the node's process, as does a `get_eventual` that cannot read its
+                memory.
+            cache_bytes: Has no effect, as in `dengine.open`.
         """
         if strategy is not None:
             overrides = {**(overrides or {}), STRATEGY: strategy}
@@ -348,9 +350,11 @@ class Engine(EngineBase, BaseEngine):
     async def transfer(self, to: int | None = None) -> int:
         """Transfer Raft leadership and return the id of the new leader.
 
-        `to` is a voter, by default the most up-to-date one. Raises RequestError if it cannot lead.
-        Raises UnavailableError if this node is not the leader, or if the target did not take over,
-        in which case this node remains the leader.
+        Raises RequestError if the target cannot lead. Raises UnavailableError if this node is not
+        the leader, or if the target did not take over, in which case this node remains the leader.
+
+        Args:
+            to: The id of a voter. The default is the most up-to-date one.
         """
         if self._node is None:
             raise self._closed_error()
@@ -394,12 +398,13 @@ class Engine(EngineBase, BaseEngine):
     ) -> None:
         """Add, promote, remove or replace the member `node`, and wait until that is committed.
 
-        `address` is the HOST:PORT of a new member. With `promote`, a new member becomes a voter
-        once it has caught up.
-
         Raises RequestError if the change is invalid now, and UnavailableError if this node is not
         the leader; nothing was changed in either case. Raises OutcomeUnknownError if this node
         lost leadership during the change.
+
+        Args:
+            address: The HOST:PORT of a new member.
+            promote: Make a new member a voter once it has caught up.
         """
         if self._node is None:
             raise self._closed_error()

@@ -46,29 +46,36 @@ def open_store(
 ) -> Store:
     """Open the single-node store in `directory`, creating it if necessary.
 
-    With `strategy="DiskFirst"`, the default, a write returns once it is on disk. With "MemFirst" it
-    returns once it is in the page cache. It then survives a crash of the process, but a power cut
-    may lose the latest writes, depending on `flush_policy`.
-
-    `lock_timeout` is how many seconds to wait if another process has the directory open (10 by
-    default). `mmap` is "Auto", "Always" or "Never", like the setting log.mmap. `machines` maps
-    names to state machines that are persisted with the store; see `Database.machine`.
-    `count_downtime` is whether TTLs keep running while the store is closed. A new store counts it
-    by default, and an existing one keeps its last choice.
-    `memory_bytes` replaces the cgroup's memory limit, like the setting limits.memory_bytes.
-
-    With `shared=True`, any number of processes can have the store open. It survives `fork` and can
-    be pickled. The first of them starts a helper process that runs the store, and the options that
-    later ones omit are those of the first. They read the helper's memory, so `cache_bytes` has no
-    effect. `machines` then names classes or their import paths, such as "shop.ledger:Ledger".
-    Instead of a directory, a shared store also accepts the .toml file of a cluster member. Its
-    helper can serve `health_port`, as described for `Engine.open`.
-
-    With `readonly=True`, an existing store that is closed is loaded without writing to its
-    directory. Its data never changes, and forked processes share its memory. It waits for a writer
-    to close only if `lock_timeout` is given, and the options for writing have no effect.
-
     Raises LockedError, FormatError, CorruptionError, StorageError or ConfigError.
+
+    Args:
+        directory: The store's directory. A shared store also accepts the .toml file of a cluster
+            member.
+        strategy: With "DiskFirst", the default, a write returns once it is on disk. With "MemFirst"
+            it returns once it is in the page cache. It then survives a crash of the process, but a
+            power cut may lose the latest writes.
+        flush_policy: When "MemFirst" syncs its writes, and so how many a power cut may lose. It is
+            like the setting raft.persistence.flush_policy.
+        lock_timeout: How many seconds to wait if another process has the directory open, 10 by
+            default.
+        mmap: "Auto" (the default), "Always" or "Never", like the setting log.mmap.
+        machines: Maps names to state machines that are persisted with the store; see
+            `Database.machine`. For a shared store, give their classes or import paths, such as
+            "shop.ledger:Ledger".
+        shared: Let any number of processes have the store open. It then survives `fork` and can be
+            pickled. The first of them starts a helper process that runs the store, and the options
+            that later ones omit are those of the first.
+        cache_bytes: Has no effect, because the processes of a shared store read the helper's
+            memory.
+        count_downtime: Whether TTLs keep running while the store is closed. A new store counts that
+            time by default, and an existing one keeps its last choice.
+        health_port: A port for the helper of a shared store to serve, as described for
+            `Engine.open`.
+        health_host: The address of that port, 127.0.0.1 by default.
+        memory_bytes: Replaces the cgroup's memory limit, like the setting limits.memory_bytes.
+        readonly: Load an existing store that is closed, without writing to its directory. Its data
+            never changes, and forked processes share its memory. It waits for a writer to close
+            only if `lock_timeout` is given, and the options for writing have no effect.
     """
     path = user_path(directory, "store")
     if readonly:

@@ -67,9 +67,12 @@ class EngineBase:
     ) -> asyncio.Future[bytes | None]:
         """Return the key's value as bytes, or `default` if the key does not exist.
 
-        `consistency` is "linearizable", "lease" or "eventual". It defaults to "linearizable" for a
-        Store, and otherwise to the node's setting. Raises UnavailableError if the read cannot be
-        served within `timeout` seconds.
+        Raises UnavailableError if the read cannot be served in time.
+
+        Args:
+            consistency: "linearizable", "lease" or "eventual". It defaults to "linearizable" for a
+                Store, and otherwise to the node's setting.
+            timeout: How many seconds to wait. The default is that of the store, engine or client.
         """
     @overload
     def get(
@@ -82,14 +85,22 @@ class EngineBase:
     ) -> asyncio.Future[bytes | T]:
         """Return the key's value as bytes, or `default` if the key does not exist.
 
-        `consistency` is "linearizable", "lease" or "eventual". It defaults to "linearizable" for a
-        Store, and otherwise to the node's setting. Raises UnavailableError if the read cannot be
-        served within `timeout` seconds.
+        Raises UnavailableError if the read cannot be served in time.
+
+        Args:
+            consistency: "linearizable", "lease" or "eventual". It defaults to "linearizable" for a
+                Store, and otherwise to the node's setting.
+            timeout: How many seconds to wait. The default is that of the store, engine or client.
         """
     def entry(
         self, key: Bytes, *, consistency: Consistency | None = None, timeout: float | None = None
     ) -> asyncio.Future[Entry | None]:
-        """Return the key's value with the `mod_revision` that `if_revision` needs, or None."""
+        """Return the key's value with the `mod_revision` that `if_revision` needs, or None.
+
+        Args:
+            consistency: As in `get`.
+            timeout: As in `get`.
+        """
     def put(
         self,
         key: Bytes,
@@ -103,13 +114,18 @@ class EngineBase:
     ) -> asyncio.Future[int]:
         """Set a key, and return the revision of the write once it is committed and applied.
 
-        With `if_revision`, raise ConflictError unless that is the key's `mod_revision`; 0 means
-        that the key must not exist. The key expires after `ttl` seconds, or with `lease`. With
-        `fence`, write only while that lock is held.
-
         Raises LeaseLostError if the lease or lock is gone, and TooLargeError if the key or value
         exceeds its limit. On a timeout, raises NotProposedError if nothing was changed, and
         OutcomeUnknownError if the write may still be applied.
+
+        Args:
+            if_revision: Raise ConflictError unless this is the key's `mod_revision`. 0 means that
+                the key must not exist.
+            ttl: The key expires after this many seconds, or this timedelta. By default it does not
+                expire.
+            lease: A lease or its id. The key expires with it.
+            fence: A lock, or its (name, token) pair. Write only while that lock is held.
+            timeout: How many seconds to wait. The default is that of the store, engine or client.
         """
     def delete(
         self,
@@ -119,4 +135,10 @@ class EngineBase:
         fence: Fence | None = None,
         timeout: float | None = None,
     ) -> asyncio.Future[bool]:
-        """Delete a key and return whether it existed. Conditions and errors are as in `put`."""
+        """Delete a key and return whether it existed. The errors are those of `put`.
+
+        Args:
+            if_revision: As in `put`.
+            fence: As in `put`.
+            timeout: As in `put`.
+        """

@@ -188,7 +188,12 @@ class AsyncTransactionBase:
         ttl: Duration | None = None,
         lease: LeaseOrId | None = None,
     ) -> None:
-        """Set a key when the transaction commits. `ttl` and `lease` are as in `Database.put`."""
+        """Set a key when the transaction commits.
+
+        Args:
+            ttl: As in `Database.put`.
+            lease: As in `Database.put`.
+        """
         fields: Fields = {"key": as_bytes(key), "value": as_bytes(value)}
         if ttl is not None:
             fields["ttl"] = ttl

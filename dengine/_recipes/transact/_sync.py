@@ -70,7 +70,8 @@ class Transaction(TransactionBase):
     ) -> Iterator[tuple[bytes, bytes]]:
         """Return the (key, value) pairs of a range in key order. See `Database.items`.
 
-        With `limit`, changes after the last of those keys cause no conflict.
+        Args:
+            limit: At most this many keys. Changes after the last of them cause no conflict.
         """
         prefix, start, end, _, _ = check_range(prefix, start, end or b"", limit, False)
         bounds = prefix, start, end
