@@ -2,6 +2,7 @@
 
 _sync.py, _async.py     Client and AsyncClient; _base.py has what they share
 _coroutines.py          generated: the methods of AsyncClient that an Engine starts at once
+_backend/               their primitives, each as one or more requests
 _commands/              builds each request and decodes its result
 _retry.py               sends each request, with retries and failover
 _leader.py              moves a client to the leader
