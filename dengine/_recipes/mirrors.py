@@ -149,7 +149,8 @@ class BaseMirror(Mapping[bytes, bytes]):
 
     def _process(self, found: Event | State | errors.UnavailableError) -> object:
         """Process what the watch produced, and return the result of `on_change`, if it ran."""
-        was_stale, self.stale = self.stale, isinstance(found, errors.UnavailableError)
+        was_stale = self.stale
+        self.stale = isinstance(found, errors.UnavailableError)
         if isinstance(found, errors.UnavailableError):
             if not was_stale:
                 log.warning("a mirror is not being updated: %s", found)
@@ -192,7 +193,8 @@ class BaseMirror(Mapping[bytes, bytes]):
             if items.get(key) != before.get(key)
         ]
         with self._lock:
-            self._items, self.revision = items, revision
+            self._items = items
+            self.revision = revision
         self._notify()
         return self._call_on_change(revision, changes)
 
@@ -265,6 +267,10 @@ class Mirror(BaseMirror):
     def _is_running(self) -> bool:
         return self._pid == os.getpid()
 
+    def _replace_watch(self, watch: Watch) -> None:
+        """Record the watch that the thread follows after a gap, so that `close` can end it."""
+        self._watch = watch
+
     def close(self) -> None:
         """Stop updating the mirror. Later reads raise ClosedError."""
         self._end(errors.ClosedError(CLOSED))
@@ -299,7 +305,8 @@ def _follow(
                 log.error(NOT_AWAITED)
             if isinstance(found, State):
                 events.close()
-                mirror._watch = events = watch(found.revision)
+                events = watch(found.revision)
+                mirror._replace_watch(events)
             del mirror
     except errors.Error as error:
         ended = error
@@ -340,7 +347,8 @@ class AsyncMirror(BaseMirror):
         on_change: Callable[[Event], object] | None,
     ) -> None:
         super().__init__(on_change)
-        self._read, self._watch = read, watch
+        self._read = read
+        self._watch = watch
         self._waiting: set[tuple[asyncio.AbstractEventLoop, asyncio.Event]] = set()
         self._task: asyncio.Task[None] | None = None
 
