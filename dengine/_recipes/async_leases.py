@@ -21,11 +21,10 @@ from dengine._recipes.backend._async import AsyncBackend
 from dengine._recipes.lease_state import (
     ALREADY_USED,
     ENDED,
-    ENDED_BLOCK,
     RECHECK_S,
-    RENEW_FRACTION,
     REVOKE_TIMEOUT_S,
     Renewals,
+    ended_block,
     now,
 )
 from dengine.errors import Error
@@ -68,7 +67,8 @@ class AsyncLease(AsyncLeaseRequests):
             raise RuntimeError(ALREADY_USED)
         task = asyncio.current_task()
         assert task is not None
-        self._task, self._loop = task, asyncio.get_running_loop()
+        self._task = task
+        self._loop = asyncio.get_running_loop()
         self._cancelling = task.cancelling()  # cancellations that were already pending
         await self._create(grant)
         self._timer = self._loop.call_soon(self._check_lost)  # it may already be lost
@@ -94,7 +94,8 @@ class AsyncLease(AsyncLeaseRequests):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self._exited, self._block = True, ENDED_BLOCK
+        self._exited = True
+        self._block = ended_block
         if self._timer is not None:
             self._timer.cancel()
         if self._process != os.getpid():
@@ -140,15 +141,18 @@ class AsyncRenewer(AsyncRenewerRequests[AsyncLease]):
     """
 
     def __init__(
-        self, all: dict[asyncio.AbstractEventLoop, AsyncRenewer], loop: asyncio.AbstractEventLoop
+        self,
+        renewers: dict[asyncio.AbstractEventLoop, AsyncRenewer],
+        loop: asyncio.AbstractEventLoop,
     ) -> None:
-        self._all, self._loop = all, loop
+        self._renewers = renewers  # of the backend; this one is among them while its task runs
+        self._loop = loop
         self.renewals = Renewals()
         self._changed = asyncio.Event()
         self._wakes_at = 0.0
         self._tasks: set[asyncio.Task[None]] = set()
         self._start(self._run())
-        all[loop] = self
+        renewers[loop] = self
 
     def _start(self, work: Coroutine[None, None, None]) -> None:
         self._tasks.add(task := self._loop.create_task(work, name="dengine-leases"))
@@ -156,7 +160,7 @@ class AsyncRenewer(AsyncRenewerRequests[AsyncLease]):
 
     def hold(self, id: int, lease: AsyncLease) -> None:
         self.renewals.add(id, lease)
-        if lease._sent + RENEW_FRACTION * lease.ttl < self._wakes_at:
+        if lease._renewal_due_at() < self._wakes_at:
             self._changed.set()
 
     async def drop(self, id: int) -> None:
@@ -169,8 +173,8 @@ class AsyncRenewer(AsyncRenewerRequests[AsyncLease]):
             await asyncio.wait(self._tasks)
 
     def _unregister(self) -> None:
-        if self._all.get(self._loop) is self:
-            del self._all[self._loop]
+        if self._renewers.get(self._loop) is self:
+            del self._renewers[self._loop]
 
     async def release_later(self, id: int, lease: AsyncLease, error: Error) -> None:
         self.renewals.release_later(id, lease, error)

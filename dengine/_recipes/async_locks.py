@@ -29,7 +29,7 @@ T = TypeVar("T")
 
 
 @public
-class AsyncLock(BaseLock):
+class AsyncLock(BaseLock[asyncio.Event]):
     """A fair distributed lock, held for the duration of an `async with` block. Returned by `lock`.
 
         async with engine.lock("name") as lock:

@@ -37,11 +37,21 @@ RETRY_DELAY_S = 0.5  # delay after a failed renewal
 RECHECK_S = 1.0  # longest sleep: timers do not advance while the machine is suspended
 REVOKE_TIMEOUT_S = 1.0  # timeout for revoking a lease that is lost, or whose task was cancelled
 SIDE_TIMEOUT_S = 0.3  # timeout for the renewer's requests other than renewals
+MIN_TIMEOUT_S = 0.1  # shortest timeout of a request for a lease that is about to be lost
 LATE_S = 1.0  # a renewal that is overdue by this much shows an outage, for twice as long after it
 MAX_VERIFIED = 16  # lock keys that are checked after one renewal
 ENDED = "it was released by its holder"
-NO_BLOCK, ENDED_BLOCK = lambda: True, lambda: False  # see `block_of`
 ALREADY_USED = "a lease can be entered only once; create a new one"
+
+
+def no_block() -> bool:
+    """The Block of a lease that was entered without a `with` statement. It never ends."""
+    return True
+
+
+def ended_block() -> bool:
+    """The Block of a lease whose `__exit__` has begun."""
+    return False
 
 
 def now() -> float:
@@ -69,7 +79,7 @@ class BaseLease:
         self._id = 0
         self._why = ""  # why it was lost; empty while it is held
         self._process = 0  # the process that may revoke it; 0 if there is nothing to revoke
-        self._block: Block = NO_BLOCK
+        self._block: Block = no_block
         self._lock_key = b""  # the key of the lock that it holds, if any
         self._lock_token = 0  # the revision of that key
         self._verified = 0.0  # when that key was last read
@@ -110,15 +120,18 @@ class BaseLease:
 
     def _end_block(self) -> None:
         """Stop the renewals, in case the release that follows is interrupted."""
-        self._block = ENDED_BLOCK
+        self._block = ended_block
 
     def _confirm(self, sent: float) -> None:
         if self._is_overdue():
             self._late_at = now()
         self._sent = max(self._sent, sent)
 
+    def _renewal_due_at(self) -> float:
+        return self._sent + RENEW_FRACTION * self.ttl
+
     def _is_overdue(self) -> bool:
-        return now() > self._sent + RENEW_FRACTION * self.ttl + LATE_S
+        return now() > self._renewal_due_at() + LATE_S
 
     def _shows_outage(self) -> bool:
         """Return whether the cluster is failing to renew the lease, or was until a moment ago."""
@@ -203,8 +216,12 @@ class Renewals(Generic[L]):
     def wait(self) -> float | None:
         """Return the seconds until there is work to do, or None if there are no leases."""
         times = [self._after(lease, RENEW_FRACTION) for lease in list(self._held.values())]
-        times += [0.0] if self._unreleased else []
-        return max(0.0, max(min(times), self._retry_at) - now()) if times else None
+        if self._unreleased:
+            times.append(0.0)
+        if not times:
+            return None
+        next_at = max(min(times), self._retry_at)
+        return max(0.0, next_at - now())
 
     def due(self) -> dict[int, L]:
         at = now()
@@ -226,7 +243,7 @@ class Renewals(Generic[L]):
         sent = now()
         timeout = min(self._after(lease, SAFE_FRACTION) for lease in due.values()) - sent
         self._in_flight.update(dict.fromkeys(due, sent))
-        return sent, max(0.1, timeout)
+        return sent, max(MIN_TIMEOUT_S, timeout)
 
     def end(self, due: dict[int, L], sent: float) -> None:
         """Record that a renewal is over, after `confirm` or `failed`."""

@@ -10,7 +10,7 @@ import weakref
 from abc import abstractmethod
 from collections.abc import Callable
 from types import MethodType, TracebackType
-from typing import Any, Self
+from typing import Protocol, Self
 
 from dengine._model.arguments import Duration
 from dengine._model.types import public
@@ -19,19 +19,24 @@ from dengine._recipes.lease_requests import Grant, LeaseRequests, RenewerRequest
 from dengine._recipes.lease_state import (
     ALREADY_USED,
     ENDED,
-    ENDED_BLOCK,
-    NO_BLOCK,
     RECHECK_S,
-    RENEW_FRACTION,
     REVOKE_TIMEOUT_S,
     Block,
     Renewals,
+    ended_block,
+    no_block,
     now,
 )
 from dengine._system.fork_hooks import check_fork, register
 from dengine.errors import (
     Error,
 )
+
+
+class HasBlock(Protocol):
+    """A context manager whose `__exit__` is a BlockExit, which maintains this field."""
+
+    _next_block: Block | None
 
 
 class BlockExit:
@@ -44,7 +49,7 @@ class BlockExit:
     def __init__(self, function: Callable[..., None]) -> None:
         self.function = function
 
-    def __get__(self, instance: Any, _: object = None) -> Callable[..., None]:
+    def __get__(self, instance: HasBlock | None, _: object = None) -> Callable[..., None]:
         if instance is None:
             return self.function
         bound = MethodType(self.function, instance)
@@ -52,10 +57,10 @@ class BlockExit:
         return bound
 
 
-def block_of(instance: Any) -> Block:
+def block_of(instance: HasBlock) -> Block:
     """In `__enter__`, return a function that is true until the block has ended, if there is one."""
-    block = getattr(instance, "_next_block", None)
-    return block if block is not None and block() else NO_BLOCK
+    block = instance._next_block
+    return block if block is not None and block() else no_block
 
 
 class LeaseBackend(Backend):
@@ -80,6 +85,7 @@ class Lease(LeaseRequests):
     """
 
     _backend: LeaseBackend
+    _next_block: Block | None = None
 
     def __init__(self, backend: LeaseBackend, ttl: Duration, timeout: float | None) -> None:
         super().__init__(ttl, timeout)
@@ -103,7 +109,7 @@ class Lease(LeaseRequests):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self._block = ENDED_BLOCK
+        self._block = ended_block
         if self._process != os.getpid() or self._why == ENDED:
             return
         renewer = self._backend._renewer
@@ -133,7 +139,7 @@ class Renewer(RenewerRequests[Lease]):
     could leave held.
     """
 
-    _pid: int
+    _pid: int  # set by fork_hooks
 
     def __init__(self) -> None:
         self._after_fork()
@@ -154,7 +160,7 @@ class Renewer(RenewerRequests[Lease]):
         check_fork(self)
         self.renewals.add(id, lease)
         self._may_linger = True
-        if self._inbox is None or lease._sent + RENEW_FRACTION * lease.ttl < self._wakes_at:
+        if self._inbox is None or lease._renewal_due_at() < self._wakes_at:
             self.wake()
 
     def wake(self) -> None:
@@ -186,7 +192,8 @@ class Renewer(RenewerRequests[Lease]):
             self._wakes_at = float("inf")
             wait = self.renewals.wait()
             if wait is None and self._may_linger:
-                wait, self._may_linger = RECHECK_S, False
+                wait = RECHECK_S
+                self._may_linger = False
             if wait is None:
                 self._inbox = None
                 if self.renewals:  # a lease was added by a thread that still saw this inbox

@@ -33,7 +33,7 @@ from inspect import (
     signature,
 )
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypeVar, cast
 
 from dengine._model.arguments import Duration, as_bytes, check_fence
 from dengine._model.interrupts import ignoring_watch_timeout
@@ -42,7 +42,14 @@ from dengine._model.outcomes import Operations, Outcome, fence_error
 from dengine._model.types import Bytes, public
 from dengine._recipes.backend import QueuePosition as QueuePosition
 from dengine._recipes.blocking import resolve, run_blocking
-from dengine._recipes.lease_state import ENDED, REVOKE_TIMEOUT_S, SIDE_TIMEOUT_S, BaseLease, Block
+from dengine._recipes.lease_state import (
+    ENDED,
+    MIN_TIMEOUT_S,
+    REVOKE_TIMEOUT_S,
+    SIDE_TIMEOUT_S,
+    BaseLease,
+    Block,
+)
 from dengine._recipes.leases import BlockExit, Lease, LeaseBackend, block_of
 from dengine._recipes.transact import KeyValue
 from dengine._system.clock import monotonic
@@ -63,6 +70,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("dengine.locks")
 T = TypeVar("T")
+E = TypeVar("E", bound="threading.Event | asyncio.Event")
 
 MAX_NAME_BYTES = 4096 - len(WAITERS) - 16  # the lease id takes 16 hex digits
 LEASE_ID = re.compile(b"[0-9a-f]{16}")
@@ -70,7 +78,8 @@ CHOSEN_IDS = 2**52  # contenders choose lease ids below this, where the generate
 RETRY_DELAY_S = 0.5  # delay after a transient failure
 RECHECK_S = 60.0  # a waiter rechecks its position this often, in case it missed an event
 # The requests of a lock with a short timeout get what is left of it, but at least the minimum.
-SHORT_TIMEOUT_S, MIN_REQUEST_S = 5.0, 1.0
+SHORT_TIMEOUT_S = 5.0
+MIN_REQUEST_S = 1.0
 MAX_WAIT_S = 1.0  # on Windows, Ctrl-C does not interrupt a thread's wait, and a long one overflows
 IN_USE = "this lock object is already in use; call lock(name) in each thread, task and process"
 INTERRUPTIONS = LeaseLostError, UnavailableError  # errors after which `lead` may campaign again
@@ -114,7 +123,9 @@ class Name:
 
 def is_lock_key(key: bytes, lease: int | None) -> bool:
     """Return whether `key`, which is attached to `lease`, holds or waits for a lock."""
-    return bool(lease) and key.endswith(b"%b%016x" % (WAITERS, lease or 0))
+    if not lease:
+        return False
+    return key.endswith(b"%b%016x" % (WAITERS, lease))
 
 
 def owner() -> str:
@@ -129,7 +140,9 @@ def new_lease_id() -> int:
 def key_ahead(waiting: Iterable[KeyValue], key: bytes, token: int) -> bytes | None:
     """Compute `QueuePosition.ahead` from all keys of a lock, for nodes that cannot report it."""
     found = {each.revision: each.key for each in waiting if each.revision <= token}
-    return found.get(max(found, default=0), b"") if found.pop(token, None) == key else None
+    if found.pop(token, None) != key:
+        return None
+    return found[max(found)] if found else b""
 
 
 class Waiter(NamedTuple):
@@ -182,7 +195,7 @@ def wake_first(waiters: Queue) -> None:
         first.event.set()
 
 
-class BaseLock(ABC):
+class BaseLock(ABC, Generic[E]):
     """The locking protocol. Its coroutines suspend only in AsyncLock; see blocking.py."""
 
     def __init__(
@@ -233,7 +246,7 @@ class BaseLock(ABC):
     def __repr__(self) -> str:
         return f"<dengine.{type(self).__name__} {self._name}, token {self.token}, {self._lease!r}>"
 
-    def _campaign(self, previous: BaseLock | None) -> Self:
+    def _campaign(self, previous: BaseLock[E] | None) -> Self:
         """Make this lock wait through outages. `previous` is the one that this candidate lost."""
         self._retry_unavailable = True
         self._abandoned = 0 if previous is None else previous._lease._id
@@ -245,7 +258,8 @@ class BaseLock(ABC):
         is_retry = False
         while True:
             self._lease = self._backend.lease(self._lease.ttl)
-            self._revision, self._is_first = 0, False
+            self._revision = 0
+            self._is_first = False
             try:
                 await self._revoke_abandoned()
                 self._lease._set_timeout(self._request_timeout(end))
@@ -298,7 +312,7 @@ class BaseLock(ABC):
                 raise
         return lease._id or await resolve(self._backend._grant(ttl, seconds))
 
-    async def _wait(self, end: float, new_event: Callable[[], Any], loop: object = None) -> None:
+    async def _wait(self, end: float, new_event: Callable[[], E], loop: object = None) -> None:
         """Return once we hold the lock. The event is a thread's or a task's."""
         key = self._name.key(self._lease.id)
         self._lease._set_timeout(REVOKE_TIMEOUT_S if self._timeout else None)  # in case we give up
@@ -310,7 +324,7 @@ class BaseLock(ABC):
         self.token = self._revision
         self._lease._hold_lock(key, self.token)
 
-    async def _wait_in_queue(self, end: float, event: Any, loop: object) -> None:
+    async def _wait_in_queue(self, end: float, event: E, loop: object) -> None:
         name = id(self._backend), self._name.raw, loop
         with queued(name, self._revision, event, self._lease) as self._queue:
             await self._wait_for_event(event, end)
@@ -354,7 +368,7 @@ class BaseLock(ABC):
                 self._name.waiters,
                 self._name.key(self._lease.id),
                 self._revision,
-                max(0.1, min(self._lease.remaining, seconds or float("inf"))),
+                max(MIN_TIMEOUT_S, min(self._lease.remaining, seconds or float("inf"))),
             )
         )
         if position.ahead is None:
@@ -384,9 +398,10 @@ class BaseLock(ABC):
         if is_table_full(error):
             return False
         with suppress(Error):
-            return (is_loss or not self._lease._shows_outage()) and not (
-                await self._position(None if is_loss else SIDE_TIMEOUT_S)
-            ).ahead
+            if not is_loss and self._lease._shows_outage():
+                return False
+            position = await self._position(None if is_loss else SIDE_TIMEOUT_S)
+            return not position.ahead  # we still hold the lock
         return False
 
     # Waiting and cancellation differ between threads and tasks.
@@ -397,7 +412,7 @@ class BaseLock(ABC):
         """Enter the lease and call `_wait`. Release the lease if that fails."""
 
     @abstractmethod
-    async def _wait_for_event(self, event: Any, end: float) -> None:
+    async def _wait_for_event(self, event: E, end: float) -> None:
         """Wait until we are first in this process's queue. Raise TimeoutError at `end`."""
 
     @abstractmethod
@@ -420,7 +435,7 @@ class Claim:
 
 
 @public
-class Lock(BaseLock):
+class Lock(BaseLock[threading.Event]):
     """A fair distributed lock, held for the duration of a `with` block. Returned by `lock`.
 
         with store.lock("name") as lock:
@@ -434,6 +449,7 @@ class Lock(BaseLock):
     _statement = "with"
     _backend: LeaseBackend
     _lease: Lease
+    _next_block: Block | None = None
 
     def __init__(
         self, backend: LeaseBackend, name: Bytes, ttl: Duration, timeout: float | None
@@ -535,7 +551,7 @@ def fenced(
     compare: Operations,
     then: Operations,
     otherwise: Operations,
-    fence: Any,
+    fence: object,
 ) -> T:
     """Build a transaction that runs only while the lock `fence` is held.
 
@@ -555,6 +571,7 @@ def fenced(
             return outcome
         if failed_comparison(response) == 0:
             raise fence_error(name, token)
+        # The only result of `otherwise` is that of the nested transaction.
         return Outcome(False, outcome.revision, outcome.results and outcome.results[0].results)
 
     return cast("T", request._replace(result=result))
@@ -562,9 +579,9 @@ def fenced(
 
 def failed_comparison(response: Any) -> int:
     """Return its index from the core's result or an HTTP response. A deduplicated retry has it."""
-    return int(
-        json.loads(response.body)["number"] if hasattr(response, "body") else response.number
-    )
+    if hasattr(response, "body"):
+        return int(json.loads(response.body)["number"])
+    return int(response.number)
 
 
 def lead(new_lock: Callable[[], Lock], main: Callable[..., T]) -> T:
