@@ -34,6 +34,7 @@ SOURCES = {  # with further replacements, which are applied first
         r"AsyncLeaseBackend": "DictOperations",
     },
     "_recipes/async_lease_requests.py": {},
+    "_recipes/async_stores.py": {},
     "_recipes/backend/_async.py": {
         r"return coroutine": "return run_blocking(coroutine)",
         r"(?=from dengine\._recipes\.int)": "from dengine._recipes.blocking import run_blocking\n",

@@ -7,18 +7,27 @@ coroutine, which would turn its StopIteration into RuntimeError.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import ExitStack, suppress
 from contextvars import ContextVar
 from inspect import iscoroutine
-from typing import Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
+from dengine._model.arguments import Duration
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.latest import latest
 from dengine._values.codecs import Codec
 from dengine.errors import ConflictError, Error, LeaseLostError, RequestError
 
-_held: ContextVar[tuple[list[object], ...]] = ContextVar("held", default=())
+if TYPE_CHECKING:
+    from dengine._recipes.async_locks import AsyncLock
+    from dengine._recipes.async_stores import AsyncStoreLike
+    from dengine._recipes.locks import Lock
+    from dengine._recipes.stores import StoreLike
+
+T = TypeVar("T")
+LockId = tuple[int, str]  # the `id` of a store, and the name of a lock
+_held: ContextVar[tuple[Hold, ...]] = ContextVar("held", default=())
 
 
 def is_async(store: object) -> bool:
@@ -26,7 +35,9 @@ def is_async(store: object) -> bool:
     return hasattr(store, "__aenter__")
 
 
-def once(store: Any, name: str, function: Callable[[], Any], codec: Codec, ttl: Any) -> Any:
+def once(
+    store: StoreLike, name: str, function: Callable[[], object], codec: Codec, ttl: Duration
+) -> Any:
     """Return the value at the key `name`, after storing the result of `function` if it has none."""
     lock = _lock_name(name)
     if (data := latest(store).get(name)) is None:
@@ -42,9 +53,13 @@ def once(store: Any, name: str, function: Callable[[], Any], codec: Codec, ttl: 
 
 
 async def once_async(
-    store: Any, name: str, function: Callable[[], Any], codec: Codec, ttl: Any
+    store: AsyncStoreLike,
+    name: str,
+    function: Callable[[], Awaitable[object]],
+    codec: Codec,
+    ttl: Duration,
 ) -> Any:
-    async def run(_: object) -> Any:
+    async def run(_: AsyncLock) -> bytes:
         if (data := await latest(store).get(name)) is None:
             data = await _keep(store, name, codec.encode(name, await resolve(function())))
         return data
@@ -61,7 +76,7 @@ def _lock_name(name: str) -> str:
     return f"{name}/once"
 
 
-async def _keep(store: Any, name: str, data: bytes) -> bytes:
+async def _keep(store: StoreLike | AsyncStoreLike, name: str, data: bytes) -> bytes:
     try:
         await resolve(store.put(name, data, if_revision=0))
     except ConflictError:  # we lost the lock, and its next holder finished first
@@ -69,7 +84,7 @@ async def _keep(store: Any, name: str, data: bytes) -> bytes:
     return data
 
 
-def not_async(result: Any) -> Any:
+def not_async(result: T) -> T:
     """Return the result of a function that was given to a blocking store."""
     if iscoroutine(result):
         result.close()
@@ -86,13 +101,15 @@ class Turn:
     `end` a turn both in their `try` and in its `finally`, of which only one is interrupted.
     """
 
-    def __init__(self, store: Any, name: str, ttl: Any) -> None:
-        self.store, self.name, self.ttl = store, name, ttl
-        self.lock: Any = None
-        self.held: list[object] = [id(store), name]
+    def __init__(self, store: StoreLike, name: str, ttl: Duration) -> None:
+        self.store = store
+        self.name = name
+        self.ttl = ttl
+        self.lock: Lock | None = None
+        self.hold = Hold(store, name)
 
-    def take(self) -> Any:
-        _note_held(self.held)
+    def take(self) -> Lock:
+        self.hold.begin()
         self.lock = self.store.lock(self.name, self.ttl)
         try:
             return self.lock.__enter__()
@@ -101,7 +118,7 @@ class Turn:
             raise
 
     def end(self) -> None:
-        self.held.clear()
+        self.hold.end()
         if self.lock is not None:
             with suppress(LeaseLostError):
                 self.lock._release()
@@ -109,14 +126,18 @@ class Turn:
 
 
 async def exclusively(
-    store: Any, name: str, run: Callable[[Any], Coroutine[Any, Any, Any]], ttl: Any
-) -> Any:
+    store: AsyncStoreLike,
+    name: str,
+    run: Callable[[AsyncLock], Coroutine[object, None, T]],
+    ttl: Duration,
+) -> T:
     """Await `run(lock)` in another task, as losing an async lock cancels the one that holds it."""
     import asyncio  # imported here so that a blocking client never loads it
 
     with ExitStack() as stack:
-        _note_held(held := [id(store), name])
-        stack.callback(held.clear)
+        hold = Hold(store, name)
+        hold.begin()
+        stack.callback(hold.end)
         with suppress(LeaseLostError):
             async with store.lock(name, ttl) as lock:
                 task = asyncio.create_task(run(lock))
@@ -125,13 +146,25 @@ async def exclusively(
         return await task
 
 
-def is_held(store: Any, name: str) -> bool:
+class Hold:
+    """Records in the context that a computation holds the lock `name`, or waits for it.
+
+    Tasks copy the context, so a hold that has ended is marked as such instead of being removed.
+    """
+
+    def __init__(self, store: object, name: str) -> None:
+        self.lock: LockId | None = (id(store), name)  # None once the hold has ended
+
+    def begin(self) -> None:
+        holds = [each for each in _held.get() if each.lock is not None]
+        if self.lock in [each.lock for each in holds]:
+            raise RequestError("the function asks for its own result, so it would wait forever")
+        _held.set((*holds, self))
+
+    def end(self) -> None:
+        self.lock = None
+
+
+def is_held(store: object, name: str) -> bool:
     """Return whether a computation that has called this one holds the lock."""
-    return [id(store), name] in _held.get()
-
-
-def _note_held(held: list[object]) -> None:
-    """Note a lock until the list is cleared, which also reaches tasks that copied the context."""
-    if held in _held.get():
-        raise RequestError("the function asks for its own result, so it would wait forever")
-    _held.set((*filter(None, _held.get()), held))
+    return (id(store), name) in [each.lock for each in _held.get()]

@@ -1,0 +1,63 @@
+"""AsyncStoreLike, and the source of StoreLike. Run `make generate` after a change.
+
+Import either only under TYPE_CHECKING, so that it adds nothing to start-up.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Protocol, TypeVar
+
+from dengine._model.arguments import Duration, Fence, LeaseOrId
+from dengine._recipes.async_locks import AsyncLock
+from dengine._recipes.interfaces import AsyncBatch, AsyncRangeIterator, AsyncWatch
+from dengine._recipes.transact._async import AsyncTransaction
+
+T = TypeVar("T")
+
+
+class AsyncStoreLike(Protocol):
+    """The public methods that `once` and typed views call, with the arguments that they pass.
+
+    They cannot name AsyncDatabase, which imports them. mypy checks that it matches this protocol.
+    """
+
+    def get(self, key: str) -> Awaitable[bytes | None]: ...
+    def get_many(self, keys: Iterable[str]) -> Awaitable[list[bytes | None]]: ...
+    def put(
+        self,
+        key: str,
+        value: bytes,
+        *,
+        if_revision: int | None = None,
+        ttl: Duration | None = None,
+        lease: LeaseOrId | None = None,
+        fence: Fence | None = None,
+    ) -> Awaitable[int]: ...
+    def delete(self, key: str, *, fence: Fence | None) -> Awaitable[bool]: ...
+    def touch(self, key: str, ttl: Duration | None) -> Awaitable[bool]: ...
+    def items(
+        self, *, prefix: str, start: str | bytes, end: str | None, limit: int | None, reverse: bool
+    ) -> AsyncRangeIterator[tuple[bytes, bytes]]: ...
+    def keys(
+        self, *, prefix: str, start: str | bytes, end: str | None, limit: int | None, reverse: bool
+    ) -> AsyncRangeIterator[bytes]: ...
+    def count(self, *, prefix: str, start: str | bytes, end: str | None) -> Awaitable[int]: ...
+    def delete_range(self, prefix: str, start: bytes) -> Awaitable[int]: ...
+    def batch(self) -> AsyncBatch: ...
+    def transact(
+        self,
+        function: Callable[[AsyncTransaction], Awaitable[T]],
+        *,
+        fence: Fence | None,
+        timeout: float | None,
+    ) -> Awaitable[T]: ...
+    def watch(
+        self,
+        key: str | None = None,
+        *,
+        prefix: str | None,
+        since: int | None,
+        timeout: float | None,
+    ) -> AsyncWatch: ...
+    def lock(self, name: str, ttl: Duration) -> AsyncLock: ...
