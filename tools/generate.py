@@ -53,7 +53,10 @@ SOURCES = {  # with further replacements, which are applied first
     "_shared/backend/_async.py": {"EngineCalls": "StoreCalls"},
     "_shared/readers/_async.py": {"EngineCalls": "StoreCalls"},
     "client/_backend/_async.py": {},
-    "typed/_async.py": {},
+    "typed/_async.py": {
+        r"t\._pop_first\(\)": r"run_blocking(\g<0>)",
+        r"(?=from dengine\._recipes\.int)": "from dengine._recipes.blocking import run_blocking\n",
+    },
     "cache/_async.py": {  # the methods of Entries are coroutines for both classes
         r"await (self\._entries\.[\w.]+\((?:[^()]|\([^()]*\))*\))": r"run_blocking(\1)",
         r"(?=from dengine\.errors)": "from dengine._recipes.blocking import run_blocking\n",

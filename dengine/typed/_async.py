@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
 
@@ -50,7 +51,7 @@ class AsyncTyped(AsyncTypedBase[T]):
     async def get(self, key: str, default: T) -> T: ...
     @overload
     async def get(self, key: str, default: R) -> T | R: ...
-    async def get(self, key: str, default: Any = None) -> Any:
+    async def get(self, key: str, default: object = None) -> Any:
         """Return the key's value, or `default` if the key does not exist."""
         try:
             key = self._prefix + key
@@ -77,17 +78,15 @@ class AsyncTyped(AsyncTypedBase[T]):
         fence: Fence | None = None,
     ) -> int:
         """Set a key and return the revision of the write. See `AsyncDatabase.put`."""
-        return int(
-            await self._store.put(*self._encode(key, value), ttl=ttl, lease=lease, fence=fence)
-        )
+        return await self._store.put(*self._encode(key, value), ttl=ttl, lease=lease, fence=fence)
 
     async def delete(self, key: str, *, fence: Fence | None = None) -> bool:
         """Delete a key and return whether it existed."""
-        return bool(await self._store.delete(self._key(key), fence=fence))
+        return await self._store.delete(self._key(key), fence=fence)
 
     async def touch(self, key: str, ttl: Duration | None) -> bool:
         """Replace the key's TTL, and return whether the key exists."""
-        return bool(await self._store.touch(self._key(key), ttl))
+        return await self._store.touch(self._key(key), ttl)
 
     async def modify(
         self,
@@ -99,8 +98,13 @@ class AsyncTyped(AsyncTypedBase[T]):
     ) -> T:
         """Atomically replace the key's value with `function(value)`, and return the new value.
 
-        The function runs again after a conflict. For a missing key it gets a copy of `default`;
-        without one, KeyError is raised. Like every write, this replaces the key's TTL.
+        Args:
+            key: The key, without the prefix.
+            function: Returns the new value for the old one. It runs again after a conflict.
+            default: If the key is missing, the function gets a copy of this. Without a default,
+                KeyError is raised.
+            ttl: The key's new time to live. Like every write, this replaces the old one, so by
+                default the key no longer expires.
         """
 
         async def read(t: AsyncTypedTransaction[T]) -> T:
@@ -112,8 +116,9 @@ class AsyncTyped(AsyncTypedBase[T]):
             return old
 
         async def change(t: AsyncTypedTransaction[T]) -> T:
-            new = function(old := await read(t))
-            is_suspect = new is None and is_true(old) and not allows_none(self._arguments[1])
+            old = await read(t)
+            new = function(old)
+            is_suspect = new is None and is_true(old) and not allows_none(self._kind)
             if is_suspect and self._encode(key, old) != self._encode(key, await read(t)):
                 raise ArgumentError(
                     "the function changed its argument but returned None, so nothing was "
@@ -132,10 +137,9 @@ class AsyncTyped(AsyncTypedBase[T]):
         timeout: float | None = None,
     ) -> R:
         """Run `function(t)` as a transaction on this view. See `AsyncDatabase.transact`."""
-        result: R = await self._store.transact(
+        return await self._store.transact(
             lambda t: function(AsyncTypedTransaction(self, t)), fence=fence, timeout=timeout
         )
-        return result
 
     def within(
         self, transaction: AsyncTransaction | AsyncTypedTransaction[Any]
@@ -165,7 +169,7 @@ class AsyncTyped(AsyncTypedBase[T]):
 
         After a DecodeError, the iterator continues with the next key.
         """
-        read = self._reader("items", self._range(prefix, start, end), reverse)
+        read = partial(self._store.items, **self._range(prefix, start, end), reverse=reverse)
         return self._convert_items(read, limit)
 
     def keys(  # type: ignore[override,unused-ignore]
@@ -178,7 +182,7 @@ class AsyncTyped(AsyncTypedBase[T]):
         reverse: bool = False,
     ) -> AsyncRangeIterator[str]:
         """Return the keys of a range, in order."""
-        read = self._reader("keys", self._range(prefix, start, end), reverse)
+        read = partial(self._store.keys, **self._range(prefix, start, end), reverse=reverse)
         return self._convert_keys(read, limit)
 
     def values(  # type: ignore[override,unused-ignore]
@@ -191,12 +195,12 @@ class AsyncTyped(AsyncTypedBase[T]):
         reverse: bool = False,
     ) -> AsyncRangeIterator[T]:
         """Return the values of a range, in key order."""
-        read = self._reader("items", self._range(prefix, start, end), reverse)
+        read = partial(self._store.items, **self._range(prefix, start, end), reverse=reverse)
         return self._convert_pairs(lambda item: self._item(item)[1], read, limit)
 
     async def count(self, prefix: str = "", start: str = "", *, end: str | None = None) -> int:
         """Return the number of keys in a range, including any keys of locks."""
-        return int(await self._store.count(**self._range(prefix, start, end)))
+        return await self._store.count(**self._range(prefix, start, end))
 
     def watch(
         self,
@@ -207,9 +211,12 @@ class AsyncTyped(AsyncTypedBase[T]):
         timeout: float | None = None,
     ) -> AsyncTypedWatch[T]:
         """Watch a key, a prefix or the whole view. See `AsyncDatabase.watch`."""
-        return AsyncTypedWatch(
-            self, self._store.watch(**self._watched(key, prefix), since=since, timeout=timeout)
-        )
+        if key is None:
+            prefix = self._key(prefix or "")
+        else:
+            key = self._key(key)  # the store rejects it together with a prefix
+        watch = self._store.watch(key=key, prefix=prefix, since=since, timeout=timeout)
+        return AsyncTypedWatch(self, watch)
 
     @overload
     async def pop(self, key: str) -> T: ...
@@ -217,10 +224,10 @@ class AsyncTyped(AsyncTypedBase[T]):
     async def pop(self, key: str, default: T) -> T: ...
     @overload
     async def pop(self, key: str, default: R) -> T | R: ...
-    async def pop(self, key: str, default: Any = NO_DEFAULT) -> Any:
+    async def pop(self, key: str, default: object = NO_DEFAULT) -> Any:
         """Delete a key and return its value. Only one of several concurrent callers gets it."""
 
-        async def take(t: AsyncTypedTransaction[T]) -> Any:
+        async def take(t: AsyncTypedTransaction[T]) -> object:
             if (value := await t.get(key, NO_DEFAULT)) is not NO_DEFAULT:
                 del t[key]
                 return value
@@ -234,10 +241,7 @@ class AsyncTyped(AsyncTypedBase[T]):
         """Delete the first key and return it with its value. Raise KeyError if there is none."""
         while True:
             with suppress(ConflictError):  # other callers were faster for a whole minute
-                item: tuple[str, T] = await self.transact(
-                    lambda t: self._store._run(t._pop_first())
-                )
-                return item
+                return await self.transact(lambda t: t._pop_first())
 
     async def setdefault(self, key: str, default: T) -> T:
         """Return the key's value, after atomically setting it to `default` if it has none."""
@@ -259,12 +263,14 @@ class AsyncTyped(AsyncTypedBase[T]):
         A mapping, list or tuple, or the `items()` of a dict, is written in batches. Other iterables
         may read what they have yielded, so they get one write for each pair.
         """
-        is_batched, pairs = isinstance(other, BATCHED), []
+        is_batched = isinstance(other, BATCHED)
+        pairs: list[tuple[str, bytes]] = []
         try:
             for key, value in chain(pairs_of(other), more.items()):
                 pairs.append(self._encode(key, value))
                 if not is_batched or len(pairs) == MAX_KEYS:
-                    pairs, full = [], pairs
+                    full = pairs
+                    pairs = []  # first, so that they are not written again after an error
                     await self._write(full)
         except Exception as error:
             pass_interrupt(error)
@@ -299,7 +305,7 @@ class AsyncTypedTransaction(AsyncTransactionBase[T]):
     async def get(self, key: str, default: None = None) -> T | None: ...
     @overload
     async def get(self, key: str, default: R) -> T | R: ...
-    async def get(self, key: str, default: Any = None) -> Any:
+    async def get(self, key: str, default: object = None) -> Any:
         """Return the key's value, or `default` if the key does not exist."""
         key = self._view._key(key)
         return self._view._decode(key, await self._transaction.get(key), default)
@@ -322,7 +328,8 @@ class AsyncTypedWatch(Generic[T]):
     """An iterator of `TypedEvent`, as returned by `AsyncTyped.watch`. See `AsyncWatch`."""
 
     def __init__(self, view: View[T], watch: AsyncWatch) -> None:
-        self._view, self._watch = view, watch
+        self._view = view
+        self._watch = watch
 
     @property
     def revision(self) -> int:

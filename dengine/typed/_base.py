@@ -5,25 +5,45 @@ from __future__ import annotations
 import re
 import sys
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, KeysView, Mapping, MutableMapping, Set
+from collections.abc import (
+    Awaitable,
+    Callable,
+    Iterable,
+    Iterator,
+    KeysView,
+    Mapping,
+    MutableMapping,
+    Set,
+)
 from functools import partial
 from itertools import chain, compress, filterfalse, islice, repeat
 from operator import length_hint
 from types import NoneType
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, get_args
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypedDict, TypeVar, get_args
 
 from dengine._model.arguments import check_key_list
+from dengine._model.names import WAITERS
 from dengine._model.types import PAGE_ITEMS, Event, public
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.interfaces import AsyncRangeIterator, RangeIterator
-from dengine._recipes.locks import WAITERS
 from dengine._values.codecs import CodecName, checked_codec
+
+if TYPE_CHECKING:
+    from dengine._recipes.async_stores import AsyncStoreLike
+    from dengine._recipes.stores import StoreLike
+    from dengine._recipes.transact._async import AsyncTransaction
+    from dengine._recipes.transact._sync import Transaction
 
 T = TypeVar("T")
 R = TypeVar("R")
-Reader = Callable[..., Any]  # takes `limit=`, and returns a new iterator over a range of the store
-NO_DEFAULT: Any = object()
-BATCHED: Any = Mapping, list, tuple, type({}.items())  # no iteration of these reads a store
+Pair = tuple[bytes, bytes]  # a key and its value, as they are stored
+Row = TypeVar("Row", bound=bytes | Pair)
+# A reader takes `limit=`, and returns a new iterator over a range of the store.
+Reader = Callable[..., RangeIterator[Row]]
+AsyncReader = Callable[..., AsyncRangeIterator[Row]]
+NO_DEFAULT: Any = object()  # stands in for a value of any type
+# No iteration of these reads a store.
+BATCHED: tuple[type, ...] = Mapping, list, tuple, type({}.items())
 is_lock = re.compile(WAITERS + rb"[0-9a-f]{16}\Z").search
 
 
@@ -36,19 +56,36 @@ class TypedEvent(NamedTuple, Generic[T]):
     deleted: list[str]
 
 
+if TYPE_CHECKING:
+
+    class Range(TypedDict):
+        """The arguments that select a range of the store."""
+
+        prefix: str
+        start: str | bytes
+        end: str | None
+
+
 class View(Generic[T]):
     """A prefix and a type on top of a store or client."""
 
-    def __init__(self, store: Any, prefix: str, kind: Any, codec: CodecName) -> None:
+    def __init__(
+        self, store: StoreLike | AsyncStoreLike, prefix: str, kind: object, codec: CodecName
+    ) -> None:
         if not isinstance(prefix, str):
             raise TypeError(f"the prefix must be a str, not {type(prefix).__name__}")
-        self._store, self._prefix, self._arguments = store, prefix, (prefix, kind, codec)
+        self._store = store
+        self._prefix = prefix
+        self._kind = kind
+        self._codec_name = codec
         self._codec = checked_codec(codec, kind)
-        self._get, self._loads = store.get, self._codec.loads  # saves lookups in `get`
-        self._skip = len(prefix.encode())
+        # These two save lookups in `get`.
+        self._get: Callable[[str], Awaitable[bytes | None] | bytes | None] = store.get
+        self._loads = self._codec.loads
+        self._prefix_bytes = len(prefix.encode())
 
-    def __reduce__(self) -> tuple[Any, ...]:
-        return type(self), (self._store, *self._arguments)
+    def __reduce__(self) -> tuple[type[Self], tuple[object, ...]]:
+        return type(self), (self._store, self._prefix, self._kind, self._codec_name)
 
     def __repr__(self) -> str:
         return f"<dengine.{type(self).__name__} {self._prefix!r}>"
@@ -65,54 +102,47 @@ class View(Generic[T]):
         key = self._key(key)
         return key, self._codec.encode(key, value)
 
-    def _decode(self, key: str, data: bytes | None, default: Any = None) -> Any:
+    def _decode(self, key: str, data: bytes | None, default: object = None) -> Any:
         return default if data is None else self._codec.decode(key, data)
 
-    def _range(self, prefix: str, start: str, end: str | None) -> dict[str, Any]:
+    def _range(self, prefix: str, start: str, end: str | None) -> Range:
         return {
             "prefix": self._key(prefix),
             "start": self._key(start) if start else b"",
             "end": self._key(end) if end else None,
         }
 
-    def _reader(self, part: str, of: dict[str, Any], reverse: bool) -> Reader:
-        return partial(getattr(self._store, part), **of, reverse=reverse)
-
-    def _watched(self, key: str | None, prefix: str | None) -> dict[str, Any]:
-        if key is None:
-            return {"prefix": self._key(prefix or "")}
-        return {"key": self._key(key), "prefix": prefix}  # the store rejects both together
-
     def _name(self, key: bytes) -> str:
-        return key[self._skip :].decode(errors="backslashreplace")
+        return key[self._prefix_bytes :].decode(errors="backslashreplace")
 
-    def _item(self, item: tuple[bytes, bytes]) -> tuple[str, T]:
-        name = self._name(item[0])
-        return name, self._codec.decode(self._prefix + name, item[1])
+    def _item(self, pair: Pair) -> tuple[str, T]:
+        key, data = pair
+        name = self._name(key)
+        return name, self._codec.decode(self._prefix + name, data)
 
     def _event(self, event: Event) -> TypedEvent[T] | None:
         """Convert an event. Return None if it is only about locks."""
         changes = [change for change in event.changes if not is_lock(change.key)]
-        return (
-            TypedEvent(
-                event.revision,
-                dict(
-                    self._item((each.key, each.value)) for each in changes if each.value is not None
-                ),
-                [self._name(each.key) for each in changes if each.value is None],
-            )
-            if changes
-            else None
+        if not changes:
+            return None
+        values = dict(
+            self._item((each.key, each.value)) for each in changes if each.value is not None
         )
+        deleted = [self._name(each.key) for each in changes if each.value is None]
+        return TypedEvent(event.revision, values, deleted)
 
 
 class TypedBase(View[T], MutableMapping[str, T]):
     """The operators and iterators of Typed."""
 
+    _store: StoreLike
+    _get: Callable[[str], bytes | None]
+
     if TYPE_CHECKING:  # supplied by Typed
-        count: Any
-        delete: Any
-        put: Any
+
+        def count(self) -> int: ...
+        def delete(self, key: str) -> bool: ...
+        def put(self, key: str, value: T) -> int: ...
 
     def __getitem__(self, key: str) -> T:
         value: T = self.get(key, NO_DEFAULT)
@@ -134,43 +164,49 @@ class TypedBase(View[T], MutableMapping[str, T]):
         return iter(self.keys())
 
     def __len__(self) -> int:
-        return int(self.count())
+        return self.count()
 
-    def _convert_keys(self, read: Reader, limit: int | None) -> RangeIterator[str]:
+    def _convert_keys(self, read: Reader[bytes], limit: int | None) -> RangeIterator[str]:
         return ConvertedKeys(self, read, limit)
 
     def _convert_pairs(
-        self, convert: Callable[[Any], R], read: Reader, limit: int | None
+        self, convert: Callable[[Pair], R], read: Reader[Pair], limit: int | None
     ) -> RangeIterator[R]:
         return Converted(convert, read, limit, is_lock_row)
 
-    def _convert_items(self, read: Reader, limit: int | None) -> RangeIterator[tuple[str, T]]:
+    def _convert_items(self, read: Reader[Pair], limit: int | None) -> RangeIterator[tuple[str, T]]:
         return ConvertedItems(self._item, read, limit, is_lock_row)
 
 
-class Converted(RangeIterator[T]):
+class Converted(RangeIterator[T], Generic[Row, T]):
     """A range of keys or pairs, converted and without the rows that `skip` accepts."""
 
     def __init__(
         self,
-        convert: Callable[[Any], T],
-        read: Reader,
+        convert: Callable[[Row], T],
+        read: Reader[Row],
         limit: int | None,
-        skip: Callable[[Any], Any],
+        skip: Callable[[Row], object],
     ) -> None:
-        self._convert, self._arguments = convert, (read, limit, skip)
-        rows = self._source = read(limit=(short := short_limit(limit)))
+        self._convert = convert
+        self._read = read
+        self._limit = limit
+        self._skip = skip
+        short = short_limit(limit)
+        self._source = read(limit=short)
+        rows: Iterable[Row] = self._source
         if short is not None:
             rows = run_blocking(fill_up(rows, read, short))
-        self._rest: Iterator[Any] = filterfalse(skip, rows)
+        self._rest: Iterator[Row] = filterfalse(skip, rows)
         if limit is not None:
             self._rest = compress(self._rest, repeat(True, min(limit, sys.maxsize)))
-        self._ahead = list(islice(self._rest, 1))
-        self._is_empty, self._unread = not self._ahead, iter(self._ahead)
+        self._ahead = list(islice(self._rest, 1))  # rows that are taken from `_rest` in advance
+        self._is_empty = not self._ahead
+        self._unread = iter(self._ahead)
         # `chain` drops an iterator that one thread has exhausted, although another may still be
         # running it. The selectors, which are all true, keep it alive.
         self._iterator = map(convert, compress(chain(self._unread, self._rest), repeat(self._rest)))
-        self._whole: list[Any] | None = None  # all rows, once `in` has read them
+        self._whole: list[Row] | None = None  # all rows, once `in` has read them
 
     def __iter__(self) -> Iterator[T]:
         return self._iterator
@@ -181,13 +217,20 @@ class Converted(RangeIterator[T]):
     def __contains__(self, item: object) -> bool:
         return any(self._convert(row) == item for row in self._all_rows())
 
-    def _all_rows(self) -> list[Any]:
+    def _all_rows(self) -> list[Row]:
         if self._whole is None:
             has_begun = length_hint(self._unread) != 1 and not self._is_empty
-            of = Converted(self._convert, *self._arguments) if has_begun else self
-            of._ahead += of._rest
-            self._whole = of._ahead
+            if has_begun:
+                again = Converted(self._convert, self._read, self._limit, self._skip)
+                self._whole = again._read_ahead()
+            else:
+                self._whole = self._read_ahead()
         return self._whole
+
+    def _read_ahead(self) -> list[Row]:
+        """Read the remaining rows without consuming them."""
+        self._ahead += self._rest
+        return self._ahead
 
     def __bool__(self) -> bool:
         return not self._is_empty
@@ -199,12 +242,13 @@ class Converted(RangeIterator[T]):
         deque(self._rest, 0)  # discards the rows of `fill_up`
 
 
-class ConvertedKeys(Converted[str]):
+class ConvertedKeys(Converted[bytes, str]):
     """The keys of a range. Those of a Store need no scan for `in`."""
 
-    def __init__(self, view: View[Any], read: Reader, limit: int | None) -> None:
+    def __init__(self, view: View[Any], read: Reader[bytes], limit: int | None) -> None:
         super().__init__(view._name, read, limit, is_lock)
-        self._view, self._can_look_up = view, limit is None and isinstance(self._source, KeysView)
+        self._view = view
+        self._can_look_up = limit is None and isinstance(self._source, KeysView)
 
     def __contains__(self, name: object) -> bool:
         if not isinstance(name, str) or is_lock(key := self._view._key(name).encode()):
@@ -217,7 +261,7 @@ class ConvertedKeys(Converted[str]):
         return other == set(map(self._convert, self._all_rows()))
 
 
-class ConvertedItems(Converted[tuple[str, T]]):
+class ConvertedItems(Converted[Pair, tuple[str, T]]):
     """The pairs of a range, which compare as those of a dict."""
 
     def __eq__(self, other: object) -> bool:
@@ -229,25 +273,35 @@ class ConvertedItems(Converted[tuple[str, T]]):
 class AsyncTypedBase(View[T]):
     """The iterators of AsyncTyped."""
 
-    def _convert_keys(self, read: Reader, limit: int | None) -> AsyncRangeIterator[str]:
+    _store: AsyncStoreLike
+    _get: Callable[[str], Awaitable[bytes | None]]
+
+    def _convert_keys(self, read: AsyncReader[bytes], limit: int | None) -> AsyncRangeIterator[str]:
         return AsyncConverted(self._name, read, limit)
 
     def _convert_pairs(
-        self, convert: Callable[[Any], R], read: Reader, limit: int | None
+        self, convert: Callable[[Pair], R], read: AsyncReader[Pair], limit: int | None
     ) -> AsyncRangeIterator[R]:
         return AsyncConverted(convert, read, limit)
 
-    def _convert_items(self, read: Reader, limit: int | None) -> AsyncRangeIterator[tuple[str, T]]:
+    def _convert_items(
+        self, read: AsyncReader[Pair], limit: int | None
+    ) -> AsyncRangeIterator[tuple[str, T]]:
         return AsyncConverted(self._item, read, limit)
 
 
-class AsyncConverted(AsyncRangeIterator[T]):
+class AsyncConverted(AsyncRangeIterator[T], Generic[Row, T]):
     """A range of keys or pairs, converted and without the keys of locks."""
 
-    def __init__(self, convert: Callable[[Any], T], read: Reader, limit: int | None) -> None:
-        self._convert, self._read, self._short = convert, read, short_limit(limit)
-        self._rows, self._left = read(limit=self._short), sys.maxsize if limit is None else limit
-        self._filled: Iterator[Any] | None = None
+    def __init__(
+        self, convert: Callable[[Row], T], read: AsyncReader[Row], limit: int | None
+    ) -> None:
+        self._convert = convert
+        self._read = read
+        self._short = short_limit(limit)
+        self._rows = read(limit=self._short)
+        self._left = sys.maxsize if limit is None else limit
+        self._filled: Iterator[Row] | None = None  # the result of `fill_up`, for a short range
         self._is_filling = False
 
     async def __anext__(self) -> T:
@@ -259,7 +313,7 @@ class AsyncConverted(AsyncRangeIterator[T]):
         await self.aclose()
         raise StopAsyncIteration
 
-    async def _next_of(self, limit: int) -> Any:
+    async def _next_of(self, limit: int) -> Row:
         if self._filled is None:
             rows = self._read(limit=limit) if self._is_filling else self._rows
             self._is_filling = True  # another task, or a retry, needs rows of its own
@@ -274,7 +328,7 @@ class AsyncConverted(AsyncRangeIterator[T]):
         await self._rows.aclose()
 
 
-def is_lock_row(row: bytes | tuple[bytes, bytes]) -> object:
+def is_lock_row(row: bytes | Pair) -> object:
     return is_lock(row[0] if isinstance(row, tuple) else row)
 
 
@@ -283,39 +337,54 @@ def short_limit(limit: int | None) -> int | None:
     return None if isinstance(limit, int) and limit > PAGE_ITEMS else limit
 
 
-async def fill_up(first: Any, read: Reader, limit: int) -> list[Any]:
+async def fill_up(
+    first: Awaitable[Iterable[Row]] | Iterable[Row],
+    read: Callable[..., Awaitable[Iterable[Row]] | Iterable[Row]],
+    limit: int,
+) -> list[Row]:
     """Return the rows of `first`, or of a longer read if locks took up a part of its limit."""
-    rows, asked = list(await resolve(first)), limit
-    while len(rows) == asked and asked - (locks := len([*filter(is_lock_row, rows)])) < limit:
-        rows = list(await resolve(read(limit=(asked := limit + 2 * locks))))
+    rows = list(await resolve(first))
+    asked = limit
+    while len(rows) == asked:  # otherwise the range has no more rows
+        locks = len([*filter(is_lock_row, rows)])
+        if asked - locks >= limit:
+            break
+        asked = limit + 2 * locks
+        rows = list(await resolve(read(limit=asked)))
     return rows
 
 
 class TransactionView(Generic[T]):
     """A view on top of a transaction."""
 
-    def __init__(self, view: View[T], transaction: Any) -> None:
-        self._view, self._transaction = view, transaction
+    def __init__(self, view: View[T], transaction: Transaction | AsyncTransaction) -> None:
+        self._view = view
+        self._transaction = transaction
 
-    async def _rows(self, prefix: str, start: str, end: str | None, limit: int | None) -> list[Any]:
+    async def _rows(
+        self, prefix: str, start: str, end: str | None, limit: int | None
+    ) -> list[Pair]:
         """Return the stored pairs of a range, without the keys of locks."""
         read = partial(self._transaction.items, **self._view._range(prefix, start, end))
-        found = read(limit=limit)
+        found: Awaitable[Iterable[Pair]] | Iterable[Pair] = read(limit=limit)
         rows = await (resolve(found) if limit is None else fill_up(found, read, limit))
         return [*filterfalse(is_lock_row, rows)][:limit]
 
     async def _pop_first(self) -> tuple[str, T]:
-        for row in await self._rows("", "", None, 1):
-            del self._transaction[row[0]]
-            return self._view._item(row)
+        for key, data in await self._rows("", "", None, 1):
+            del self._transaction[key]
+            return self._view._item((key, data))
         raise KeyError("the view is empty")
 
 
 class TransactionBase(TransactionView[T]):
     """The operators and ranges of TypedTransaction."""
 
+    _transaction: Transaction
+
     if TYPE_CHECKING:  # supplied by TypedTransaction
-        get: Any
+
+        def get(self, key: str, default: T) -> T: ...
 
     def items(
         self, prefix: str = "", start: str = "", *, end: str | None = None, limit: int | None = None
@@ -326,8 +395,7 @@ class TransactionBase(TransactionView[T]):
     def __getitem__(self, key: str) -> T:
         if key not in self:
             raise KeyError(key)
-        value: T = self.get(key, NO_DEFAULT)
-        return value
+        return self.get(key, NO_DEFAULT)
 
     def __contains__(self, key: str) -> bool:
         return self._view._key(key) in self._transaction
@@ -336,6 +404,8 @@ class TransactionBase(TransactionView[T]):
 class AsyncTransactionBase(TransactionView[T]):
     """The ranges of AsyncTypedTransaction."""
 
+    _transaction: AsyncTransaction
+
     async def items(
         self, prefix: str = "", start: str = "", *, end: str | None = None, limit: int | None = None
     ) -> list[tuple[str, T]]:
@@ -343,12 +413,12 @@ class AsyncTransactionBase(TransactionView[T]):
         return [*map(self._view._item, await self._rows(prefix, start, end, limit))]
 
 
-def allows_none(kind: Any) -> bool:
+def allows_none(kind: object) -> bool:
     """Return whether a type names None as a value, which `Any` does not."""
     return NoneType in get_args(kind)
 
 
-def is_true(value: Any) -> bool:
+def is_true(value: object) -> bool:
     return hasattr(type(value), "__array__") or bool(value)  # an array has no truth value
 
 

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, overload
 
 from dengine._model.arguments import MAX_KEYS, Duration, Fence, LeaseOrId, pairs_of
 from dengine._model.interrupts import pass_interrupt
 from dengine._model.types import public
+from dengine._recipes.blocking import run_blocking
 from dengine._recipes.interfaces import RangeIterator, Watch
 from dengine._recipes.transact._sync import Transaction
 from dengine._values.codecs import decode_error
@@ -49,7 +51,7 @@ class Typed(TypedBase[T]):
     def get(self, key: str, default: T) -> T: ...
     @overload
     def get(self, key: str, default: R) -> T | R: ...
-    def get(self, key: str, default: Any = None) -> Any:
+    def get(self, key: str, default: object = None) -> Any:
         """Return the key's value, or `default` if the key does not exist."""
         try:
             key = self._prefix + key
@@ -76,15 +78,15 @@ class Typed(TypedBase[T]):
         fence: Fence | None = None,
     ) -> int:
         """Set a key and return the revision of the write. See `Database.put`."""
-        return int(self._store.put(*self._encode(key, value), ttl=ttl, lease=lease, fence=fence))
+        return self._store.put(*self._encode(key, value), ttl=ttl, lease=lease, fence=fence)
 
     def delete(self, key: str, *, fence: Fence | None = None) -> bool:
         """Delete a key and return whether it existed."""
-        return bool(self._store.delete(self._key(key), fence=fence))
+        return self._store.delete(self._key(key), fence=fence)
 
     def touch(self, key: str, ttl: Duration | None) -> bool:
         """Replace the key's TTL, and return whether the key exists."""
-        return bool(self._store.touch(self._key(key), ttl))
+        return self._store.touch(self._key(key), ttl)
 
     def modify(
         self,
@@ -96,8 +98,13 @@ class Typed(TypedBase[T]):
     ) -> T:
         """Atomically replace the key's value with `function(value)`, and return the new value.
 
-        The function runs again after a conflict. For a missing key it gets a copy of `default`;
-        without one, KeyError is raised. Like every write, this replaces the key's TTL.
+        Args:
+            key: The key, without the prefix.
+            function: Returns the new value for the old one. It runs again after a conflict.
+            default: If the key is missing, the function gets a copy of this. Without a default,
+                KeyError is raised.
+            ttl: The key's new time to live. Like every write, this replaces the old one, so by
+                default the key no longer expires.
         """
 
         def read(t: TypedTransaction[T]) -> T:
@@ -109,8 +116,9 @@ class Typed(TypedBase[T]):
             return old
 
         def change(t: TypedTransaction[T]) -> T:
-            new = function(old := read(t))
-            is_suspect = new is None and is_true(old) and not allows_none(self._arguments[1])
+            old = read(t)
+            new = function(old)
+            is_suspect = new is None and is_true(old) and not allows_none(self._kind)
             if is_suspect and self._encode(key, old) != self._encode(key, read(t)):
                 raise ArgumentError(
                     "the function changed its argument but returned None, so nothing was "
@@ -129,10 +137,9 @@ class Typed(TypedBase[T]):
         timeout: float | None = None,
     ) -> R:
         """Run `function(t)` as a transaction on this view. See `Database.transact`."""
-        result: R = self._store.transact(
+        return self._store.transact(
             lambda t: function(TypedTransaction(self, t)), fence=fence, timeout=timeout
         )
-        return result
 
     def within(self, transaction: Transaction | TypedTransaction[Any]) -> TypedTransaction[T]:
         """Return this view's part of a transaction, so that several views can change atomically.
@@ -160,7 +167,7 @@ class Typed(TypedBase[T]):
 
         After a DecodeError, the iterator continues with the next key.
         """
-        read = self._reader("items", self._range(prefix, start, end), reverse)
+        read = partial(self._store.items, **self._range(prefix, start, end), reverse=reverse)
         return self._convert_items(read, limit)
 
     def keys(  # type: ignore[override,unused-ignore]
@@ -173,7 +180,7 @@ class Typed(TypedBase[T]):
         reverse: bool = False,
     ) -> RangeIterator[str]:
         """Return the keys of a range, in order."""
-        read = self._reader("keys", self._range(prefix, start, end), reverse)
+        read = partial(self._store.keys, **self._range(prefix, start, end), reverse=reverse)
         return self._convert_keys(read, limit)
 
     def values(  # type: ignore[override,unused-ignore]
@@ -186,12 +193,12 @@ class Typed(TypedBase[T]):
         reverse: bool = False,
     ) -> RangeIterator[T]:
         """Return the values of a range, in key order."""
-        read = self._reader("items", self._range(prefix, start, end), reverse)
+        read = partial(self._store.items, **self._range(prefix, start, end), reverse=reverse)
         return self._convert_pairs(lambda item: self._item(item)[1], read, limit)
 
     def count(self, prefix: str = "", start: str = "", *, end: str | None = None) -> int:
         """Return the number of keys in a range, including any keys of locks."""
-        return int(self._store.count(**self._range(prefix, start, end)))
+        return self._store.count(**self._range(prefix, start, end))
 
     def watch(
         self,
@@ -202,9 +209,12 @@ class Typed(TypedBase[T]):
         timeout: float | None = None,
     ) -> TypedWatch[T]:
         """Watch a key, a prefix or the whole view. See `Database.watch`."""
-        return TypedWatch(
-            self, self._store.watch(**self._watched(key, prefix), since=since, timeout=timeout)
-        )
+        if key is None:
+            prefix = self._key(prefix or "")
+        else:
+            key = self._key(key)  # the store rejects it together with a prefix
+        watch = self._store.watch(key=key, prefix=prefix, since=since, timeout=timeout)
+        return TypedWatch(self, watch)
 
     @overload
     def pop(self, key: str) -> T: ...
@@ -212,10 +222,10 @@ class Typed(TypedBase[T]):
     def pop(self, key: str, default: T) -> T: ...
     @overload
     def pop(self, key: str, default: R) -> T | R: ...
-    def pop(self, key: str, default: Any = NO_DEFAULT) -> Any:
+    def pop(self, key: str, default: object = NO_DEFAULT) -> Any:
         """Delete a key and return its value. Only one of several concurrent callers gets it."""
 
-        def take(t: TypedTransaction[T]) -> Any:
+        def take(t: TypedTransaction[T]) -> object:
             if (value := t.get(key, NO_DEFAULT)) is not NO_DEFAULT:
                 del t[key]
                 return value
@@ -229,8 +239,7 @@ class Typed(TypedBase[T]):
         """Delete the first key and return it with its value. Raise KeyError if there is none."""
         while True:
             with suppress(ConflictError):  # other callers were faster for a whole minute
-                item: tuple[str, T] = self.transact(lambda t: self._store._run(t._pop_first()))
-                return item
+                return self.transact(lambda t: run_blocking(t._pop_first()))
 
     def setdefault(self, key: str, default: T) -> T:
         """Return the key's value, after atomically setting it to `default` if it has none."""
@@ -252,12 +261,14 @@ class Typed(TypedBase[T]):
         A mapping, list or tuple, or the `items()` of a dict, is written in batches. Other iterables
         may read what they have yielded, so they get one write for each pair.
         """
-        is_batched, pairs = isinstance(other, BATCHED), []
+        is_batched = isinstance(other, BATCHED)
+        pairs: list[tuple[str, bytes]] = []
         try:
             for key, value in chain(pairs_of(other), more.items()):
                 pairs.append(self._encode(key, value))
                 if not is_batched or len(pairs) == MAX_KEYS:
-                    pairs, full = [], pairs
+                    full = pairs
+                    pairs = []  # first, so that they are not written again after an error
                     self._write(full)
         except Exception as error:
             pass_interrupt(error)
@@ -292,7 +303,7 @@ class TypedTransaction(TransactionBase[T]):
     def get(self, key: str, default: None = None) -> T | None: ...
     @overload
     def get(self, key: str, default: R) -> T | R: ...
-    def get(self, key: str, default: Any = None) -> Any:
+    def get(self, key: str, default: object = None) -> Any:
         """Return the key's value, or `default` if the key does not exist."""
         key = self._view._key(key)
         return self._view._decode(key, self._transaction.get(key), default)
@@ -315,7 +326,8 @@ class TypedWatch(Generic[T]):
     """An iterator of `TypedEvent`, as returned by `Typed.watch`. See `Watch`."""
 
     def __init__(self, view: View[T], watch: Watch) -> None:
-        self._view, self._watch = view, watch
+        self._view = view
+        self._watch = watch
 
     @property
     def revision(self) -> int:
