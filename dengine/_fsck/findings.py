@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from enum import IntEnum
+from typing import NamedTuple
 
 from dengine._core.inspect.reader import (
     EXTENSION_END,
@@ -25,7 +26,8 @@ from dengine.errors import CorruptionError, FormatError, StorageError
 
 OK, BLANK, DAMAGED, NEWER = range(4)  # status of a segment header
 SLOT_NEWER = 2  # status of a hard state slot that has a newer format
-END, KIND = 1, 6  # record faults: end of the records; a type from a newer format
+END = 1  # the record fault at the end of the records
+KIND = 6  # the record fault for a type from a newer format
 FAULTS = {
     2: "is truncated",
     3: "has an invalid length",
@@ -76,6 +78,14 @@ class Finding:
     do: str = ""
 
 
+class Anchor(NamedTuple):
+    """The entry after which a snapshot or a segment continues the chain."""
+
+    entry: int  # its index
+    term: int
+    crc: int
+
+
 @dataclass
 class Segment:
     """The state of one segment file on disk."""
@@ -97,6 +107,16 @@ class Segment:
     end: int = SEGMENT_DATA  # offset after entry `last`
     why: int = END  # record fault at `end`
     stray_at: int = -1  # offset of the first non-zero byte after `end`, or -1
+
+    @property
+    def anchor(self) -> Anchor:
+        fields = self.header
+        return Anchor(fields["anchor_index"], fields["anchor_term"], fields["anchor_crc"])
+
+    def set_anchor(self, anchor: Anchor) -> None:
+        self.header.update(
+            anchor_index=anchor.entry, anchor_term=anchor.term, anchor_crc=anchor.crc
+        )
 
     @property
     def first(self) -> int:
@@ -127,7 +147,7 @@ class Findings:
         self.findings: list[Finding] = []
         self.slots: list[tuple[int, dict[str, int]]] = []
         self.meta: dict[str, int] | None = None  # the newest valid slot
-        self.base = 0, 0, 0  # index, term and crc of the newest valid snapshot's last entry
+        self.base = Anchor(0, 0, 0)  # the newest valid snapshot's last entry
         self.newest = 0  # index of the newest snapshot, valid or not
         self.damaged: list[tuple[str, str]] = []  # (file, problem) of damaged snapshots
 
@@ -169,9 +189,10 @@ class Findings:
 
     # --------------------------------------------------------------------------------- snapshots
     def read_snapshots(self, names: list[str]) -> None:
-        good = 0
+        has_base = False
         for name in sorted((n for n in names if SNAPSHOT_NAME.fullmatch(n)), reverse=True):
-            file, path = f"snapshot/{name}", os.path.join(self.path, b"snapshot", name.encode())
+            file = f"snapshot/{name}"
+            path = os.path.join(self.path, b"snapshot", name.encode())
             self.newest = self.newest or int(name[:16], 16)
             try:
                 fields = self.reader.snapshot(path, self.progress)
@@ -196,9 +217,9 @@ class Findings:
                     f"{fields['term']}, revision {fields['revision']}, "
                     f"{fields['keys']} keys, {fields['size']} bytes",
                 )
-                if not good:
-                    self.base = fields["index"], fields["term"], fields["crc"]
-                good += 1
+                if not has_base:
+                    self.base = Anchor(fields["index"], fields["term"], fields["crc"])
+                    has_base = True
         for name in names:
             if re.fullmatch(r"[0-9a-f]{16}\.snap\.(new|part)", name):
                 self.report(Severity.FINE, f"snapshot/{name}", "an incomplete snapshot")

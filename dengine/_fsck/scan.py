@@ -55,9 +55,9 @@ def list_files(found: Verification) -> tuple[list[str], list[str]]:
     inside: dict[str, list[str]] = {"log": [], "snapshot": []}
     for name in names:
         if name in ("lock", "meta", "log", "snapshot"):
-            if check_file_type(found, name, stat.S_ISDIR if name in inside else stat.S_ISREG) and (
-                name in inside
-            ):
+            is_directory = name in inside
+            is_valid = check_file_type(found, name, stat.S_ISDIR if is_directory else stat.S_ISREG)
+            if is_valid and is_directory:
                 inside[name] = [
                     os.fsdecode(n)
                     for n in sorted(os.listdir(os.path.join(found.path, os.fsencode(name))))
@@ -109,7 +109,8 @@ def lock_holder(path: str) -> int:
     try:
         fd = os.open(os.path.join(path, "lock"), os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
         try:
-            lock, written = os.fstat(fd), os.pread(fd, 32, 0).decode(errors="replace").strip()
+            lock = os.fstat(fd)
+            written = os.pread(fd, 32, 0).decode(errors="replace").strip()
             return (
                 probe_holder(fd, written)
                 if PORTABLE

@@ -10,7 +10,8 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable, Iterator
-from typing import Any
+from functools import partial
+from typing import TYPE_CHECKING, Literal, NamedTuple, TypedDict
 
 from dengine._core.inspect.reader import (
     HEADER_BYTES,
@@ -35,10 +36,26 @@ from dengine._fsck.findings import (
     UPGRADE,
     VERDICTS,
     ZEROS,
+    Anchor,
     Findings,
     Segment,
     Severity,
 )
+
+if TYPE_CHECKING:
+    from dengine._model.log_records import LogRecord
+
+    class StoredRecord(LogRecord):
+        type: Literal["record"]
+        dead: bool
+
+    class EndOfRecords(TypedDict):
+        type: Literal["end"]
+        offset: int
+        after: int  # the index of the last record
+        bytes_behind: int | None  # the offset of the next byte that is not zero
+        why: str
+
 
 RESCUE = (
     "if the error persists, the disk is failing: copy the directory to another disk with a "
@@ -49,6 +66,23 @@ REPORT_BUG = f"report this as a bug; {RESTORE}"
 BUDGET = 16 << 20  # bytes between progress updates
 MAX_INDEX = (1 << 64) - 1
 EPOCH_MAX = 1 << 48  # the highest segment epoch that recovery accepts
+
+
+class Position(NamedTuple):
+    """An entry of the chain."""
+
+    term: int
+    crc: int
+    end: int  # the offset after its record
+
+
+class Suspect(NamedTuple):
+    """Damage to synced data. How severe it is depends on whether a snapshot covers it."""
+
+    file: str
+    means: str
+    offset: int | None = None
+    entry: int | None = None
 
 
 class Verification(Findings):
@@ -68,9 +102,9 @@ class Verification(Findings):
         self.is_fully_verified = True  # no anchor was accepted unchecked
         self.gone = False  # a listed file disappeared before it was read
         self.reaches_watermark = False  # the chain reaches the newest watermark
-        self.suspects: list[tuple[str, str, int | None, int | None]] = []  # damage to synced data
+        self.suspects: list[Suspect] = []
         self.ended: Segment | None = None  # the segment scanned last
-        self.positions: dict[int, tuple[int, int, int]] = {}  # index: (term, crc, end offset)
+        self.positions: dict[int, Position] = {}  # by index
         self.referenced: list[int] = []  # indexes that an anchor, watermark or snapshot refers to
 
     @property
@@ -147,21 +181,15 @@ class Verification(Findings):
         fields = self.meta or next((s.header for s in self.segments if s.fault == OK), None)
         if fields is None:
             return False
-        self.cluster, self.incarnation = fields["cluster"], fields["incarnation"]
+        self.cluster = fields["cluster"]
+        self.incarnation = fields["incarnation"]
         self.crc = first_crc(self.cluster)
-        self.positions[0] = 0, self.crc, SEGMENT_DATA
-        self.referenced = sorted(
-            {
-                self.mark["index"],
-                self.base[0],
-                *(
-                    s.header["anchor_index"]
-                    if self.is_ours(s)
-                    else max(s.first_record_index, 1) - 1
-                    for s in self.segments
-                ),
-            }
+        self.positions[0] = Position(0, self.crc, SEGMENT_DATA)
+        anchors = (
+            s.anchor.entry if self.is_ours(s) else max(s.first_record_index, 1) - 1
+            for s in self.segments
         )
+        self.referenced = sorted({self.mark["index"], self.base.entry, *anchors})
         return True
 
     def is_ours(self, s: Segment) -> bool:
@@ -176,19 +204,20 @@ class Verification(Findings):
         lowest = MAX_INDEX
         for s in reversed(self.segments):
             if s.epoch <= self.mark["epoch"] and self.is_ours(s):
-                if s.header["anchor_index"] >= lowest:
+                if s.anchor.entry >= lowest:
                     s.state = "dead"
-                lowest = min(lowest, s.header["anchor_index"])
+                lowest = min(lowest, s.anchor.entry)
 
     # ------------------------------------------------------------------------------- the chain
     def walk(self) -> None:
-        fields, states = len(self.findings), [s.state for s in self.segments]
+        earlier_findings = len(self.findings)
+        states = [s.state for s in self.segments]
         if not self.follow(self.segments):
             return
-        if self.base[0] and not self.contains_base():
+        if self.base.entry and not self.contains(self.base):
             for i, s in enumerate(self.segments):
                 if states[i] != "dead" and self.find_resume_offset(s):
-                    del self.findings[fields:]
+                    del self.findings[earlier_findings:]
                     self.suspects.clear()
                     for j, other in enumerate(self.segments):
                         other.state = "dead" if j < i else states[j]
@@ -197,14 +226,12 @@ class Verification(Findings):
                     break
         if self.mark["epoch"] and not any(s.epoch == self.mark["epoch"] for s in self.segments):
             self.suspects.append(
-                (
+                Suspect(
                     f"log/{self.mark['epoch']:016x}.seg",
                     f"is missing, but entries up to {self.mark['index']} were synced to it",
-                    None,
-                    None,
                 )
             )
-        if self.base[0] and not self.contains_base():
+        if self.base.entry and not self.contains(self.base):
             for s in self.live:
                 s.state = "dead"
             if self.last:
@@ -212,10 +239,10 @@ class Verification(Findings):
                     Severity.REPAIRABLE,
                     "log",
                     f"ends at entry {self.last} and does not "
-                    f"lead to the snapshot at entry {self.base[0]}; the node will continue "
+                    f"lead to the snapshot at entry {self.base.entry}; the node will continue "
                     "from the snapshot",
                 )
-            self.restart(*self.base)
+            self.restart(self.base)
 
     def follow(self, segments: list[Segment]) -> bool:
         """Verify the segments in order. Return False if one of them stops verification."""
@@ -240,14 +267,14 @@ class Verification(Findings):
             Severity.REPAIRABLE,
             s.name,
             f"is damaged after entry {last}, but a snapshot "
-            f"covers entries up to {self.base[0]}; the node will continue from there",
+            f"covers entries up to {self.base.entry}; the node will continue from there",
             "no action needed: a later snapshot removes the file",
             offset=s.end,
             index=last + 1,
         )
-        self.restart(*self.base)
-        self.positions[self.base[0]] = *self.base[1:], s.start
-        s.header |= dict(zip(("anchor_index", "anchor_term", "anchor_crc"), self.base, strict=True))
+        self.restart(self.base)
+        self.positions[self.base.entry] = Position(self.base.term, self.base.crc, s.start)
+        s.set_anchor(self.base)
         if s.fault:
             s.header["size"] = s.size
         s.state = "live"
@@ -287,23 +314,25 @@ class Verification(Findings):
                 return True
         if s.fault and is_synced:
             self.rebuild_header(s, fd)
-        if s.fault == OK and not self.contains_anchor(s) and self.can_restart_at(s):
+        if s.fault == OK and not self.contains(s.anchor) and self.can_restart_at(s):
             for old in self.live:
                 old.state = "dead"
-            self.restart(*(s.header[f"anchor_{k}"] for k in ("index", "term", "crc")))
-        if s.fault or not (self.broken or self.contains_anchor(s)):
+            self.restart(s.anchor)
+        if s.fault or not (self.broken or self.contains(s.anchor)):
             self.reject(s, is_synced)
             return True
         s.state = "live"
-        self.is_fully_verified &= not self.broken
+        if self.broken:
+            self.is_fully_verified = False
         self.broken = False
-        self.truncate_to(s.header)
+        self.truncate_to(s.anchor)
         self.scan(s, fd)
         return self.verify_end(s)
 
     def rebuild_header(self, s: Segment, fd: int) -> None:
         """Rebuild a damaged header from the first record, whose checksum chains it to the log."""
-        anchor, r = s.first_record_index - 1, self.reader
+        anchor = s.first_record_index - 1
+        r = self.reader
         if self.broken or anchor not in self.positions or anchor > self.last:
             return
         term, crc, _ = self.positions[anchor]
@@ -319,7 +348,8 @@ class Verification(Findings):
                 "anchor_term": term,
                 "anchor_crc": crc,
             }
-            s.fault, s.headless = OK, True
+            s.fault = OK
+            s.headless = True
             self.report(
                 Severity.REPAIRABLE,
                 s.name,
@@ -329,33 +359,28 @@ class Verification(Findings):
                 offset=0,
             )
 
-    def contains_anchor(self, s: Segment) -> bool:
-        """Return whether the chain contains this segment's anchor entry."""
-        at = s.header["anchor_index"]
-        return at <= self.last and self.positions.get(at, ())[:2] == (
-            s.header["anchor_term"],
-            s.header["anchor_crc"],
-        )
-
-    def contains_base(self) -> bool:
-        """Return whether the chain contains the snapshot's last entry."""
+    def contains(self, anchor: Anchor) -> bool:
+        """Return whether the chain contains this entry."""
+        found = self.positions.get(anchor.entry)
         return (
-            self.last >= self.base[0] and self.positions.get(self.base[0], ())[:2] == self.base[1:]
+            anchor.entry <= self.last
+            and found is not None
+            and (found.term, found.crc) == (anchor.term, anchor.crc)
         )
 
     def can_restart_at(self, s: Segment) -> bool:
         """Return whether the snapshot covers everything missing before this segment."""
-        anchor = s.header["anchor_index"], s.header["anchor_term"], s.header["anchor_crc"]
         return (
-            bool(self.base[0])
-            and not self.contains_base()
-            and (anchor[0] < self.base[0] or anchor == self.base)
+            self.base.entry > 0
+            and not self.contains(self.base)
+            and (s.anchor.entry < self.base.entry or s.anchor == self.base)
         )
 
-    def restart(self, index: int, term: int, crc: int) -> None:
-        self.last, self.term, self.crc = index, term, crc
-        self.positions = {index: (term, crc, SEGMENT_DATA)}
-        self.broken, self.is_fully_verified = False, True
+    def restart(self, anchor: Anchor) -> None:
+        self.last, self.term, self.crc = anchor
+        self.positions = {anchor.entry: Position(anchor.term, anchor.crc, SEGMENT_DATA)}
+        self.broken = False
+        self.is_fully_verified = True
 
     def reject(self, s: Segment, is_synced: bool) -> None:
         """Handle a segment that does not continue the chain. If it was synced, that is damage."""
@@ -385,32 +410,33 @@ class Verification(Findings):
                 offset=0,
             )
 
-    def describe_gap(self, s: Segment) -> tuple[str, str, int | None, int | None]:
+    def describe_gap(self, s: Segment) -> Suspect:
         """Describe why this synced segment does not continue the chain."""
         evidence = f"entries up to {self.mark['index']} were synced"
         if s.fault:
-            return s.name, f"its header and first record are damaged, but {evidence}", 0, None
-        anchor, before = s.header["anchor_index"], self.ended
+            return Suspect(s.name, f"its header and first record are damaged, but {evidence}", 0)
+        anchor = s.anchor.entry
+        before = self.ended
         if before is not None and anchor > self.last:
-            return (
+            return Suspect(
                 before.name,
                 f"{before.missing}, but {os.path.basename(s.name)} continues "
                 f"after entry {anchor}, and {evidence}",
                 before.end,
                 before.last + 1,
             )
-        return s.name, f"its header does not continue the log, but {evidence}", 0, None
+        return Suspect(s.name, f"its header does not continue the log, but {evidence}", 0)
 
-    def truncate_to(self, anchor: dict[str, int]) -> None:
+    def truncate_to(self, anchor: Anchor) -> None:
         """Discard the records that a newer anchor supersedes."""
-        at = anchor["anchor_index"]
+        at = anchor.entry
         for s in self.live:
             s.kept = min(s.kept, at)
             if s.first > at + 1:
                 s.state = "dead"
         self.positions = {i: position for i, position in self.positions.items() if i <= at}
-        self.last, self.term, self.crc = at, anchor["anchor_term"], anchor["anchor_crc"]
-        self.positions[at] = self.term, self.crc, SEGMENT_DATA
+        self.last, self.term, self.crc = anchor
+        self.positions[at] = Position(anchor.term, anchor.crc, SEGMENT_DATA)
 
     def scan(self, s: Segment, fd: int) -> None:
         """Follow the chain through one segment, up to its end or the first bad record."""
@@ -423,29 +449,28 @@ class Verification(Findings):
                 self.progress(r.offset - at)
                 at = r.offset
             if r.index == stop:
-                self.positions[stop] = r.term, r.crc, r.offset
+                self.positions[stop] = Position(r.term, r.crc, r.offset)
         self.last, self.term, self.crc = r.index, r.term, r.crc
         s.last = s.kept = r.index
-        s.end, s.why = r.offset, r.fault
+        s.end = r.offset
+        s.why = r.fault
         self.ended = s
         if r.padding:
             self.report(Severity.FINE, s.name, "unused padding is not zero", offset=r.padding)
         if r.bad_payload:
-            self.report(
-                *(Severity.UNREADABLE, s.name, "its payload has a newer format", UPGRADE)
-                if r.newer
-                else (
-                    Severity.CORRUPT,
-                    s.name,
-                    "its checksum is valid, but its payload cannot be decoded",
-                    REPORT_BUG,
-                ),
-                offset=r.bad_payload_at,
-                index=r.bad_payload,
-            )
+            self.report_bad_payload(s)
         if s.why == END:
             s.stray_at = r.first_not_zero(fd, s.end, s.length)
         self.progress(s.size - at)
+
+    def report_bad_payload(self, s: Segment) -> None:
+        r = self.reader
+        report = partial(self.report, offset=r.bad_payload_at, index=r.bad_payload)
+        if r.newer:
+            report(Severity.UNREADABLE, s.name, "its payload has a newer format", UPGRADE)
+        else:
+            means = "its checksum is valid, but its payload cannot be decoded"
+            report(Severity.CORRUPT, s.name, means, REPORT_BUG)
 
     def verify_end(self, s: Segment) -> bool:
         """Check the segment's end against the newest watermark. Return False to stop verifying."""
@@ -459,7 +484,7 @@ class Verification(Findings):
         self.reaches_watermark = self.is_fully_verified and s.end >= self.mark["offset"]
         if s.end < self.mark["offset"]:
             self.suspects.append(
-                (
+                Suspect(
                     s.name,
                     f"{s.missing}, but entries up to {self.mark['index']} were synced",
                     s.end,
@@ -482,12 +507,11 @@ class Verification(Findings):
             )
         return True
 
-    def records(self, s: Segment, first: int, last: int) -> Iterator[dict[str, Any]]:
+    def records(self, s: Segment, first: int, last: int) -> Iterator[StoredRecord | EndOfRecords]:
         """Yield records `first` to `last`, including dead ones, then an "end" item if reached."""
         r = self.reader
-        anchor = s.header["anchor_index"]
         with self.opened(s.name) as fd:
-            r.start(fd, s.length, anchor, s.header["anchor_term"], s.header["anchor_crc"], s.start)
+            r.start(fd, s.length, *s.anchor, s.start)
             while r.index < first - 1 and r.follow(first - 1, BUDGET):
                 pass
             while r.index < last and (record := r.next() if r.fault == 0 else None):
@@ -497,12 +521,13 @@ class Verification(Findings):
                     "dead": s.state in ("live", "dead") and record["index"] > s.kept,
                 }
             if r.fault:
-                end, fault = r.offset, r.fault
+                end = r.offset
+                fault = r.fault
                 stray_at = r.first_not_zero(fd, end, s.length)
                 yield {
                     "type": "end",
                     "offset": end,
-                    "after": max(r.index, anchor),
+                    "after": max(r.index, s.anchor.entry),
                     "bytes_behind": None if stray_at < 0 else stray_at,
                     "why": FAULTS.get(fault, ""),
                 }
@@ -511,29 +536,7 @@ class Verification(Findings):
     def conclude(self, has_meta: bool) -> None:
         """Report the findings that depend on having read every file."""
         live = self.live
-        lost = (
-            self.mark["index"] > self.base[0]
-            and self.mark["term"] >= self.base[1]
-            and not self.reaches_watermark
-        )
-        for file, means, offset, index in self.suspects:
-            self.report(
-                *(Severity.CORRUPT, file, means, RESTORE)
-                if lost
-                else (Severity.REPAIRABLE, file, f"{means}; a snapshot covers all of them"),
-                offset=offset,
-                index=index,
-            )
-        for file, means in self.damaged:
-            self.report(
-                *(Severity.CORRUPT, file, f"{means}, and the log lacks its entries", RESTORE)
-                if self.last < self.newest
-                else (
-                    Severity.REPAIRABLE,
-                    file,
-                    f"{means}; the node will skip it and replay the log",
-                )
-            )
+        self.report_damage()
         for s in self.segments:
             self.describe(s, bool(live) and s is live[-1])
             if s.state == "live" and s.epoch >= self.mark["epoch"]:
@@ -568,7 +571,7 @@ class Verification(Findings):
             self.meta
             and self.meta["term"]
             and not live
-            and not self.base[0]
+            and not self.base.entry
             and (self.verdict < Severity.CORRUPT)
         ):
             self.report(
@@ -579,9 +582,33 @@ class Verification(Findings):
                 f"if this node ever acknowledged a write, {RESTORE}",
             )
 
+    def report_damage(self) -> None:
+        """Report damaged segments and snapshots. Each is repairable if the other covers it."""
+        lost = (
+            self.mark["index"] > self.base.entry
+            and self.mark["term"] >= self.base.term
+            and not self.reaches_watermark
+        )
+        for file, means, offset, index in self.suspects:
+            if lost:
+                self.report(Severity.CORRUPT, file, means, RESTORE, offset=offset, index=index)
+            else:
+                covered = f"{means}; a snapshot covers all of them"
+                self.report(Severity.REPAIRABLE, file, covered, offset=offset, index=index)
+        for file, means in self.damaged:
+            if self.last < self.newest:
+                self.report(
+                    Severity.CORRUPT, file, f"{means}, and the log lacks its entries", RESTORE
+                )
+            else:
+                self.report(
+                    Severity.REPAIRABLE, file, f"{means}; the node will skip it and replay the log"
+                )
+
     def read_meta_again(self) -> None:
         """Reread `meta`: a running node may have saved a newer term since the first read."""
-        slots = [slot(page) for page in self.pages("meta", 2)[1]]
+        _, pages = self.pages("meta", 2)
+        slots = [slot(page) for page in pages]
         self.meta = max(
             [fields for fault, fields in slots if fault == 0] + [self.meta or {}],
             key=lambda fields: fields["sequence"],
@@ -662,7 +689,7 @@ class Verification(Findings):
         live = [s for s in self.live if s.kept >= s.first]
         evidence = {k: self.mark[k] for k in ("sequence", "epoch", "index")}
         return {
-            "snapshot": self.base[0],
+            "snapshot": self.base.entry,
             "segments": len(self.segments),
             "first": live[0].first if live else 0,
             "last": self.last,

@@ -1,11 +1,13 @@
 """`dengine log dump`: prints the raw contents of a data directory's log."""
 
+from __future__ import annotations
+
 import base64
 import json
 import os
 import sys
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Callable, Iterator, Mapping
+from typing import TYPE_CHECKING
 
 import click
 
@@ -17,9 +19,15 @@ from dengine.cli.check import describe_holder
 from dengine.cli.directory import require_node
 from dengine.cli.progress import Bar
 
+if TYPE_CHECKING:
+    from dengine._fsck.verify import EndOfRecords, StoredRecord
+    from dengine._model.log_records import Payload, RecordedChange
+
 HEADERS = ("ok", "blank", "damaged", "of a newer format")
 SLOTS = ("ok", "damaged", "of a newer format")
 FLAGS = ((1, "voter"), (2, "outgoing voter"), (4, "learner"))
+HEADER_FIELDS = ("cluster", "incarnation", "anchor_index", "anchor_term", "anchor_crc")
+RANDOM_IDS = ("cluster", "incarnation", "nonce")
 
 
 @click.group()
@@ -67,9 +75,8 @@ def dump(directory: str, first: int, last: int, as_json: bool) -> None:
             else f"{os.path.abspath(directory)}: {describe_holder(running)}"
         )
         try:
-            for row in lines(found, first, last):
-                click.echo(json.dumps(to_json(row)) if as_json else text(row))
-                bar(row.get("length", 0))
+            for line in lines(found, first, last, JsonFormat() if as_json else TextFormat(), bar):
+                click.echo(line)
         except FileNotFoundError as error:
             raise errors.StorageError(
                 f"{os.fsdecode(error.filename)} was removed while the running"
@@ -81,94 +88,107 @@ def dump(directory: str, first: int, last: int, as_json: bool) -> None:
     click.get_current_context().exit(3 if found.verdict == Severity.UNREADABLE else 0)
 
 
-def lines(found: Verification, first: int, last: int) -> Iterator[dict[str, Any]]:
-    """Yield a dict for each output line, in on-disk order."""
-    for number, (fault, row) in enumerate(found.slots):
-        yield {"type": "slot", "slot": number, "state": SLOTS[fault], **({} if fault else row)}
+def lines(
+    found: Verification,
+    first: int,
+    last: int,
+    form: TextFormat | JsonFormat,
+    progress: Callable[[int], None],
+) -> Iterator[str]:
+    """Yield the output in on-disk order. `progress` is called with the size of each record."""
+    for number, (fault, fields) in enumerate(found.slots):
+        yield form.slot(number, fault, fields)
     for s in found.segments:
         if (s.fault == 0 and s.first > last) or (s.state == "live" and s.last < first):
             continue
-        header = HEADERS[DAMAGED if s.headless else s.fault]
-        yield {
-            "type": "segment",
-            "file": s.name,
-            "epoch": s.epoch,
-            "bytes": s.size,
-            "header": header,
-            "state": s.state,
-            **(header_fields(s)),
-        }
+        yield form.segment(s, HEADERS[DAMAGED if s.headless else s.fault])
         for number, mark in enumerate(s.marks, 1):
             if mark is not None:
-                yield {"type": "mark", "mark": number, **mark, "newest": mark == found.mark}
-        if s.fault == 0:
-            yield from found.records(s, first, last)
+                yield form.mark(number, mark, is_newest=mark == found.mark)
+        if s.fault:
+            continue
+        for row in found.records(s, first, last):
+            if row["type"] == "end":
+                yield form.end(row)
+            else:
+                yield form.record(row)
+                progress(row["length"])
 
 
-def header_fields(s: Segment) -> dict[str, int]:
-    return (
-        {}
-        if s.fault
-        else {
-            k: s.header[k]
-            for k in ("cluster", "incarnation", "anchor_index", "anchor_term", "anchor_crc")
-        }
-    )
+class JsonFormat:
+    def slot(self, number: int, fault: int, fields: Mapping[str, int]) -> str:
+        valid = {} if fault else fields
+        return json_line({"type": "slot", "slot": number, "state": SLOTS[fault], **valid})
 
-
-# ------------------------------------------------------------------------------ formatting
-def text(row: dict[str, Any]) -> str:
-    return {"slot": slot, "segment": segment, "mark": mark, "record": record, "end": end}[
-        row["type"]
-    ](row)
-
-
-def slot(row: dict[str, Any]) -> str:
-    what = (
-        row["state"]
-        if row["state"] != "ok"
-        else (
-            f"save {row['sequence']}, node {row['node']} of cluster {row['cluster']:016x}, "
-            f"incarnation {row['incarnation']:016x}, term {row['term']}, vote for {row['vote']}"
-            + (", the last run acknowledged from the page cache" if row["dirty"] else "")
-            + (", recovering" if row["doubt"] else "")
+    def segment(self, s: Segment, header: str) -> str:
+        valid = {} if s.fault else {name: s.header[name] for name in HEADER_FIELDS}
+        return json_line(
+            {
+                "type": "segment",
+                "file": s.name,
+                "epoch": s.epoch,
+                "bytes": s.size,
+                "header": header,
+                "state": s.state,
+                **valid,
+            }
         )
-    )
-    return f"meta slot {row['slot']}: {what}"
+
+    def mark(self, number: int, fields: Mapping[str, int], *, is_newest: bool) -> str:
+        return json_line({"type": "mark", "mark": number, **fields, "newest": is_newest})
+
+    def record(self, row: StoredRecord) -> str:
+        return json_line(row)
+
+    def end(self, row: EndOfRecords) -> str:
+        return json_line(row)
 
 
-def segment(row: dict[str, Any]) -> str:
-    what = (
-        f"header {row['header']}"
-        if row["header"] != "ok"
-        else (
-            f"anchored at entry {row['anchor_index']} of term {row['anchor_term']}, "
-            f"crc {row['anchor_crc']:08x}"
+class TextFormat:
+    def slot(self, number: int, fault: int, fields: Mapping[str, int]) -> str:
+        if fault:
+            return f"meta slot {number}: {SLOTS[fault]}"
+        dirty = ", the last run acknowledged from the page cache" if fields["dirty"] else ""
+        recovering = ", recovering" if fields["doubt"] else ""
+        return (
+            f"meta slot {number}: save {fields['sequence']}, node {fields['node']} of cluster "
+            f"{fields['cluster']:016x}, incarnation {fields['incarnation']:016x}, "
+            f"term {fields['term']}, vote for {fields['vote']}{dirty}{recovering}"
         )
-    )
-    return f"\n{row['file']}: epoch {row['epoch']}, {row['bytes']} bytes, {what}: {row['state']}"
+
+    def segment(self, s: Segment, header: str) -> str:
+        if s.fault or s.headless:
+            what = f"header {header}"
+        else:
+            index, term, crc = s.anchor
+            what = f"anchored at entry {index} of term {term}, crc {crc:08x}"
+        return f"\n{s.name}: epoch {s.epoch}, {s.size} bytes, {what}: {s.state}"
+
+    def mark(self, number: int, fields: Mapping[str, int], *, is_newest: bool) -> str:
+        newest = " (newest: all entries up to here are durable)" if is_newest else ""
+        return (
+            f"  watermark {number}: sync {fields['sequence']} covered entry {fields['index']} of "
+            f"term {fields['term']}, epoch {fields['epoch']} up to offset {fields['offset']}, "
+            f"commit {fields['commit']}{newest}"
+        )
+
+    def record(self, row: StoredRecord) -> str:
+        return (
+            f"  {row['index']:>8} term {row['term']} {row['kind']:<7} flags {row['flags']} "
+            f"{row['length']:>5} bytes at {row['offset']:<8} {payload(row)}"
+            f"{' (dead)' if row['dead'] else ''}"
+        ).rstrip()
+
+    def end(self, row: EndOfRecords) -> str:
+        trailing = row["bytes_behind"]
+        what = "zeros to the end of the file" if trailing is None else f"data at offset {trailing}"
+        why = f": entry {row['after'] + 1} {row['why']}" if row["why"] else ""
+        return f"  end at {row['offset']}, after entry {row['after']}{why}; followed by {what}"
 
 
-def mark(row: dict[str, Any]) -> str:
-    newest = " (newest: all entries up to here are durable)" if row["newest"] else ""
-    return (
-        f"  watermark {row['mark']}: sync {row['sequence']} covered entry {row['index']} of "
-        f"term {row['term']}, epoch {row['epoch']} up to offset {row['offset']}, "
-        f"commit {row['commit']}{newest}"
-    )
-
-
-def record(row: dict[str, Any]) -> str:
-    return (
-        f"  {row['index']:>8} term {row['term']} {row['kind']:<7} flags {row['flags']} "
-        f"{row['length']:>5} bytes at {row['offset']:<8} {payload(row)}"
-        f"{' (dead)' if row['dead'] else ''}"
-    ).rstrip()
-
-
-def payload(row: dict[str, Any]) -> str:
+def payload(row: Payload) -> str:
     if "payload" in row:
-        return str(row["payload"])
+        return row["payload"]
     if "members" in row:
         members = ", ".join(
             f"{m['id']} {quote(m['address'])} incarnation {m['incarnation']:016x} "
@@ -193,16 +213,9 @@ def payload(row: dict[str, Any]) -> str:
     return f"{prefix} {change(row)}" if "key" in row else prefix
 
 
-def change(row: dict[str, Any]) -> str:
+def change(row: Payload | RecordedChange) -> str:
     value = f" value {row['value_size']} bytes" if "value_size" in row else ""
     return f"key {quote(row['key'])}{value}"
-
-
-def end(row: dict[str, Any]) -> str:
-    trailing = row["bytes_behind"]
-    what = "zeros to the end of the file" if trailing is None else f"data at offset {trailing}"
-    why = f": entry {row['after'] + 1} {row['why']}" if row["why"] else ""
-    return f"  end at {row['offset']}, after entry {row['after']}{why}; followed by {what}"
 
 
 def quote(data: bytes) -> str:
@@ -214,16 +227,20 @@ def quote(data: bytes) -> str:
     return f'"{word}"' if word.isprintable() else repr(data)
 
 
-def to_json(row: dict[str, Any]) -> dict[str, Any]:
+def json_line(row: Mapping[str, object]) -> str:
+    return json.dumps(to_json(row))
+
+
+def to_json(row: Mapping[str, object]) -> dict[str, object]:
     """Convert for JSON: bytes become text or a `NAME_base64` field, and random IDs become hex."""
-    out: dict[str, Any] = {}
+    out: dict[str, object] = {}
     for name, value in row.items():
         if isinstance(value, bytes):
             try:
                 out[name] = value.decode()
             except UnicodeDecodeError:
                 out[f"{name}_base64"] = base64.b64encode(value).decode()
-        elif name in ("cluster", "incarnation", "nonce"):
+        elif name in RANDOM_IDS:
             out[name] = f"{value:016x}"
         else:
             out[name] = [to_json(v) for v in value] if isinstance(value, list) else value

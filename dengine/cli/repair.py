@@ -9,7 +9,6 @@ import os
 import shutil
 import tempfile
 import time
-from typing import Any
 
 import click
 from msgspec.structs import replace
@@ -77,7 +76,9 @@ def jump(directory: str) -> None:
     """Move the revision past all that were used. The constant jump of a recovering node may not,
     because the lost entries can include earlier jumps."""
     with open_store(directory) as (_, store):
-        until, before, proposed = time.monotonic() + JUMP_S, store.revision, False
+        until = time.monotonic() + JUMP_S
+        before = store.revision
+        proposed = False
         while store.revision == before:
             proposed = proposed or restore.propose_jump(store._driver)
             if time.monotonic() > until:
@@ -90,7 +91,7 @@ def jump(directory: str) -> None:
 
 
 def newest_term(found: Verification) -> int:
-    return max(found.term, found.base[1])
+    return max(found.term, found.base.term)
 
 
 def identify(directory: str, found: Verification, setup: Setup) -> int:
@@ -98,29 +99,31 @@ def identify(directory: str, found: Verification, setup: Setup) -> int:
 
     A single-node cluster exchanges no votes, so the log and snapshots contain all it needs.
     """
-    setup.incarnation, setup.cluster = found.incarnation, found.cluster
-    info = read_without_meta(directory, found, setup) if found.incarnation else {"voters": []}
-    if found.mark.get("shared") or len(info["voters"]) > 1:
+    setup.incarnation = found.incarnation
+    setup.cluster = found.cluster
+    voters, last = read_without_meta(directory, found, setup) if found.incarnation else ([], 0)
+    if found.mark.get("shared") or len(voters) > 1:
         raise errors.CorruptionError(
             f"{directory} has no readable `meta` file and belongs to a multi-node cluster; use "
             "`dengine rejoin`"
         )
-    if not info["voters"]:
+    if not voters:
         raise errors.CorruptionError(
             f"{directory} has no readable `meta` file, and no other file identifies its node; "
             "restore a backup into a new directory"
         )
-    (setup.node,) = info["voters"]
-    return int(info["last"])
+    (setup.node,) = voters
+    return last
 
 
-def read_without_meta(directory: str, found: Verification, setup: Setup) -> dict[str, Any]:
-    """Summarize the log and snapshots, using a temporary `meta` in a scratch directory."""
+def read_without_meta(directory: str, found: Verification, setup: Setup) -> tuple[list[int], int]:
+    """Return the voters and the last index, using a temporary `meta` in a scratch directory."""
     with tempfile.TemporaryDirectory() as scratch, Files(scratch) as files:
         for name in ("log", "snapshot"):
             os.symlink(os.path.join(os.path.abspath(directory), name), os.path.join(scratch, name))
         restore.rejoin(files, setup, newest_term(found), 0)
-        return restore.describe(files, replace(setup, from_directory=False))
+        info = restore.describe(files, replace(setup, from_directory=False))
+    return info["voters"], info["last"]
 
 
 def back_up_segments(files: Files, found: Verification, left: int) -> None:

@@ -1,5 +1,6 @@
 from collections.abc import Callable
-from typing import Any
+
+from dengine._model.log_records import LogRecord
 
 PAGE: int
 SEGMENT_DATA: int
@@ -49,7 +50,7 @@ class Reader:
         """Move the cursor to `offset` in a segment of `size` bytes anchored at this entry."""
     def follow(self, until: int, budget: int) -> bool:
         """Verify records up to entry `until` or about `budget` bytes. Return False on a `fault`."""
-    def next(self) -> dict[str, Any] | None:
+    def next(self) -> LogRecord | None:
         """Decode and return the next record, or return None and set `fault`."""
 
 def slot(page: bytes) -> tuple[int, dict[str, int]]:
