@@ -45,7 +45,8 @@ class Root(Group):
         module = f"dengine.cli.{MODULES[name]}"
         if find_spec(module) is None:
             return missing_command(name)
-        command: click.Command = getattr(import_module(module), name + "_" * iskeyword(name))
+        function = f"{name}_" if iskeyword(name) else name
+        command: click.Command = getattr(import_module(module), function)
         return add_credential_options(command)
 
     def invoke(self, ctx: click.Context) -> object:
@@ -63,10 +64,16 @@ class Root(Group):
             print_error("interrupted")
             ctx.exit(128 + signal.SIGINT)
 
-    def make_context(self, *arguments: Any, **more: Any) -> click.Context:
+    def make_context(
+        self,
+        info_name: str | None,
+        args: list[str],
+        parent: click.Context | None = None,
+        **extra: Any,
+    ) -> click.Context:
         """Handle output errors from --help and --version, which print while parsing."""
         try:
-            return super().make_context(*arguments, **more)
+            return super().make_context(info_name, args, parent, **extra)
         except OSError as e:
             sys.exit(status_of(e))
 

@@ -8,7 +8,7 @@ import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from http.client import BadStatusLine, HTTPException, HTTPResponse, IncompleteRead
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, TypeGuard, TypeVar
 from urllib.parse import urlsplit
 
 import click
@@ -18,7 +18,10 @@ from dengine.cli.arguments import SECONDS
 from dengine.client._auth import load_credentials
 from dengine.client._connection import RAFT
 
-F = TypeVar("F", bound=Callable[..., Any])
+if TYPE_CHECKING:
+    from ssl import SSLError
+
+F = TypeVar("F", bound=Callable[..., None])
 
 HEALTH = "http://127.0.0.1:10001,http://127.0.0.1:10002,http://127.0.0.1:10003"
 MAX_TIMEOUT_S = 1e6  # a socket's timeout overflows at 24 days on Windows
@@ -149,7 +152,7 @@ def is_from_raft_port(error: Exception) -> bool:
     return isinstance(error, BadStatusLine) and RAFT.decode() in error.args[0]
 
 
-def is_tls_error(reason: object) -> bool:
+def is_tls_error(reason: object) -> TypeGuard[SSLError]:
     """Recognize ssl.SSLError without importing ssl."""
     return isinstance(reason, OSError) and hasattr(reason, "library")
 
@@ -160,7 +163,7 @@ def failure_reason(error: Exception) -> str:
     if is_tls_error(reason):
         from dengine._system.tls_errors import explain_tls_error
 
-        return explain_tls_error(reason, "--ca")  # type: ignore[arg-type]
+        return explain_tls_error(reason, "--ca")
     return str(getattr(reason, "strerror", None) or reason)
 
 
@@ -168,7 +171,8 @@ def error_from(url: str, error: urllib.error.HTTPError, *, changes: bool) -> err
     """Map an HTTP error response to a dengine error."""
     try:
         problem = json.loads(error.read())
-        code, text = str(problem.get("code", "")), str(problem["detail"])
+        code = str(problem.get("code", ""))
+        text = str(problem["detail"])
     except (ValueError, KeyError, TypeError, AttributeError, HTTPException):
         message = f"{url} returned status {error.code}, but not in the format of a dengine node"
         if error.code < 500:
@@ -178,15 +182,14 @@ def error_from(url: str, error: urllib.error.HTTPError, *, changes: bool) -> err
                 f"{message}; the request may have succeeded, so check before retrying"
             )
         return errors.UnavailableError(message + USE_RUNNING_NODE)
-    if code == "not_found" and "/kv" in text:  # both ports use this code; their advice differs
+    # Nodes send this code on both ports, so only the text of the advice tells them apart.
+    if code == "not_found" and "/kv" in text:
         return errors.RequestError(f"{url} is the HTTP port of a node; {USE_HEALTH_PORT}")
-    kind = (
-        errors.AccessError
-        if error.code in (401, 403)
-        else errors.OutcomeUnknownError
-        if code == "outcome_unknown"
-        else errors.UnavailableError
-        if error.code >= 500
-        else errors.RequestError
-    )
-    return kind(f"the node returned {error.code}: {text}")
+    message = f"the node returned {error.code}: {text}"
+    if error.code in (401, 403):
+        return errors.AccessError(message)
+    if code == "outcome_unknown":
+        return errors.OutcomeUnknownError(message)
+    if error.code >= 500:
+        return errors.UnavailableError(message)
+    return errors.RequestError(message)

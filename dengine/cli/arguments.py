@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import re
 from difflib import get_close_matches
@@ -13,9 +14,11 @@ import click
 class Seconds(click.FloatRange):
     """A duration in seconds. Accepts `inf`, and rejects `nan`, which click's range check allows."""
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        number = super().convert(value, param, ctx)
-        if number != number:
+    def convert(
+        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
+    ) -> float:
+        number: float = super().convert(value, param, ctx)
+        if math.isnan(number):
             self.fail(f"{value!r} is not a duration; use seconds, such as 2.5.", param, ctx)
         return number
 
@@ -28,16 +31,23 @@ DENIED = "permission denied; run the command as its owner, or with sudo"
 class ExistingPath(click.Path):
     """A path that must exist. click alone reports one in a private directory as missing."""
 
-    def __init__(self, **options: Any) -> None:
-        super().__init__(exists=True, **options)
+    def __init__(
+        self, *, file_okay: bool = True, dir_okay: bool = True, allow_dash: bool = False
+    ) -> None:
+        super().__init__(exists=True, file_okay=file_okay, dir_okay=dir_okay, allow_dash=allow_dash)
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+    def convert(
+        self,
+        value: str | os.PathLike[str],
+        param: click.Parameter | None,
+        ctx: click.Context | None,
+    ) -> str | bytes | os.PathLike[str]:
         if not (self.allow_dash and value == "-") and is_denied(value):
             self.fail(f"{click.format_filename(value)}: {DENIED}.", param, ctx)
         return super().convert(value, param, ctx)
 
 
-def is_denied(path: str) -> bool:
+def is_denied(path: str | os.PathLike[str]) -> bool:
     """Return whether this user may not look up the path. `os.path.exists` is then false too."""
     try:
         os.stat(path)
@@ -98,7 +108,8 @@ class Group(click.Group):
         try:
             return super().resolve_command(ctx, args)
         except click.UsageError:
-            names, name = self.list_commands(ctx), args[0].lower()
+            names = self.list_commands(ctx)
+            name = args[0].lower()
             synonym = SYNONYMS.get(name, "")
             near = [synonym] if synonym in names else get_close_matches(name, names)
             if not near and name in ("rm", "remove") and "delete" in names:
@@ -112,7 +123,7 @@ class TextCommand(click.Command):
     """A command whose arguments may start with a dash, such as -5, unless they match OPTION."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        takes = {
+        takes_value = {
             name: isinstance(p, click.Option) and not p.is_flag
             for p in self.get_params(ctx)
             for name in p.opts
@@ -125,8 +136,8 @@ class TextCommand(click.Command):
                 texts += rest
             elif OPTION.fullmatch(word):
                 options.append(word)
-                if takes.get(word.lower()):
-                    options += [value for value in [next(rest, None)] if value is not None]
+                if takes_value.get(word.lower()) and (value := next(rest, None)) is not None:
+                    options.append(value)
             else:
                 texts.append(word)
         try:

@@ -6,8 +6,9 @@ import os
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from enum import Enum, auto
 from functools import wraps
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 from click.core import ParameterSource
@@ -15,6 +16,20 @@ from click.core import ParameterSource
 from dengine import errors
 from dengine._model.names import ADMIN_TOKEN_FILE, SOCKET_FILE, TOKEN, TOKEN_FILE
 from dengine._model.without_core import require_core
+
+if TYPE_CHECKING:
+    from dengine.store._shared import SharedStore
+    from dengine.store._unshared import Store
+
+
+class Access(Enum):
+    """What a command can use instead of the directory's socket."""
+
+    SOCKET_ONLY = auto()
+    GET = auto()  # a closed store, which saves starting a helper; also accepts a read-only socket
+    SCAN = auto()  # a closed store
+    IMPORT = auto()  # the open store, which accepts larger values than its socket
+
 
 directory_option = click.option(
     "--dir",
@@ -37,7 +52,7 @@ def check_directory(directory: str, instead_of: str) -> None:
 
 
 @contextmanager
-def attached(directory: str, instead_of: str = "") -> Iterator[Any]:
+def attached(directory: str, instead_of: str = "") -> Iterator[SharedStore]:
     """Open an existing store with shared=True."""
     check_directory(directory, instead_of)
     from dengine._shared.launch import early_helper
@@ -45,13 +60,15 @@ def attached(directory: str, instead_of: str = "") -> Iterator[Any]:
     with early_helper(directory):
         import dengine.client  # noqa: F401 - for the command, while the helper is still loading
         from dengine.store import open_store
+        from dengine.store._shared import SharedStore
 
         store = open_store(directory, shared=True, lock_timeout=0)
+    assert isinstance(store, SharedStore)
     with store:
         yield store
 
 
-def load_if_closed(directory: str) -> Any:
+def load_if_closed(directory: str) -> Store | None:
     """Return the store in read-only mode, or None if a process has it open for writing."""
     from dengine.store import open_store
 
@@ -60,37 +77,33 @@ def load_if_closed(directory: str) -> Any:
     return None
 
 
-def with_directory(command: Callable[..., Any]) -> Any:
-    """Add --dir to a command with an `endpoint`, which it replaces with the directory's socket.
-
-    A command that only reads gets a closed store itself, so that it starts no helper. `import` gets
-    the open store, which accepts larger values than its socket.
-    """
+def with_directory(command: Callable[..., None], access: Access) -> Callable[..., None]:
+    """Add --dir to a command with an `endpoint`, which it replaces with a socket or a store."""
 
     @wraps(command)
-    def run(directory: str | None, **arguments: Any) -> Any:
+    def run(directory: str | None, endpoint: str, **arguments: object) -> None:
         if directory is None:
-            return command(**arguments)
+            return command(endpoint=endpoint, **arguments)
         check_directory(directory, "endpoint")
-        name = command.__name__
-        if name in ("get", "list", "export") and (store := load_if_closed(directory)) is not None:
-            return command(**{**arguments, "endpoint": store})
+        only_reads = access in (Access.GET, Access.SCAN)
+        if only_reads and (closed := load_if_closed(directory)) is not None:
+            return command(endpoint=closed, **arguments)
         with attached(directory, "endpoint") as store:
-            if store._attachment.read_only and name != "get":
+            if store._attachment.read_only and access is not Access.GET:
                 raise store._attachment.read_only_error()
-            if name == "import_":
-                return command(**{**arguments, "endpoint": store})
+            if access is Access.IMPORT:
+                return command(endpoint=store, **arguments)
             token = os.path.join(directory, ADMIN_TOKEN_FILE)
             if os.path.exists(token) and not (os.environ.get(TOKEN) or os.environ.get(TOKEN_FILE)):
                 os.environ[TOKEN_FILE] = token
             threading.Thread(target=keep_running, args=(store,), daemon=True).start()
             socket = os.path.join(os.path.abspath(directory), SOCKET_FILE)
-            return command(**{**arguments, "endpoint": f"unix:{socket}"})
+            return command(endpoint=f"unix:{socket}", **arguments)
 
     return directory_option(run)
 
 
-def keep_running(store: Any) -> None:
+def keep_running(store: SharedStore) -> None:
     """Wait on the store until it is closed, so that its node is restarted if it is killed."""
     with suppress(errors.Error):
         for _ in store.watch(b"\0"):

@@ -123,7 +123,8 @@ def to_output(source: str, timeout: float) -> None:
         raise click.UsageError(
             "-: cannot write a backup to a terminal; redirect the output with > FILE or | PROGRAM."
         )
-    out, total = sys.stdout.buffer, 0
+    out = sys.stdout.buffer
+    total = 0
     for chunk in chunks_of(source, timeout):
         try:
             out.write(chunk)
@@ -323,9 +324,9 @@ def take_snapshot(urls: list[str], timeout: float) -> tuple[str, int]:
         if info.get("up_to_date", info.get("leader") != 0):  # 0.3 does not check
             return taken
         stale[taken] = info.get("revision", 0)
-    newest = max(stale, key=stale.__getitem__)
-    warn_stale(newest[0])
-    return newest
+    url, index = max(stale, key=lambda taken: stale[taken])
+    warn_stale(url)
+    return url, index
 
 
 def warn_stale(source: str) -> None:
@@ -397,7 +398,9 @@ def restore(file: str, directory: str, min_timeout_ms: int | None, node_id: int)
         )
     setup = setup_of(configuration.single(directory), from_directory=True)
     setup.min_timeout_ms = min_timeout_ms or setup.min_timeout_ms
-    setup.node, setup.members = node_id, [(node_id, setup.members[0][1])]
+    [(_, address)] = setup.members
+    setup.node = node_id
+    setup.members = [(node_id, address)]
     with writable(directory) as data_dir:
         require_empty(directory)  # check again while holding the lock
         with standard_input(data_dir.files) if file == "-" else nullcontext(file) as source:

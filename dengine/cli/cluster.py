@@ -164,7 +164,8 @@ class Node:
         if not tls.certificate:
             return None
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
         if tls.client_certificates == "Required":
             certificate, key = (
                 (tls.peer_certificate, tls.peer_key)
@@ -185,9 +186,9 @@ class Node:
         """Return the command-line options that a local client needs to authenticate."""
         config = self.config
         token = str(Path(config.cluster.db_root_dir, ADMIN_TOKEN_FILE))
-        return (f" --ca {shlex.quote(config.tls.authority)}" if config.tls.certificate else "") + (
-            f" --token-file {shlex.quote(token)}" if config.access.required else ""
-        )
+        ca = f" --ca {shlex.quote(config.tls.authority)}" if config.tls.certificate else ""
+        token_file = f" --token-file {shlex.quote(token)}" if config.access.required else ""
+        return ca + token_file
 
     def signal(self, number: int) -> None:
         if self.process and self.process.returncode is None:

@@ -73,7 +73,8 @@ def startup_warnings(c: Config) -> list[str]:
 
 def rate_warnings(c: Config) -> list[str]:
     """Return a warning if the settings allow fewer writes than the defaults do."""
-    size, retention = c.limits.idempotency_bytes, c.http.idempotency_retention_ms
+    size = c.limits.idempotency_bytes
+    retention = c.http.idempotency_retention_ms
     if (rate := size // IDEMPOTENCY_RESULT_BYTES * 1000 // retention) >= DEFAULT_RATE:
         return []
     return [

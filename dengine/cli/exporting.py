@@ -4,21 +4,26 @@ from __future__ import annotations
 
 import json
 import signal
-from collections.abc import Iterable
+from collections.abc import Generator, Iterable
 from contextlib import closing
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 
 from dengine import errors
 from dengine.cli.arguments import TextCommand, bytes_of, ignored_prefix_option
-from dengine.cli.kv import client_options, open_client
-from dengine.cli.output import discard_output, print_error, standard_output
+from dengine.cli.attach import Access
+from dengine.cli.kv import client_options, open_reader
+from dengine.cli.output import discard_output, print_error, standard_output, without_advice
 from dengine.cli.progress import Bar
 from dengine.client import Client
 from dengine.client._commands.kv import Request
 from dengine.client._commands.ranges import Rows, bounds
+
+if TYPE_CHECKING:
+    from dengine._recipes.interfaces import RangeIterator
+    from dengine.store._unshared import Store
 
 CHUNK_BYTES = 64 << 10
 LINE_END = b"}\n"
@@ -27,8 +32,10 @@ LINE_END = b"}\n"
 @click.command(cls=TextCommand)
 @click.argument("prefix", default="")
 @ignored_prefix_option
-@client_options("Time to wait for the first key, and for each further part of the response.")
-def export(prefix: str, endpoint: str, timeout: float) -> None:
+@client_options(
+    "Time to wait for the first key, and for each further part of the response.", Access.SCAN
+)
+def export(prefix: str, endpoint: str | Store, timeout: float) -> None:
     """Write all keys, or those with PREFIX, as JSON lines.
 
     The keys come from a single revision. A key with a lease gets its remaining ttl, and the keys of
@@ -37,43 +44,48 @@ def export(prefix: str, endpoint: str, timeout: float) -> None:
     An export has no time limit, but a node ends it if the output is not read for 15 s. The output
     is complete only if the exit status is 0.
     """
-    with open_client(endpoint, timeout, write=False) as source:
-        read = from_node if isinstance(source, Client) else from_store
-        chunks = read(source, bytes_of(prefix))
+    selected = bytes_of(prefix)
+    with open_reader(endpoint, timeout) as db:
+        chunks = from_node(db, selected) if isinstance(db, Client) else from_store(db, selected)
     try:
         with closing(chunks):
             write(chunks)
         return
     except errors.UnavailableError as error:
-        what = str(error).rpartition("; ")[0]  # its advice is for Python code
-        why, status = f"{what}; export again, to a file or one prefix at a time", 3
+        why = f"{without_advice(error)}; export again, to a file or one prefix at a time"
+        status = 3
     except OSError as error:
-        why, status = f"cannot write the output: {error.strerror}", 1
+        why = f"cannot write the output: {error.strerror}"
+        status = 1
     except KeyboardInterrupt:
-        why, status = "interrupted", 128 + signal.SIGINT
+        why = "interrupted"
+        status = 128 + signal.SIGINT
     discard_output()
     print_error(f"the export is incomplete: {why}")
     click.get_current_context().exit(status)
 
 
-def from_node(client: Client, prefix: bytes) -> Any:
+def from_node(client: Client, prefix: bytes) -> RangeIterator[bytes]:
     """Return an iterator over chunks of whole lines. It stays readable after the client closes."""
     path = bounds(prefix, b"", b"", None, False, "linearizable").path("&export=1")
     accept = "Accept: application/x-ndjson\r\n"
-    result: Any = partial(Chunks, lambda _: [])
+    request: Request[Rows[bytes]] = Request(
+        "GET", path, accept, b"", partial(Chunks, lambda _: []), streamed=True
+    )
     try:
-        return client._stream(Request("GET", path, accept, b"", result, streamed=True), None)
+        return client._stream(request, None)
     except errors.RequestError as error:
-        if "parameter export" in str(error):
+        if "parameter export" in str(error):  # an older node names it only in the text
             raise errors.RequestError("export needs nodes of version 0.6 or later") from None
         raise
 
 
-def from_store(store: Any, prefix: bytes) -> Any:
+def from_store(store: Store, prefix: bytes) -> Generator[bytes, None, None]:
     """The same for a store that was loaded into this process."""
     from dengine._core.http.listing import Export, listing  # the pure Python wheel lacks it
 
-    scan, leases = store._pin().scan(prefix), Export(store._driver)
+    scan = store._pin().scan(prefix)
+    leases = Export(store._driver)
     while not scan.ended:
         yield listing(scan, CHUNK_BYTES, CHUNK_BYTES, True, leases)
 
@@ -99,7 +111,8 @@ def write(chunks: Iterable[bytes]) -> None:
 
     So even the output of a killed export is invalid JSON, which `dengine import` reports.
     """
-    output, held = standard_output(), b""
+    output = standard_output()
+    held = b""
     with Bar("export", None, hidden=output.isatty()) as bar:
         for chunk in filter(None, chunks):
             text = chunk if chunk.isascii() else to_ascii(chunk)

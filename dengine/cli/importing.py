@@ -10,7 +10,7 @@ import signal
 from collections.abc import Iterator
 from contextlib import nullcontext
 from functools import partial
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 import click
 import msgspec
@@ -19,23 +19,38 @@ from msgspec import UNSET, UnsetType
 from dengine import errors
 from dengine._system import stdio
 from dengine.cli.arguments import ExistingPath
+from dengine.cli.attach import Access
 from dengine.cli.kv import client_options
 from dengine.cli.output import print_error
 from dengine.cli.progress import Bar
 from dengine.client import Client
 from dengine.client._commands.batch import LIMITS, MAX_CHANGES, MIB
 
-Put = tuple[int, bytes, bytes, float | None]  # line number, key, value, ttl
+if TYPE_CHECKING:
+    from dengine.store._shared import SharedStore
+
 PUT_BYTES = 100  # more than the JSON around a put with a TTL
 BATCH_BYTES = MAX_CHANGES * PUT_BYTES  # within every default limit
 SPARE_BYTES = 8192  # of a line, for the key and the syntax
-UNCHANGED = re.compile(r"[:;,.] nothing was changed", re.IGNORECASE)  # true only of one batch
+# Part of most messages, but true only of the batch that failed. It is in the text that nodes send.
+UNCHANGED = re.compile(r"[:;,.] nothing was changed", re.IGNORECASE)
+
+
+class Put(msgspec.Struct, gc=False):
+    line: int  # its number in the file, from 1
+    key: bytes
+    value: bytes
+    ttl: float | None
+
+    @property
+    def size(self) -> int:
+        return len(self.key) + len(self.value)
 
 
 @click.command("import")
 @click.argument("file", type=ExistingPath(dir_okay=False, allow_dash=True))
-@client_options("Total timeout of each batch, including retries.")
-def import_(file: str, endpoint: Any, timeout: float) -> None:
+@client_options("Total timeout of each batch, including retries.", Access.IMPORT)
+def import_(file: str, endpoint: str | SharedStore, timeout: float) -> None:
     """Write the keys in a FILE of JSON lines.
 
     If FILE is -, standard input is read. Each line has a key or key_base64, a value or
@@ -51,13 +66,15 @@ def import_(file: str, endpoint: Any, timeout: float) -> None:
         nullcontext(stdio.blocking_input()) if file == "-" else open(file, "rb") as source,
         Client(endpoint, timeout) if isinstance(endpoint, str) else nullcontext(endpoint) as db,
     ):
+        assert isinstance(source, io.BufferedReader)
         writer = Writer(db, timeout)
         try:
             writer.write_file(source)
         except OSError as error:
             raise errors.Error(f"{file}: {error.strerror}; {writer.summary()}") from None
         except errors.Error as error:
-            error.args = (f"{UNCHANGED.sub('', str(error)).rstrip('.')}; {writer.summary()}",)
+            problem = UNCHANGED.sub("", str(error)).rstrip(".")
+            error.args = (f"{problem}; {writer.summary()}",)
             raise
         except KeyboardInterrupt:
             print_error(f"interrupted; {writer.summary()}")
@@ -68,8 +85,9 @@ def import_(file: str, endpoint: Any, timeout: float) -> None:
 class Writer:
     """Writes to a client or a store, and counts the keys."""
 
-    def __init__(self, db: Any, timeout: float) -> None:
-        self.db, self.timeout = db, timeout
+    def __init__(self, db: Client | SharedStore, timeout: float) -> None:
+        self.db = db
+        self.timeout = timeout
         self.written = 0
         self.unconfirmed = 0  # keys that were sent, and neither acknowledged nor rejected
 
@@ -79,17 +97,22 @@ class Writer:
             text += f", and possibly the next {self.unconfirmed}; it is safe to repeat the import"
         return text
 
-    def write_file(self, source: Any) -> None:
-        is_client = isinstance(self.db, Client)
-        value_bytes = self.db._request(LIMITS, None).value_bytes if is_client else 16 * MIB
+    def max_value_bytes(self) -> int:
+        if isinstance(self.db, Client):
+            return self.db._request(LIMITS, None).value_bytes
+        return 16 * MIB
+
+    def write_file(self, source: io.BufferedReader) -> None:
+        value_bytes = self.max_value_bytes()
         size = os.fstat(source.fileno()).st_size if source.seekable() else None
-        encoding, done = json.detect_encoding(source.peek(4)[:4]), 0
+        encoding = json.detect_encoding(source.peek(4)[:4])
+        done = 0  # bytes
         # Invalid characters become surrogates, so that the error comes with their own line.
         invalid = "surrogateescape" if encoding.startswith("utf-8") else "surrogatepass"
         with Bar("import", size) as bar, io.TextIOWrapper(source, encoding, invalid) as text:
             for puts in batches(text, value_bytes):
                 self.write(puts)
-                position = source.tell() if size else done + sum(len(p[1] + p[2]) for p in puts)
+                position = source.tell() if size else done + sum(put.size for put in puts)
                 bar(position - done)
                 done = position
 
@@ -98,7 +121,8 @@ class Writer:
         try:
             self.unconfirmed = len(puts)
             self.send(puts)
-            self.written, self.unconfirmed = self.written + len(puts), 0
+            self.written += len(puts)
+            self.unconfirmed = 0
             return
         except errors.OutcomeUnknownError:
             raise
@@ -107,23 +131,21 @@ class Writer:
             if not isinstance(error, errors.RequestError) or isinstance(error, errors.NoSpaceError):
                 raise
             if len(puts) == 1:
-                raise errors.RequestError(f"line {puts[0][0]}: {error}") from None
+                raise errors.RequestError(f"line {puts[0].line}: {error}") from None
         self.write(puts[: len(puts) // 2])
         self.write(puts[len(puts) // 2 :])
 
     def send(self, puts: list[Put]) -> None:
         if len(puts) == 1:  # unlike a batch, a put has room for any value within the limit
-            [(_, key, value, ttl)] = puts
-            self.db.put(key, value, ttl=ttl, timeout=self.timeout)
-        elif any(put[3] for put in puts):  # a batch takes no TTLs, but is faster
-            then = [
-                {"put": {"key": key, "value": value, "ttl": ttl}} for _, key, value, ttl in puts
-            ]
+            [put] = puts
+            self.db.put(put.key, put.value, ttl=put.ttl, timeout=self.timeout)
+        elif any(put.ttl for put in puts):  # a batch takes no TTLs, but is faster
+            then = [{"put": {"key": put.key, "value": put.value, "ttl": put.ttl}} for put in puts]
             self.db.txn((), then, timeout=self.timeout)
         else:
             with self.db.batch(timeout=self.timeout) as batch:
-                for _, key, value, _ in puts:
-                    batch[key] = value
+                for put in puts:
+                    batch[put.key] = put.value
 
 
 def batches(text: io.TextIOWrapper, value_bytes: int) -> Iterator[list[Put]]:
@@ -141,8 +163,9 @@ def batches(text: io.TextIOWrapper, value_bytes: int) -> Iterator[list[Put]]:
                 more = (len(key) + len(value)) * 4 // 3 + PUT_BYTES
                 if puts and size + more > BATCH_BYTES:
                     yield puts
-                    puts, size = [], 0
-                puts.append((number + 1, key, value, ttl))
+                    puts = []
+                    size = 0
+                puts.append(Put(number + 1, key, value, ttl))
                 size += more
             number += 1
     except UnicodeError:
@@ -171,7 +194,7 @@ def parse(line: str) -> tuple[bytes, bytes, float | None]:
     try:
         found = decode(line)
     except msgspec.DecodeError as error:
-        if "truncated" in str(error):
+        if "truncated" in str(error):  # msgspec has no class or attribute for it
             raise ValueError("the JSON is truncated; is the file incomplete?") from None
         raise ValueError(str(error)) from None
     key = found.key_base64 if found.key is UNSET else found.key.encode()
@@ -180,10 +203,10 @@ def parse(line: str) -> tuple[bytes, bytes, float | None]:
         name = "key" if key is UNSET else "value"
         raise ValueError(f"the object has neither `{name}` nor `{name}_base64`")
     # msgspec takes the last of duplicate fields. Each further field has quotes around its name.
-    ttl, quotes = (None, 8) if found.ttl is UNSET else (found.ttl, 10)
+    quotes = 8 if found.ttl is UNSET else 10
     if (
         line.count('"') != quotes
         and line.replace("\\\\", "").replace('\\"', "").count('"') != quotes
     ):
         raise ValueError("the object has more than one key, value or ttl")
-    return key, value, ttl
+    return key, value, None if found.ttl is UNSET else found.ttl

@@ -10,7 +10,7 @@ import os
 import shlex
 import sys
 from pathlib import Path
-from typing import Any, get_args
+from typing import Any, NamedTuple, get_args
 
 import click
 from click.core import ParameterSource
@@ -45,6 +45,26 @@ DESCRIPTIONS = {
     COMPOSE: "containers on this machine",
     KUBERNETES: "pods in a Kubernetes cluster",
 }
+
+
+class Choices(NamedTuple):
+    """The options that decide the plan, by their names in click."""
+
+    target: tuple[str, ...]
+    nodes: int | None
+    hosts: str
+    strategy: Strategy
+    data: str
+    proxy: tuple[str, ...]
+    name: str
+    port: int
+    health_port: int
+    raft_port: int
+    etcd_port: int
+    image: str
+    binary: str
+    secure: bool
+    names: str
 
 
 @click.command()
@@ -124,18 +144,19 @@ DESCRIPTIONS = {
 @click.option(
     "--force", is_flag=True, help="Overwrite existing files, and allow ports that are in use."
 )
-def init(directory: str, *, yes: bool, force: bool, **chosen: Any) -> None:
+def init(directory: str, *, yes: bool, force: bool, **options: Any) -> None:
     """Generate configuration and deployment files.
 
     Writes the files to DIR (default: the current directory) and prints the commands that start the
     cluster. In a terminal, and without options, it prompts for the main settings. Nodes that share
     a machine get consecutive port numbers.
     """
+    chosen = Choices(**options)
     source = click.get_current_context().get_parameter_source
-    flags = [name for name in chosen if source(name) is not ParameterSource.DEFAULT]
+    flags = [name for name in options if source(name) is not ParameterSource.DEFAULT]
     if not yes and not flags and sys.stdin.isatty() and sys.stdout.isatty():
-        chosen |= prompt()
-    plan = make_plan(directory, **chosen)
+        chosen = prompt(chosen)
+    plan = make_plan(directory, chosen)
     plan.check(available=not force)
     outputs = targets(plan)
     texts = {name: text for target in outputs for name, text in target.files.items()}
@@ -155,7 +176,7 @@ def init(directory: str, *, yes: bool, force: bool, **chosen: Any) -> None:
     print_next_steps(directory, plan, outputs, [*texts])
 
 
-def prompt() -> dict[str, Any]:
+def prompt(defaults: Choices) -> Choices:
     """Prompt for the main choices. All others are available only as options."""
     click.echo("How should the nodes run?")
     for target, what in DESCRIPTIONS.items():
@@ -168,16 +189,15 @@ def prompt() -> dict[str, Any]:
             default="",
             show_default=False,
         )
-    count = (
-        None
-        if hosts
-        else click.prompt(
+    nodes = None
+    if not hosts:
+        answer = click.prompt(
             "Number of nodes (3 tolerate one failure, 5 tolerate two)",
             type=click.Choice(["1", "3", "5"]),
             default="3",
             show_choices=False,
         )
-    )
+        nodes = int(answer)
     strategy = click.prompt(
         "Acknowledge writes once they are on disk (DiskFirst), or once they are in memory, which "
         "is faster but not safe against power loss (MemFirst)",
@@ -185,45 +205,33 @@ def prompt() -> dict[str, Any]:
         show_choices=False,
         type=click.Choice(STRATEGIES, case_sensitive=False),
     )
-    return {
-        "target": (target,),
-        "hosts": hosts,
-        "nodes": count and int(count),
-        "strategy": strategy,
-    }
+    return defaults._replace(target=(target,), hosts=hosts, nodes=nodes, strategy=strategy)
 
 
-def make_plan(
-    directory: str,
-    *,
-    target: tuple[str, ...],
-    nodes: int | None,
-    hosts: str,
-    data: str,
-    proxy: tuple[str, ...],
-    port: int,
-    binary: str,
-    names: str,
-    **fields: Any,
-) -> Plan:
-    machines = split_list(hosts)
-    target = tuple(dict.fromkeys(target)) or ((SYSTEMD,) if machines else (LOCAL,))
+def make_plan(directory: str, chosen: Choices) -> Plan:
+    machines = split_list(chosen.hosts)
+    nodes = chosen.nodes
     if nodes is not None and machines and nodes != len(machines):
         raise click.UsageError(
             f"--nodes = {nodes}, but --hosts lists {len(machines)}; omit --nodes."
         )
-    count = len(machines) or (DEFAULT.count if nodes is None else nodes)
     return Plan(
-        count=count,
+        count=len(machines) or (DEFAULT.count if nodes is None else nodes),
         hosts=machines,
-        targets=target,
-        names=split_list(names),
-        proxies=tuple(dict.fromkeys(proxy)),
-        http_port=port,
-        program=binary,
-        data=os.path.expanduser(data),
+        targets=tuple(dict.fromkeys(chosen.target)) or ((SYSTEMD,) if machines else (LOCAL,)),
+        proxies=tuple(dict.fromkeys(chosen.proxy)),
+        name=chosen.name,
+        strategy=chosen.strategy,
+        data=os.path.expanduser(chosen.data),
         directory=directory,
-        **fields,
+        http_port=chosen.port,
+        health_port=chosen.health_port,
+        raft_port=chosen.raft_port,
+        image=chosen.image,
+        program=chosen.binary,
+        secure=chosen.secure,
+        etcd_port=chosen.etcd_port,
+        names=split_list(chosen.names),
     )
 
 
@@ -246,10 +254,12 @@ def certificates(plan: Plan, outputs: list[Target]) -> tuple[dict[str, str], lis
     specs = [ca.CertSpec(name, own + plan.names) for name, own in hosts.items()]
     if plan.proxies:
         specs.append(ca.CertSpec("proxy", plan.proxy_hosts, peer=False))
-    needed, warnings = [], []
+    _, authority_key = ca.files(directory, ca.AUTHORITY)
+    needed = []
+    warnings = []
     for spec in specs:
         is_due = ca.is_due(directory, spec.name)
-        if is_due and ca.files(directory, ca.AUTHORITY)[1].exists():
+        if is_due and authority_key.exists():
             needed.append(ca.with_existing_hosts(directory, spec))
         elif not ca.is_usable(directory, spec):
             needed.append(spec)
@@ -323,8 +333,10 @@ def print_next_steps(directory: str, plan: Plan, outputs: list[Target], names: l
         click.echo(f"Wrote {', '.join(names)} into {inside}.")
         steps = {"Change to that directory": [f"cd {shlex.quote(inside)}"], **steps}
     if around := example_command(plan):
+        command, options = around
         steps["Try it in another terminal"] = [
-            around[0] + words + around[1] for words in (" put greeting hello", " get greeting")
+            f"{command} put greeting hello{options}",
+            f"{command} get greeting{options}",
         ]
     if plan.hosts:
         steps |= environment_step(plan)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any, TypeVar
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from typing import TYPE_CHECKING
 
 import click
 from click.core import ParameterSource
@@ -15,18 +15,19 @@ from dengine import errors
 from dengine._model.arguments import CONSISTENCIES
 from dengine._system import stdio
 from dengine.cli.arguments import SECONDS, TextCommand, bytes_of
-from dengine.cli.attach import with_directory
+from dengine.cli.attach import Access, with_directory
 from dengine.cli.output import print_error, standard_output
 
 if TYPE_CHECKING:
     from dengine.client import Client, Consistency
+    from dengine.store._unshared import Store
 
-F = TypeVar("F", bound=Callable[..., Any])
+Command = Callable[..., None]
 SLOW_S = 1.0
 ENDPOINTS = "http://127.0.0.1:8081,http://127.0.0.1:8082,http://127.0.0.1:8083"
 
 
-def client_options(waits: str) -> Callable[[F], F]:
+def client_options(waits: str, access: Access = Access.SOCKET_ONLY) -> Callable[[Command], Command]:
     """Return a decorator that adds --endpoint, --dir and --timeout, whose help is `waits`."""
     endpoint = click.option(
         "--endpoint",
@@ -40,12 +41,13 @@ def client_options(waits: str) -> Callable[[F], F]:
     timeout = click.option(
         "--timeout", default=6.0, show_default=True, metavar="SECONDS", type=SECONDS, help=waits
     )
-    return lambda command: endpoint(with_directory(timeout(command)))
+    return lambda command: endpoint(with_directory(timeout(command), access))
 
 
-connection = client_options(
+TOTAL_TIMEOUT = (
     "Total timeout, including retries. Keep it above the nodes' request timeout (5 s by default)."
 )
+connection = client_options(TOTAL_TIMEOUT)
 consistency_option = click.option(
     "--consistency",
     type=click.Choice(CONSISTENCIES),
@@ -72,19 +74,24 @@ def put(
     value: str,
     if_match: int | None,
     if_none_match: bool,
+    ttl: float | None,
+    lease: int | None,
     endpoint: str,
     timeout: float,
-    **expiry: float | int | None,
 ) -> None:
     """Set KEY to VALUE and print the new revision.
 
     If VALUE is -, it is read from standard input.
     """
     data = standard_input() if value == "-" else bytes_of(value)
-    more: dict[str, Any] = {name: given for name, given in expiry.items() if given is not None}
     with open_client(endpoint, timeout, write=True) as client:
         revision = client.put(
-            bytes_of(key), data, if_match=if_match, if_none_match=if_none_match, **more
+            bytes_of(key),
+            data,
+            if_match=if_match,
+            if_none_match=if_none_match,
+            ttl=ttl,
+            lease=lease,
         )
     click.echo(revision)
 
@@ -92,14 +99,14 @@ def put(
 @click.command(cls=TextCommand)
 @click.argument("key")
 @consistency_option
-@connection
-def get(key: str, consistency: Consistency | None, endpoint: str, timeout: float) -> None:
+@client_options(TOTAL_TIMEOUT, Access.GET)
+def get(key: str, consistency: Consistency | None, endpoint: str | Store, timeout: float) -> None:
     """Print the value of KEY.
 
     The value is written as raw bytes, followed by a newline only on a terminal. Exits with status 1
     if the key does not exist.
     """
-    with open_client(endpoint, timeout, write=False) as client:
+    with open_reader(endpoint, timeout) as client:
         value = client.get(bytes_of(key), consistency=consistency)
         if value is None:
             _missing(client, key)
@@ -138,12 +145,16 @@ def delete(key: str, if_match: int | None, prefix: bool, endpoint: str, timeout:
             _missing(client, key)
 
 
+def open_reader(endpoint: str | Store, timeout: float) -> AbstractContextManager[Client | Store]:
+    """Open a Client for reading, unless --dir has replaced the endpoint with a store."""
+    if isinstance(endpoint, str):
+        return open_client(endpoint, timeout, write=False)
+    return nullcontext(endpoint)
+
+
 @contextmanager
-def open_client(endpoint: Any, timeout: float, *, write: bool, slow: str = "") -> Iterator[Client]:
+def open_client(endpoint: str, timeout: float, *, write: bool, slow: str = "") -> Iterator[Client]:
     """Yield a Client. Report a slow request on a terminal, and an interrupted write as unknown."""
-    if not isinstance(endpoint, str):  # a store; see `with_directory`
-        yield endpoint
-        return
     from dengine.client import Client  # not before --dir has started its helper
 
     slow = slow or f"no response yet from {endpoint}; retrying for up to {timeout:g} s"
@@ -177,18 +188,15 @@ def standard_input() -> bytes:
         raise click.UsageError(f"-: cannot read standard input: {error.strerror}") from None
 
 
-def _missing(client: Client, key: str) -> None:
+def _missing(client: Client | Store, key: str) -> None:
     """Exit with status 1, suggesting a key that differs only in case or surrounding spaces."""
     hint = ""
     with suppress(errors.Error):
-        found = (
-            other
-            for other in dict.fromkeys((key.strip(), key.lower(), key.strip().lower()))
-            if other != key
-            and other
-            and client.get(bytes_of(other), consistency="eventual") is not None
-        )
-        if other := next(found, ""):
-            hint = f"; did you mean {other!r}? Keys are sensitive to case and whitespace"
+        for other in dict.fromkeys((key.strip(), key.lower(), key.strip().lower())):
+            if other in ("", key):
+                continue
+            if client.get(bytes_of(other), consistency="eventual") is not None:
+                hint = f"; did you mean {other!r}? Keys are sensitive to case and whitespace"
+                break
     print_error(f"no such key: {key}{hint}")
     click.get_current_context().exit(1)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import Any
+from collections.abc import Mapping
 
 import click
 from rich.table import Table
@@ -90,7 +90,7 @@ def list_leases(endpoint: str, timeout: float, *, as_json: bool) -> None:
 
     Shows the ID, TTL, remaining time and number of keys of each lease.
     """
-    rows: list[dict[str, Any]] = []
+    rows: list[Mapping[str, object]] = []
     start: int | None = 1
     with open_client(endpoint, timeout, write=False) as client:
         while start is not None:

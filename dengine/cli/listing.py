@@ -3,16 +3,30 @@
 from __future__ import annotations
 
 from contextlib import closing
-from typing import Any
+from typing import TYPE_CHECKING, TypedDict
 
 import click
 
 from dengine import errors
 from dengine.cli.arguments import TextCommand, bytes_of, ignored_prefix_option
-from dengine.cli.kv import client_options, consistency_option, open_client
-from dengine.cli.output import standard_output
-from dengine.client import Consistency, Items
+from dengine.cli.attach import Access
+from dengine.cli.kv import client_options, consistency_option, open_reader
+from dengine.cli.output import standard_output, without_advice
+from dengine.client import Consistency
 from dengine.client._commands.ranges import bounds
+
+if TYPE_CHECKING:
+    from dengine._recipes.interfaces import RangeIterator
+    from dengine.store._unshared import Store
+
+    class Query(TypedDict):
+        prefix: bytes
+        start: bytes
+        end: bytes
+        limit: int | None
+        reverse: bool
+        consistency: Consistency | None
+
 
 MAX_LIMIT = 10**18  # the largest limit that a node accepts
 LITERALS = ("b'", 'b"')  # prefixes of a Python bytes literal
@@ -32,7 +46,9 @@ LITERALS = ("b'", 'b"')  # prefixes of a Python bytes literal
 @click.option("--keys", is_flag=True, help="Print only the keys.")
 @click.option("--count", is_flag=True, help="Print only the number of keys.")
 @consistency_option
-@client_options("Time to wait for the first key, and for each further part of the response.")
+@client_options(
+    "Time to wait for the first key, and for each further part of the response.", Access.SCAN
+)
 def list(
     prefix: str,
     start: str,
@@ -42,7 +58,7 @@ def list(
     keys: bool,
     count: bool,
     consistency: Consistency | None,
-    endpoint: str,
+    endpoint: str | Store,
     timeout: float,
 ) -> None:
     """List keys and values, optionally by PREFIX or range.
@@ -56,7 +72,7 @@ def list(
     """
     if keys and count:
         raise click.UsageError("--keys and --count are mutually exclusive.")
-    query: dict[str, Any] = {
+    query: Query = {
         "prefix": bytes_of(prefix),
         "start": bytes_of(start),
         "end": bytes_of(end),
@@ -69,18 +85,18 @@ def list(
             "The range is empty: --start is the lower bound and --end the upper "
             "bound, even with --reverse, and both are combined with PREFIX."
         )
-    with open_client(endpoint, timeout, write=False) as client:
+    with open_reader(endpoint, timeout) as client:
         if count:
             number = client.count(**query)
         else:  # a response stream stays readable after the client is closed
-            found: Items[Any] = client.keys(**query) if keys else client.items(**query)
+            found = client.keys(**query) if keys else client.items(**query)
     if count:
         click.echo(b"%d" % number, standard_output())
     else:
         write(found, reverse)
 
 
-def write(found: Items[Any], reverse: bool) -> None:
+def write(found: RangeIterator[bytes] | RangeIterator[tuple[bytes, bytes]], reverse: bool) -> None:
     """Print one line per item, holding only one chunk of the response in memory."""
     last: bytes | None = None
     with closing(found):
@@ -110,13 +126,13 @@ def truncated_error(
     error: errors.UnavailableError, last: bytes | None, reverse: bool
 ) -> errors.UnavailableError:
     """Replace the Client's advice, which is meant for Python code, with how to resume the list."""
-    what = str(error).rpartition("; ")[0]
+    what = without_advice(error)
     if last is None:
         return errors.UnavailableError(f"{what}; nothing was printed, retry the command")
     advice = (
         "pass it as --end to resume below it"
         if reverse
-        else ("pass it as --start to resume (it will be printed again)")
+        else "pass it as --start to resume (it will be printed again)"
     )
     return errors.UnavailableError(
         f"{what}; the last key received was {escape(last).decode()}: {advice}"

@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import json
 import time
-from typing import Any
+from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
 import click
@@ -19,6 +19,9 @@ from dengine.cli.admin import changing, health_options, open_response
 from dengine.cli.arguments import Group
 from dengine.cli.output import console
 from dengine.cli.transfer import leader
+
+if TYPE_CHECKING:
+    from dengine._model.node_status import MemberStatus
 
 RETRY_S = 0.2
 
@@ -141,7 +144,7 @@ def change(what: str, health: str, timeout: float, **fields: object) -> None:
             time.sleep(RETRY_S)
 
 
-def members(health: str, timeout: float) -> list[dict[str, Any]]:
+def members(health: str, timeout: float) -> list[MemberStatus]:
     """Return the leader's member list."""
     with open_response(f"{leader(health, timeout)}/admin/members", timeout) as response:
         return list(json.load(response))
@@ -152,11 +155,11 @@ def wait_for_voter(node: int, health: str, timeout: float) -> None:
     """Wait until the node is a voter, or is a learner that is not going to be promoted."""
     until = time.monotonic() + timeout
     while time.monotonic() < until:
-        rows: list[dict[str, Any]] = []
+        found = None
         with contextlib.suppress(errors.UnavailableError):
-            rows = [row for row in members(health, timeout) if row["id"] == node]
-        if rows and (rows[0]["role"] == "voter" or not rows[0]["promoting"]):
-            role = "voter" if rows[0]["role"] == "voter" else "learner"
+            found = next((row for row in members(health, timeout) if row["id"] == node), None)
+        if found and (found["role"] == "voter" or not found["promoting"]):
+            role = "voter" if found["role"] == "voter" else "learner"
             click.echo(f"node {node} is a {role}")
             return
         time.sleep(RETRY_S)

@@ -72,7 +72,9 @@ def setup_to_read(directory: str) -> Setup:
             "another node or a backup"
         )
     setup = setup_of(configuration.single(directory))
-    setup.node, setup.cluster, setup.cluster_named = found.meta["node"], found.cluster, False
+    setup.node = found.meta["node"]
+    setup.cluster = found.cluster
+    setup.cluster_named = False
     setup.repair = True
     return setup
 

@@ -6,6 +6,7 @@ as if it had voted for itself, so it cannot vote twice, and starts in the recove
 """
 
 import json
+from typing import NamedTuple
 
 import click
 
@@ -21,6 +22,15 @@ from dengine.cli.directory import require_stopped, verify, writable
 from dengine.cli.paths import diagnose_path
 
 HEALTH_S = 5.0
+
+
+class Peer(NamedTuple):
+    """What another node reports."""
+
+    id: int
+    term: int
+    our_start: int  # the latest start of the stopped node that it knows of
+    voters: set[int]
 
 
 @click.command()
@@ -54,11 +64,11 @@ def rejoin(directory: str, config_path: str, health: str) -> None:
             f"{directory}/meta is unreadable or has a newer format; run `dengine check` for details"
         )
     identify(directory, found, setup)
-    info = [query_peer(url, setup) for url in urls_of(health)]
-    if not info:
+    peers = [query_peer(url, setup) for url in urls_of(health)]
+    if not peers:
         raise click.UsageError("--health must list the health endpoints of all other nodes.")
-    terms = {node: term for node, term, *_ in info}
-    voters = set.union(*(voters for *_, voters in info)) - {setup.node}
+    terms = {peer.id: peer.term for peer in peers}
+    voters = {voter for peer in peers for voter in peer.voters} - {setup.node}
     if not voters <= set(terms):
         raise errors.UnavailableError(
             f"only nodes {sorted(terms)} responded, but the other voters are {sorted(voters)}; "
@@ -66,7 +76,7 @@ def rejoin(directory: str, config_path: str, health: str) -> None:
         )
     term = max([found.term, *terms.values()])
     with writable(directory) as lock:
-        write_meta(lock.files, setup, term, max(start for _, _, start, _ in info))
+        write_meta(lock.files, setup, term, max(peer.our_start for peer in peers))
     click.echo(
         f"node {setup.node} is restored to term {term}; start it, and it recovers any "
         "missing entries from the leader"
@@ -84,8 +94,8 @@ def identify(directory: str, found: Verification, setup: Setup) -> None:
     setup.cluster = found.cluster
 
 
-def query_peer(url: str, setup: Setup) -> tuple[int, int, int, set[int]]:
-    """Return a peer's ID, its term, the latest start of our node known to it, and the voters."""
+def query_peer(url: str, setup: Setup) -> Peer:
+    """Return a peer's state. Raise an error unless it is a formed member of the same cluster."""
     with open_response(f"{url}/admin/status", HEALTH_S) as response:
         info = json.load(response)
     if info.get("cluster_id") != f"{setup.cluster:016x}":
@@ -105,4 +115,4 @@ def query_peer(url: str, setup: Setup) -> tuple[int, int, int, set[int]]:
         )
     start = info["starts"].get(str(setup.node), 0)
     voters = {row["id"] for row in info["members"] if row["role"] != "learner"}
-    return int(info["node_id"]), int(info["term"]), int(start), voters
+    return Peer(int(info["node_id"]), int(info["term"]), int(start), voters)

@@ -33,9 +33,12 @@ from dengine.errors import ConfigError, LeaseLostError
 # The command must be dead at this fraction of the TTL after the last renewal was sent. Another
 # process may take over at 0.9, if the Raft leader's clock runs 10% fast.
 KILL_AT = 0.85
-GRACE, MAX_GRACE_S = 0.15, 10.0  # time from SIGTERM to SIGKILL, as a fraction of the TTL
+GRACE = 0.15  # time from SIGTERM to SIGKILL, as a fraction of the TTL
+MAX_GRACE_S = 10.0
 POLLS_PER_TTL = 20  # how often to check whether the lock was renewed
-NOT_FOUND, NOT_EXECUTABLE = 127, 126  # the shell's exit statuses
+# The shell's exit statuses
+NOT_EXECUTABLE = 126
+NOT_FOUND = 127
 
 
 @click.command(context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False})
@@ -97,7 +100,9 @@ class Supervisor:
     """Runs a command under a watchdog, and keeps the watchdog's deadline up to date."""
 
     def __init__(self, lock: Lock, ttl: float, command: tuple[str, ...]) -> None:
-        self.lock, self.ttl, self.command = lock, ttl, command
+        self.lock = lock
+        self.ttl = ttl
+        self.command = command
         self.channel, self.child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.sent_deadline = 0.0
         self.stopped_by = 0  # the signal that asked this process to exit
@@ -177,7 +182,7 @@ class Supervisor:
         deadline = self.deadline()
         if deadline != self.sent_deadline:
             self.sent_deadline = deadline
-            self.send(watchdog.UNTIL.pack(0, deadline))
+            self.send(watchdog.UNTIL.pack(watchdog.UNTIL_TAG, deadline))
 
     def send(self, message: bytes) -> None:
         with suppress(OSError):  # the watchdog has exited
@@ -191,7 +196,7 @@ class Supervisor:
             if number in (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT):
                 self.stopped_by = number
             if number not in (signal.SIGINT, signal.SIGQUIT) or not in_foreground():
-                self.send(watchdog.SIGNAL.pack(1, number))
+                self.send(watchdog.SIGNAL.pack(watchdog.SIGNAL_TAG, number))
 
         before = {
             number: signal.signal(number, forward)

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
 from http.client import HTTPException
-from typing import Any
+from typing import TYPE_CHECKING, NamedTuple
 
 import click
 from rich.box import MINIMAL
@@ -28,11 +28,16 @@ from dengine.cli.arguments import Seconds
 from dengine.cli.attach import attached, directory_option
 from dengine.cli.output import console
 
+if TYPE_CHECKING:
+    from dengine.cli.responses import Report, Status
+    from dengine.store._shared import SharedStore
+
 PORT = "health port"
 COLUMNS = ("node", "role", "term", "level", "commit", "lag", "health", PORT)
 WATCHED = ("node", "role", "term", "lease", "commit", "lag", "per s", "waits", "health")
 # The field behind each abbreviated column heading.
 LONG = {"lease": "lease_ms", "per s": "entries/s", "waits": "waiting"}
+DOWN = "down: "  # begins the health of a node that did not respond; the reason follows
 EVENTS = 10  # number of recent events shown, across all nodes
 
 
@@ -61,7 +66,7 @@ def status(
     """
     urls = [url.strip().rstrip("/") for url in health.split(",") if url.strip()]
     admin.refuse_password(health)
-    take: Callable[[], list[dict[str, Any]]] = partial(sample, urls, timeout)
+    take: Callable[[], list[Report]] = partial(sample, urls, timeout)
     if directory is not None:
         store = click.get_current_context().with_resource(attached(directory, "health"))
         take = partial(sample_directory, directory, store, timeout)
@@ -76,15 +81,13 @@ def status(
     click.get_current_context().exit(0 if any("term" in n for n in nodes) else 3)
 
 
-def samples(
-    take: Callable[[], list[dict[str, Any]]], interval: float
-) -> Iterator[list[dict[str, Any]]]:
+def samples(take: Callable[[], list[Report]], interval: float) -> Iterator[list[Report]]:
     while True:
         yield take()
         time.sleep(interval)
 
 
-def follow(all_samples: Iterator[list[dict[str, Any]]], as_json: bool) -> None:
+def follow(all_samples: Iterator[list[Report]], as_json: bool) -> None:
     """Print or redraw each sample until the iterator ends or the user presses Ctrl-C."""
     history = History()
     try:
@@ -103,24 +106,25 @@ def follow(all_samples: Iterator[list[dict[str, Any]]], as_json: bool) -> None:
         pass
 
 
+class Progress(NamedTuple):
+    at: float
+    commit: int
+
+
 @dataclass
 class History:
     """State kept between samples, to compute rates and to list recent events."""
 
-    commits: dict[str, tuple[float, int]] = field(default_factory=dict)
+    commits: dict[str, Progress] = field(default_factory=dict)
     health: dict[str, str] = field(default_factory=dict)
     events: dict[tuple[float, str], None] = field(default_factory=dict)  # oldest first
 
-    def render(self, nodes: list[dict[str, Any]]) -> Group:
+    def render(self, nodes: list[Report]) -> Group:
         now = time.time()
         for node in nodes:
-            url, commit = node["url"], node.get("commit")
-            if commit is not None:
-                before, at = self.commits.get(url, (now, commit))
-                node["entries/s"] = (
-                    round(max(0, commit - at) / (now - before)) if (now > before) else "-"
-                )
-                self.commits[url] = now, commit
+            url = node["url"]
+            if (commit := node.get("commit")) is not None:
+                node["entries/s"] = self.rate(url, Progress(now, commit))
             node["waiting"] = node.get("counters", {}).get("writes_waiting", "-")
             if self.health.setdefault(url, node["health"]) != node["health"]:
                 self.health[url] = node["health"]
@@ -133,12 +137,20 @@ class History:
         ]
         return Group(table(nodes, WATCHED), Text("\n".join(["", *lines])))
 
+    def rate(self, url: str, current: Progress) -> int | str:
+        """Record a node's progress, and return its entries per second since the last sample."""
+        before = self.commits.get(url, current)
+        self.commits[url] = current
+        if current.at <= before.at:
+            return "-"
+        return round(max(0, current.commit - before.commit) / (current.at - before.at))
 
-def name(node: dict[str, Any]) -> str:
-    return f"node {node['node']}" if node.get("node") else str(node["url"])
+
+def name(node: Report) -> str:
+    return f"node {node['node']}" if node.get("node") else node["url"]
 
 
-def table(nodes: list[dict[str, Any]], columns: tuple[str, ...]) -> Group:
+def table(nodes: list[Report], columns: tuple[str, ...]) -> Group:
     """Return two tables with one row per node that fit 80 columns, followed by any problems."""
     grid = Table(box=MINIMAL, show_edge=False, pad_edge=False)
     for column in columns:
@@ -149,8 +161,8 @@ def table(nodes: list[dict[str, Any]], columns: tuple[str, ...]) -> Group:
             **node,
             PORT: where,
             "health": node["health"].partition(":")[0],
-            "role": node.get("role", "-").removeprefix("pre"),
-        }  # precandidate -> candidate
+            "role": node.get("role", "-").removeprefix("pre"),  # precandidate -> candidate
+        }
         grid.add_row(*(str(row.get(LONG.get(c, c), "-")) for c in columns))
     lines = list(dict.fromkeys(line for node in nodes for line in problems(node)))
     lines += [*transfers(nodes), *advice(nodes)]
@@ -162,7 +174,7 @@ def table(nodes: list[dict[str, Any]], columns: tuple[str, ...]) -> Group:
     return Group(*parts)
 
 
-def size_table(nodes: list[dict[str, Any]]) -> Table:
+def size_table(nodes: list[Report]) -> Table:
     """Return the keys, data and memory of the nodes that report them."""
     grid = Table("node", "keys", "data", "memory", box=MINIMAL, show_edge=False, pad_edge=False)
     for node in nodes:
@@ -174,7 +186,7 @@ def size_table(nodes: list[dict[str, Any]]) -> Table:
     return grid
 
 
-def transfers(nodes: list[dict[str, Any]]) -> Iterator[str]:
+def transfers(nodes: list[Report]) -> Iterator[str]:
     """Yield one line for each snapshot transfer. If both ends report it, the receiver is right."""
     found: dict[int, dict[str, int]] = {}
     for node in nodes:
@@ -185,15 +197,16 @@ def transfers(nodes: list[dict[str, Any]]) -> Iterator[str]:
         yield f"node {receiver} {describe_transfer(each)}"
 
 
-def problems(node: dict[str, Any]) -> Iterator[str]:
+def problems(node: Report) -> Iterator[str]:
     """Yield one line for each problem that the node has or reports."""
-    if ":" in node["health"]:
+    if node["health"].startswith(DOWN):
         yield f"{node['url']} is {node['health']}"
     if node.get("unavailable"):
         yield f"{name(node)} is unavailable because {node['unavailable']}"
     if "denied" in node:
         yield f"{name(node)} shows only its public status: {node['denied']}"
-    for each in (node.get("tls") or {}).get("expiring", ()):
+    tls = node.get("tls")
+    for each in tls.get("expiring", ()) if tls else ():
         left = each["in_s"]
         when = f"expires in {left / 86400:.1f} days" if left > 0 else "has expired"
         yield f"{name(node)}: the certificate in {each['file']} {when}"
@@ -202,12 +215,13 @@ def problems(node: dict[str, Any]) -> Iterator[str]:
             f"{name(node)} has not reached node {other['id']} at {other['address']} for "
             f"{other['for_s']:.0f} s: {other['why']}"
         )
-    for other in node.get("level_kept_by", ()):
-        if "version" in other["why"]:  # a node that is down already shows in the table
-            yield f"the cluster stays at level {node['level']}: node {other['id']} {other['why']}"
+    for blocker in node.get("level_kept_by", ()):
+        why = blocker["why"]  # nodes send only this text
+        if "version" in why:  # a node that is down already shows in the table
+            yield f"the cluster stays at level {node['level']}: node {blocker['id']} {why}"
 
 
-def advice(nodes: list[dict[str, Any]]) -> Iterator[str]:
+def advice(nodes: list[Report]) -> Iterator[str]:
     """Yield cluster-wide problems found by comparing the nodes' responses, with remedies."""
     up = [node for node in nodes if "term" in node]
     if not up:
@@ -254,7 +268,7 @@ def advice(nodes: list[dict[str, Any]]) -> Iterator[str]:
         )
 
 
-def is_admitted(node: dict[str, Any], formed: list[dict[str, Any]]) -> bool:
+def is_admitted(node: Report, formed: list[Report]) -> bool:
     """Return whether the cluster has accepted the directory of a node that has no data yet.
 
     Any one sign is enough: there may be an election, and a node may show only its public status.
@@ -271,7 +285,7 @@ def is_admitted(node: dict[str, Any], formed: list[dict[str, Any]]) -> bool:
     )
 
 
-def sample(urls: list[str], timeout: float) -> list[dict[str, Any]]:
+def sample(urls: list[str], timeout: float) -> list[Report]:
     """Query all nodes in parallel and compute each one's lag."""
     with ThreadPoolExecutor(max(1, len(urls))) as pool:
         nodes = list(pool.map(lambda url: query(url, timeout), urls))
@@ -282,38 +296,44 @@ def sample(urls: list[str], timeout: float) -> list[dict[str, Any]]:
     return nodes
 
 
-def sample_directory(directory: str, store: Any, timeout: float) -> list[dict[str, Any]]:
+def sample_directory(directory: str, store: SharedStore, timeout: float) -> list[Report]:
     """Query the node of an attached store."""
     try:
-        node = store._call("overview", timeout=timeout)
+        node: Status = store._call("overview", timeout=timeout)
     except errors.UnavailableError as error:
-        return [{"url": directory, "health": f"down: {error}"}]
-    return [described(directory, node) | {"lag": node["commit"] - node["applied"]}]
+        return [{"url": directory, "health": f"{DOWN}{error}"}]
+    report = described(directory, node)
+    report["lag"] = node["commit"] - node["applied"]
+    return [report]
 
 
-def query(url: str, timeout: float) -> dict[str, Any]:
+def query(url: str, timeout: float) -> Report:
     """Return a node's status plus `health`, such as ready, recovering, disk full or down."""
     where = admin.url_of(url)
+    denied = None
     try:
         try:
             node = read(f"{where}/admin/status", timeout)
         except HttpError as error:  # fall back to the public endpoint
             node = read(f"{where}/health", timeout)
             if error.status in (401, 403):
-                node["denied"] = str(error)
+                denied = str(error)
     except (OSError, ValueError, HTTPException, HttpError) as e:
-        return {"url": url, "health": f"down: {why_down(e)}"}
-    return described(url, node)
+        return {"url": url, "health": f"{DOWN}{why_down(e)}"}
+    report = described(url, node)
+    if denied is not None:
+        report["denied"] = denied
+    return report
 
 
-def described(url: str, node: dict[str, Any]) -> dict[str, Any]:
+def described(url: str, node: Status) -> Report:
     words = ("recovering", "disk_full", "memory_full", "idempotency_full", "ready")
     state = next((word for word in words if node.get(word)), "not ready")
     return {
         "url": url,
         "node": node.get("node_id"),
         "health": state.replace("_", " "),
-        "level": 1,
+        "level": 1,  # unless the node reports one
         **node,
     }
 
@@ -338,10 +358,10 @@ class HttpError(Exception):
         self.status = error.code
 
 
-def read(url: str, timeout: float) -> dict[str, Any]:
+def read(url: str, timeout: float) -> Status:
     try:
         with admin.send(url, timeout) as response:
-            body: dict[str, Any] = json.load(response)
+            body: Status = json.load(response)
     except urllib.error.HTTPError as error:
         with error:
             raise HttpError(error) from None

@@ -9,7 +9,7 @@ import json
 import time
 from base64 import b64encode
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 from rich.table import Column, Table
@@ -20,6 +20,9 @@ from dengine.cli.admin import changing, health_options, open_response, urls_of
 from dengine.cli.arguments import Group, bytes_of
 from dengine.cli.output import console
 from dengine.client._auth import load_credentials
+
+if TYPE_CHECKING:
+    from dengine.cli.responses import Tokens
 
 PATH = "/admin/tokens"
 
@@ -120,8 +123,10 @@ def change(
     elif not (prefixes or chosen["admin"]):  # resend the prefixes, or a 0.2 node drops them
         for each in send("GET", "", health, timeout)["tokens"]:
             if each["name"] == name and each["prefixes"]:
-                field = "prefixes_base64" if "prefixes_base64" in each else "prefixes"
-                body[field] = each[field]
+                if "prefixes_base64" in each:
+                    body["prefixes_base64"] = each["prefixes_base64"]
+                else:
+                    body["prefixes"] = each["prefixes"]
     send("POST", f"/{name}", health, timeout, body)
     click.echo(f"changed token {name}")
 
@@ -167,15 +172,15 @@ def as_word(text: str) -> str:
     return text if text.isprintable() and " " not in text else repr(text)
 
 
-def permission_fields(prefixes: tuple[str, ...], chosen: dict[str, bool]) -> dict[str, Any]:
+def permission_fields(prefixes: tuple[str, ...], chosen: dict[str, bool]) -> dict[str, object]:
     return {
         "rights": [name for name in PERMISSIONS if chosen[name]],
         "prefixes_base64": [b64encode(bytes_of(prefix)).decode() for prefix in prefixes],
     }
 
 
-def send(method: str, path: str, health: str, timeout: float, body: Any = None) -> dict[str, Any]:
-    """Send a request to the first node that can list the tokens.
+def send(method: str, path: str, health: str, timeout: float, body: object = None) -> Tokens:
+    """Send a request to the first node that can list the tokens, and return that list.
 
     A change must not be left with a stalled node, which could apply it after a later one.
     """
@@ -184,10 +189,10 @@ def send(method: str, path: str, health: str, timeout: float, body: Any = None) 
         target = f"{url}{PATH}{path}"
         try:
             with open_response(f"{url}{PATH}", timeout) as response:
-                found: dict[str, Any] = json.load(response)
+                found: Tokens = json.load(response)
             if method != "GET":
                 with changing("token"), open_response(target, timeout, method, body) as response:
-                    found = json.load(response)
+                    json.load(response)  # raises unless the whole response arrives
             return found
         except errors.OutcomeUnknownError:
             raise

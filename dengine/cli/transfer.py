@@ -38,7 +38,8 @@ def leader(health: str, timeout: float) -> str:
         try:
             with open_response(f"{url}/health", min(timeout, PROBE_S)) as response:
                 state = json.load(response)
-                role, leader_id = state["role"], state.get("leader")
+                role = state["role"]
+                leader_id = state.get("leader")
             if role == "leader":
                 return url
             seen.append(f"{url}: {role}" + (f" of node {leader_id}" if leader_id else ""))

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from itertools import islice
-from typing import Any
 
 import click
 
 from dengine import errors
-from dengine._model.types import Event
+from dengine._model.types import Change, Event
 from dengine.cli.arguments import TextCommand, bytes_of, ignored_prefix_option
 from dengine.cli.kv import client_options
 from dengine.cli.listing import escape
@@ -63,13 +62,15 @@ def watch(
             "The range is empty: --start is the lower bound and --end the upper "
             "bound, and both are combined with PREFIX."
         )
-    query: dict[str, Any] = (
-        {"key": bytes_of(key)}
-        if key
-        else {"prefix": bytes_of(prefix), "start": bytes_of(start), "end": bytes_of(end)}
-    )
-    with Client(endpoint, timeout) as client, client.watch(**query, since=since) as found:
-        follow(found, limit)
+    with Client(endpoint, timeout) as client:
+        if key:
+            found = client.watch(key=bytes_of(key), since=since)
+        else:
+            found = client.watch(
+                prefix=bytes_of(prefix), start=bytes_of(start), end=bytes_of(end), since=since
+            )
+        with found:
+            follow(found, limit)
 
 
 def follow(found: Watch, limit: int | None) -> None:
@@ -83,15 +84,10 @@ def follow(found: Watch, limit: int | None) -> None:
 
 
 def lines(event: Event) -> bytes:
-    return b"".join(
-        b"\t".join(
-            [
-                b"%d" % event.revision,
-                b"delete" if change.value is None else b"put",
-                escape(change.key),
-                *([] if change.value is None else [escape(change.value)]),
-            ]
-        )
-        + b"\n"
-        for change in event.changes
-    )
+    return b"".join(line(event.revision, change) for change in event.changes)
+
+
+def line(revision: int, change: Change) -> bytes:
+    if change.value is None:
+        return b"%d\tdelete\t%b\n" % (revision, escape(change.key))
+    return b"%d\tput\t%b\t%b\n" % (revision, escape(change.key), escape(change.value))

@@ -23,8 +23,9 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
-UNTIL = struct.Struct("=Bd")  # tag 0, deadline on CLOCK_BOOTTIME; 0.0 means immediately
-SIGNAL = struct.Struct("=Bi")  # tag 1, signal number
+UNTIL_TAG, SIGNAL_TAG = range(2)
+UNTIL = struct.Struct("=Bd")  # UNTIL_TAG, deadline on CLOCK_BOOTTIME; 0.0 means immediately
+SIGNAL = struct.Struct("=Bi")  # SIGNAL_TAG, signal number
 ENDED = struct.Struct("=Bi")  # EXITED and exit status, NOT_STARTED and errno, or EXPIRED
 EXITED, NOT_STARTED, EXPIRED = range(3)
 POLL_S = 0.01  # interval between checks whether the signalled processes have exited
@@ -38,7 +39,8 @@ FORWARDED = (
     signal.SIGUSR1,
     signal.SIGUSR2,
 )
-DEATH_SIGNAL, SUBREAPER = 1, 36  # PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER
+DEATH_SIGNAL = 1  # PR_SET_PDEATHSIG
+SUBREAPER = 36  # PR_SET_CHILD_SUBREAPER
 libc = ctypes.CDLL(None)
 
 
@@ -92,7 +94,9 @@ class Watchdog:
         self, channel: socket.socket, until: float, grace: float, command: list[str]
     ) -> None:
         """Start the command. `grace` is the time from SIGTERM to SIGKILL, in seconds."""
-        self.channel, self.until, self.grace = channel, until, grace
+        self.channel = channel
+        self.until = until
+        self.grace = grace
         self.status: int | None = None  # the command's exit code; negative for a signal
         self.orphaned = False  # `dengine run` has exited
         self.command = subprocess.Popen(command, close_fds=False, preexec_fn=die_with(os.getpid()))
@@ -131,18 +135,22 @@ class Watchdog:
                 message = self.channel.recv(UNTIL.size)
                 if not message:
                     self.orphaned = True
-                elif message[0] == 0:
-                    self.until = UNTIL.unpack(message)[1]
+                elif message[0] == UNTIL_TAG:
+                    _, self.until = UNTIL.unpack(message)
                 elif self.status is None:
-                    os.kill(self.command.pid, SIGNAL.unpack(message)[1])
+                    _, number = SIGNAL.unpack(message)
+                    os.kill(self.command.pid, number)
 
     def reap(self, wakeup_fd: int) -> None:
         with suppress(BlockingIOError):
             os.read(wakeup_fd, 4096)
         with suppress(ChildProcessError):
-            while (ended := os.waitpid(-1, os.WNOHANG))[0]:
-                if ended[0] == self.command.pid:
-                    self.command.returncode = self.status = os.waitstatus_to_exitcode(ended[1])
+            while True:
+                pid, status = os.waitpid(-1, os.WNOHANG)
+                if pid == 0:
+                    return
+                if pid == self.command.pid:
+                    self.command.returncode = self.status = os.waitstatus_to_exitcode(status)
 
 
 def die_with(parent: int) -> Callable[[], None]:

@@ -1,0 +1,78 @@
+"""The types of the JSON that the commands get from a node's health port.
+
+They are plain dicts, so that --json passes on every field, and only type checkers import them.
+"""
+
+from typing import NotRequired, TypedDict
+
+from dengine._model.node_status import (
+    LoggedEvent,
+    MemberStatus,
+    TlsStatus,
+    UnreachedPeer,
+    VersionBlocker,
+)
+
+# What --watch adds. "-" stands for an unknown number.
+Watched = TypedDict("Watched", {"entries/s": int | str, "waiting": int | str}, total=False)
+
+
+class Status(Watched, total=False):
+    """The fields of /admin/status or /health that `dengine status` reads, and those it adds.
+
+    Unlike in `AdminStatus`, any may be missing: an older node has fewer, and one with access
+    control shows only some without a token.
+    """
+
+    node_id: int
+    cluster_id: str
+    role: str
+    term: int
+    leader: int
+    commit: int
+    applied: int
+    level: int
+    level_kept_by: list[VersionBlocker]
+    formed: bool
+    ready: bool
+    recovering: bool
+    unavailable: str | None
+    disk_full: bool
+    memory_full: bool
+    idempotency_full: bool
+    keys: int
+    data_bytes: int
+    memory_bytes: int
+    memory_limit_bytes: int
+    counters: dict[str, int]
+    snapshot_transfers: list[dict[str, int]]
+    members: list[MemberStatus]
+    unreached: list[UnreachedPeer]
+    events: list[LoggedEvent]
+    tls: TlsStatus | None
+    # Added by the command
+    node: int | None
+    lag: int
+    denied: str  # why it shows only its public status
+
+
+class Report(Status):
+    """A row of `dengine status`. That of a node that is down has no other fields."""
+
+    url: str
+    health: str
+
+
+class Token(TypedDict):
+    name: str
+    rights: list[str]
+    prefixes: list[str]
+    prefixes_base64: NotRequired[list[str]]
+    certificate: str
+    made: int  # Unix time
+
+
+class Tokens(TypedDict):
+    """The response to GET /admin/tokens."""
+
+    tokens: list[Token]
