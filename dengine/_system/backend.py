@@ -36,7 +36,9 @@ def fsync(fd: int) -> None:
 def peer_user(connection: socket.socket) -> list[int]:
     """Return the uid and gid of the process at the other end of a Unix socket."""
     if sys.platform == "darwin":  # struct xucred: version, uid, number of groups, groups
-        level, option, layout = 0, socket.LOCAL_PEERCRED, "4xI4xI60x"
+        level, option = 0, socket.LOCAL_PEERCRED
+        layout = "4xI4xI60x"
     else:  # struct ucred: pid, uid, gid
-        level, option, layout = socket.SOL_SOCKET, socket.SO_PEERCRED, "4xII"
+        level, option = socket.SOL_SOCKET, socket.SO_PEERCRED
+        layout = "4xII"
     return [*struct.unpack(layout, connection.getsockopt(level, option, struct.calcsize(layout)))]

@@ -38,13 +38,16 @@ def directories(own: str, kind: str, mounts: list[str]) -> list[str]:
     """Return the directories of the cgroup `own` and of its visible ancestors, innermost first."""
     for line in reversed(mounts):  # a later mount hides an earlier one
         mount, _, filesystem = (part.split(" ") for part in line.partition(" - "))
-        if filesystem[0] != kind or (
-            kind == "cgroup" and "memory" not in filesystem[-1].split(",")
-        ):
+        if filesystem[0] != kind:
             continue
-        parts, root = (path.rstrip("/").split("/") for path in (own, unescaped(mount[3])))
+        options = filesystem[-1].split(",")
+        if kind == "cgroup" and "memory" not in options:
+            continue
+        _id, _parent, _device, mount_root, mount_point = mount[:5]
+        parts = own.rstrip("/").split("/")
+        root = unescaped(mount_root).rstrip("/").split("/")
         if parts[: len(root)] == root and ".." not in parts:  # a container mounts only its part
-            point = unescaped(mount[4])
+            point = unescaped(mount_point)
             return [*accumulate(parts[len(root) :], os.path.join, initial=point)][::-1]
     return []
 

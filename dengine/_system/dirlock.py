@@ -33,7 +33,8 @@ class Lock:
     """An exclusive lock on a data directory. Releasing it closes `files`."""
 
     def __init__(self, files: Files) -> None:
-        self.files, self.path = files, files.path
+        self.files = files
+        self.path = files.path
         self.releasing = False  # its holder in this process is about to release it
         self._fd: list[int] = []  # of the lock file; a list, so that only one thread closes it
         self._file = (0, 0)  # device and inode
@@ -78,6 +79,10 @@ class Lock:
         except OSError:  # some network file systems can only lock files
             pass
 
+    def is_on(self, file: os.stat_result) -> bool:
+        """Return whether this is its lock file."""
+        return self._file == (file.st_dev, file.st_ino)
+
     def release(self) -> None:
         """Release the lock. Safe to call more than once."""
         _held.discard(self)
@@ -91,7 +96,8 @@ class Lock:
 
         Each message is the problem, one "; " and the advice; LockTimeout splits it there.
         """
-        name, own = printable(self.path), os.getpid()
+        name = printable(self.path)
+        own = os.getpid()
         if error := own_lock_error(self.path):
             return error
         written = os.pread(fd, 32, 0).decode(errors="replace").strip() or "unknown"
@@ -170,16 +176,14 @@ def own_lock_error(path: str) -> LockedError | None:
         file = os.stat(os.path.join(path, "lock"))
     except OSError:
         return None
-    here = [lock for lock in list(_held) if lock._file == (file.st_dev, file.st_ino)]
-    return (
-        LockedError(
-            f"{printable(path)} is open in this process (pid {os.getpid()}); close it there first, "
-            "use another directory, or open it with shared=True each time",
-            here=not here[0].releasing,
-        )
-        if here
-        else None
-    )
+    for lock in list(_held):
+        if lock.is_on(file):
+            return LockedError(
+                f"{printable(path)} is open in this process (pid {os.getpid()}); close it there "
+                "first, use another directory, or open it with shared=True each time",
+                here=not lock.releasing,
+            )
+    return None
 
 
 def locker(file: tuple[int, int], written: str) -> int | None:
@@ -201,10 +205,11 @@ def flock_holder(file: tuple[int, int], written: str) -> int:
     """
     with open("/proc/locks") as locks:
         flocks = [words for line in locks if (words := line.split())[1:4:2] == ["FLOCK", "WRITE"]]
-    device = f"{os.major(file[0]):02x}:{os.minor(file[0]):02x}"
+    device, inode = file
+    device_name = f"{os.major(device):02x}:{os.minor(device):02x}"
     for _, _, _, _, pid, location, *_ in flocks:
-        other, _, inode = location.rpartition(":")
-        if int(inode) == file[1] and (other == device or pid == written):
+        other_device, _, other_inode = location.rpartition(":")
+        if int(other_inode) == inode and (other_device == device_name or pid == written):
             return int(pid)
     return 0
 
@@ -275,19 +280,24 @@ def unusable(path: str, error: OSError) -> StorageError:
     file = next((p for p in ancestors(path) if os.path.lexists(p) and not os.path.isdir(p)), "")
     if error.errno in (errno.EEXIST, errno.ENOTDIR) and file:
         kind = "a broken symbolic link" if os.path.islink(file) else "a file"
-        why, fix = f"{printable(file)} is {kind}, not a directory", "use another path"
+        why = f"{printable(file)} is {kind}, not a directory"
+        fix = "use another path"
     elif error.errno in (errno.EACCES, errno.EPERM):
         action = "write to" if os.path.lexists(error.filename or path) else "create"
         why = f"user {os.geteuid()} may not {action} {at}"
         fix = "make that user its owner (chown), or use another path"
     elif error.errno == errno.EMFILE:
-        why, fix = "this process has too many open files", "raise its limit (ulimit -n)"
+        why = "this process has too many open files"
+        fix = "raise its limit (ulimit -n)"
     elif error.errno == errno.EROFS:
-        why, fix = f"{at} is on a read-only file system", "mount it writable, or use another path"
+        why = f"{at} is on a read-only file system"
+        fix = "mount it writable, or use another path"
     elif error.errno in (errno.ENOSPC, errno.EDQUOT):
-        why, fix = f"no space for {at} ({error.strerror})", "free some space, or use another path"
+        why = f"no space for {at} ({error.strerror})"
+        fix = "free some space, or use another path"
     else:
-        why, fix = f"{error.strerror or error} ({at})", "correct that, or use another path"
+        why = f"{error.strerror or error} ({at})"
+        fix = "correct that, or use another path"
     return StorageError(f"{printable(path)} cannot be used as a data directory: {why}; {fix}")
 
 

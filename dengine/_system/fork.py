@@ -111,7 +111,8 @@ def run(work: Callable[[], bytes], target: int) -> None:
         data = work()
         head = len(data).to_bytes(SIZE, "little")
     except BaseException:  # report it to the parent
-        head, data = FAILED, traceback.format_exc().encode(errors="replace")
+        head = FAILED
+        data = traceback.format_exc().encode(errors="replace")
     write(target, head)
     write(target, data)
 
@@ -147,7 +148,8 @@ def write(target: int, data: bytes) -> None:
 
 # ----------------------------------------------------------------------------------- in the parent
 def collect(child: Child, source: int, done: Done) -> None:
-    result, why = None, "its process was killed, possibly for lack of memory"
+    result = None
+    why = "its process was killed, possibly for lack of memory"
     timer = threading.Timer(TIMEOUT_S, child.end)
     timer.daemon = True
     timer.start()

@@ -14,11 +14,12 @@ import threading
 import weakref
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 T = TypeVar("T")
 
-_registered: dict[int, weakref.ref[Any]] = {}  # a WeakSet's callback would swallow Ctrl-C
+# Not a WeakSet, whose callback would swallow Ctrl-C.
+_registered: dict[int, weakref.ref["Inheritable"]] = {}
 _locks: dict[int, threading.RLock] = {}  # by process, as a fork may leave the parent's held
 
 
@@ -46,7 +47,7 @@ def check_fork(item: Inheritable) -> None:
                 _reset(item)
 
 
-def check_all(check: Callable[[Any], None] = check_fork) -> None:
+def check_all(check: Callable[[Inheritable], None] = check_fork) -> None:
     """Check every object. The compiled calls do so when they first run in a child."""
     for each in _registered.copy().values():
         if (item := each()) is not None:

@@ -28,11 +28,9 @@ def inherited_limits(error: BaseException | None = None) -> str:
         if (error is None or isinstance(error, errors))
         and 0 <= (limit := resource.getrlimit(kind)[0]) <= most
     ]
+    if not found:
+        return ""
     return (
-        (
-            f" (the store's helper process inherited a limit of {' and '.join(found)} from the "
-            "process that started it)"
-        )
-        if found
-        else ""
+        f" (the store's helper process inherited a limit of {' and '.join(found)} from the "
+        "process that started it)"
     )

@@ -102,7 +102,8 @@ class LogQueue(Generic[T]):
             if not self._lines:
                 self._thread = None
                 return False
-            line, lost, self._lost = self._lines.popleft(), self._lost, 0
+            line = self._lines.popleft()
+            lost, self._lost = self._lost, 0
         try:
             with self._delivering:
                 self._deliver(line, lost)

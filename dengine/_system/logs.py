@@ -54,7 +54,8 @@ LOGGERS = (
     "dengine.values",
 )
 FLUSH_TIMEOUT_S = 1.0  # how long a blocking call or a closing node waits for the handlers
-PAUSE_S, LONGEST_PAUSE_S = 60.0, 3600.0  # initial and maximum interval between repeats
+PAUSE_S = 60.0  # the first interval between repeats
+LONGEST_PAUSE_S = 3600.0
 MAX_KEYS = 200  # maximum keys that a rate limiter remembers
 BURST = 10  # how often the same warning may be logged per PAUSE_S, across all loggers
 
@@ -113,7 +114,9 @@ class LogRateLimiter:
         self._entries.pop(key, None)
 
     def _next_interval(self, entry: _Entry, now: float) -> int:
-        times, entry.suppressed, entry.times, entry.since = entry.suppressed, 0, entry.burst, now
+        times, entry.suppressed = entry.suppressed, 0
+        entry.times = entry.burst
+        entry.since = now
         if entry.burst == 1:
             entry.pause = min(2 * entry.pause, LONGEST_PAUSE_S)
         return times

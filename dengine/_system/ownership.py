@@ -19,19 +19,22 @@ SUBDIRECTORIES = ("log", "snapshot")
 
 def owner_of(found: os.stat_result | None) -> tuple[int, int] | None:
     """If this process is root and the file is another user's, return its uid and gid."""
-    return (found.st_uid, found.st_gid) if found and os.geteuid() == 0 != found.st_uid else None
+    if found and os.geteuid() == 0 and found.st_uid != 0:
+        return found.st_uid, found.st_gid
+    return None
 
 
 def chown_tree(files: Files, owner: tuple[int, int], new_directories: Iterable[str] = ()) -> str:
     """Transfer root's files to `owner`, a uid and gid. Return a message on failure, else ""."""
     path = files.path
+    uid, gid = owner
     try:
         for name in filter(OWN_NAME.fullmatch, files.names()):
             chown_entry(name, files.fd, owner)
         for name in filter(files.stat, SUBDIRECTORIES):
             chown_entry(name, files.fd, owner)
             with files.opened(name) as directory:
-                if os.fstat(directory).st_uid == owner[0]:  # a symlink could point anywhere
+                if os.fstat(directory).st_uid == uid:  # a symlink could point anywhere
                     for file in filter(OWN_NAME.fullmatch, os.listdir(directory)):
                         chown_entry(file, directory, owner)
         for each in filter(os.path.lexists, new_directories):
@@ -39,7 +42,7 @@ def chown_tree(files: Files, owner: tuple[int, int], new_directories: Iterable[s
     except OSError as error:
         return (
             f"cannot change the owner of root's files in {path} ({error.strerror}); run "
-            f"`chown -R {owner[0]}:{owner[1]} {path}` before starting the node"
+            f"`chown -R {uid}:{gid} {path}` before starting the node"
         )
     return ""
 

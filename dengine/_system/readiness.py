@@ -27,7 +27,8 @@ def poller(fd: int) -> Callable[[float], object]:
     """Return a quicker `is_readable` for one descriptor, and for waits of up to MAX_WAIT_S."""
     if not HAS_POLL:
         return partial(is_readable, fd)
-    poll = (kind := select.poll)()
+    kind = select.poll
+    poll = kind()
     poll.register(fd, select.POLLIN)
     return lambda s: poll.poll(s * 1000) if select.poll is kind else is_readable(fd, s)
 

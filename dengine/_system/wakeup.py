@@ -27,7 +27,10 @@ class Wakeup:
 
     def clear(self) -> None:
         with suppress(BlockingIOError):
-            os.read(self.reader, PIPE_BYTES) if PORTABLE else os.eventfd_read(self.reader)
+            if PORTABLE:
+                os.read(self.reader, PIPE_BYTES)
+            else:
+                os.eventfd_read(self.reader)
 
     def close(self) -> None:
         for fd in {self.reader, self.writer}:

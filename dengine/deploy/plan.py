@@ -26,7 +26,8 @@ ETCD_PROXY_PORTS = {"nginx": 2379, "haproxy": 2389}
 MIN_USER_PORT = 1024  # binding a lower port needs a capability
 LOOPBACK = re.compile(r"localhost|127\.[0-9.]+|\[::1\]")
 DNS_LABEL = re.compile("[a-z]([a-z0-9-]{0,38}[a-z0-9])?")
-PORT_SHIFT, MAX_SHIFTS = 100, 50  # offset and number of attempts when suggesting free ports
+PORT_SHIFT = 100  # between the sets of ports that are tried when suggesting free ones
+MAX_SHIFTS = 50
 
 
 @dataclass(frozen=True)
@@ -50,7 +51,8 @@ class Node:
         return self.url_of(self.http_port)
 
     def url_of(self, port: int) -> str:
-        return f"http{'s' * self.secure}://{self.host}:{port}"
+        scheme = "https" if self.secure else "http"
+        return f"{scheme}://{self.host}:{port}"
 
     def ports(self) -> dict[str, int]:
         """Return the node's ports, keyed by the option that sets each one."""
@@ -97,7 +99,7 @@ class Plan:
         found: list[Node] = []
         for i, host in enumerate(self.hosts or ["127.0.0.1"] * self.count):
             name, port = self._split(host)
-            earlier = sum(node.host == name for node in found)
+            earlier = [node.host for node in found].count(name)
             raft = port or self.raft_port + (0 if self.hosts else earlier)
             found.append(
                 Node(
@@ -107,7 +109,7 @@ class Plan:
                     self.http_port + earlier,
                     self.health_port + earlier,
                     self.secure,
-                    self.etcd_port and self.etcd_port + earlier,
+                    self.etcd_port + earlier if self.etcd_port else 0,
                 )
             )
         return found
@@ -119,13 +121,17 @@ class Plan:
         first unused one at or above its default.
         """
         used = {port for node in self.nodes() for port in node.ports().values()}
+
+        def take(default: int) -> int:
+            port = next(port for port in count(default) if port not in used)
+            used.add(port)
+            return port
+
         found = {}
         for kind in PROXY_PORTS:
-            ports = []
-            for default in (PROXY_PORTS[kind], ETCD_PROXY_PORTS[kind]):
-                ports.append(next(port for port in count(default) if port not in used))
-                used.add(ports[-1])
-            found[kind] = ports[0], self.etcd_port and ports[1]
+            client_port = take(PROXY_PORTS[kind])
+            etcd_port = take(ETCD_PROXY_PORTS[kind])
+            found[kind] = client_port, etcd_port if self.etcd_port else 0
         return found[proxy]
 
     @property
@@ -261,9 +267,10 @@ class Plan:
 
     def _check_ports(self) -> None:
         owners: dict[tuple[str, int], str] = {}
-        for node in self.nodes()[
-            : 1 if self.targets == (KUBERNETES,) else None
-        ]:  # pods share ports
+        nodes = self.nodes()
+        if self.targets == (KUBERNETES,):  # all pods have the ports of the first node
+            nodes = nodes[:1]
+        for node in nodes:
             for flag, port in node.ports().items():
                 if not 0 < port < 65536:
                     raise invalid(flag, port, "use a port from 1 to 65535 for each node")

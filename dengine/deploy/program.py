@@ -82,12 +82,16 @@ def origin() -> str:
 def installation(program: str, *, is_local: bool) -> Installation:
     if program != INSTALLED or (is_local and os.path.exists(program)):
         return Installation({}, [], [])
-    source, before, files = origin(), {}, []
+    source = origin()
+    before = {}
+    files = []
     package = quoted = shlex.quote(source)
     if os.path.isfile(source) and not is_local:
-        files, package = [quoted], shlex.quote(f"./{os.path.basename(source)}")
+        files = [quoted]
+        package = shlex.quote(f"./{os.path.basename(source)}")
     elif not source or (not is_local and (os.path.isdir(source) or "+file:" in source)):
-        files, package = [WHEEL], f"./{WHEEL}"
+        files = [WHEEL]
+        package = f"./{WHEEL}"
         checkout = quoted if os.path.isdir(source) else "CHECKOUT"
         before[f"Build a wheel from a checkout of dengine {VERSION}, for the machines' Python"] = [
             f"make -C {checkout} wheel",

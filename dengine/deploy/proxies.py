@@ -55,7 +55,8 @@ TLS = {
 def proxy(kind: str, plan: Plan) -> str:
     """Return the configuration file of the proxy `kind`."""
     port, etcd = plan.proxy_ports(kind)
-    listen = f"{'127.0.0.1' if plan.is_local else '0.0.0.0'}:{{}}{LISTEN_TLS[kind] * plan.secure}"
+    host = "127.0.0.1" if plan.is_local else "0.0.0.0"
+    tls = LISTEN_TLS[kind] if plan.secure else ""
     text = (
         render(PROXY_FILES[kind])
         .replace("config/", "")
@@ -74,11 +75,8 @@ def proxy(kind: str, plan: Plan) -> str:
         if NODE_1.search(line):
             lines += [line_for_node(line, node) for node in plan.nodes()]
         elif not OTHER_NODES.search(line):
-            lines.append(
-                line.replace("LISTEN", listen.format(port)).replace(
-                    "ETCD_FRONT", listen.format(etcd)
-                )
-            )
+            line = line.replace("LISTEN", f"{host}:{port}{tls}")
+            lines.append(line.replace("ETCD_FRONT", f"{host}:{etcd}{tls}"))
     return "\n".join(lines) + "\n"
 
 

@@ -83,9 +83,9 @@ def systemd(plan: Plan) -> Target:
     directory: list[str] = []
     data = "StateDirectory=dengine/%i\nStateDirectoryMode=0700"
     if plan.data:
-        data = f"ReadWritePaths={data_dir}" + f"\nBindPaths={data_dir}" * program.is_hidden(
-            data_dir
-        )
+        data = f"ReadWritePaths={data_dir}"
+        if program.is_hidden(data_dir):
+            data += f"\nBindPaths={data_dir}"
         directory = [f"sudo install -d -m 700 -o dengine -g dengine {data_dir}"]
     install = program.installation(binary, is_local=plan.is_local)
     commands = [
@@ -110,7 +110,7 @@ def systemd(plan: Plan) -> Target:
             data=data,
             mounted=data_dir,
             home="tmpfs" if program.is_hidden(data_dir, program.HOMES) else "yes",
-            capabilities="CAP_NET_BIND_SERVICE" * plan.privileged,
+            capabilities="CAP_NET_BIND_SERVICE" if plan.privileged else "",
         ),
     }
     if plan.is_local:
@@ -164,7 +164,8 @@ def compose(plan: Plan) -> Target:
         Node(node.id, f"n{node.id}", plan.raft_port, etcd_port=plan.etcd_port, secure=plan.secure)
         for node in external
     ]
-    services, volumes = [certificate_service(plan)] * plan.secure, []
+    services = [certificate_service(plan)] if plan.secure else []
+    volumes = []
     for n, own in zip(external, inside, strict=True):
         named = {f"n{n.id}": DATA_DIR} | ({f"n{n.id}-tls": f"{TLS}:ro"} if plan.secure else {})
         mounts = ", ".join(
@@ -197,7 +198,8 @@ def compose(plan: Plan) -> Target:
 
 def certificate_service(plan: Plan) -> str:
     """Return the Compose service that copies the certificates into each node's volume."""
-    copies, mounts = [], []
+    copies = []
+    mounts = []
     for n in (f"n{node.id}" for node in plan.nodes()):
         copies += [
             f"        install -o 10001 -g 10001 -m 400 /from/{source} /to/{n}/{target}"
@@ -247,7 +249,7 @@ def kubernetes(plan: Plan) -> Target:
         {"kubernetes.yaml": text},
         {
             f"Start (the cluster must be able to pull the image {plan.image})": [
-                *[secret] * plan.secure,
+                *([secret] if plan.secure else []),
                 "kubectl apply -f kubernetes.yaml",
                 f"kubectl rollout status statefulset/{plan.name}",
             ]
