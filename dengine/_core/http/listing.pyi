@@ -1,8 +1,12 @@
+from typing import TypeVar
+
 from dengine._core.node.driver import Driver
 from dengine._core.store.scan import Scan
 
+T = TypeVar("T")
+
 def listing(
-    scan: Scan[object],
+    scan: Scan[T],
     max_items: int,
     max_bytes: int,
     lines: bool = False,
