@@ -35,11 +35,9 @@ class BaseCache:
         self._codec_name = codec
         self._codec = codec if isinstance(codec, Codec) else codec_of(codec)
 
-    def __reduce__(self) -> tuple[Any, ...]:
-        return partial(type(self), max_bytes=self._entries.max_bytes, codec=self._codec_name), (
-            self._store,
-            self._entries.prefix,
-        )
+    def __reduce__(self) -> tuple[object, ...]:
+        build = partial(type(self), max_bytes=self._entries.max_bytes, codec=self._codec_name)
+        return build, (self._store, self._entries.prefix)
 
     def __repr__(self) -> str:
         return f"<dengine.{type(self).__name__} {self._entries.prefix!r}>"

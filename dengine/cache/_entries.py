@@ -15,7 +15,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from time import monotonic, sleep, time
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
 from dengine._digest import blake2b
@@ -48,6 +48,9 @@ from dengine.errors import (
     TooLargeError,
 )
 
+if TYPE_CHECKING:
+    from dengine.cache._store import CacheStore
+
 log = logging.getLogger("dengine.cache")
 NEVER = 1e11  # the deadline of an entry without a TTL is this plus the time of writing
 MAX_TTL_S = 100 * 365 * 86400
@@ -77,10 +80,10 @@ class Deferred:
 
 
 # By store and prefix, as a program may make a Cache for each request.
-_deferred: WeakKeyDictionary[Any, dict[str, Deferred]] = WeakKeyDictionary()
+_deferred: WeakKeyDictionary[CacheStore, dict[str, Deferred]] = WeakKeyDictionary()
 
 
-def deferred_for(store: Any, prefix: str) -> Deferred:
+def deferred_for(store: CacheStore, prefix: str) -> Deferred:
     try:
         prefixes = _deferred.setdefault(store, {})
     except TypeError:  # a wrapper that cannot be hashed or weakly referenced
@@ -105,13 +108,13 @@ def digest(text: str) -> str:
 class Entries:
     """The entries under one prefix. Methods take stored keys, as returned by `key`."""
 
-    def __init__(self, store: Any, prefix: str, max_bytes: int) -> None:
+    def __init__(self, store: CacheStore, prefix: str, max_bytes: int) -> None:
         if not isinstance(prefix, str) or not prefix:
             raise ArgumentError(f"the prefix must be a non-empty str, not {prefix!r}")
         if not isinstance(max_bytes, int) or not 0 < max_bytes < 1 << 60:
             raise ArgumentError(f"max_bytes must be a positive integer, not {max_bytes!r}")
         self.store, self.prefix, self.max_bytes = store, prefix, max_bytes
-        self.latest = latest(store)  # for the reads that decide a write
+        self.latest: CacheStore = latest(store)  # for the reads that decide a write
         self.is_async, self.short = is_async(store), f"{prefix}k/"
         self.index, self.deferred = Index(store, prefix), deferred_for(store, prefix)
         self.max_overwritten_bytes = min(MAX_OVERWRITTEN_BYTES, max_bytes // SPARE_SHARE)
@@ -217,7 +220,7 @@ class Entries:
         for key, payload in payloads.items():
             size += self.add_puts(then, key, payload, deadline)
         then.append({"add": {"key": index.used, "n": size}})
-        outcome = self.store.txn(index.is_at_most(self.max_bytes - size), then)
+        outcome: Any = self.store.txn(index.is_at_most(self.max_bytes - size), then)
         succeeded, _, results = await outcome if self.is_async else outcome
         if not succeeded:
             return False
@@ -251,7 +254,8 @@ class Entries:
             growth = -size_of(key, len(old))
             then += index.removal(index.records + old[:HEADER_BYTES])
         if deadline <= time():
-            then += (deletes := [{"delete": {"key": key}}])
+            deletes.append({"delete": {"key": key}})
+            then += deletes
         else:
             growth += self.add_puts(then, key, payload, deadline)
         if growth:
@@ -279,7 +283,9 @@ class Entries:
         if self.parent:  # the caches of frameworks have no memoized functions
             return
         locks = f"{self.prefix}l/" if key is None else self.lock_name(key)
-        holders: dict[bytes, tuple[int, int]] = {}
+        holders: dict[
+            bytes, tuple[int, int | None]
+        ] = {}  # lock: the first caller's token and lease
         start: bytes | None = b""
         while start is not None:
             page = await resolve(self.latest.scan(locks, start))

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 from time import time
-from typing import Any
+from typing import TYPE_CHECKING
 
 from dengine._recipes.blocking import resolve
 from dengine._recipes.latest import latest
@@ -26,6 +26,9 @@ from dengine.cache._layout import (
 )
 from dengine.errors import NoMemoryError, NoSpaceError
 
+if TYPE_CHECKING:
+    from dengine.cache._store import CacheStore
+
 BATCH = 128  # records that one transaction removes
 SAMPLE = 4 * BATCH  # eviction takes at most the least recently used quarter of a sample
 MEDIAN_SAMPLE = 64
@@ -34,8 +37,11 @@ RESCAN_S = 60
 
 
 class Index:
-    def __init__(self, store: Any, prefix: str) -> None:
-        self.store, self.latest = store, latest(store)
+    """The index of the cache under one prefix."""
+
+    def __init__(self, store: CacheStore, prefix: str) -> None:
+        self.store = store
+        self.latest: CacheStore = latest(store)
         self.records, self.uses = f"{prefix}i/".encode(), f"{prefix}u/".encode()
         self.used, self.scanned = f"{prefix}used", f"{prefix}scanned"
 
@@ -47,14 +53,17 @@ class Index:
     ) -> bool:
         """Return whether the comparisons held. In a full store, commit the deletes `if_full`."""
         try:
-            return bool((await resolve(self.store.txn(compare, then))).succeeded)
+            return (await resolve(self.store.txn(compare, then))).succeeded
         except (NoSpaceError, NoMemoryError):
             if not if_full:
                 raise
             return await self.commit(compare, if_full)
 
-    async def scan(self, prefix: bytes, start: bytes = b"", **more: Any) -> list[Record]:
-        return list((await resolve(self.latest.scan(prefix, start, **more))).items)
+    async def scan(
+        self, prefix: bytes, start: bytes = b"", *, end: bytes | None = None, limit: int
+    ) -> list[Record]:
+        page = await resolve(self.latest.scan(prefix, start, end=end, limit=limit))
+        return list(page.items)
 
     async def size(self, *, is_hint: bool = False) -> int | None:
         """Return the sum, or None for a new cache or one that was changed from outside."""
@@ -200,18 +209,21 @@ class Index:
 
     async def clear(self) -> None:
         """Evict all entries. Those that are written meanwhile may stay."""
-        last = await self.scan(self.records, limit=1, reverse=True)
-        start = self.records if last else None
+        page = await resolve(self.latest.scan(self.records, b"", limit=1, reverse=True))
+        if page.items:
+            last, _ = page.items[0]
+            await self.evict_before(last + b"\0")
+        with suppress(NoSpaceError):
+            await resolve(self.store.delete(self.scanned))
+
+    async def evict_before(self, end: bytes) -> None:
+        start: bytes | None = self.records
         while start is not None:
-            page = await resolve(
-                self.latest.scan(self.records, start, end=last[0][0] + b"\0", limit=BATCH)
-            )
+            page = await resolve(self.latest.scan(self.records, start, end=end, limit=BATCH))
             await self.evict(
                 page.items, if_full=[{"delete": {"key": key_in(each)}} for each in page.items]
             )
             start = page.next
-        with suppress(NoSpaceError):
-            await resolve(self.store.delete(self.scanned))
 
     # ----------------------------------------------------------------------------------- cleanup
     def removal(self, name: bytes) -> list[Operation]:

@@ -45,7 +45,9 @@ BOOKKEEPING = re.compile(r"_.*_$|_abc_|_sa_")
 LONG_TEXT = 500  # is hashed, as a text repeats every object that is shared
 LARGE_BYTES = 64 << 10  # a larger buffer is hashed, and never turned into text
 FUNCTIONS = 1024  # bounds the caches
-Variable = tuple[Callable[[], Any], Any]  # a function that reads it, and the value that it had
+Variable = tuple[
+    Callable[[], object], object
+]  # a function that reads it, and the value that it had
 _names: set[str] = set()  # of the functions that were memoized so far
 _identities: dict[int, str] = {}
 
@@ -53,7 +55,7 @@ _identities: dict[int, str] = {}
 class Keys:
     """Derives the keys of one function."""
 
-    def __init__(self, function: Callable[..., Any], store: object) -> None:
+    def __init__(self, function: Callable[..., object], store: object) -> None:
         if "<lambda>" in getattr(function, "__qualname__", "<lambda>") or hasattr(
             function, "__self__"
         ):
@@ -68,10 +70,10 @@ class Keys:
         _names.add(self.name)
         self.known: tuple[str, list[Variable]] = "", []
 
-    def __getstate__(self) -> dict[str, Any]:
+    def __getstate__(self) -> dict[str, object]:
         return vars(self) | {"known": ("", []), "bodies": {}}
 
-    def key(self, args: tuple[Any, ...], named: dict[str, Any]) -> str:
+    def key(self, args: tuple[Any, ...], named: dict[str, object]) -> str:
         prefix, variables = known = self.known
         if variables:
             for read, value in variables:
@@ -124,12 +126,12 @@ class Keys:
             self.bodies[kind] = text, describer.unassigned_variables()
         return text
 
-    def _stand_in(self, value: Any) -> str:
+    def _stand_in(self, value: object) -> str:
         if self.is_unique and not self.known[0]:
             return type(value).__qualname__
         return self._identity(value)
 
-    def _identity(self, value: Any) -> str:
+    def _identity(self, value: object) -> str:
         warn_unshared(self.name, type(value).__qualname__)
         return identity(value)
 
@@ -142,14 +144,16 @@ def are_short(values: tuple[Any, ...]) -> bool:
     return True
 
 
-def describe_defaults(function: Any, store: object, in_notebook: bool) -> str | None:
+def describe_defaults(
+    function: Callable[..., object], store: object, in_notebook: bool
+) -> str | None:
     """Describe the defaults and a notebook's globals that have no `__eq__`, as pickle would.
 
     Return None if one may differ between processes unseen, as a connection does.
     """
     found: list[str | None] = []
 
-    def note(value: Any) -> str:
+    def note(value: object) -> str:
         if type(value) not in WITHOUT_DATA:
             try:
                 found.append(repr([class_name(type(value)), describer._pickled(value)]))
@@ -169,7 +173,7 @@ def describe_defaults(function: Any, store: object, in_notebook: bool) -> str | 
     return None if None in found else "".join(map(str, found))
 
 
-def identity(value: Any) -> str:
+def identity(value: object) -> str:
     """Return a text that no other object has, in any process."""
     if (found := _identities.get(id(value))) is None:
         found = os.urandom(16).hex()
@@ -184,7 +188,7 @@ class Describer:
 
     def __init__(
         self,
-        stand_in: Callable[[Any], str] = identity,
+        stand_in: Callable[[object], str] = identity,
         store: object = None,
         in_notebook: bool = False,
     ) -> None:
@@ -228,7 +232,7 @@ class Describer:
         return [variable for name, variable in self.variables if name not in self.assigned]
 
     def _contents(self, value: Any) -> str:
-        kind: Any = type(value)
+        kind: type = type(value)
         if kind is numpy_class("memmap") and value.nbytes > LARGE_BYTES:  # as joblib passes arrays
             return self._contents(value.view(numpy_class("ndarray")))
         if kind in (list, tuple):
@@ -250,7 +254,7 @@ class Describer:
             return f"{class_name(kind)}({','.join(parts)})"
         return f"{kind.__name__}({','.join(parts)})"
 
-    def captured(self, value: Any) -> str:
+    def captured(self, value: object) -> str:
         """Describe a value that the caller did not pass, and that is therefore never refused."""
         before, self.is_captured = self.is_captured, True
         try:
@@ -313,7 +317,7 @@ class Describer:
             raise TypeError(f"objects of type {kind.__qualname__} cannot be compared by value")
         return self._pickled(value)
 
-    def _pickled(self, value: Any) -> list[str]:
+    def _pickled(self, value: object) -> list[str]:
         """Describe what pickle would store. Its own bytes differ between equal values."""
         try:
             reducer = copyreg.dispatch_table.get(type(value))
@@ -344,7 +348,7 @@ class Describer:
     def _function(self, function: FunctionType) -> list[str]:
         code, used, assigned = examine_code(function.__code__)
         self.assigned |= assigned
-        readers: list[tuple[str, Callable[[], Any]]] = [
+        readers: list[tuple[str, Callable[[], object]]] = [
             (name, partial(contents, cell))
             for name, cell in zip(
                 function.__code__.co_freevars, function.__closure__ or (), strict=True
@@ -425,7 +429,7 @@ def class_name(kind: type) -> str:
 
 
 @lru_cache(FUNCTIONS)
-def shape_of(kind: Any) -> str:
+def shape_of(kind: type) -> str:
     """Hash the fields or members of a class. Generated classes, as for rows, share their names."""
     from dengine._values.records import field_names, field_types, types_in
 
@@ -439,7 +443,7 @@ def shape_of(kind: Any) -> str:
     return digest(re.sub(r" at 0x\w+|__(mp_)?main__", "", repr(parts)))[:16]
 
 
-def body_of(kind: type) -> dict[str, Any]:
+def body_of(kind: type) -> dict[str, object]:
     """Return the methods and constants of a class, in which those of one factory may differ."""
     return {
         name: each
@@ -450,7 +454,7 @@ def body_of(kind: type) -> dict[str, Any]:
     }
 
 
-def notebook_body_of(kind: type) -> list[Any]:
+def notebook_body_of(kind: type) -> list[object]:
     """Return what a notebook's cell has defined for a class: bases, defaults, values and code."""
     from dengine._values.records import default_factories, field_names
 
@@ -472,7 +476,7 @@ def notebook_body_of(kind: type) -> list[Any]:
     return [kind.__bases__, constants, default_factories(kind), body]
 
 
-def functions_in(member: Any) -> list[FunctionType]:
+def functions_in(member: object) -> list[FunctionType]:
     """Return the functions of a method or property, unless a library has generated them."""
     inner = (getattr(member, name, None) for name in ("__wrapped__", "fget", "fset", "func"))
     found = [member, *inner] if hasattr(type(member), "__get__") else []
@@ -484,7 +488,7 @@ def is_generated(code: CodeType) -> bool:
     return code.co_qualname.startswith("__create_fn__") or code.co_filename.startswith("<attrs")
 
 
-def contents(cell: CellType) -> Any:
+def contents(cell: CellType) -> object:
     try:
         return cell.cell_contents
     except ValueError:  # not assigned yet

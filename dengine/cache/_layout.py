@@ -22,7 +22,6 @@ from __future__ import annotations
 
 import struct
 from time import time
-from typing import Any
 
 HEADER = struct.Struct(">d8sc")  # deadline, ID, and a colon, which `has_header` needs
 HEADER_BYTES = HEADER.size
@@ -32,7 +31,7 @@ USE = struct.Struct(">dd")  # sorts by time of use, and then by deadline
 read_header = struct.Struct(">dQ").unpack_from  # the ID as a number, which is faster to hash
 ZERO = 5 * 10**18  # keeps the number of digits constant, as the store compares values as text
 OVERHEAD_BYTES = 256  # for the store's own memory
-Operation = dict[str, Any]
+Operation = dict[str, object]  # or a comparison, as `txn` takes them
 Record = tuple[bytes, bytes]  # a key of the index, and its value
 
 

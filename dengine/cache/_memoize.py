@@ -21,17 +21,17 @@ from functools import partial, wraps
 from inspect import iscoroutinefunction, unwrap
 from math import inf
 from time import monotonic
-from typing import Any, NoReturn, ParamSpec, TypeVar, get_type_hints
+from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, Protocol, TypeVar, get_type_hints
 from zlib import crc32
 
 from dengine._model.arguments import Duration
 from dengine._model.interrupts import ignoring, pass_interrupt
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.once import Turn, exclusively, is_async, is_held, not_async
-from dengine._values.codecs import Codec, codec_of
+from dengine._values.codecs import Codec, CodecName, codec_of
 from dengine.cache._entries import LONG_KEY, Entries, deadline_after
 from dengine.cache._keys import Keys, examine_code, name_of
-from dengine.cache._layout import HEADER_BYTES, ID_BYTES
+from dengine.cache._layout import HEADER_BYTES, ID_BYTES, Operation
 from dengine.errors import (
     ArgumentError,
     Error,
@@ -41,6 +41,10 @@ from dengine.errors import (
     TooLargeError,
     UnavailableError,
 )
+
+if TYPE_CHECKING:
+    from dengine._recipes.locks import BaseLock
+    from dengine.cache._store import CacheStore
 
 log = logging.getLogger("dengine.cache")
 LOCK_TTL_S = 10  # how long other callers wait for a process that died while computing a result
@@ -52,11 +56,20 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
+class CacheParts(Protocol):
+    """The attributes of BaseCache that memoize uses."""
+
+    _store: Any  # as the program passed it
+    _entries: Entries
+    _codec: Codec
+    _codec_name: CodecName | Codec
+
+
 class MemoizeMethod:
     """The method that Cache inherits."""
 
     def memoize(
-        self, *, ttl: Duration | None = None, key: Callable[..., str] | None = None
+        self: CacheParts, *, ttl: Duration | None = None, key: Callable[..., str] | None = None
     ) -> Callable[[Callable[P, R]], Callable[P, R]]:
         """Return a decorator that caches results. Concurrent callers wait for one computation.
 
@@ -115,7 +128,7 @@ class AsyncMemoizeMethod:
     """The method that AsyncCache inherits."""
 
     def memoize(
-        self,
+        self: CacheParts,
         *,
         ttl: Duration | None = None,
         key: Callable[..., str] | None = None,
@@ -146,8 +159,8 @@ class Results:
 
     def __init__(
         self,
-        cache: Any,
-        function: Callable[..., Any],
+        cache: CacheParts,
+        function: Callable[..., object],
         ttl: Duration | None,
         key: Callable[..., str] | None,
     ) -> None:
@@ -164,19 +177,19 @@ class Results:
             name = name_of(function)
             code = getattr(function, "__code__", None) if name.endswith("<lambda>") else None
             self.owner = crc32(repr((name, code and examine_code(code)[0])).encode()) or 1
-        self.kind: Any = None  # the result type, if another process has resolved it
+        self.kind: object = None  # the result type, if another process has resolved it
         self.codec: Codec | None = None
         self.resume_at = 0.0  # after an outage, or never if the result type cannot be used
         self.has_warned = False  # of a result that cannot be encoded
 
-    def __getstate__(self) -> dict[str, Any]:
+    def __getstate__(self) -> dict[str, object]:
         with ignoring(Exception):  # joblib sends only the globals that the function's body uses
             self.kind = result_type(self.__wrapped__)
         return vars(self) | {"codec": None, "resume_at": 0.0}
 
     def make_codec(self) -> Codec:
         """Called on first use, to allow forward references."""
-        codec: Codec = self.cache._codec
+        codec = self.cache._codec
         if (name := self.cache._codec_name) in ("json", "msgpack"):
             try:
                 check_annotation(kind := self.kind or result_type(self.__wrapped__))
@@ -188,7 +201,7 @@ class Results:
         self.codec = codec
         return codec
 
-    async def get_async(self, key: str, reads: Any) -> Any:
+    async def get_async(self, key: str, reads: CacheStore) -> Any:
         """Return the result, or `self` if there is none. This works on any store."""
         entries, entry = self.cache._entries, None
         try:
@@ -202,19 +215,23 @@ class Results:
             await entries.record_if_due()
         return self.if_own(key, entry, value) if self.owner else value
 
-    def if_own(self, key: str, entry: Any, value: Any) -> Any:
+    def if_own(self, key: str, entry: bytes | None, value: Any) -> Any:
         """Return the value, unless another function stored it."""
-        if value is self or (found := entry[MARK]) == (own := mark(self.owner, key)):
+        if (
+            value is self
+            or entry is None
+            or (found := entry[MARK]) == (own := mark(self.owner, key))
+        ):
             return value
         return self if found[:2] == own[:2] else value  # unmarked, it is from `set` or from 0.3
 
     async def set(self, key: str, payload: bytes, token: int) -> None:
-        entries: Entries = copy(self.cache._entries)
+        entries = copy(self.cache._entries)
         name, codec = entries.key(key), self.codec or self.make_codec()
         if self.owner:
             entries.new_id = lambda: os.urandom(ID_BYTES - MARK_BYTES) + mark(self.owner, key)
         old, outdated = None, entries.outdated_key(token)
-        is_current = {"key": outdated, "exists": False}
+        is_current: Operation = {"key": outdated, "exists": False}
         while not await entries.replace(name, old, payload, deadline_after(self.ttl), is_current):
             if await entries.read(outdated) is not None:
                 return
@@ -267,8 +284,8 @@ class Miss:
         run_blocking(self.dismiss_waiters())
         self.turn.end()
 
-    async def compute(self, function: Callable[[], Any]) -> Any:
-        async def run(lock: Any) -> None:
+    async def compute(self, function: Callable[[], object]) -> Any:
+        async def run(lock: BaseLock) -> None:
             await self.look_again(lock)
             if self.is_awaited:
                 try:
@@ -289,13 +306,13 @@ class Miss:
             await self.save(await resolve(function()))
         return self.value
 
-    async def look_again(self, lock: Any) -> None:
+    async def look_again(self, lock: BaseLock) -> None:
         self.value, self.token = await self.results.get_async(self.key, self.latest), lock.token
         if not (self.has_value or self.results.is_paused()):
             failure = await resolve(self.latest.entry(f"{self.lock_name}/failed"))
             self.is_awaited = failure is None or failure.mod_revision < lock.token
 
-    async def save(self, result: Any) -> None:
+    async def save(self, result: object) -> None:
         codec = self.results.codec or self.results.make_codec()
         try:
             payload, self.value = round_trip(codec, result)  # a miss returns the types of a hit
@@ -327,7 +344,7 @@ def mark(owner: int, key: str) -> bytes:
     return (crc32(data) >> 16 << 24 | crc32(data, owner) >> 8).to_bytes(MARK_BYTES)
 
 
-def result_type(function: Callable[..., Any]) -> Any:
+def result_type(function: Callable[..., object]) -> object:
     """Return the annotated result type. Annotations of arguments need not be resolvable."""
 
     def stub() -> None: ...
@@ -343,7 +360,7 @@ def result_type(function: Callable[..., Any]) -> Any:
     return get_type_hints(stub, getattr(function, "__globals__", {}))["return"]
 
 
-def check_annotation(kind: Any) -> None:
+def check_annotation(kind: object) -> None:
     """Raise TypeError if an annotation does not say which classes a result must be read as."""
     from dengine._values.records import (  # lazy: it imports msgspec
         is_bounded,
@@ -357,7 +374,7 @@ def check_annotation(kind: Any) -> None:
         raise TypeError(f"the type variable {each} would be read as its bound")
 
 
-def round_trip(codec: Codec, result: Any) -> tuple[bytes, Any]:
+def round_trip(codec: Codec, result: object) -> tuple[bytes, object]:
     """Return the bytes to store, and the value that they decode to."""
     if codec.round_trip is not None:
         return codec.round_trip(result)

@@ -14,7 +14,7 @@ from dengine.cache._entries import LONG_KEY, deadline_after
 from dengine.cache._layout import HEADER_BYTES, is_live, read_header
 from dengine.errors import TooLargeError
 
-MISSING: Any = object()
+MISSING = object()
 
 
 @public

@@ -9,13 +9,17 @@ from collections.abc import Callable
 from functools import cache
 from pathlib import Path
 from time import monotonic
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 from weakref import WeakSet, ref
 
 from dengine._connect import Url, connect, parse
-from dengine._recipes.latest import latest
+from dengine._recipes.latest import Linearizable, latest
 from dengine.errors import ClosedError, StorageError
+
+if TYPE_CHECKING:
+    from dengine.client import Client
+    from dengine.store import Store
 
 log = logging.getLogger("dengine.contrib")
 CHECK_S = 1.0  # between checks of whether a directory is still there
@@ -31,11 +35,11 @@ class Connection:
         self.url = url
         self.users: WeakSet[Backend] = WeakSet()
         self.recent_user: ref[Backend] | None = None  # is in `users`, and quicker to check
-        self.current: Any = None  # None while closed
+        self.current: Store | Client | None = None  # None while closed
         self._directory: Url | None = None  # as an absolute URL
         self._check_at = 0.0
 
-    def store(self) -> Any:
+    def store(self) -> Store | Client:
         if self.current is not None and monotonic() >= self._check_at:
             self.reopen_if_removed()
         if (store := self.current) is None:
@@ -53,7 +57,7 @@ class Connection:
                 self._open(store)
                 store.close()
 
-    def _open(self, old: Any) -> Any:
+    def _open(self, old: Store | Client | None) -> Store | Client:
         store = connect(self._directory or self.url)
         if (other := self.current) is not old and other is not None:  # another thread was faster
             store.close()
@@ -72,7 +76,7 @@ class Connection:
 connection_to: Callable[[Any], Connection] = cache(Connection)
 
 
-def store_at(url: Url) -> Any:
+def store_at(url: Url) -> Store | Client:
     """Return the store or client that this process's backends use for a URL."""
     return connection_to(url).store()
 
@@ -85,7 +89,7 @@ class Backend:
         self.url = url
 
     @property
-    def store(self) -> Any:
+    def store(self) -> Store | Client:
         """The store or client. Do not keep it, as it changes if its directory is removed."""
         connection = connection_to(self.url)
         if (user := ref(self)) is not connection.recent_user:
@@ -94,7 +98,7 @@ class Backend:
         return connection.store()
 
     @property
-    def _latest(self) -> Any:
+    def _latest(self) -> Store | Client | Linearizable:
         """For all reads, since the frameworks expect those of a single server."""
         return latest(self.store)
 
@@ -132,6 +136,6 @@ def sortable(number: float) -> str:
     return f"{bits ^ (2**64 - 1 if bits >> 63 else 2**63):016x}"
 
 
-def unchanged(key: str, value: bytes | None) -> dict[str, Any]:
+def unchanged(key: str, value: bytes | None) -> dict[str, object]:
     """Return the comparison that holds if a key still has the value that `get` returned."""
     return {"key": key, "exists": False} if value is None else {"key": key, "value": value}

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from dengine._recipes.blocking import run_blocking
+from dengine._values.codecs import Codec, CodecName
 from dengine.cache import Cache
 from dengine.cache._entries import deadline_after
 from dengine.contrib._backend import Backend, connection_to, segment
 from dengine.errors import ClosedError, StorageError, TooLargeError
+
+if TYPE_CHECKING:
+    from dengine.cache._store import CacheStore
 
 log = logging.getLogger("dengine.cache")
 T = TypeVar("T")
@@ -19,12 +23,14 @@ T = TypeVar("T")
 class FrameworkCache(Cache):
     """The cache of one key prefix. It logs an oversized value, and deletes the one it outdates."""
 
-    def __init__(self, store: Any, parent: str, key_prefix: str, **options: Any) -> None:
-        super().__init__(store, parent + segment(key_prefix), **options)
+    def __init__(
+        self, store: CacheStore, parent: str, key_prefix: str, *, max_bytes: int, codec: CodecName | Codec = "msgpack"
+    ) -> None:
+        super().__init__(store, parent + segment(key_prefix), max_bytes=max_bytes, codec=codec)
         self._entries.parent = parent.encode()
         self._reads = self._entries.latest  # a session must not outlive its logout
 
-    def try_add(self, key: str, value: Any, ttl: float | None) -> bool:
+    def try_add(self, key: str, value: object, ttl: float | None) -> bool:
         try:
             return self.add(key, value, ttl=ttl)
         except TooLargeError as error:
@@ -67,7 +73,7 @@ class CacheBackend(Backend):
     def _new_cache(self) -> FrameworkCache:
         raise NotImplementedError
 
-    def _call(self, method: Callable[..., T], *arguments: Any) -> T:
+    def _call(self, method: Callable[..., T], *arguments: object) -> T:
         """Call a method of the cache, and once more if the store had to be opened again."""
         if (cache := self._cache) is None:
             cache = self._cache = self._new_cache()
@@ -84,6 +90,6 @@ class CacheBackend(Backend):
         self._cache = None
         super().disconnect()
 
-    def __getstate__(self) -> dict[str, Any]:
+    def __getstate__(self) -> dict[str, object]:
         """Leave out the connection. A copy connects on first use."""
         return vars(self) | {"_cache": None}

@@ -23,7 +23,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from apscheduler.job import Job
 from apscheduler.jobstores.base import BaseJobStore, ConflictingIdError, JobLookupError
@@ -36,6 +36,11 @@ from dengine._recipes.locks import Lock, lead
 from dengine._recipes.transact._sync import Transaction
 from dengine.contrib._backend import Backend, segment, sortable
 from dengine.errors import ClosedError, CompactedError, Error, StorageError, UnavailableError
+
+if TYPE_CHECKING:
+    from apscheduler.schedulers.base import BaseScheduler
+
+    from dengine._api._sync import Database
 
 PAUSED = b"~" * 16  # in place of a run time, and after all of them
 CHECK_S = 0.2  # how often the leader checks its lock and its scheduler
@@ -64,7 +69,7 @@ class DengineJobStore(Backend, BaseJobStore):
         self._unreadable: set[bytes] = set()
         self._unrecorded: dict[bytes, datetime | None] = {}
 
-    def start(self, scheduler: Any, alias: str) -> None:
+    def start(self, scheduler: BaseScheduler, alias: str) -> None:
         super().start(scheduler, alias)
         self._process = os.getpid()  # after a fork by uWSGI, threads still seem to be alive
         monkey = sys.modules.get("gevent.monkey")
@@ -118,7 +123,7 @@ class DengineJobStore(Backend, BaseJobStore):
         elif not self._scheduler.running and candidate.thread != threading.get_ident():
             candidate.has_left.wait(LEAVE_S)
 
-    def _check_thread(self, scheduler: Any) -> None:
+    def _check_thread(self, scheduler: BaseScheduler) -> None:
         """A leader without its thread would run no job, and let no other scheduler run any."""
         # A greenlet may survive a fork, although it is then reported as dead.
         thread = None if self._uses_gevent else getattr(scheduler, "_thread", None)
@@ -130,7 +135,7 @@ class DengineJobStore(Backend, BaseJobStore):
                 "in a worker, start the scheduler after the fork"
             )
 
-    def _follow_changes(self, scheduler: Any, lock: Lock) -> None:
+    def _follow_changes(self, scheduler: BaseScheduler, lock: Lock) -> None:
         try:
             with self.store.watch(prefix=self._due, timeout=CHECK_S) as watch:
                 scheduler.resume()
@@ -279,7 +284,7 @@ class DengineJobStore(Backend, BaseJobStore):
                 t[self._jobs + id] = when + pickle.dumps(job.__getstate__(), self.pickle_protocol)
             return True
 
-        return bool(self.store.transact(change))
+        return self.store.transact(change)
 
     def _due_key(self, id: bytes, data: bytes) -> bytes:
         return self._due + data[: len(PAUSED)] + id
@@ -308,9 +313,9 @@ class StoredJob(Job):
     """A job that knows the bytes that it was read from, and its changes since."""
 
     data = b""
-    changes: dict[str, Any] | None = None
+    changes: dict[str, object] | None = None
 
-    def _modify(self, **changes: Any) -> None:
+    def _modify(self, **changes: object) -> None:
         super()._modify(**changes)
         self.changes = (self.changes or {}) | changes
 
@@ -326,7 +331,9 @@ class Candidate(NamedTuple):
 class Candidacy(Lock):
     """A lock whose waiter gives up when its scheduler shuts down."""
 
-    def __init__(self, store: Any, name: bytes, ttl: Duration, scheduler: Any) -> None:
+    def __init__(
+        self, store: Database, name: bytes, ttl: Duration, scheduler: BaseScheduler
+    ) -> None:
         super().__init__(store, name, ttl, None)
         self._scheduler = scheduler
 

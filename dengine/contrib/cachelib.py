@@ -65,12 +65,12 @@ class DengineCache(CacheBackend, BaseCache):
             codec=Codec(self._dumps, lambda data: self.serializer.loads(data)),
         )
 
-    def _dumps(self, value: Any) -> bytes:
+    def _dumps(self, value: object) -> bytes:
         if (data := self.serializer.dumps(value)) is None:
             raise ValueError("the serializer rejected it")
         return data
 
-    def _payload(self, key: str, value: Any) -> bytes | None:
+    def _payload(self, key: str, value: object) -> bytes | None:
         try:
             return self._dumps(value)
         except Exception as error:

@@ -70,7 +70,7 @@ class DengineCache(CacheBackend, BaseCache):
             self.store, "django/", str(self.key_prefix), codec=PICKLE, max_bytes=self._max_bytes
         )
 
-    def _call_or(self, fallback: Any, method: Callable[..., T], *arguments: Any) -> T:
+    def _call_or(self, fallback: Any, method: Callable[..., T], *arguments: object) -> T:
         """Call a method of the cache. With IGNORE_EXCEPTIONS, a failure returns `fallback`."""
         if not self._ignores_errors:
             return self._call(method, *arguments)
@@ -168,7 +168,7 @@ class DengineCache(CacheBackend, BaseCache):
     def clear(self) -> None:
         self._call_or(None, FrameworkCache.clear)
 
-    def close(self, **_: Any) -> None:
+    def close(self, **_: object) -> None:
         """Do nothing, as Django calls this after every request. See `disconnect`."""
 
     # BaseCache runs the other async methods in a thread too, but builds these from several calls.

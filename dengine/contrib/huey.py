@@ -30,7 +30,7 @@ from contextvars import ContextVar
 from datetime import datetime
 from functools import partial
 from math import inf
-from typing import Any
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from huey.api import Huey
 from huey.constants import EmptyData
@@ -40,6 +40,7 @@ from huey.storage import BaseStorage
 from dengine._connect import Url
 from dengine._model.arguments import MAX_KEYS, as_bytes
 from dengine._model.interrupts import ignoring_watch_timeout
+from dengine._model.outcomes import Operations
 from dengine._recipes.leases import Lease
 from dengine._system.fork_hooks import check_fork, register
 from dengine.contrib._backend import Backend, segment, sortable
@@ -52,6 +53,10 @@ from dengine.errors import (
     NoSpaceError,
     UnavailableError,
 )
+
+if TYPE_CHECKING:
+    from huey.api import Task
+    from huey.utils import ChordConfig
 
 if not hasattr(BaseStorage, "reserve"):
     raise ImportError("dengine needs huey 3.5.5 or later, as older consumers lose tasks in a crash")
@@ -71,7 +76,16 @@ ID_BYTES = 48
 NO_PRIORITY = sortable(0).encode()
 MIN_CANDIDATES, MAX_CANDIDATES = 4, 64
 Key = str | bytes
-Move = tuple[list[Any], list[Any]]  # comparisons and operations that an `enqueue` includes
+T = TypeVar("T")
+
+
+class Move(NamedTuple):
+    """What an `enqueue` includes in its transaction, to remove the task from where it was."""
+
+    compare: Operations
+    then: Operations
+
+
 _move: ContextVar[Move | None] = ContextVar("move", default=None)
 
 
@@ -126,8 +140,10 @@ class DengineStorage(Backend, BaseStorage):
             {"put": {"key": self._tasks + id, "value": data}},
             {"put": {"key": self._queue + id, "value": b""}},
         ]
-        compare, before = _move.get() or ([], [])
-        self.store.txn(compare, before + then)
+        if (move := _move.get()) is None:
+            self.store.txn([], then)
+        else:
+            self.store.txn(move.compare, [*move.then, *then])
 
     def dequeue(self) -> bytes | None:
         return self._pop(self._queue, self._tasks)[0]
@@ -402,7 +418,7 @@ class DengineStorage(Backend, BaseStorage):
 
     # ---------------------------------------------------------------------------------- counters
     def incr(self, key: Key, amount: int = 1) -> int:
-        return int(self.store.add(self._counters + as_bytes(key), amount))
+        return self.store.add(self._counters + as_bytes(key), amount)
 
     def delete_counter(self, key: Key) -> None:
         self.store.delete(self._counters + as_bytes(key))
@@ -431,7 +447,7 @@ class DengineStorage(Backend, BaseStorage):
                 results.append(found)
             else:
                 deletes = [{"delete_range": {"prefix": prefix}}] if size <= MAX_CHORD else []
-                return results[::-1], (
+                return results[::-1], Move(
                     [{"key": ended, "exists": False}],
                     [
                         *deletes,
@@ -463,7 +479,7 @@ class DengineHuey(Huey):
     storage_class = DengineStorage
     _unreadable: frozenset[bytes] = frozenset()  # keys in the schedule, left for other consumers
 
-    def read_schedule(self, timestamp: datetime | None = None) -> list[Any]:
+    def read_schedule(self, timestamp: datetime | None = None) -> list[Task]:
         if not isinstance(self.storage, DengineStorage):  # immediate mode
             return list(super().read_schedule(timestamp))
         tasks, unreadable = [], []
@@ -475,12 +491,12 @@ class DengineHuey(Huey):
                 if key not in self._unreadable:
                     log.exception("skipping the scheduled task %r, which cannot be loaded", key)
             else:
-                task.dengine_move = [{"key": key, "exists": True}], [{"delete": {"key": key}}]
+                task.dengine_move = Move([{"key": key, "exists": True}], [{"delete": {"key": key}}])
                 tasks.append(task)
         self._unreadable = frozenset(unreadable)
         return tasks
 
-    def enqueue(self, task: Any) -> Any:
+    def enqueue(self, task: Task) -> Any:
         move = getattr(task, "dengine_move", None)
         token = _move.set(move)
         try:
@@ -491,7 +507,7 @@ class DengineHuey(Huey):
             del task.dengine_move
         return result
 
-    def execute(self, task: Any, timestamp: datetime | None = None) -> Any:
+    def execute(self, task: Task, timestamp: datetime | None = None) -> Any:
         if task.receipt is None:
             return super().execute(task, timestamp)
         task.execute = partial(without_exit, task.execute)
@@ -503,7 +519,7 @@ class DengineHuey(Huey):
         finally:
             del task.execute
 
-    def _check_chord(self, cc: Any, value: Any) -> None:
+    def _check_chord(self, cc: ChordConfig, value: object) -> None:
         """Huey counts finished runs, so a task that runs twice would end its chord early."""
         if self.immediate:
             super()._check_chord(cc, value)
@@ -517,7 +533,7 @@ class DengineHuey(Huey):
                 self.storage.store.delete_range(self.storage._data + f"chord:{cc.cid}:".encode())
 
 
-def without_exit(execute: Callable[[], Any]) -> Any:
+def without_exit(execute: Callable[[], T]) -> T:
     """Make a task fail that would otherwise end each worker that claims it."""
     try:
         return execute()

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 from math import floor
 from time import monotonic, sleep, time
-from typing import Any
 
 from limits.errors import ConfigurationError
 from limits.storage import MovingWindowSupport, SlidingWindowCounterSupport, Storage
@@ -39,7 +38,7 @@ class DengineStorage(
     STORAGE_SCHEME = SCHEMES
 
     def __init__(
-        self, uri: str, wrap_exceptions: bool = False, key_prefix: str = "", **others: Any
+        self, uri: str, wrap_exceptions: bool = False, key_prefix: str = "", **others: object
     ) -> None:
         for name in others:
             warn_once(f"the storage option {name} has no effect; use key_prefix or wrap_exceptions")
@@ -72,7 +71,7 @@ class DengineStorage(
             for kind in ("fixed", "moving", "sliding")
         )
         self.store.delete_range(self.prefix)
-        return int(count)
+        return count
 
     def clear(self, key: str) -> None:
         self.store.txn(
