@@ -30,7 +30,8 @@ class BaseCache:
                 "Cache takes a Store or Client, and AsyncCache an Engine or "
                 f"AsyncClient; {type(self).__name__} got {type(store).__name__}"
             )
-        self._store, self._entries = store, Entries(store, prefix, max_bytes)
+        self._store = store
+        self._entries = Entries(store, prefix, max_bytes)
         self._reads = store  # for `get` and `in`
         self._codec_name = codec
         self._codec = codec if isinstance(codec, Codec) else codec_of(codec)

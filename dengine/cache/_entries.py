@@ -13,6 +13,7 @@ import logging
 import os
 from collections.abc import Callable
 from contextlib import suppress
+from copy import copy
 from functools import partial
 from time import monotonic, sleep, time
 from typing import TYPE_CHECKING, Any
@@ -56,8 +57,10 @@ NEVER = 1e11  # the deadline of an entry without a TTL is this plus the time of 
 MAX_TTL_S = 100 * 365 * 86400
 LONG_KEY = 500  # characters, of up to four bytes each
 BATCH_BYTES = 512 << 10  # of `set_many`; a server accepts that by default
-MAX_OVERWRITTEN, MAX_OVERWRITTEN_BYTES = 32, 64 << 10
-RECORD_S, RECORD_AFTER_ERROR_S = 0.5, 30  # between the reads that record the others
+MAX_OVERWRITTEN = 32  # entries whose records are released together
+MAX_OVERWRITTEN_BYTES = 64 << 10
+RECORD_S = 0.5  # between the reads that record the others
+RECORD_AFTER_ERROR_S = 30
 AMPLE_BYTES = 48 << 20  # more free room than writers fill between two such reads
 CLEANUP_S = 10
 CLEANUP_PREFIXES = 16  # that one cleanup visits
@@ -113,13 +116,23 @@ class Entries:
             raise ArgumentError(f"the prefix must be a non-empty str, not {prefix!r}")
         if not isinstance(max_bytes, int) or not 0 < max_bytes < 1 << 60:
             raise ArgumentError(f"max_bytes must be a positive integer, not {max_bytes!r}")
-        self.store, self.prefix, self.max_bytes = store, prefix, max_bytes
+        self.store = store
+        self.prefix = prefix
+        self.max_bytes = max_bytes
         self.latest: CacheStore = latest(store)  # for the reads that decide a write
-        self.is_async, self.short = is_async(store), f"{prefix}k/"
-        self.index, self.deferred = Index(store, prefix), deferred_for(store, prefix)
+        self.is_async = is_async(store)
+        self.short = f"{prefix}k/"
+        self.index = Index(store, prefix)
+        self.deferred = deferred_for(store, prefix)
         self.max_overwritten_bytes = min(MAX_OVERWRITTEN_BYTES, max_bytes // SPARE_SHARE)
-        self.new_id: Callable[[], bytes] = partial(os.urandom, ID_BYTES)  # memoize marks its IDs
+        self.new_id: Callable[[], bytes] = partial(os.urandom, ID_BYTES)  # see `marking`
         self.parent = b""  # if set, every PARENT NAME/ is a cache, which this one cleans up too
+
+    def marking(self, mark: bytes) -> Entries:
+        """Return the same entries, but such that the IDs of those it writes end with `mark`."""
+        marking = copy(self)
+        marking.new_id = lambda: os.urandom(ID_BYTES - len(mark)) + mark
+        return marking
 
     def key(self, key: str) -> str:
         if not isinstance(key, str):
@@ -162,9 +175,13 @@ class Entries:
 
     async def record_reads(self) -> None:
         """Record the reads of entries that are in the older half of a cache that is half full."""
-        deferred, index, now = self.deferred, self.index, time()
-        deferred.recorded_at, deferred.record_at = now, now + RECORD_S
-        reads, deferred.reads, deferred.ample_until = deferred.reads, {}, 0.0
+        deferred = self.deferred
+        index = self.index
+        now = time()
+        deferred.recorded_at = now
+        deferred.record_at = now + RECORD_S
+        reads, deferred.reads = deferred.reads, {}
+        deferred.ample_until = 0.0
         try:
             if not reads or monotonic() < deferred.retry_at:
                 return
@@ -172,7 +189,9 @@ class Entries:
                 if self.max_bytes - size > AMPLE_BYTES:
                     deferred.ample_until = deferred.record_at
                 return
-            median, recorded, then = await index.median_use(), deferred.recorded, []
+            median = await index.median_use()
+            recorded = deferred.recorded
+            then = []
             if len(recorded) > MAX_RECORDED:
                 recorded.clear()
             ids = [id for id in list(reads) if recorded.get(id, 0) <= median][:SAMPLE]
@@ -209,13 +228,16 @@ class Entries:
                 return []
         if not (half := len(keys) // 2):
             return keys
-        return await self.set_many(
-            {key: payloads[key] for key in keys[:half]}, deadline
-        ) + await self.set_many({key: payloads[key] for key in keys[half:]}, deadline)
+        too_large = []
+        for part in (keys[:half], keys[half:]):
+            too_large += await self.set_many({key: payloads[key] for key in part}, deadline)
+        return too_large
 
     async def overwrite(self, payloads: dict[str, bytes], deadline: float) -> bool:
         """Write entries without reading them first. Return False if there is no room."""
-        index, deferred, size = self.index, self.deferred, 0
+        index = self.index
+        deferred = self.deferred
+        size = 0
         then: list[Operation] = [{"get": {"key": key}} for key in payloads]
         for key, payload in payloads.items():
             size += self.add_puts(then, key, payload, deadline)
@@ -226,10 +248,10 @@ class Entries:
             return False
         for key, old in zip(payloads, results or (), strict=False):
             if old is not None:
-                deferred.overwritten_bytes += (size := size_of(key, len(old)))
-                deferred.overwritten.append(
-                    (index.records + old[:HEADER_BYTES], f"{size} {key}".encode())
-                )
+                old_size = size_of(key, len(old))
+                record = index.records + old[:HEADER_BYTES], f"{old_size} {key}".encode()
+                deferred.overwritten_bytes += old_size
+                deferred.overwritten.append(record)
         await self.after_write()
         return True
 
@@ -247,7 +269,9 @@ class Entries:
         Return False if the key has changed, a condition failed or there was no room. The caller
         then reads the key again.
         """
-        index, compare, growth = self.index, [*has_header(key, old), *conditions], 0
+        index = self.index
+        compare = [*has_header(key, old), *conditions]
+        growth = 0
         then: list[Operation] = []
         deletes: list[Operation] = []
         if old is not None:
@@ -292,7 +316,8 @@ class Entries:
             for name, _ in page.items:
                 item = await resolve(self.latest.item(name))
                 if item is not None and is_lock_key(name, item.lease):
-                    lock, caller = name.partition(WAITERS)[0], (item.create_revision, item.lease)
+                    lock, _, _ = name.partition(WAITERS)
+                    caller = item.create_revision, item.lease
                     holders[lock] = min(caller, holders.get(lock, caller))
             start = page.next
         for token, lease in holders.values():
@@ -314,7 +339,8 @@ class Entries:
                 f"the entry takes {size} bytes, but the cache has max_bytes="
                 f"{self.max_bytes}; nothing was changed"
             )
-        id, now = self.new_id(), time()
+        id = self.new_id()
+        now = time()
         header = HEADER.pack(deadline, id, b":")
         ttl = None if deadline > NEVER else max(deadline - now, 0) + 0.001
         then += (
@@ -352,17 +378,22 @@ class Entries:
 
     async def release_overwritten(self) -> None:
         deferred = self.deferred
-        records, deferred.overwritten, deferred.overwritten_bytes = deferred.overwritten, [], 0
+        records, deferred.overwritten = deferred.overwritten, []
+        deferred.overwritten_bytes = 0
         await self.index.release(records.copy())
 
     async def clean_siblings(self) -> bool:
         """Clean up caches that may have no writer left, and return whether there is more to do."""
+        if not self.parent:
+            return False
         deferred = self.deferred
-        for _ in range(CLEANUP_PREFIXES if self.parent else 0):
-            if not (first := await self.index.scan(self.parent, deferred.next_sibling, limit=1)):
+        for _ in range(CLEANUP_PREFIXES):
+            if not (found := await self.index.scan(self.parent, deferred.next_sibling, limit=1)):
                 deferred.next_sibling = b""
                 break
-            name = self.parent + first[0][0][len(self.parent) :].partition(b"/")[0]
+            first_key, _ = found[0]
+            segment, _, _ = first_key.removeprefix(self.parent).partition(b"/")
+            name = self.parent + segment
             sibling = Index(self.store, name.decode(errors="replace") + "/")
             if sibling.used != self.index.used and await sibling.size() is not None:
                 if await sibling.remove_expired():

@@ -42,8 +42,10 @@ class Index:
     def __init__(self, store: CacheStore, prefix: str) -> None:
         self.store = store
         self.latest: CacheStore = latest(store)
-        self.records, self.uses = f"{prefix}i/".encode(), f"{prefix}u/".encode()
-        self.used, self.scanned = f"{prefix}used", f"{prefix}scanned"
+        self.records = f"{prefix}i/".encode()
+        self.uses = f"{prefix}u/".encode()
+        self.used = f"{prefix}used"
+        self.scanned = f"{prefix}scanned"
 
     async def commit(
         self,
@@ -84,17 +86,20 @@ class Index:
         found = await self.scan(self.uses, start, limit=count)
         if len(found) < count:
             found += await self.scan(self.uses, end=start, limit=count - len(found))
-        return sorted(
-            [
-                (USE.unpack(use)[0], b"%b%b%b:" % (self.records, use[8:], key[-ID_BYTES:]))
-                for key, use in found
-                if len(use) == USE.size
-            ]
-        )
+        sample = []
+        for key, use in found:
+            if len(use) == USE.size:
+                used_at, deadline = USE.unpack(use)
+                header = HEADER.pack(deadline, key[-ID_BYTES:], b":")
+                sample.append((used_at, self.records + header))
+        return sorted(sample)
 
     async def median_use(self) -> float:
         sample = await self.sample(MEDIAN_SAMPLE)
-        return sample[len(sample) // 2][0] if sample else 0.0
+        if not sample:
+            return 0.0
+        used_at, _ = sample[len(sample) // 2]
+        return used_at
 
     async def last_uses(self, headers: list[bytes]) -> list[float]:
         """Return the times of the last uses, with -1 for an entry that has none."""
@@ -102,7 +107,8 @@ class Index:
         return [USE.unpack(use)[0] if use else -1 for use in found]
 
     def set_use(self, header: bytes, when: float) -> Operation:
-        use = {"key": self.uses + header[ID], "value": USE.pack(when, read_header(header)[0])}
+        deadline, _ = read_header(header)
+        use = {"key": self.uses + header[ID], "value": USE.pack(when, deadline)}
         return {
             "txn": {
                 "compare": [{"key": self.records + header, "exists": True}],
@@ -121,19 +127,9 @@ class Index:
             for header, use in zip(headers, await self.last_uses(headers), strict=True)
             if use < 0
         ]
-        await self.commit(
-            [],
-            [
-                *then,
-                {
-                    "put": {
-                        "key": self.scanned,
-                        "value": page.next or b"",
-                        "ttl": None if page.next else RESCAN_S,
-                    }
-                },
-            ],
-        )
+        ttl = None if page.next else RESCAN_S
+        then.append({"put": {"key": self.scanned, "value": page.next or b"", "ttl": ttl}})
+        await self.commit([], then)
 
     # ---------------------------------------------------------------------------------- eviction
     async def shrink(self, limit: int) -> None:
@@ -163,10 +159,12 @@ class Index:
 
     async def least_used(self, wanted_bytes: int) -> list[Record]:
         await self.add_missing_uses()
-        sample, victims = await self.sample(SAMPLE), []
+        sample = await self.sample(SAMPLE)
+        victims = []
         for record in await self.records_of(sample[: max(1, len(sample) // 4)]):
             victims.append(record)
-            if (wanted_bytes := wanted_bytes - size_in(record)) <= 0:
+            wanted_bytes -= size_in(record)
+            if wanted_bytes <= 0:
                 break
         return victims
 
@@ -187,22 +185,14 @@ class Index:
             name, value = record
             then.append({"delete": {"key": self.uses + name[ID]}})
             if value:
+                remove_record = [
+                    {"delete": {"key": name}},
+                    {"add": {"key": self.used, "n": -size_in(record)}},
+                ]
+                remove_entry = [{"delete": {"key": key_in(record)}}]
                 then += [
-                    {
-                        "txn": {
-                            "compare": [{"key": name, "exists": True}],
-                            "then": [
-                                {"delete": {"key": name}},
-                                {"add": {"key": self.used, "n": -size_in(record)}},
-                            ],
-                        }
-                    },
-                    {
-                        "txn": {
-                            "compare": has_entry(record),
-                            "then": [{"delete": {"key": key_in(record)}}],
-                        }
-                    },
+                    {"txn": {"compare": [{"key": name, "exists": True}], "then": remove_record}},
+                    {"txn": {"compare": has_entry(record), "then": remove_entry}},
                 ]
         if then:
             await self.commit(list(compare), then, if_full)
@@ -248,8 +238,8 @@ class Index:
     async def remove_orphans(self) -> bool:
         """Remove from a sample what has no entry, and return whether that was much of it."""
         sample = await self.records_of(await self.sample(BATCH))
-        orphans = [record for record in sample if not record[1]]
-        if records := [record for record in sample if record[1]]:
+        orphans: list[Record] = [(name, value) for name, value in sample if not value]
+        if records := [(name, value) for name, value in sample if value]:
             outcome = await resolve(
                 self.store.txn((), [{"txn": {"compare": has_entry(record)}} for record in records])
             )
@@ -270,12 +260,17 @@ class Index:
 
 
 def size_in(record: Record) -> int:
-    return int(record[1].partition(b" ")[0] or 0)
+    _, value = record
+    size, _, _ = value.partition(b" ")
+    return int(size or 0)
 
 
 def key_in(record: Record) -> bytes:
-    return record[1].partition(b" ")[2]
+    _, value = record
+    _, _, key = value.partition(b" ")
+    return key
 
 
 def has_entry(record: Record) -> list[Operation]:
-    return has_header(key_in(record), record[0][-HEADER_BYTES:])
+    name, _ = record
+    return has_header(key_in(record), name[-HEADER_BYTES:])

@@ -25,7 +25,7 @@ from functools import cached_property, lru_cache, partial
 from inspect import signature, unwrap
 from pickle import PickleBuffer
 from types import CellType, CodeType, FunctionType, ModuleType
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from dengine._digest import blake2b
@@ -60,7 +60,9 @@ class Keys:
             function, "__self__"
         ):
             raise ArgumentError(f"{function!r} has no name of its own; pass key= to memoize")
-        self.function, self.name, self.store = function, name_of(function), store
+        self.function = function
+        self.name = name_of(function)
+        self.store = store
         # A notebook's function may also run in a worker of joblib, which has a file.
         main_file = getattr(sys.modules.get("__main__"), "__file__", "<stdin>")
         self.in_notebook = self.name.startswith(NOTEBOOK) or main_file == "<stdin>"
@@ -68,6 +70,7 @@ class Keys:
         # The name of a module's function stands for the objects in its decorators.
         self.is_unique = "<locals>" not in self.name and self.name not in _names
         _names.add(self.name)
+        # The prefix of its keys and the variables behind it, which a thread must replace together.
         self.known: tuple[str, list[Variable]] = "", []
 
     def __getstate__(self) -> dict[str, object]:
@@ -92,8 +95,7 @@ class Keys:
                 return f"{prefix}({args[0]!r},)"
             elif UNBUFFERED.issuperset(map(type, args)) or are_short(args):
                 return f"{prefix}{args!r}"
-            describer = Describer(self._identity, None, self.in_notebook)
-            describer.known_body = self._body
+            describer = Describer(self._identity, None, self.in_notebook, self._body)
             return prefix + describer.describe((args, named))
         except (TypeError, ValueError, RecursionError) as error:
             pass_interrupt(error)
@@ -110,15 +112,16 @@ class Keys:
         describer = Describer(self._stand_in, self.store, self.in_notebook)
         prefix = f"{self.name}#{digest(describer.captured(self.function) + (defaults or ''))[:16]}"
         variables = describer.unassigned_variables()
-        if self.known is outdated or any(read() is not value for read, value in self.known[1]):
+        known_prefix, known_variables = known = self.known
+        if known is outdated or have_changed(known_variables):
             self.known = prefix, variables
             return prefix
-        return self.known[0]  # of a thread that saw the function before its first run
+        return known_prefix  # of a thread that saw the function before its first run
 
     def _body(self, kind: type) -> str:
         """Hash the body of an argument's class, again only if a variable that it reads changes."""
         text, variables = self.bodies.get(kind, ("", []))
-        if not text or any(read() is not value for read, value in variables):
+        if not text or have_changed(variables):
             describer = Describer(self._identity, self.store, in_notebook=True)
             text = digest(describer.captured(kind))
             if len(self.bodies) >= FUNCTIONS:  # a program may create classes without end
@@ -127,13 +130,18 @@ class Keys:
         return text
 
     def _stand_in(self, value: object) -> str:
-        if self.is_unique and not self.known[0]:
+        prefix, _ = self.known
+        if self.is_unique and not prefix:
             return type(value).__qualname__
         return self._identity(value)
 
     def _identity(self, value: object) -> str:
         warn_unshared(self.name, type(value).__qualname__)
         return identity(value)
+
+
+def have_changed(variables: list[Variable]) -> bool:
+    return any(read() is not value for read, value in variables)
 
 
 def are_short(values: tuple[Any, ...]) -> bool:
@@ -191,10 +199,12 @@ class Describer:
         stand_in: Callable[[object], str] = identity,
         store: object = None,
         in_notebook: bool = False,
+        known_body: Callable[[type], str] | None = None,
     ) -> None:
-        self.stand_in, self.store = stand_in, store  # the one that has the cache
+        self.stand_in = stand_in  # describes an object that has no value
+        self.store = store  # the one that has the cache
         self.in_notebook = in_notebook  # where a class keeps its name when its cell is edited
-        self.known_body: Callable[[type], str] | None = None  # saves describing such a class again
+        self.known_body = known_body  # saves describing such a class again
         self.is_captured = False  # the value that is being described
         self.seen: dict[tuple[int, bool], tuple[str, object]] = {}  # holding it keeps its ID unique
         self.repeated: set[str] = set()
@@ -208,8 +218,9 @@ class Describer:
         if kind is bytes:
             return f"bytes#{hashed(value)}" if len(value) > LARGE_BYTES else repr(value)
         if seen := self.seen.get(place := (id(value), self.is_captured)):
-            self.repeated.add(seen[0])
-            return seen[0]
+            text, _ = seen
+            self.repeated.add(text)
+            return text
         label = f"@{len(self.seen)}"  # stands for an object inside itself
         self.seen[place] = label, value
         try:
@@ -256,7 +267,8 @@ class Describer:
 
     def captured(self, value: object) -> str:
         """Describe a value that the caller did not pass, and that is therefore never refused."""
-        before, self.is_captured = self.is_captured, True
+        before = self.is_captured
+        self.is_captured = True
         try:
             return self.describe(value)
         except (RecursionError, ValueError):  # too deep, or too many digits
@@ -289,22 +301,17 @@ class Describer:
         if kind is FunctionType:
             return self._function(value)
         if kind is CodeType:
-            return [examine_code(value)[0]]
+            return [examine_code(value).hash]
         if (fields := fields_of(value)) is not None and not isinstance(value, (dict, list, set)):
+            parts = [self.describe([fields, is_model(kind) and value.model_fields_set])]
             slots = [name for base in kind.__mro__ for name in vars(base).get("__slots__", ())]
-            others = {*getattr(value, "__dict__", ()), *slots} - {*fields}
-            return [
-                self.describe([fields, is_model(kind) and value.model_fields_set]),
-                *(
-                    f"{name}={self.captured(getattr(value, name, None))}"
-                    for name in sorted(others)
-                    if name[:2] != "__"
-                    and not isinstance(getattr(kind, name, None), cached_property)
-                ),
-            ]
-        if "__wrapped__" in getattr(value, "__dict__", ()) and kind.__module__.startswith(
-            ("functools", "dengine.")
-        ):  # another cache
+            for name in sorted({*getattr(value, "__dict__", ()), *slots} - {*fields}):
+                if name.startswith("__") or isinstance(getattr(kind, name, None), cached_property):
+                    continue
+                parts.append(f"{name}={self.captured(getattr(value, name, None))}")
+            return parts
+        is_wrapper = "__wrapped__" in getattr(value, "__dict__", ())
+        if is_wrapper and kind.__module__.startswith(("functools", "dengine.")):  # another cache
             return [self.describe(value.__wrapped__)]
         if value is self.store:
             return []
@@ -336,7 +343,7 @@ class Describer:
         if (
             is_array
             and getattr(value, "__dict__", None)
-            and class_name(type(value))[:6] != "numpy."
+            and not class_name(type(value)).startswith("numpy.")
         ):
             rest.append(self.captured(vars(value)))  # which numpy does not pickle
         return [
@@ -348,12 +355,9 @@ class Describer:
     def _function(self, function: FunctionType) -> list[str]:
         code, used, assigned = examine_code(function.__code__)
         self.assigned |= assigned
-        readers: list[tuple[str, Callable[[], object]]] = [
-            (name, partial(contents, cell))
-            for name, cell in zip(
-                function.__code__.co_freevars, function.__closure__ or (), strict=True
-            )
-        ]
+        cells = zip(function.__code__.co_freevars, function.__closure__ or (), strict=True)
+        readers: list[tuple[str, Callable[[], object]]]
+        readers = [(name, partial(contents, cell)) for name, cell in cells]
         # All notebooks have one name, and a script's lambda may read the variable of a loop.
         if (title := name_of(function)).startswith(NOTEBOOK) or (
             title.endswith("<lambda>") and not self.is_captured
@@ -375,33 +379,34 @@ class Describer:
         return [digest(repr([title, code, *map(self.captured, values)]))]
 
 
+class CodeSummary(NamedTuple):
+    """What a function's code does, including that of the functions inside it."""
+
+    hash: str  # ignores line numbers
+    used: set[str]  # the globals that it reads
+    assigned: set[str]  # the globals and captured variables that it writes
+
+
 @lru_cache(FUNCTIONS)
-def examine_code(code: CodeType) -> tuple[str, set[str], set[str]]:
-    """Return a hash that ignores line numbers, the globals that are read, and what is assigned."""
+def examine_code(code: CodeType) -> CodeSummary:
     steps = [*dis.get_instructions(code)]
     used = {each.argval for each in steps if each.opname == "LOAD_GLOBAL"}
     assigned = {each.argval for each in steps if each.opname in ("STORE_GLOBAL", "STORE_DEREF")}
-    for inner in code.co_consts:
-        if isinstance(inner, CodeType):
-            used |= examine_code(inner)[1]
-            assigned |= examine_code(inner)[2]
-    return (
-        digest(
-            Describer().describe(
-                (
-                    code.co_code,
-                    code.co_consts,
-                    code.co_names,
-                    code.co_varnames,
-                    code.co_argcount,
-                    code.co_kwonlyargcount,
-                    code.co_exceptiontable,
-                )
-            )
-        ),
-        used,
-        assigned - {*code.co_cellvars},
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            inner = examine_code(constant)
+            used |= inner.used
+            assigned |= inner.assigned
+    parts = (
+        code.co_code,
+        code.co_consts,
+        code.co_names,
+        code.co_varnames,
+        code.co_argcount,
+        code.co_kwonlyargcount,
+        code.co_exceptiontable,
     )
+    return CodeSummary(digest(Describer().describe(parts)), used, assigned - {*code.co_cellvars})
 
 
 def numpy_class(name: str) -> Any:
@@ -449,7 +454,7 @@ def body_of(kind: type) -> dict[str, object]:
         name: each
         for name, each in vars(kind).items()
         if not name.startswith("__annotate")  # lazy annotations, which capture the whole class
-        if (type(each) in PLAIN and name[:2] != "__")
+        if (type(each) in PLAIN and not name.startswith("__"))
         or (type(each) is FunctionType and each.__code__.co_qualname.startswith(kind.__qualname__))
     }
 

@@ -7,16 +7,18 @@ Before they remove an entry, `delete` and `clear` write PREFIX o/TOKEN for the h
 attached to the holder's lease. The holder then stores nothing, as it may have read older data.
 
 A key from `key=` does not name the function, so the ID in the entry's header does; see `mark`.
+
+Both functions named `memoized` are part of the key of any function that captures a memoized one, as
+_keys.py hashes their bytecode and the names of their variables. Editing either turns the stored
+results of such functions into misses.
 """
 
 from __future__ import annotations
 
 import logging
-import os
 import sys
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from copy import copy
 from functools import partial, wraps
 from inspect import iscoroutinefunction, unwrap
 from math import inf
@@ -31,7 +33,7 @@ from dengine._recipes.once import Turn, exclusively, is_async, is_held, not_asyn
 from dengine._values.codecs import Codec, CodecName, codec_of
 from dengine.cache._entries import LONG_KEY, Entries, deadline_after
 from dengine.cache._keys import Keys, examine_code, name_of
-from dengine.cache._layout import HEADER_BYTES, ID_BYTES, Operation
+from dengine.cache._layout import HEADER_BYTES, Operation
 from dengine.errors import (
     ArgumentError,
     Error,
@@ -51,6 +53,7 @@ LOCK_TTL_S = 10  # how long other callers wait for a process that died while com
 PAUSE_S = 5.0  # how long a function goes without a store that did not respond
 STORE_ERRORS = UnavailableError, FatalError, NoSpaceError, TooLargeError
 MARK_BYTES = 5
+TAG_BYTES = 2  # begin a mark, and are the same for all functions
 MARK = slice(HEADER_BYTES - 1 - MARK_BYTES, HEADER_BYTES - 1)  # the end of an entry's ID
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -77,9 +80,13 @@ class MemoizeMethod:
         result is returned uncached if that type cannot be used, if it would not be read back
         equal, or if the store is full or unavailable.
 
-        The key covers the function's name, code, defaults, captured values and arguments, unless
-        you pass a function `key` that maps the arguments to a str. Most methods need that, and it
-        lets you `delete` a result. A function never gets the result of another with that key.
+        The default key covers the function's name, code, defaults, captured values and arguments.
+
+        Args:
+            ttl: How long a result is kept. By default, it stays until it is evicted.
+            key: A function that maps the arguments to a str, which is then the whole key. Most
+                methods need one, and it lets you `delete` a result. A function never gets the
+                result of another with that key.
         """
 
         def decorate(function: Callable[P, R]) -> Callable[P, R]:
@@ -164,19 +171,18 @@ class Results:
         ttl: Duration | None,
         key: Callable[..., str] | None,
     ) -> None:
-        deadline_after(ttl)
+        deadline_after(ttl)  # rejects an invalid one
         if iscoroutinefunction(function) and not is_async(cache._store):
             raise ArgumentError("the function is async; memoize it with an AsyncCache")
-        self.cache, self.__wrapped__, self.ttl, self.owner = cache, function, ttl, 0
+        self.cache = cache
+        self.__wrapped__ = function
+        self.ttl = ttl
         self.key_of = (
             Keys(function, cache._store).key
             if key is None
             else (lambda args, named: key(*args, **named))
         )
-        if key is not None:
-            name = name_of(function)
-            code = getattr(function, "__code__", None) if name.endswith("<lambda>") else None
-            self.owner = crc32(repr((name, code and examine_code(code)[0])).encode()) or 1
+        self.owner = 0 if key is None else owner_of(function)
         self.kind: object = None  # the result type, if another process has resolved it
         self.codec: Codec | None = None
         self.resume_at = 0.0  # after an outage, or never if the result type cannot be used
@@ -197,13 +203,15 @@ class Results:
             except Exception as error:  # evaluating an annotation can raise anything
                 pass_interrupt(error)
                 self.warn(f"its annotation cannot be used: {error}")
-                codec, self.resume_at = Codec(unusable, unusable), inf
+                codec = Codec(unusable, unusable)
+                self.resume_at = inf
         self.codec = codec
         return codec
 
     async def get_async(self, key: str, reads: CacheStore) -> Any:
         """Return the result, or `self` if there is none. This works on any store."""
-        entries, entry = self.cache._entries, None
+        entries = self.cache._entries
+        entry = None
         try:
             if not self.is_paused():
                 entry = reads.get(entries.key(key))
@@ -217,20 +225,23 @@ class Results:
 
     def if_own(self, key: str, entry: bytes | None, value: Any) -> Any:
         """Return the value, unless another function stored it."""
-        if (
-            value is self
-            or entry is None
-            or (found := entry[MARK]) == (own := mark(self.owner, key))
-        ):
+        if value is self or entry is None:
             return value
-        return self if found[:2] == own[:2] else value  # unmarked, it is from `set` or from 0.3
+        found = entry[MARK]
+        own = mark(self.owner, key)
+        if found == own:
+            return value
+        is_marked = found[:TAG_BYTES] == own[:TAG_BYTES]  # otherwise it is from `set` or from 0.3
+        return self if is_marked else value
 
     async def set(self, key: str, payload: bytes, token: int) -> None:
-        entries = copy(self.cache._entries)
-        name, codec = entries.key(key), self.codec or self.make_codec()
+        entries = self.cache._entries
+        name = entries.key(key)
+        codec = self.codec or self.make_codec()
         if self.owner:
-            entries.new_id = lambda: os.urandom(ID_BYTES - MARK_BYTES) + mark(self.owner, key)
-        old, outdated = None, entries.outdated_key(token)
+            entries = entries.marking(mark(self.owner, key))
+        old = None
+        outdated = entries.outdated_key(token)
         is_current: Operation = {"key": outdated, "exists": False}
         while not await entries.replace(name, old, payload, deadline_after(self.ttl), is_current):
             if await entries.read(outdated) is not None:
@@ -257,7 +268,9 @@ class Miss:
     """A call that found no result. It uses `begin` and `end`, or `compute` if it is async."""
 
     def __init__(self, results: Results, key: str) -> None:
-        self.results, self.key, self.store = results, key, results.cache._store
+        self.results = results
+        self.key = key
+        self.store = results.cache._store
         self.latest = results.cache._entries.latest
         self.lock_name = results.cache._entries.lock_name(key)
         self.token = 0  # of the lock, once it is taken
@@ -307,7 +320,8 @@ class Miss:
         return self.value
 
     async def look_again(self, lock: BaseLock) -> None:
-        self.value, self.token = await self.results.get_async(self.key, self.latest), lock.token
+        self.value = await self.results.get_async(self.key, self.latest)
+        self.token = lock.token
         if not (self.has_value or self.results.is_paused()):
             failure = await resolve(self.latest.entry(f"{self.lock_name}/failed"))
             self.is_awaited = failure is None or failure.mod_revision < lock.token
@@ -335,13 +349,23 @@ class Miss:
                     await resolve(self.store.put(f"{self.lock_name}/failed", "", ttl=LOCK_TTL_S))
 
 
+def owner_of(function: Callable[..., object]) -> int:
+    """Return a number other than 0 that tells a function from others that use the same `key=`."""
+    name = name_of(function)
+    code = getattr(function, "__code__", None) if name.endswith("<lambda>") else None
+    code_hash = None if code is None else examine_code(code).hash
+    return crc32(repr((name, code_hash)).encode()) or 1
+
+
 def mark(owner: int, key: str) -> bytes:
     """Return two bytes that tell a marked ID from a random one, and three for the function.
 
     All depend on the key, so that the IDs of one function's entries still differ.
     """
     data = key.encode()
-    return (crc32(data) >> 16 << 24 | crc32(data, owner) >> 8).to_bytes(MARK_BYTES)
+    tag = crc32(data) >> 16
+    function = crc32(data, owner) >> 8
+    return (tag << 24 | function).to_bytes(MARK_BYTES)
 
 
 def result_type(function: Callable[..., object]) -> object:
@@ -368,10 +392,12 @@ def check_annotation(kind: object) -> None:
         types_in,
     )
 
-    for each in filter(is_iterable, types_in(kind)):
-        raise TypeError(f"{each} does not say how to read it back, as a list or tuple would")
-    for each in filter(is_bounded, types_in(kind, in_records=False)):
-        raise TypeError(f"the type variable {each} would be read as its bound")
+    for each in types_in(kind):
+        if is_iterable(each):
+            raise TypeError(f"{each} does not say how to read it back, as a list or tuple would")
+    for each in types_in(kind, in_records=False):
+        if is_bounded(each):
+            raise TypeError(f"the type variable {each} would be read as its bound")
 
 
 def round_trip(codec: Codec, result: object) -> tuple[bytes, object]:

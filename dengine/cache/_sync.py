@@ -21,14 +21,20 @@ MISSING = object()
 class Cache(CacheBase):
     """A cache of Python values under `prefix` in any `Database`, shared by all its users.
 
-    Its entries take at most `max_bytes`, so give every process the same number. A full cache evicts
-    expired entries, and then approximately the least recently used. An entry is never returned
-    after its deadline, which is measured by the wall clock.
+    A full cache evicts expired entries, and then approximately the least recently used. An entry is
+    never returned after its deadline, which is measured by the wall clock.
 
-    `codec` is "msgpack", "json" or "pickle", or "npy" for numpy arrays. Writing raises
-    ArgumentError for a value that cannot be encoded, and TooLargeError for one that exceeds
-    `max_bytes` or the store's limit. An entry that cannot be decoded is logged and treated as
-    missing.
+    Writing raises ArgumentError for a value that cannot be encoded, and TooLargeError for one that
+    exceeds `max_bytes` or the store's limit. An entry that cannot be decoded is logged and treated
+    as missing.
+
+    Args:
+        store: The store or client that holds the entries.
+        prefix: What all keys of the cache begin with, "cache/" by default.
+        max_bytes: The most that its entries take together, 64 MiB by default. Give every process
+            the same number.
+        codec: How values are encoded: "msgpack" (the default), "json" or "pickle", or "npy" for
+            numpy arrays.
     """
 
     def get(self, key: str, default: Any = None) -> Any:
@@ -39,7 +45,8 @@ class Cache(CacheBase):
 
     def get_many(self, keys: Iterable[str]) -> dict[str, Any]:
         """Return the values of those keys that are present."""
-        names, found = list(check_key_list(keys)), {}
+        names = list(check_key_list(keys))
+        found = {}
         for start in range(0, len(names), MAX_KEYS):
             part = names[start : start + MAX_KEYS]
             entries = self._read_many([self._entries.key(key) for key in part])
@@ -52,14 +59,16 @@ class Cache(CacheBase):
     def set(self, key: str, value: Any, *, ttl: Duration | None = None) -> None:
         """Set a key for `ttl` seconds, or until it is evicted. A TTL of 0 or less deletes it."""
         payload = self._codec.encode(key, value)
-        name, deadline = self._entries.key(key), deadline_after(ttl)
+        name = self._entries.key(key)
+        deadline = deadline_after(ttl)
         if ttl is not None and deadline <= time():
             run_blocking(self._entries.outdate(key))
         run_blocking(self._entries.set(name, payload, deadline))
 
     def add(self, key: str, value: Any, *, ttl: Duration | None = None) -> bool:
         """Atomically set a key unless it is present, and return whether it was set."""
-        name, payload = self._entries.key(key), self._codec.encode(key, value)
+        name = self._entries.key(key)
+        payload = self._codec.encode(key, value)
         while not is_live(old := run_blocking(self._entries.read(name))):
             if run_blocking(self._entries.replace(name, old, payload, deadline_after(ttl))):
                 return True
@@ -80,25 +89,32 @@ class Cache(CacheBase):
     ) -> int:
         """Atomically add `n` to a number, keeping its deadline, and return the sum.
 
-        A missing key starts at `default`, with `ttl`. If `default` is None, KeyError is raised.
+        Args:
+            n: The amount to add, 1 by default.
+            default: What a missing key starts at, 0 by default. If it is None, a missing key raises
+                KeyError.
+            ttl: The TTL of a key that was missing. By default, it stays until it is evicted.
         """
-        name, conflicts = self._entries.key(key), 0
+        name = self._entries.key(key)
+        conflicts = 0
         while True:
             started = monotonic()
             old = run_blocking(self._entries.read(name))
             value = self._entries.value_of(key, old, self._codec, MISSING)
             if old is not None and value is not MISSING:
-                deadline = read_header(old)[0]
+                deadline, _ = read_header(old)
             elif default is None:
                 raise KeyError(key)
             else:
-                value, deadline = default, deadline_after(ttl)
+                value = default
+                deadline = deadline_after(ttl)
             total: int = value + n
             if run_blocking(
                 self._entries.replace(name, old, self._codec.encode(key, total), deadline)
             ):
                 return total
-            if (conflicts := conflicts + 1) > 1:  # the first attempt may just have made room
+            conflicts += 1
+            if conflicts > 1:  # the first attempt may just have made room
                 run_blocking(self._entries.back_off(monotonic() - started, conflicts))
 
     def delete(self, key: str) -> bool:

@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("dengine.contrib")
 CHECK_S = 1.0  # between checks of whether a directory is still there
+SIGN_BIT = 1 << 63  # of a double
+ALL_BITS = (1 << 64) - 1
 
 
 class Connection:
@@ -65,6 +67,10 @@ class Connection:
         self.current = store
         return store
 
+    def join(self, user: Backend) -> None:
+        self.recent_user = ref(user)
+        self.users.add(user)
+
     def leave(self, user: Backend) -> None:
         self.users.discard(user)
         self.recent_user = None
@@ -92,9 +98,8 @@ class Backend:
     def store(self) -> Store | Client:
         """The store or client. Do not keep it, as it changes if its directory is removed."""
         connection = connection_to(self.url)
-        if (user := ref(self)) is not connection.recent_user:
-            connection.recent_user = user
-            connection.users.add(self)
+        if ref(self) is not connection.recent_user:
+            connection.join(self)
         return connection.store()
 
     @property
@@ -117,7 +122,8 @@ def absolute(url: Url) -> Url | None:
     if not directory:
         return None
     path = os.path.abspath(directory)
-    return f"file:{quote(path)}?{str(url).partition('?')[2]}" if options else Path(path)
+    _, _, query = str(url).partition("?")
+    return f"file:{quote(path)}?{query}" if options else Path(path)
 
 
 @cache
@@ -132,8 +138,10 @@ def segment(name: str) -> str:
 
 def sortable(number: float) -> str:
     """Return 16 characters that sort as the numbers do."""
-    bits: int = struct.unpack(">Q", struct.pack(">d", number + 0.0))[0]  # -0.0 + 0.0 is 0.0
-    return f"{bits ^ (2**64 - 1 if bits >> 63 else 2**63):016x}"
+    bits = int.from_bytes(struct.pack(">d", number + 0.0))  # -0.0 + 0.0 is 0.0
+    # Setting the sign puts positive numbers last. Negative ones sort backwards unless inverted.
+    flipped = ALL_BITS if bits & SIGN_BIT else SIGN_BIT
+    return f"{bits ^ flipped:016x}"
 
 
 def unchanged(key: str, value: bytes | None) -> dict[str, object]:

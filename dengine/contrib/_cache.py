@@ -24,7 +24,13 @@ class FrameworkCache(Cache):
     """The cache of one key prefix. It logs an oversized value, and deletes the one it outdates."""
 
     def __init__(
-        self, store: CacheStore, parent: str, key_prefix: str, *, max_bytes: int, codec: CodecName | Codec = "msgpack"
+        self,
+        store: CacheStore,
+        parent: str,
+        key_prefix: str,
+        *,
+        max_bytes: int,
+        codec: CodecName | Codec = "msgpack",
     ) -> None:
         super().__init__(store, parent + segment(key_prefix), max_bytes=max_bytes, codec=codec)
         self._entries.parent = parent.encode()
@@ -47,14 +53,9 @@ class FrameworkCache(Cache):
     def try_set_many(self, payloads: dict[str, bytes], ttl: float | None) -> list[str]:
         """Return the keys that were not set."""
         keys = {self._entries.key(key): key for key in payloads}
-        failed = [
-            keys[name]
-            for name in run_blocking(
-                self._entries.set_many(
-                    {name: payloads[key] for name, key in keys.items()}, deadline_after(ttl)
-                )
-            )
-        ]
+        by_name = {name: payloads[key] for name, key in keys.items()}
+        too_large = run_blocking(self._entries.set_many(by_name, deadline_after(ttl)))
+        failed = [keys[name] for name in too_large]
         for key in failed:
             self.reject(key, "it exceeds the size of the cache or the store's limit")
         return failed

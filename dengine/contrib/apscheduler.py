@@ -49,16 +49,23 @@ RETRY = timedelta(seconds=1)
 
 
 class DengineJobStore(Backend, BaseJobStore):
-    """Pickles jobs, as APScheduler's own stores do. Each `name` has separate jobs."""
+    """Pickles jobs, as APScheduler's own stores do.
+
+    Args:
+        url: The directory or cluster, as for `dengine.connect`.
+        name: Each name has separate jobs and its own leader. The default is "default".
+        pickle_protocol: The protocol with which jobs are pickled, by default the highest.
+    """
 
     def __init__(
         self, url: Url, name: str = "default", pickle_protocol: int = pickle.HIGHEST_PROTOCOL
     ) -> None:
         Backend.__init__(self, url)
         self.pickle_protocol = pickle_protocol
-        self._jobs, self._due, self._election = (
-            f"apscheduler/{segment(name)}{part}".encode() for part in ("jobs/", "due/", "leader")
-        )
+        prefix = f"apscheduler/{segment(name)}".encode()
+        self._jobs = prefix + b"jobs/"
+        self._due = prefix + b"due/"
+        self._election = prefix + b"leader"
         self._lock: Lock | None = None  # of the latest term as leader
         self._candidate: Candidate | None = None  # while `lead` runs
         self._uses_gevent = False
@@ -79,8 +86,11 @@ class DengineJobStore(Backend, BaseJobStore):
         """Win the election among this store's schedulers, and run jobs until ours shuts down.
 
         Start the scheduler with `paused=True` first. This call blocks; it resumes the scheduler
-        while it leads, and wakes it when another process changes a job. If the leader dies, another
-        takes over after about `ttl` seconds. Raises RuntimeError if the scheduler's thread is gone.
+        while it leads, and wakes it when another process changes a job. Raises RuntimeError if the
+        scheduler's thread is gone.
+
+        Args:
+            ttl: If the leader dies, another takes over after about this long, 10 s by default.
         """
         scheduler = self._scheduler
         if scheduler is None:
@@ -157,14 +167,14 @@ class DengineJobStore(Backend, BaseJobStore):
 
     def get_due_jobs(self, now: datetime) -> list[Job]:
         end = self._due + sortable(now.timestamp()).encode() + b"\xff"
-        jobs, keys = {}, list(self._latest.keys(self._due, end=end))
+        jobs = {}
+        keys = list(self._latest.keys(self._due, end=end))
         self._unreadable.intersection_update(keys)
         self._unrecorded = {key: self._unrecorded[key] for key in keys if key in self._unrecorded}
         for key in keys:
             id = key[len(self._due) + len(PAUSED) :]
-            if (data := self._latest.get(self._jobs + id)) is None or self._due_key(
-                id, data
-            ) != key:
+            data = self._latest.get(self._jobs + id)
+            if data is None or self._due_key(id, data) != key:  # it has changed meanwhile
                 continue
             if (job := self._try_restore(id, data)) is None:
                 continue
@@ -177,33 +187,27 @@ class DengineJobStore(Backend, BaseJobStore):
         return list(self._starting.values())
 
     def get_next_run_time(self) -> datetime | None:
-        self._starting, skipped = {}, {*self._unreadable, *self._unrecorded}
+        self._starting = {}
+        skipped = {*self._unreadable, *self._unrecorded}
+        if self._is_deposed():
+            return None
         try:
-            first = (
-                []
-                if self._is_deposed()
-                else list(self._latest.items(self._due, limit=len(skipped) + 1))
-            )
+            first = list(self._latest.items(self._due, limit=len(skipped) + 1))
         except Error as error:  # an exception would end the scheduler's thread
             self._logger.warning("cannot read the next run time: %s", error)
             return datetime.now(UTC) + RETRY
-        return min(
-            (
-                datetime.now(UTC) + RETRY
-                if key in skipped
-                else datetime.fromtimestamp(float(when), UTC)
-                for key, when in first
-            ),
-            default=None,
-        )
+        retry_at = datetime.now(UTC) + RETRY
+        times = [
+            retry_at if key in skipped else datetime.fromtimestamp(float(when), UTC)
+            for key, when in first
+        ]
+        return min(times, default=None)
 
     def get_all_jobs(self) -> list[Job]:
-        found = sorted(self._latest.items(self._jobs), key=lambda item: item[1][: len(PAUSED)])
-        return [
-            job
-            for key, data in found
-            if (job := self._try_restore(key[len(self._jobs) :], data)) is not None
-        ]
+        stored = dict(self._latest.items(self._jobs))
+        keys = sorted(stored, key=lambda key: run_time_in(stored[key]))
+        jobs = (self._try_restore(key.removeprefix(self._jobs), stored[key]) for key in keys)
+        return [job for job in jobs if job is not None]
 
     def add_job(self, job: Job) -> None:
         if not self._replace(job.id, lambda _: job, exists=False):
@@ -242,7 +246,7 @@ class DengineJobStore(Backend, BaseJobStore):
             if data == job.data:
                 return job if when else None
             stored = self._restore(data)
-            if data[: len(PAUSED)] != job.data[: len(PAUSED)]:
+            if run_time_in(data) != run_time_in(job.data):
                 return stored
             stored.next_run_time = when or stored.trigger.get_next_fire_time(
                 stored.next_run_time, datetime.now(UTC)
@@ -266,12 +270,15 @@ class DengineJobStore(Backend, BaseJobStore):
     def _replace(
         self, job_id: str, new: Callable[[Any], Job | None], *, exists: bool | None = True
     ) -> bool:
-        """Atomically replace a job with `new(its bytes)`. Return False unless `exists` holds."""
+        """Atomically replace a job with `new(its bytes)`, which gets None if there is no job.
+
+        Return False unless the job's presence is as `exists` says. None accepts both.
+        """
         id = str(job_id).encode()
 
         def change(t: Transaction) -> bool:
             old = t.get(self._jobs + id)
-            if exists not in (None, old is not None):
+            if exists is not None and exists != (old is not None):
                 return False
             if old is not None:
                 del t[self._due_key(id, old)]
@@ -279,7 +286,8 @@ class DengineJobStore(Backend, BaseJobStore):
             if (job := new(old)) is not None:
                 when = PAUSED
                 if job.next_run_time is not None:
-                    when = sortable(timestamp := job.next_run_time.timestamp()).encode()
+                    timestamp = job.next_run_time.timestamp()
+                    when = sortable(timestamp).encode()
                     t[self._due_key(id, when)] = repr(timestamp)
                 t[self._jobs + id] = when + pickle.dumps(job.__getstate__(), self.pickle_protocol)
             return True
@@ -287,12 +295,14 @@ class DengineJobStore(Backend, BaseJobStore):
         return self.store.transact(change)
 
     def _due_key(self, id: bytes, data: bytes) -> bytes:
-        return self._due + data[: len(PAUSED)] + id
+        return self._due + run_time_in(data) + id
 
     def _restore(self, data: bytes) -> StoredJob:
         job: StoredJob = StoredJob.__new__(StoredJob)
         job.__setstate__(pickle.loads(data[len(PAUSED) :]))
-        job._scheduler, job._jobstore_alias, job.data = self._scheduler, self._alias, data
+        job._scheduler = self._scheduler
+        job._jobstore_alias = self._alias
+        job.data = data
         return job
 
     def _try_restore(self, id: bytes, data: bytes) -> StoredJob | None:
@@ -346,3 +356,8 @@ class Candidacy(Lock):
 
     async def _wait_for_event(self, event: object, end: float) -> None:
         """Do not wait behind the other schedulers of this process, but ask the store."""
+
+
+def run_time_in(data: bytes) -> bytes:
+    """Return the sortable next run time with which a stored job begins, or PAUSED."""
+    return data[: len(PAUSED)]

@@ -28,7 +28,16 @@ Timeout = int | timedelta | None
 
 
 class DengineCache(CacheBackend, BaseCache):
-    """Pickles values unless you replace `serializer`. Each `key_prefix` is a separate cache."""
+    """Pickles values unless you replace `serializer`.
+
+    Args:
+        url: The directory or cluster, as for `dengine.connect`.
+        default_timeout: The TTL of a write that gives none, 300 s by default. 0 means no TTL.
+        ignore_delete_many_errors: As in cachelib: if false, `delete_many` raises RuntimeError for a
+            key that it could not delete. It is true by default.
+        key_prefix: Each prefix is a separate cache. It is empty by default.
+        max_bytes: The most that the entries of this prefix take together, 64 MiB by default.
+    """
 
     serializer = BaseSerializer()
 
@@ -54,7 +63,8 @@ class DengineCache(CacheBackend, BaseCache):
             warn_once(f"CACHE_KEY_PREFIX has no effect unless CACHE_TYPE is {FLASK_CLASS}")
         BaseCache.__init__(self, default_timeout, ignore_delete_many_errors)
         CacheBackend.__init__(self, url)
-        self.key_prefix, self._max_bytes = key_prefix, max_bytes
+        self.key_prefix = key_prefix
+        self._max_bytes = max_bytes
 
     def _new_cache(self) -> FrameworkCache:
         return FrameworkCache(
@@ -91,7 +101,8 @@ class DengineCache(CacheBackend, BaseCache):
         return self._call(FrameworkCache.__contains__, key)
 
     def set(self, key: str, value: Any, timeout: Timeout = None) -> bool:
-        ttl, payload = self._ttl(timeout), self._payload(key, value)
+        ttl = self._ttl(timeout)
+        payload = self._payload(key, value)
         return payload is not None and self._call(FrameworkCache.try_set, key, payload, ttl)
 
     def set_many(self, mapping: dict[str, Any], timeout: Timeout = None) -> list[Any]:

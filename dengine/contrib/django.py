@@ -46,9 +46,15 @@ _probes: dict[Url, tuple[int, threading.Thread]] = {}
 
 
 class DengineCache(CacheBackend, BaseCache):
-    """Pickles values. Each KEY_PREFIX is a separate cache of OPTIONS["MAX_BYTES"].
+    """Pickles values. Besides Django's usual settings, it reads these of its entry in CACHES.
 
-    With OPTIONS["IGNORE_EXCEPTIONS"], reads miss and writes are dropped while the store fails.
+    Args:
+        LOCATION: The directory or cluster, as for `dengine.connect`.
+        KEY_PREFIX: Each prefix is a separate cache.
+        MAX_BYTES: In OPTIONS. The most that the entries of this prefix take together, 64 MiB by
+            default.
+        IGNORE_EXCEPTIONS: In OPTIONS. If true, reads miss and writes are dropped while the store
+            fails. It is false by default.
     """
 
     def __init__(self, location: Url, params: dict[str, Any]) -> None:

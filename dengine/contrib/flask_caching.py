@@ -14,7 +14,13 @@ from dengine.contrib import cachelib
 
 
 class DengineCache(cachelib.DengineCache, BaseCache):
-    """Each CACHE_KEY_PREFIX is a separate cache. The option `key_prefix` is appended to it."""
+    """Each CACHE_KEY_PREFIX is a separate cache. Pass the options in CACHE_OPTIONS.
+
+    Args:
+        url: The directory or cluster, as for `dengine.connect`.
+        key_prefix: Is appended to CACHE_KEY_PREFIX. It is empty by default.
+        max_bytes: The most that the entries of this prefix take together, 64 MiB by default.
+    """
 
     @classmethod
     def factory(

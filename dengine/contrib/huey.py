@@ -74,7 +74,8 @@ SCHEDULE_BATCH = 1000
 RECOVERY_BATCH = 100
 ID_BYTES = 48
 NO_PRIORITY = sortable(0).encode()
-MIN_CANDIDATES, MAX_CANDIDATES = 4, 64
+MIN_CANDIDATES = 4
+MAX_CANDIDATES = 64
 Key = str | bytes
 T = TypeVar("T")
 
@@ -90,9 +91,15 @@ _move: ContextVar[Move | None] = ContextVar("move", default=None)
 
 
 class DengineStorage(Backend, BaseStorage):
-    """`claim_ttl` is how long the tasks of a dead consumer wait before they run again.
+    """The queue, schedule and results of one huey.
 
-    An idle worker waits on a watch, and checks every `read_timeout` seconds whether it should stop.
+    Args:
+        name: Each name has separate tasks and results. The default is "huey".
+        url: The directory or cluster, as for `dengine.connect`.
+        claim_ttl: How long the tasks of a dead consumer wait before they run again, 10 s by
+            default.
+        read_timeout: An idle worker waits on a watch, and checks this often whether it should stop,
+            every second by default.
     """
 
     blocking = True
@@ -105,21 +112,20 @@ class DengineStorage(Backend, BaseStorage):
             Backend.__init__(self, url)
         except ConfigError as error:
             raise ConfigurationError(str(error)) from None
-        self.claim_ttl, self.read_timeout = claim_ttl, read_timeout
-        (
-            self._tasks,
-            self._queue,
-            self._claimed,
-            self._consumers,
-            self._schedule,
-            self._data,
-            self._counters,
-        ) = (
-            f"huey/{segment(name)}{part}/".encode()
-            for part in ("tasks", "queue", "claimed", "consumers", "schedule", "data", "counters")
-        )
+        self.claim_ttl = claim_ttl
+        self.read_timeout = read_timeout
+        prefix = f"huey/{segment(name)}".encode()
+        self._tasks = prefix + b"tasks/"
+        self._queue = prefix + b"queue/"
+        self._claimed = prefix + b"claimed/"
+        self._consumers = prefix + b"consumers/"
+        self._schedule = prefix + b"schedule/"
+        self._data = prefix + b"data/"
+        self._counters = prefix + b"counters/"
         self._candidates = MIN_CANDIDATES  # how many IDs a claim offers
-        self._last_ns, self._recover_at, self._sweep_at = 0, 0.0, 0.0
+        self._last_ns = 0
+        self._recover_at = 0.0
+        self._sweep_at = 0.0
         self._unrecorded: set[bytes] = set()  # the receipts of claims in a full store
         self._consumer = Consumer(self)
 
@@ -146,17 +152,18 @@ class DengineStorage(Backend, BaseStorage):
             self.store.txn(move.compare, [*move.then, *then])
 
     def dequeue(self) -> bytes | None:
-        return self._pop(self._queue, self._tasks)[0]
+        data, _ = self._pop(self._queue, self._tasks)
+        return data
 
     def _pop(self, *prefixes: bytes) -> tuple[bytes | None, bytes | None]:
         """Delete the first waiting task's keys under the prefixes. Return it and its queue key."""
         while items := self._latest.scan(self._queue, limit=1).items:
-            key = items[0][0]
-            data = self._latest.get(self._tasks + key[-ID_BYTES:])
-            deletes = [{"delete": {"key": prefix + key[-ID_BYTES:]}} for prefix in prefixes]
-            if self.store.txn([{"key": key, "exists": True}], deletes).succeeded and (
-                data is not None
-            ):
+            key, _ = items[0]
+            id = key[-ID_BYTES:]
+            data = self._latest.get(self._tasks + id)
+            deletes = [{"delete": {"key": prefix + id}} for prefix in prefixes]
+            outcome = self.store.txn([{"key": key, "exists": True}], deletes)
+            if outcome.succeeded and data is not None:
                 return data, key
         return None, None
 
@@ -202,7 +209,8 @@ class DengineStorage(Backend, BaseStorage):
 
         Offering several keys lets competing workers succeed together. Their number adapts.
         """
-        lease, attempt = self._consumer.lease_id(), os.urandom(8)
+        lease = self._consumer.lease_id()
+        attempt = os.urandom(8)
         claimed = b"%b%b/" % (self._claimed, lease)
         outcome = self.store.txn(
             [{"key": self._consumers + lease, "exists": True}],
@@ -233,10 +241,12 @@ class DengineStorage(Backend, BaseStorage):
                 if value == attempt
             ]
         else:
-            won, taken = [], len(keys)
+            won = []
+            taken = len(keys)
             for position, branch in enumerate(outcome.results):
                 if branch.succeeded:
-                    won, taken = [(keys[position], branch.results[0])], position
+                    won = [(keys[position], branch.results[0])]
+                    taken = position
                     break
             self._candidates = min(
                 max(2 * taken, self._candidates - 1, MIN_CANDIDATES), MAX_CANDIDATES
@@ -288,7 +298,10 @@ class DengineStorage(Backend, BaseStorage):
             (),
             [{"count": {"prefix": prefix}} for prefix in (self._tasks, self._queue, self._claimed)],
         ).results
-        if counts and counts[0] > counts[1] + counts[2]:
+        if not counts:
+            return
+        tasks, waiting, claimed = counts
+        if tasks > waiting + claimed:
             ids = {key[-ID_BYTES:] for key in self._latest.keys(self._tasks)}
             for prefix in (self._queue, self._claimed):  # in the order in which tasks move
                 ids.difference_update(key[-ID_BYTES:] for key in self._latest.keys(prefix))
@@ -364,7 +377,8 @@ class DengineStorage(Backend, BaseStorage):
         return unpack(self._latest.get(self._data + as_bytes(key)))
 
     def peek_many(self, keys: Iterable[Key]) -> dict[Key, bytes]:
-        names, values = list(keys), []
+        names = list(keys)
+        values = []
         for start in range(0, len(names), MAX_KEYS):
             values += self.store.get_many(
                 [self._data + as_bytes(key) for key in names[start : start + MAX_KEYS]]
@@ -436,8 +450,10 @@ class DengineStorage(Backend, BaseStorage):
         that none of them ends the chord too.
         """
         name = f"chord:{id}".encode()
-        prefix, counter = self._data + name + b":", self._counters + name
-        own, ended = b"%b%d" % (prefix, index), counter + b":ended"
+        prefix = self._data + name + b":"
+        counter = self._counters + name
+        own = b"%b%d" % (prefix, index)
+        ended = counter + b":ended"
         while self._latest.get(ended) is None:
             results = []
             for other in reversed(range(size)):  # usually the last one is still missing
@@ -455,18 +471,22 @@ class DengineStorage(Backend, BaseStorage):
                         {"put": {"key": ended, "value": b"1", "ttl": CHORD_TTL_S}},
                     ],
                 )
-            if (
-                self._latest.get(own) is not None
-                or self.store.txn(
-                    [{"key": each, "exists": False} for each in (own, key, ended)],
-                    [
-                        {"put": {"key": own, "value": FOREVER + result}},
-                        {"add": {"key": counter, "n": 1}},
-                    ],
-                ).succeeded
-            ):
+            if self._latest.get(own) is not None:  # an earlier run has recorded it
+                break
+            outcome = self.store.txn(
+                [{"key": each, "exists": False} for each in (own, key, ended)],
+                [
+                    {"put": {"key": own, "value": FOREVER + result}},
+                    {"add": {"key": counter, "n": 1}},
+                ],
+            )
+            if outcome.succeeded:
                 break
         return None
+
+    def _delete_chord_results(self, id: str) -> None:
+        """Delete the results of a chord that has too many for the transaction which ends it."""
+        self.store.delete_range(self._data + f"chord:{id}:".encode())
 
 
 class DengineHuey(Huey):
@@ -482,7 +502,8 @@ class DengineHuey(Huey):
     def read_schedule(self, timestamp: datetime | None = None) -> list[Task]:
         if not isinstance(self.storage, DengineStorage):  # immediate mode
             return list(super().read_schedule(timestamp))
-        tasks, unreadable = [], []
+        tasks = []
+        unreadable = []
         for key, data in self.storage.due_items(timestamp or self._get_timestamp()):
             try:
                 task = self.deserialize_task(data)
@@ -530,7 +551,7 @@ class DengineHuey(Huey):
             cc.callback.extend_data(([*map(self.serializer.deserialize, results)],))
             self.enqueue(cc.callback)
             if cc.size > MAX_CHORD:
-                self.storage.store.delete_range(self.storage._data + f"chord:{cc.cid}:".encode())
+                self.storage._delete_chord_results(cc.cid)
 
 
 def without_exit(execute: Callable[[], T]) -> T:
@@ -585,11 +606,14 @@ class Consumer:
 
 def due(ts: datetime) -> bytes:
     """Return a sortable time. A naive one is in huey's zone, whichever that is."""
-    offset = ts - datetime(1970, 1, 1) if ts.tzinfo is None else None
-    return sortable(ts.timestamp() if offset is None else offset.total_seconds()).encode()
+    is_naive = ts.tzinfo is None
+    seconds = (ts - datetime(1970, 1, 1)).total_seconds() if is_naive else ts.timestamp()
+    return sortable(seconds).encode()
 
 
 def unpack(data: bytes | None) -> Any:
-    if data is None or DEADLINE.unpack_from(data)[0] <= time.time():
+    """Return what follows the deadline, or huey's EmptyData if it is missing or has expired."""
+    if data is None:
         return EmptyData
-    return data[DEADLINE.size :]
+    [deadline] = DEADLINE.unpack_from(data)
+    return EmptyData if deadline <= time.time() else data[DEADLINE.size :]

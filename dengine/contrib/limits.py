@@ -33,7 +33,14 @@ SPARE_S = 1  # keys outlive their window by this much
 class DengineStorage(
     Backend, Storage, MovingWindowSupport, SlidingWindowCounterSupport, TimestampedSlidingWindow
 ):
-    """Rate limits that are exact across processes. Each `key_prefix` has separate limits."""
+    """Rate limits that are exact across processes.
+
+    Args:
+        uri: "dengine+", followed by a URL of `dengine.connect`.
+        wrap_exceptions: If true, errors of the store are raised as the StorageError of `limits`. It
+            is false by default.
+        key_prefix: Each prefix has separate limits. It is empty by default.
+    """
 
     STORAGE_SCHEME = SCHEMES
 
@@ -81,8 +88,11 @@ class DengineStorage(
 
     # ------------------------------------------------------------------------------ fixed window
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
-        count, until, now = self._key("fixed", key), self._key("until", key), time()
-        ttl, amount = expiry + SPARE_S, whole(amount)
+        count = self._key("fixed", key)
+        until = self._key("until", key)
+        now = time()
+        ttl = expiry + SPARE_S
+        amount = whole(amount)
         outcome = self.store.txn(
             [{"key": until, "value": {">": stamp(now)}}],
             [{"add": {"key": count, "n": amount, "ttl": ttl}}],
@@ -106,16 +116,22 @@ class DengineStorage(
     # ----------------------------------------------------------------------------- moving window
     def _moving(self, key: str, expiry: int) -> tuple[bytes | None, float, int]:
         """Return the head, the time of the oldest hit in the window, and the cost since then."""
-        head, hits, now = self._latest.get(self._key("moving", key)), self._key("hits", key), time()
+        head = self._latest.get(self._key("moving", key))
+        hits = self._key("hits", key)
+        now = time()
         oldest = self._latest.scan(hits, f"{hits}/{stamp(now - expiry)}", limit=1).items
         if head is None or not oldest:
             return head, now, 0
-        *_, at, before = oldest[0][0].split(b"/")
-        return head, float(at), max(0, int(head.split()[1]) - int(before))
+        oldest_key, _ = oldest[0]
+        *_, at, before = oldest_key.split(b"/")
+        _, total = head.split()
+        return head, float(at), max(0, int(total) - int(before))
 
     def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
-        name, ttl = self._key("moving", key), expiry + SPARE_S
-        amount, conflicts = whole(amount), 0
+        name = self._key("moving", key)
+        ttl = expiry + SPARE_S
+        amount = whole(amount)
+        conflicts = 0
         while True:
             started = monotonic()
             head, _, used = self._moving(key, expiry)
@@ -132,23 +148,28 @@ class DengineStorage(
                 ],
             ).succeeded:
                 return True
-            sleep(backoff(monotonic() - started, conflicts := conflicts + 1))
+            conflicts += 1
+            sleep(backoff(monotonic() - started, conflicts))
 
     def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
-        return self._moving(key, expiry)[1:]
+        _, oldest_at, used = self._moving(key, expiry)
+        return oldest_at, used
 
     # -------------------------------------------------------------------- sliding window counter
     def _sliding(self, key: str, expiry: int) -> tuple[str, bytes | None, int, float]:
         """Return the current window's key and value, the previous count, and the seconds left."""
         now = time()
         previous, current = self.sliding_window_keys(self._key("sliding", key), expiry, now)
-        value, count = self._latest.get(current), int(self._latest.get(previous) or 0)
-        return current, value, count, max(0.0, now + expiry - now % expiry - time())
+        value = self._latest.get(current)
+        count = int(self._latest.get(previous) or 0)
+        end = now + expiry - now % expiry
+        return current, value, count, max(0.0, end - time())
 
     def acquire_sliding_window_entry(
         self, key: str, limit: int, expiry: int, amount: int = 1
     ) -> bool:
-        amount, conflicts = whole(amount), 0
+        amount = whole(amount)
+        conflicts = 0
         while True:
             started = monotonic()
             name, value, previous, left = self._sliding(key, expiry)
@@ -158,7 +179,8 @@ class DengineStorage(
             put = {"key": name, "value": str(count), "ttl": left + expiry + SPARE_S}
             if self.store.txn([unchanged(name, value)], [{"put": put}]).succeeded:
                 return True
-            sleep(backoff(monotonic() - started, conflicts := conflicts + 1))
+            conflicts += 1
+            sleep(backoff(monotonic() - started, conflicts))
 
     def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
         _, value, previous, left = self._sliding(key, expiry)
