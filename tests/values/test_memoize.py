@@ -29,7 +29,7 @@ from hypothesis import given, settings
 
 import dengine
 from dengine import errors
-from dengine.cache._keys import Keys
+from dengine.cache._keys import Keys, examine_code
 from tests.support.cluster import eventually
 from tests.values.strategies import SIMILAR, nest, nestings, quickly
 
@@ -650,3 +650,18 @@ def test_a_memoized_function_needs_no_collection_to_release_its_store(tmp_path):
 
 def only_for_workers(n):
     return n
+
+
+@pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="each Python has its own bytecode")
+def test_wrappers_keep_their_bytecode(store):
+    """It is part of the key of every function that captures a memoized one."""
+
+    def function(): ...
+
+    wrappers = [
+        kind.memoize(dengine.Cache(store))(function) for kind in (dengine.Cache, dengine.AsyncCache)
+    ]
+    assert [examine_code(each.__code__).hash for each in wrappers] == [
+        "217e8d1eedf06c310de3ff1472dfa1112c986b29",
+        "d3e829fa1f0cdfa63c35f277d3679e7934e3c606",
+    ]
