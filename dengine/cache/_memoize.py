@@ -23,7 +23,7 @@ from functools import partial, wraps
 from inspect import iscoroutinefunction, unwrap
 from math import inf
 from time import monotonic
-from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, Protocol, TypeVar, get_type_hints
+from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar, get_type_hints
 from zlib import crc32
 
 from dengine._model.arguments import Duration
@@ -45,7 +45,8 @@ from dengine.errors import (
 )
 
 if TYPE_CHECKING:
-    from dengine._recipes.locks import BaseLock
+    from dengine._recipes.async_locks import AsyncLock
+    from dengine._recipes.locks import Lock
     from dengine.cache._store import CacheStore
 
 log = logging.getLogger("dengine.cache")
@@ -59,20 +60,21 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-class CacheParts(Protocol):
-    """The attributes of BaseCache that memoize uses."""
+class CacheParts:
+    """The attributes that memoize uses, which BaseCache sets."""
 
-    _store: Any  # as the program passed it
-    _entries: Entries
-    _codec: Codec
-    _codec_name: CodecName | Codec
+    if TYPE_CHECKING:  # annotations of the class would be part of the keys that describe a cache
+        _store: Any  # as the program passed it
+        _entries: Entries
+        _codec: Codec
+        _codec_name: CodecName | Codec
 
 
-class MemoizeMethod:
+class MemoizeMethod(CacheParts):
     """The method that Cache inherits."""
 
     def memoize(
-        self: CacheParts, *, ttl: Duration | None = None, key: Callable[..., str] | None = None
+        self, *, ttl: Duration | None = None, key: Callable[..., str] | None = None
     ) -> Callable[[Callable[P, R]], Callable[P, R]]:
         """Return a decorator that caches results. Concurrent callers wait for one computation.
 
@@ -131,11 +133,11 @@ class MemoizeMethod:
         return decorate
 
 
-class AsyncMemoizeMethod:
+class AsyncMemoizeMethod(CacheParts):
     """The method that AsyncCache inherits."""
 
     def memoize(
-        self: CacheParts,
+        self,
         *,
         ttl: Duration | None = None,
         key: Callable[..., str] | None = None,
@@ -298,7 +300,7 @@ class Miss:
         self.turn.end()
 
     async def compute(self, function: Callable[[], object]) -> Any:
-        async def run(lock: BaseLock) -> None:
+        async def run(lock: AsyncLock) -> None:
             await self.look_again(lock)
             if self.is_awaited:
                 try:
@@ -319,7 +321,7 @@ class Miss:
             await self.save(await resolve(function()))
         return self.value
 
-    async def look_again(self, lock: BaseLock) -> None:
+    async def look_again(self, lock: Lock | AsyncLock) -> None:
         self.value = await self.results.get_async(self.key, self.latest)
         self.token = lock.token
         if not (self.has_value or self.results.is_paused()):
