@@ -40,7 +40,7 @@ from dengine._model.interrupts import ignoring_watch_timeout
 from dengine._model.names import WAITERS as WAITERS
 from dengine._model.outcomes import Operations, Outcome, fence_error
 from dengine._model.types import Bytes, public
-from dengine._recipes.backend import QueuePosition as QueuePosition
+from dengine._recipes.backend import QueuePosition
 from dengine._recipes.blocking import resolve, run_blocking
 from dengine._recipes.lease_state import (
     ENDED,

@@ -38,9 +38,9 @@ from dengine._model.types import (
 )
 from dengine._node import ports
 from dengine._recipes import many
-from dengine._recipes.backend import MachineCalls, RangePart, WatchedKeys
+from dengine._recipes.backend import MachineCalls, QueuePosition, RangePart, WatchedKeys
 from dengine._recipes.interfaces import AsyncRangeIterator, AsyncWatch, MachineProxy
-from dengine._recipes.locks import RECHECK_S, QueuePosition
+from dengine._recipes.locks import RECHECK_S
 from dengine._shared.attachment import attachment_for
 from dengine._system.dirlock import LockTimeout, printable
 from dengine._system.paths import user_path

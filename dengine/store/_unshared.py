@@ -24,10 +24,9 @@ from dengine._local.ranges import Range
 from dengine._model.arguments import RangeArguments
 from dengine._model.types import Bytes, Consistency, Item, Page, item_of, public
 from dengine._node.datadir import Directory, SnapshotRequest, setup_of, upgrade_warning
-from dengine._recipes.backend import MachineCalls, WatchedKeys
+from dengine._recipes.backend import MachineCalls, QueuePosition, WatchedKeys
 from dengine._recipes.interfaces import MachineProxy, Watch
 from dengine._recipes.leases import Renewer
-from dengine._recipes.locks import QueuePosition
 from dengine._system.dirlock import LockTimeout
 from dengine._system.exit_hooks import after_exit_handlers
 from dengine._system.fork_hooks import check_fork, register

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 import dengine
-from dengine._recipes import locks
+from dengine._recipes import backend, locks
 from dengine._recipes.transact import KeyValue
 from dengine.cli import watchdog
 from dengine.errors import LeaseLostError
@@ -89,10 +89,10 @@ class Store:
 
     def _lock_position(
         self, prefix: bytes, key: bytes, token: int, timeout: float
-    ) -> locks.QueuePosition:
+    ) -> backend.QueuePosition:
         self.queue_reads += 1
         waiting = [seen for seen, _ in self.keys if seen.key.startswith(prefix)]
-        return locks.QueuePosition(locks.key_ahead(waiting, key, token), self.revision)
+        return backend.QueuePosition(locks.key_ahead(waiting, key, token), self.revision)
 
 
 def test_lock_has_one_holder(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -122,7 +122,7 @@ def test_lock_has_one_holder(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_waiter_whose_key_is_gone_queues_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its lease was revoked, which it has yet to learn from a renewal."""
 
-    def revoke_first(*arguments: Any) -> locks.QueuePosition:
+    def revoke_first(*arguments: Any) -> backend.QueuePosition:
         if not store.queue_reads:
             store.keys.clear()
         return Store._lock_position(store, *arguments)

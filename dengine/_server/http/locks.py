@@ -20,7 +20,7 @@ from dengine._core.store.txn_builder import check_put, with_idempotency_key
 from dengine._local.watches import EngineWatch
 from dengine._model.arguments import check_ttl
 from dengine._model.names import WAITERS
-from dengine._recipes import locks
+from dengine._recipes import backend, locks
 from dengine._security.permissions import authorize, restricted
 from dengine._server.http.handler import Request, Response, idempotency_key, problem_response
 from dengine._server.http.leases import fields, lease_id, missing, revision
@@ -111,7 +111,7 @@ class Locks:
 
     async def find(
         self, name: locks.Name, key: bytes, lease: int, seconds: float
-    ) -> tuple[int, locks.QueuePosition]:
+    ) -> tuple[int, backend.QueuePosition]:
         """Return the token and the position of the lease's key."""
         pin = await self.engine._pin(consistency="linearizable", timeout=seconds)
         token = 0
@@ -120,7 +120,7 @@ class Locks:
             if key_lease == lease:
                 token = mod_revision
         position = predecessor(self.engine._driver, pin, name.waiters, key, token)
-        return token, locks.QueuePosition(*position)
+        return token, backend.QueuePosition(*position)
 
     async def enqueue(self, request: Request, key: bytes, value: bytes, lease: int) -> None:
         """Create the key, unless another attempt has. A copy without the lease is replaced."""
