@@ -1,6 +1,7 @@
 """Reads of one revision of a shared store, from a pin that the node holds for this process.
 
-The classes stand in for the core's Pin and Scan. Those of an Engine return awaitables.
+The classes stand in for the core's Pin and Scan. Those of an Engine return awaitables. The type of
+a scan's rows depends on its `part`.
 """
 
 from __future__ import annotations
@@ -26,10 +27,9 @@ if TYPE_CHECKING:
 FIRST_PAGE_ITEMS = 100  # an iterator's pages grow from here, since many are abandoned early
 PAGE_BYTES = 160 << 10  # of an iterator; a page fits the socket's buffer and the CPU's cache
 Pair = tuple[bytes, bytes]
-Page = RowPage[Any]  # the type of its rows depends on the scan's part
 T = TypeVar("T")
 
-DECODE: dict[int, Callable[[bytes], Page]] = {
+DECODE: dict[int, Callable[[bytes], RowPage[Any]]] = {
     Part.KEYS: msgpack.Decoder(RowPage[bytes]).decode,
     Part.VALUES: msgpack.Decoder(RowPage[bytes]).decode,
     Part.PAIRS: msgpack.Decoder(RowPage[Pair]).decode,
@@ -48,7 +48,7 @@ class BaseRemotePin:
 
     revision = 0
     _count = 0  # of all keys
-    page: Page | None = None  # that came with the pin, for its first scan
+    page: RowPage[Any] | None = None  # that came with the pin, for its first scan
 
     def __init__(self, calls: SharedCalls, timeout: float | None, flags: int = 0) -> None:
         self._calls = calls
@@ -76,7 +76,7 @@ class BaseRemotePin:
             self._unpin.cancel()
         return self
 
-    def hand_over_page(self) -> Page | None:
+    def hand_over_page(self) -> RowPage[Any] | None:
         """Return the page that came with the pin, only once."""
         page = self.page
         self.page = None
@@ -113,7 +113,7 @@ class RemotePin(BaseRemotePin):
             "count", self.id, self.revision, of, convert=int, timeout=self._timeout
         )
 
-    def read_page(self, of: Range, part: int, limit: int, max_bytes: int) -> Page:
+    def read_page(self, of: Range, part: int, limit: int, max_bytes: int) -> RowPage[Any]:
         arguments = self.id, self.revision, of, part, limit, max_bytes
         return self._calls._read_page("page", arguments, DECODE[part], None, self._timeout)
 
@@ -159,7 +159,9 @@ class AsyncRemotePin(BaseRemotePin):
             "count", self.id, self.revision, of, convert=int, timeout=self._timeout
         )
 
-    def read_page(self, of: Range, part: int, limit: int, max_bytes: int) -> Awaitable[Page]:
+    def read_page(
+        self, of: Range, part: int, limit: int, max_bytes: int
+    ) -> Awaitable[RowPage[Any]]:
         arguments = self.id, self.revision, of, part, limit, max_bytes
         return self._calls._read_page("page", arguments, DECODE[part], None, self._timeout)
 
@@ -199,7 +201,7 @@ class BaseRemoteScan(Generic[P]):
         self._pin = None
         self.buffer.clear()
 
-    def _advance(self, read: Range, page: Page, into: MutableSequence[T]) -> None:
+    def _advance(self, read: Range, page: RowPage[T], into: MutableSequence[T]) -> None:
         """Move past the page that a request for `read` has returned, and append it to `into`."""
         bound = page.bound or b""
         start, end = (read.start, bound) if read.reverse else (bound, read.end)

@@ -91,7 +91,7 @@ class SharedEngine(AsyncSharedBackend, BaseEngine):
         return self._attachment.closed_error()
 
     def get_many(self, keys: Iterable[Bytes], *, timeout: float | None = None) -> Any:
-        return self._get_many(keys, timeout)  # a future, which needs no task
+        return self._get_many(keys, timeout)  # a future in place of the coroutine: it needs no task
 
     def _iterate(
         self,

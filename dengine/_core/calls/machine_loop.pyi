@@ -1,5 +1,5 @@
 from collections import deque
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Sequence
 from enum import IntEnum
 from random import Random
 from typing import Any
@@ -58,7 +58,7 @@ class CommandContext:
         self,
         commands: list[bytes],
         index: int,
-        handlers: dict[bytes, tuple[Callable[..., Any], Callable[[bytes], Any]]],
+        handlers: dict[bytes, tuple[Callable[..., object], Callable[[bytes], Sequence[object]]]],
         results: Container[int],
         held: deque[Any],
         copy: Callable[[Any, bool], tuple[Any, bool]],

@@ -1,15 +1,17 @@
+import asyncio
 from typing import Any
 
 from dengine._core.node.driver import Driver
+from dengine._core.store.kv import Pin
 
 class Connection:
     """The asyncio protocol of an attached process's connection, after the handshake."""
 
-    transport: Any
+    transport: asyncio.Transport
     calls: Any
     paused: bool
     def __init__(
-        self, driver: Driver, transport: Any, pins: dict[int, Any], in_helper: bool
+        self, driver: Driver, transport: asyncio.Transport, pins: dict[int, Pin], in_helper: bool
     ) -> None: ...
     def respond(self, id: int, result: object, last: bool = True) -> None:
         """Send the result of a call or its exception. A stream's other messages are not `last`."""

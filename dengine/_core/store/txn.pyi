@@ -1,7 +1,6 @@
 """Read-only transactions, which bypass the log, and the size of results."""
 
 from collections.abc import Sequence
-from typing import Any
 
 from dengine._core.store.kv import KV
 
@@ -12,7 +11,7 @@ ROW_BYTES: int  # the memory of a row, without its key and value
 def is_read_only(command: bytes) -> bool:
     """Return whether this is a valid transaction without any write or idempotency key."""
 
-def evaluate(kv: KV, command: bytes) -> tuple[bool, int, int, list[Any]]:
+def evaluate(kv: KV, command: bytes) -> tuple[bool, int, int, list[object]]:
     """Run a read-only transaction on this node's current state.
 
     Returns the fields of a TxnResult. Raises TooLargeError or UnavailableError.
