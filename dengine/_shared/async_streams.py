@@ -18,7 +18,7 @@ from dengine._shared.streams import BaseWatch, Stream
 from dengine._system.clock import monotonic
 
 if TYPE_CHECKING:
-    from dengine._core.shared.calls import EngineCalls
+    from dengine._shared.backend._async import AsyncSharedBackend
 
 T = TypeVar("T")
 
@@ -49,7 +49,7 @@ class AsyncSharedWatch(BaseWatch, AsyncWatch):
 
     def __init__(
         self,
-        calls: EngineCalls,
+        calls: AsyncSharedBackend,
         keys: WatchedKeys,
         since: int | None,
         previous: bool,

@@ -26,7 +26,7 @@ from dengine._system.clock import monotonic
 from dengine.errors import Error, UnavailableError
 
 if TYPE_CHECKING:
-    from dengine._core.shared.calls import SharedCalls
+    from dengine._shared.calls import SharedHandle
 
 MIN_START_S = 5.0  # time allowed for establishing a watch, however short its timeout
 
@@ -35,7 +35,7 @@ class Stream:
     """The messages of a call, for a thread. `call` returns its name and current arguments."""
 
     def __init__(
-        self, calls: SharedCalls, call: Callable[[], tuple[str, tuple[object, ...]]]
+        self, calls: SharedHandle, call: Callable[[], tuple[str, tuple[object, ...]]]
     ) -> None:
         self._calls = calls  # keeps the handle open
         self._call = call
@@ -92,7 +92,7 @@ class BaseWatch:
     def __init__(
         self,
         kind: type[Stream],
-        calls: SharedCalls,
+        calls: SharedHandle,
         keys: WatchedKeys,
         since: int | None,
         previous: bool,
@@ -142,7 +142,7 @@ class SharedWatch(BaseWatch, Watch):
 
     def __init__(
         self,
-        calls: SharedCalls,
+        calls: SharedHandle,
         keys: WatchedKeys,
         since: int | None,
         previous: bool,

@@ -1,6 +1,6 @@
 from asyncio import Future
 from collections.abc import Callable, Iterable
-from typing import Any, Literal, TypeAlias, overload
+from typing import Any, Literal, overload
 
 from typing_extensions import TypeVar
 
@@ -9,7 +9,7 @@ from dengine._model.arguments import RangeArguments
 from dengine._model.types import Bytes, Write
 
 T = TypeVar("T", default=Any)  # a response that nothing converts is any MessagePack value
-_Found: TypeAlias = tuple[bytes | None, int, int]  # a value, its mod_revision, the store's revision
+_Found = tuple[bytes | None, int, int]  # a value, its mod_revision, the store's revision
 
 class SharedCalls:
     """The calls of a shared Store or Engine that never wait.

@@ -17,7 +17,6 @@ class Pool:
     notices: list[bytes]
     usable: bool
     read_only: bool
-    def connect(self, timeout: float) -> Link: ...
     def check(self) -> None:
         """Raise ClosedError unless the handle is open."""
 
