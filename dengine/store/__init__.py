@@ -81,18 +81,12 @@ def open_store(
     if readonly:
         return _open_readonly(path, lock_timeout or 0, shared or health_port is not None)
     is_member = shared and path.endswith(".toml") and not os.path.isdir(path)
-    given = {
+    given: dict[str, object] = {
         "log.mmap": None if mmap == "Auto" else mmap,
         "limits.memory_bytes": memory_bytes,
         "cluster.count_downtime": None if count_downtime is None else bool(count_downtime),
     }
-    if is_member:
-        settings = configuration.load(path, {STRATEGY: strategy, FLUSH: flush_policy, **given})
-    else:
-        mode = "DiskFirst" if strategy is None else strategy
-        settings = configuration.single(
-            path, flush_policy=flush_policy, overrides=given, strategy=mode
-        )
+    settings = _settings(path, is_member, strategy, flush_policy, given)
     health = None if health_port is None else (health_host, health_port)
     if not shared:
         if health is not None:
@@ -104,6 +98,20 @@ def open_store(
     chosen = (STRATEGY,) if strategy else ()
     arguments = settings, not is_member, chosen, machines, health, lock_timeout, cache_bytes
     return cast(Store, SharedStore(attachment_for(*arguments)))
+
+
+def _settings(
+    path: str,
+    is_member: bool,
+    strategy: configuration.Strategy | None,
+    flush_policy: object,
+    given: dict[str, object],
+) -> configuration.Config:
+    """Return the configuration of a cluster member's file, or of a single node's directory."""
+    if is_member:
+        return configuration.load(path, {STRATEGY: strategy, FLUSH: flush_policy, **given})
+    mode = "DiskFirst" if strategy is None else strategy
+    return configuration.single(path, flush_policy=flush_policy, overrides=given, strategy=mode)
 
 
 def _open_readonly(path: str, lock_timeout: float, needs_node: bool) -> Store:
